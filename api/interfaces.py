@@ -11,6 +11,7 @@ from typing import Literal, NamedTuple, Protocol
 import msgspec
 from aiohttp.web_request import BaseRequest
 
+from raftq.queues.archive.queries import Query, Result, Span
 from raftq.queues.views.view import View
 from raftq.replication.replica import Replica
 
@@ -87,6 +88,36 @@ class Backup(Protocol):
     async def read(self) -> bytes:
         """Return the next chunk of the file, or empty bytes at its end."""
         ...
+
+
+class ArchiveUsage(NamedTuple):
+    """The sizes and budgets of a node's archive files: with finished messages, and with purges."""
+
+    bytes: int
+    bytes_max: int
+    purge_bytes: int
+    purge_bytes_max: int
+    #: Queue key -> (messages, bytes).
+    queues: dict[str, tuple[int, int]]
+
+
+class Archive(Protocol):
+    """The archive files of this node. `node.archive` implements it."""
+
+    enabled: bool
+    keep_seconds: float
+    #: A queue with more bytes than this is not recorded when it is purged.
+    purge_bytes_max: int
+
+    async def coverage(self) -> dict[int, list[Span]]:
+        """Wait briefly until all applied entries are written, and return the log entries that each stream covers."""
+        ...
+
+    async def query(self, query: Query) -> Result:
+        """Answer a query about log entries that this node covers. The work is bounded, and runs in a thread."""
+        ...
+
+    async def usage(self) -> ArchiveUsage: ...
 
 
 class Node(Protocol):

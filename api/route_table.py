@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
 
+from raftq.api.archive import routes as archive
+from raftq.api.archive import schemas as archived
 from raftq.api.dashboard import dashboard_page
 from raftq.api.http import request_schemas as req
 from raftq.api.http import response_schemas as resp
@@ -59,6 +61,7 @@ from raftq.api.streams import stream_handler
 QUEUE: Final = "/v1/queues/{queue}"
 MESSAGES: Final = QUEUE + "/messages"
 MESSAGE: Final = MESSAGES + "/{id}"
+ARCHIVE: Final = QUEUE + "/archive"
 TOPIC: Final = "/v1/topics/{topic}"
 SUBSCRIPTIONS: Final = TOPIC + "/subscriptions"
 SUBSCRIPTION: Final = SUBSCRIPTIONS + "/{queue}"
@@ -239,6 +242,21 @@ ROUTES: tuple[Route, ...] = (
     post("operations", QUEUE + "/purge", queues.purge, ADMIN, req.PURGE, resp.PurgeResponse, "purged"),
     post("operations", QUEUE + "/pause", queues.pause, ADMIN, req.PAUSE, resp.Queue, "paused", catches_up=True),
     post("operations", QUEUE + "/resume", queues.resume, ADMIN, req.EMPTY, resp.Queue, "resumed", catches_up=True),
+    get("archive", "/v1/archive", archive.overview, TOKEN, archived.ArchiveOverview, query=CONSISTENCY),
+    get("archive", ARCHIVE, archive.read_settings, ANY, archived.ArchiveSettings, query=CONSISTENCY),
+    put("archive", ARCHIVE, archive.change_settings, ADMIN, archived.ARCHIVE, archived.ArchiveSettings, "changed"),
+    get(
+        "archive",
+        ARCHIVE + "/messages",
+        archive.list_messages,
+        ADMIN,
+        archived.ArchivePage,
+        query=f"{PAGE} id order outcome since_ms text until_index until_ms worker",
+    ),
+    get("archive", ARCHIVE + "/purges", archive.list_purges, ADMIN, archived.ArchivedPurges, query="consistency limit"),
+    post(
+        "archive", ARCHIVE + "/forget", archive.forget, ADMIN, req.EMPTY, archived.ArchiveForgotten, "archive forgotten"
+    ),
     post("leases", QUEUE + "/lease", leases.lease, CONSUME, req.LEASE, resp.LeaseResponse),
     post("settlements", QUEUE + "/ack", settlements.ack, CONSUME, req.ACK, resp.SettleResponse, large_body=True),
     post("settlements", QUEUE + "/nack", settlements.nack, CONSUME, req.NACK, resp.SettleResponse),

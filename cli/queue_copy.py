@@ -125,6 +125,8 @@ class QueueCopier:
         # Unset settings are left out, because older nodes refuse the names that they do not know.
         initial = {name: value for name, value in settings.items() if value is not None and name not in deferred_limits}
         await self._client.define_queue(self._target, initial)
+        if self._source.archive_mode != "on":
+            await self._client.set_archive_mode(self._target, self._source.archive_mode)
         await self._copy_pause()
         await self._copy_content()
         if deferred_limits:
@@ -137,6 +139,10 @@ class QueueCopier:
         for name, value in settings.items():
             if existing.get(name) != value:
                 self.report.leave_out("setting", detail=f"{name} was {msgspec.json.encode(value).decode()}")
+        if (mode := self._source.archive_mode) != "on" and (
+            await self._client.archive_settings(self._target)
+        ).mode != mode:
+            self.report.leave_out("setting", detail=f"archive was {mode}")
         self._keeps_partitions = existing.get("partitions") == settings["partitions"]
         self._is_target_partitioned = existing.get("partitions") is not None
         self._keeps_dedup_ids = not stats["totals"]["enqueued"]  # dedup ids are remembered even after a purge

@@ -14,6 +14,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, BinaryIO, Literal, Unpack
 
+from raftq.client.archive import ArchivedPurges, ArchiveForgotten, ArchiveOverview, ArchivePage, ArchiveSettings
 from raftq.client.batches import Batch
 from raftq.client.client import AsyncClient, Queue
 from raftq.client.codec import Codec
@@ -75,7 +76,7 @@ from raftq.client.stream import Stream, Subscription
 from raftq.client.sync_base import LoopThread, SyncClient, SyncObject
 from raftq.client.transactions import Operation
 from raftq.client.transport import Transport
-from raftq.requests import DedupUntil
+from raftq.requests import ArchiveMode, ArchiveOutcome, DedupUntil
 
 
 class Client(SyncClient[AsyncClient]):
@@ -159,6 +160,66 @@ class Client(SyncClient[AsyncClient]):
         """
         with self._loop.entered(self._wrapped.stream()) as entered:
             yield SyncStream(entered, self._loop)
+
+    def archived(
+        self,
+        queue: str,
+        *,
+        since: datetime | None = None,
+        until: datetime | None = None,
+        outcomes: Sequence[ArchiveOutcome] = (),
+        worker: str | None = None,
+        text: str | None = None,
+        message_id: str | None = None,
+        order: Literal["newest", "oldest"] = "newest",
+        limit: int = 100,
+        cursor: str | None = None,
+        until_index: int | None = None,
+        consistency: Consistency = "linearizable",
+    ) -> ArchivePage:
+        """Return a page of the messages that have left a queue. It needs the scopes `admin` and `read`.
+
+        since, until: when the messages left the queue.
+        text: only messages with this text in their body, attributes, group key or failure reasons.
+
+        A page may be empty although more pages follow: pass `ArchivePage.cursor` until it is None.
+        """
+        return self._loop.run(
+            self._wrapped.archived(
+                queue,
+                since=since,
+                until=until,
+                outcomes=outcomes,
+                worker=worker,
+                text=text,
+                message_id=message_id,
+                order=order,
+                limit=limit,
+                cursor=cursor,
+                until_index=until_index,
+                consistency=consistency,
+            )
+        )
+
+    def archived_purges(self, queue: str, *, limit: int = 50) -> ArchivedPurges:
+        """Return the latest purges and deletions of a queue. It needs the scopes `admin` and `read`."""
+        return self._loop.run(self._wrapped.archived_purges(queue, limit=limit))
+
+    def archive_overview(self) -> ArchiveOverview:
+        """Return the size of the archive, how far back it is complete, and which queues take most of it."""
+        return self._loop.run(self._wrapped.archive_overview())
+
+    def archive_settings(self, queue: str) -> ArchiveSettings:
+        """Return what the archive keeps of a queue. Raises NotFound."""
+        return self._loop.run(self._wrapped.archive_settings(queue))
+
+    def set_archive_mode(self, queue: str, mode: ArchiveMode) -> ArchiveSettings:
+        """Choose what the archive keeps of a queue from now on. `define_queue` never resets it. Raises NotFound."""
+        return self._loop.run(self._wrapped.set_archive_mode(queue, mode))
+
+    def forget_archive(self, queue: str) -> ArchiveForgotten:
+        """Erase everything that is archived of a queue, on every node. The queue need not exist any more."""
+        return self._loop.run(self._wrapped.forget_archive(queue))
 
     def enqueue(
         self,

@@ -85,6 +85,9 @@ Seconds = Annotated[float, Meta(ge=0, le=3600, title="seconds, 0 to 3600, or 5m"
 Duration = Annotated[
     float, Meta(ge=0.01, le=3600, title="seconds, 0.01 to 3600, or 5m", extra=_parsed_by(units.seconds))
 ]
+LongSeconds = Annotated[
+    float, Meta(ge=0, le=366 * 86_400, title="seconds, or 12h or 7d, up to 366d", extra=_parsed_by(units.seconds))
+]
 Count = Annotated[int, Meta(ge=1, le=1_000_000, title="a number, 1 to 1000000", extra=_parsed_by(_count))]
 CountOrNone = Annotated[int, Meta(ge=0, le=1_000_000, title="a number, 0 to 1000000", extra=_parsed_by(_count))]
 OptionalAddress = Annotated[
@@ -207,6 +210,16 @@ class Config(Struct, frozen=True, kw_only=True):
     disk_reserve_bytes: Annotated[
         Size, about("While any node has less disk space for new messages, enqueues get 507. Leases and acks continue.")
     ] = ByteCount(256 << 20)
+    archive_seconds: Annotated[
+        LongSeconds,
+        about("How long the node keeps the messages that have left a queue. 0: no archive, and its files are deleted."),
+    ] = 0.0
+    archive_bytes: Annotated[Size, about("Maximum size of the archive's files with finished messages.")] = ByteCount(
+        1 << 30
+    )
+    archive_purge_bytes: Annotated[
+        Size, about("Maximum size of the archive's files with purged and deleted queues.")
+    ] = ByteCount(1 << 30)
     body_bytes_max: Annotated[Size, about("Maximum size of a message body.")] = ByteCount(1 << 20)
     batch_messages_max: Annotated[
         int,

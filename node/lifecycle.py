@@ -22,6 +22,8 @@ from raftq.api.app import Api
 from raftq.api.interfaces import Backup, BackupRefused, Limits, NodeMetric
 from raftq.api.request import advertised_urls
 from raftq.node import damage, first_token, listen_sockets, startup_checks
+from raftq.node.archive.archive import Archive
+from raftq.node.archive.store import Budget
 from raftq.node.backups import Backups
 from raftq.node.config import Config
 from raftq.node.identity import Identity
@@ -31,6 +33,7 @@ from raftq.node.reseed.upkeep import ReseedUpkeep
 from raftq.node.security import Security
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.views.view import View
+from raftq.replication.clock_and_io_providers import Dependencies
 from raftq.replication.raft_replica import RaftReplica
 from raftq.storage.environment import Environment
 
@@ -57,6 +60,8 @@ class Node:
         self._role = "follower"
         self._leader: str | None = None
         self._api = Api(self)
+        self.archive = Archive(environment.folder, _archive_budget(config), environment.free_bytes)
+        self._api.shared.archive = self.archive
         self.replica: RaftReplica[View] = RaftReplica(
             replica_config(config, identity, security),
             environment,
@@ -65,11 +70,13 @@ class Node:
                 needs_token=config.tokens,
                 on_effects=self._api.on_effects,
                 on_ended=self._api.on_completed,
+                archive=self.archive,
             ),
             on_role=self._on_role,
             on_notification=self._api.on_peer_message,
             on_call=self._api.on_peer_request,
             on_fatal=self._on_fatal,
+            dependencies=Dependencies(table_writer=self.archive.table_writer),
         )
         self.reseed = ReseedUpkeep(config, identity, self.replica, self._api.shared.activity.add)
         self.replica.fail_if_folder_is_empty()
@@ -95,6 +102,7 @@ class Node:
     def _background_coroutines(self) -> Iterator[Coroutine[Any, Any, None]]:
         """Yield the coroutines that run in the background until the node stops."""
         yield self.reseed.run()
+        yield self.archive.maintain()
         if self.security.certificate_sets:
             from raftq.node import certificates  # imported lazily: the import takes 0.1 seconds
 
@@ -111,6 +119,7 @@ class Node:
             _log.warning("some requests were not answered in time", requests=self._api.shared.counters.in_flight)
         await self.replica.stop(seconds)
         await self._api.stop()
+        await self.archive.close()
         self.environment.close()
 
     async def stop_api(self) -> None:
@@ -191,3 +200,9 @@ def _limits(config: Config, files_max: int) -> Limits:
         write_seconds=config.write_seconds_max,
         keepalive_seconds=config.idle_seconds_max,
     )
+
+
+def _archive_budget(config: Config) -> Budget:
+    """The archive stays well above the disk reserve, so that it is gone before the first enqueue is refused."""
+    free_bytes_min = max(2 * config.disk_reserve_bytes, 128 << 20)
+    return Budget(config.archive_seconds, int(config.archive_bytes), int(config.archive_purge_bytes), free_bytes_min)

@@ -7,9 +7,11 @@ from collections.abc import Callable, Iterator
 from typing import Any, Literal, NamedTuple, Protocol
 
 from raftq.api.interfaces import NodeMetric
+from raftq.node.archive.archive import Archive
 from raftq.node.config import Config
 from raftq.node.reseed.upkeep import ReseedUpkeep
 from raftq.node.security import Security
+from raftq.queues.archive.records import FINISHED, PURGED
 from raftq.replication.raft_replica import RaftReplica
 from raftq.storage.environment import Environment
 
@@ -17,6 +19,7 @@ from raftq.storage.environment import Environment
 class MetricsSource(Protocol):
     """The attributes of a node from which its metrics are read."""
 
+    archive: Archive
     config: Config
     environment: Environment
     security: Security
@@ -43,6 +46,14 @@ def _metrics() -> Iterator[Metric]:
     yield Metric("raftq_disk_used_bytes", "gauge", text, lambda node: node.environment.used_bytes())
     text = "Enqueues are refused while any node has less free and reusable disk space than this."
     yield Metric("raftq_disk_reserve_bytes", "gauge", text, lambda node: node.config.disk_reserve_bytes)
+    text = "Size of this node's archive of finished messages."
+    yield Metric("raftq_archive_bytes", "gauge", text, lambda node: node.archive.size(FINISHED))
+    text = "Size of this node's archive of purged and deleted queues."
+    yield Metric("raftq_archive_purge_bytes", "gauge", text, lambda node: node.archive.size(PURGED))
+    text = "Known gaps within this node's archive. Other nodes may have what it lacks."
+    yield Metric("raftq_archive_gaps", "gauge", text, lambda node: node.archive.gap_count())
+    text = "Log entries that this node could not archive: its disk was full or slow, or an error occurred."
+    yield Metric("raftq_archive_lost_entries_total", "counter", text, lambda node: node.archive.lost_entries)
     text = "Snapshots that replaced this node's data."
     yield Metric("raftq_snapshots_installed_total", "counter", text, lambda node: node.replica.snapshots_installed)
     text = "Bytes of snapshots sent to other nodes."

@@ -23,6 +23,7 @@ from raftq.queues.enqueue import Enqueue
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.expiry import Expire
 from raftq.queues.features import partition_routing
+from raftq.queues.features.archive_options import ForgetArchive, SetArchiveMode
 from raftq.queues.features.batches.batches import BATCH_ATTRIBUTES
 from raftq.queues.features.batches.commands import PARTS_MAX, CloseBatch, CreateBatch, InBatch
 from raftq.queues.features.bulk_actions import ManageMessages

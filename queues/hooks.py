@@ -251,12 +251,12 @@ class Feature:
     # Hooks that are called only for `Hooks.observers`
 
     def before_purge(self, queue: QueueRecord, *, deletes_queue: bool) -> None:
-        """Called before a purge or a deletion discards the messages of the queue, and before any feature has reacted."""
+        """Called before a purge or a deletion discards the messages of the queue, and before features react."""
 
     def before_leftover_delete(self, key: bytes) -> None:
         """Called before a record of a purged or deleted queue is removed. The queue's key in DELETED comes last.
 
-        This is also called for the expired dedup ids and cached replies of any queue.
+        This is also called for other records that a timer simply deletes, such as expired dedup ids.
         """
 
     # Hooks that run during a command only if the feature has added itself to a pending list of `Hooks`

@@ -15,6 +15,7 @@ from raftq.queues import dedup, expiry
 from raftq.queues.command_base import HANDLER_SPECS, HANDLERS, Effect, QueueReady, Reply, unknown_version
 from raftq.queues.commands import VERSION_MAX, Command
 from raftq.queues.features import partitions
+from raftq.queues.features.archive_options import ArchiveOptions
 from raftq.queues.features.batches.batches import Batches
 from raftq.queues.features.groups.fair_queues import FairQueues
 from raftq.queues.features.groups.group_limits import GroupLimits
@@ -52,6 +53,7 @@ FEATURES: Final[tuple[type[Feature], ...]] = (
     *(MessageHistory, Results, Batches, MessageTtls, UniqueJobs, ReplaceKeys, GroupLimits, RateLimits),
     *(LeaseLimits, FairQueues),
     *(QueueOptions, QueueMetadata, Partitions, Pauses, Topics, Schedules, Tokens, IdSkips),
+    ArchiveOptions,
 )
 
 

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from raftq.queues import commands, replies
+from raftq.queues.archive.recorder import Recorder, Sink
 from raftq.queues.command_base import Effect, QueueCommand
 from raftq.queues.commands import VERSION_MAX, Command
 from raftq.queues.expiry import Expire
@@ -58,9 +59,11 @@ class QueueMachine(Machine, StateMachine[View]):
         needs_token: bool = False,
         on_effects: Callable[[list[Effect]], None] = lambda _effects: None,
         on_ended: Callable[[list[CompletedRange]], None] = lambda _ended: None,
+        archive: Sink | None = None,
     ) -> None:
         """`needs_token`: commands that other nodes forward need a token, even if those nodes require none. `on_ended`:
-        called after a log entry in which messages finished whose outcome is retained.
+        called after a log entry in which messages finished whose outcome is retained. `archive` receives the messages
+        that leave their queues.
 
         Raises UnknownCommand if the tables have a higher version than `version_max`.
         """
@@ -73,6 +76,7 @@ class QueueMachine(Machine, StateMachine[View]):
         self._streaks = self._state.component(FailureStreaks)
         self._hooks.features += (self._streaks,)
         self._timings = self._state.component(JobTimings)
+        self._recorder = None if archive is None else Recorder.attach(self._state, archive)
 
     def apply(self, meta: Meta, command: Command, *, asked: bool) -> Any:
         if isinstance(command, _MAY_DELAY) or (
@@ -108,6 +112,8 @@ class QueueMachine(Machine, StateMachine[View]):
                 self._on_effects(effects)
         if (ended := self.take_completed()) and not self._muted:
             self._on_ended(ended)
+        if self._recorder is not None:
+            self._recorder.end_entry()
 
     def mute(self, *, muted: bool) -> None:
         self._muted = muted

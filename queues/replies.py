@@ -8,6 +8,7 @@ from raftq.queues.command_base import Effect, QueueReady, Refused, Reply, union_
 from raftq.queues.delivery import LeasedRange
 from raftq.queues.enqueue import Enqueued
 from raftq.queues.expiry import Expired
+from raftq.queues.features.archive_options import ArchiveChanged
 from raftq.queues.features.batches.batch_reads import BatchState
 from raftq.queues.features.bulk_actions import LEASED, NO_TARGET, Managed
 from raftq.queues.features.control_commands import DigestTaken, Incarnated, VersionSet

@@ -26,6 +26,7 @@ from raftq.api.request.reads import (
     requested_view,
     require_unpartitioned_queue,
 )
+from raftq.api.request.search_text import search_forms
 from raftq.api.routes.messages import job_status, large_json, message_responses
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues import message_format
@@ -35,7 +36,6 @@ from raftq.queues.views import view
 from raftq.queues.views.view import MessageState, PeekedMessage, QueueCounters
 from raftq.requests import REASON_BYTES_MAX
 
-TEXT_CHARACTERS_MAX = 200
 STATES = ("ready", "delayed", "leased", "any")
 #: In a search across queues, the number of messages searched in one queue before moving on to the next.
 _MESSAGES_PER_QUEUE_MAX = 1000
@@ -295,8 +295,7 @@ class _Matcher:
         text, filter_text, reason = ctx.query.get("text", ""), ctx.query.get("filter", "{}"), ctx.query.get("reason")
         if reason is not None and not 0 < len(reason.encode("utf-8", "replace")) <= REASON_BYTES_MAX:
             raise problems.invalid("query.reason", f"give 1 to {REASON_BYTES_MAX:,} bytes of text")
-        if len(text) > TEXT_CHARACTERS_MAX:
-            raise problems.invalid("query.text", f"give at most {TEXT_CHARACTERS_MAX} characters")
+        self._texts = search_forms(text)
         try:
             self._filter = filters.parse(filter_text.encode())
         except ValueError as error:
@@ -304,9 +303,6 @@ class _Matcher:
         self._view = ctx.node.replica.stale
         #: Set if the search text is a message id. A dead letter then matches by its id in the original queue.
         self._message_position = identifiers.parse_message_id(text)
-        #: Search for the plain text and its JSON-escaped forms, because bodies are stored exactly as they were sent.
-        forms = text.encode("utf-8", "replace"), msgspec.json.encode(text)[1:-1], _ascii_escaped(text)
-        self._texts = {form.lower() for form in forms if form}
         #: Chunks of a large body overlap by this many bytes, so that a match across a chunk boundary is found.
         self._overlap = max(map(len, self._texts), default=1) - 1
         #: The wanted failure reason, without numbers and ids. None if any reason matches.
@@ -340,10 +336,3 @@ class _Matcher:
                 if any(text in chunk for text in self._texts):
                     return True
         return False
-
-
-def _ascii_escaped(text: str) -> bytes:
-    """Return the text as it appears inside a JSON string in which all non-ASCII characters are escaped."""
-    units = msgspec.json.encode(text)[1:-1].decode().encode("utf-16-be", "surrogatepass")
-    pairs = [int.from_bytes(units[offset : offset + 2], "big") for offset in range(0, len(units), 2)]
-    return b"".join(b"%c" % unit if unit < 128 else b"\\u%04x" % unit for unit in pairs)

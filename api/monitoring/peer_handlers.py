@@ -7,6 +7,7 @@ from __future__ import annotations
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from raftq.api.archive import reader as archive_reader
 from raftq.api.http import identifiers, problems
 from raftq.api.http.problems import Problem
 from raftq.api.http.response_schemas import Count, ResponseStruct
@@ -49,6 +50,8 @@ async def handle_peer_request(shared: MonitoringState, name: str, data: bytes) -
     """Handle the peer request called `name`, and return the response as msgpack. Raises ReplicaError."""
     is_older = not name.endswith(older_nodes.ALL_TYPES)
     match name.removesuffix(older_nodes.ALL_TYPES):
+        case archive_reader.COVERAGE_CALL | archive_reader.QUERY_CALL:
+            return await archive_reader.answer_peer(shared.node, shared.archive, name, data)
         case "asked":
             return msgspec.msgpack.encode(
                 local_activity(shared.consumers, msgspec.msgpack.decode(data, type=list[str]))

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from raftq.api.archive.routes import OUTCOMES
 from raftq.api.http.identifiers import MESSAGE_ID_PATTERN
-from raftq.api.monitoring.message_search import TEXT_CHARACTERS_MAX
 from raftq.api.request.reads import PAGE_MAX
+from raftq.api.request.search_text import TEXT_CHARACTERS_MAX
 from raftq.requests import LEASE_SECONDS_MAX, NAME_CHARACTERS_MAX, NAME_PATTERN, REASON_BYTES_MAX, RECEIPT_PATTERN
 
 NAME = {"type": "string", "pattern": NAME_PATTERN}
@@ -27,6 +28,7 @@ PATH: dict[str, Any] = {
 #: The pattern of a message id without its anchors, for use in `QUERY` below. `QUERY` has the schema of each query
 #: parameter; `generator.document` replaces a text such as `limits.wait_seconds` in it by that limit of the node.
 _MESSAGE_ID = MESSAGE_ID_PATTERN.strip("^$")
+_OUTCOME = f"({'|'.join(OUTCOMES)})"
 #: Schema of a timestamp: wall time in milliseconds since 1970.
 _TIMESTAMP = {"type": "integer", "minimum": 0, "maximum": 10**13}
 QUERY: dict[str, Any] = {
@@ -73,6 +75,20 @@ QUERY: dict[str, Any] = {
     },
     "since_ms": _TIMESTAMP | {"description": "Only what happened from then on."},
     "until_ms": _TIMESTAMP | {"description": "Only what happened until then."},
+    "until_index": {
+        "type": "integer",
+        "minimum": 0,
+        "maximum": 10**15,
+        "description": "Only messages that left up to this log entry: the `index` of an earlier page.",
+    },
+    "id": {"type": "string", "pattern": MESSAGE_ID_PATTERN, "description": "Only the message with this id."},
+    "order": {"enum": ["newest", "oldest"], "default": "newest", "description": "Which messages come first."},
+    "outcome": {
+        "type": "string",
+        "pattern": f"^{_OUTCOME}(,{_OUTCOME})*$",
+        "description": f"Only messages with one of these outcomes, separated by commas: {', '.join(OUTCOMES)}.",
+    },
+    "worker": {"type": "string", "description": "Only messages whose last lease this worker had."},
     "state": {
         "enum": ["ready", "delayed", "leased", "any"],
         "default": "ready",
@@ -205,6 +221,9 @@ LINKS: dict[str, dict[int, dict[str, tuple[str, dict[str, str], Any]]]] = {
 PROBLEMS: Final[dict[str, tuple[str, ...]]] = {
     "POST /v1/queues/{queue}/messages": ("unknown-batch", "queue-full", "disk-reserve"),
     "GET /v1/queues/{queue}/messages": ("conflict",),
+    "GET /v1/archive": ("overloaded",),
+    "GET /v1/queues/{queue}/archive/messages": ("overloaded",),
+    "GET /v1/queues/{queue}/archive/purges": ("overloaded",),
     "GET /v1/messages": ("overloaded",),
     "GET /v1/queues/{queue}/reasons": ("conflict", "overloaded"),
     "GET /v1/queues/{queue}/groups": ("conflict",),

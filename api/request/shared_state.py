@@ -11,7 +11,7 @@ from typing import Any
 
 from raftq.api.http.problems import Problem
 from raftq.api.http.response_schemas import Action
-from raftq.api.interfaces import Node
+from raftq.api.interfaces import Archive, Node
 from raftq.api.request.audit import AuditLog
 from raftq.api.request.open_websockets import OpenWebSockets
 from raftq.api.state.admission import Admission
@@ -54,6 +54,8 @@ class SharedState:
     def __init__(self, node: Node, add_action: Callable[[Action], None]) -> None:
         """`add_action` stores an operator's action in the activity log."""
         self.node = node
+        #: The node's archive files. The node sets this before the API starts.
+        self.archive: Archive | None = None
         #: The version of the cluster's state machine when it was last read, which decides which commands may be
         #: proposed. It never decreases.
         self.version = 1

@@ -69,6 +69,8 @@ def purge(state: State, _meta: Meta, command: PurgeQueue) -> tuple[Purged | Refu
         return unknown_queue(command.queue), []
     count = queue.ready + queue.leased + queue.delayed
     if count:
+        for observer in state.hooks.observers:
+            observer.before_purge(queue, deletes_queue=False)
         clear(state, queue)
         queue.removed += count
     if isinstance(command, PurgeQueueAndIds):

@@ -16,6 +16,7 @@ import msgspec
 
 from raftq.queues import dedup, keys, message_format, records
 from raftq.queues.features import message_ttl, unique_jobs
+from raftq.queues.features.archive_options import ArchiveOptions, ModeRecord
 from raftq.queues.features.batches.batches import BATCH, PARTS, Batches, decode_batch, decode_parts
 from raftq.queues.features.message_options import FollowUp
 from raftq.queues.features.metadata import QueueMetadata
@@ -29,7 +30,7 @@ from raftq.queues.reads import PeekedMessage, QueueInfo, Reads
 from raftq.queues.ready_messages import floor_key
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
 from raftq.replication.state_machine import Meta
-from raftq.requests import DedupUntil
+from raftq.requests import ArchiveMode, DedupUntil
 
 #: Number of messages that are read per page.
 _PAGE: Final = 500
@@ -80,6 +81,7 @@ class QueueCopy(NamedTuple):
     is_redriving: bool
     #: The pause by an operator or a worker, which redefining the queue does not lift.
     pause: Pause | None
+    archive_mode: ArchiveMode
     #: The live messages in enqueue order, one partition after the other. The iterator can be consumed only once.
     messages: Iterator[MessageCopy]
 
@@ -97,24 +99,18 @@ class CopyReads(Reads):
         info, queues, state = self.queue(key), self._queue_records(key), self._state
         if info is None:
             return None
-        topics, subscriptions = state.component(Topics), []
-        for name in dict.fromkeys([key, *[queue.key for queue in queues]]):
-            for topic in topics.topics_of(name):
-                record = topics.subscription(topic, name)
-                assert record is not None, (topic, name)
-                metadata = topics.subscription_metadata(topic, name)
-                subscriptions.append(SubscriptionCopy(topic, name, record.filter, metadata))
         ids = [self._dedup_ids(queue, now_ms) for queue in queues]
         outcomes = (decode_outcome(value) for queue in queues for _, value in self._records(OUTCOME, queue.number))
         redrives = [decode_redrive(value) for queue in queues for _, value in self._records(REDRIVE, queue.number)]
         return QueueCopy(
             info,
             state.component(QueueMetadata).get(key),
-            subscriptions,
+            self.subscription_copies(key),
             finished_dedup_ids=sum([finished for _, finished in ids]),
             results=sum(outcome.count for outcome in outcomes if outcome.expires_ms > now_ms),
             is_redriving=any(redrive.due_ms is not None for redrive in redrives),
             pause=state.component(Pauses).find(key),
+            archive_mode=state.component(ArchiveOptions).modes.get(key, ModeRecord()).mode,
             messages=(
                 self._copy_of(queue, None if info.partitions is None else offset, message, ids[offset][0], now_ms)
                 for offset, queue in enumerate(queues)
@@ -156,6 +152,17 @@ class CopyReads(Reads):
             return self._copy_of(queue, None, message, {}, now_ms)
         except _UNREADABLE:
             return None
+
+    def subscription_copies(self, key: str) -> list[SubscriptionCopy]:
+        """Return the subscriptions of the queue and of its partitions."""
+        topics, subscriptions = self._state.component(Topics), []
+        for name in dict.fromkeys([key, *[queue.key for queue in self._queue_records(key)]]):
+            for topic in topics.topics_of(name):
+                record = topics.subscription(topic, name)
+                assert record is not None, (topic, name)
+                metadata = topics.subscription_metadata(topic, name)
+                subscriptions.append(SubscriptionCopy(topic, name, record.filter, metadata))
+        return subscriptions
 
     def _records(self, table: bytes, number: int) -> Iterator[tuple[bytes, bytes]]:
         return self._state.txn.scan(keys.queue_prefix(table, number), keys.queue_prefix(table, number + 1))

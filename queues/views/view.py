@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from raftq.queues import keys
+from raftq.queues.features.archive_options import ArchiveReads
 from raftq.queues.features.batches.batch_reads import BatchReads
 from raftq.queues.features.batches.part_reads import PartReads
 from raftq.queues.features.groups.group_reads import GroupReads
@@ -54,6 +55,7 @@ __all__ = [
 
 
 class View(
+    ArchiveReads,
     BatchReads,
     CopyReads,
     GroupReads,

@@ -53,7 +53,7 @@ BACKUP = str(MADE[-1] / "backup.raftq")
 # `cli/queue_copy.py`, and to a test below.
 RESTORED, INTERNAL = "restored", "internal"
 TABLES = {
-    RESTORED: [*b"qbcupNOvGQiokBP\x92"],
+    RESTORED: [*b"qbcupNOvGQiokBP\x92\xbc"],
     "lease": [*b"lLJ"],
     "identity": [*b"\x90\x91"],
     "attempts": [*b"RSX6"],
@@ -63,7 +63,7 @@ TABLES = {
     "counters": [*b"D"],
     "subscription": [*b"0"],
     "batch": [*b"VH\x98"],
-    INTERNAL: [*b"anzgrKIxdws\xb8\xb9\xba\xbb", *b"mejE123457", *b"CAUyY8TtM\x84\x88\x93"],
+    INTERNAL: [*b"anzgrKIxdws\xb8\xb9\xba\xbb\xbd", *b"mejE123457", *b"CAUyY8TtM\x84\x88\x93"],
 }
 FIELDS: dict[Any, dict[str, str]] = {
     QueueSettings: {
@@ -442,3 +442,11 @@ async def test_notes_that_sqs_could_not_read_are_refused(scene: Scene, notes: di
     await scene.client.define_queue("jobs")
     with pytest.raises(Refused, match="is not a value of the SQS attribute"):
         await scene.client.initialize_notes("jobs", notes)
+
+
+async def test_a_queue_that_kept_no_bodies_in_the_archive_keeps_none_after_the_restore(scene: Scene) -> None:
+    await scene.client.define_queue("jobs", {})
+    await scene.client.set_archive_mode("jobs", "no-bodies")
+    await scene.lose()
+    await scene.restore()
+    assert (await scene.client.archive_settings("jobs")).mode == "no-bodies"

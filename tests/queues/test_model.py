@@ -98,6 +98,7 @@ from raftq.replication.entries import Clocks
 from raftq.replication.state_machine import Meta
 from tests import state_machines
 from tests.queues.model.age_rules import AgeRules
+from tests.queues.model.archive_rules import ArchiveRules
 from tests.queues.model.batch_rules import BatchRules
 from tests.queues.model.fair_queue_rules import TurnRules
 from tests.queues.model.lease_limit_rules import LeaseLimitRules
@@ -130,7 +131,7 @@ EXAMPLES = int(os.environ.get("RAFTQ_MODEL_EXAMPLES", "150"))
 
 
 class MachineModel(
-    AgeRules, BatchRules, LeaseLimitRules, OptionRules, PauseRules, QuarantineRules, TopicRules, TurnRules
+    AgeRules, ArchiveRules, BatchRules, LeaseLimitRules, OptionRules, PauseRules, QuarantineRules, TopicRules, TurnRules
 ):
     def __init__(self) -> None:
         super().__init__()
@@ -1018,6 +1019,8 @@ class MachineModel(
         assert view.version == self.model.version
         for key in ["default/a", "default/b", "default/p", "default/p.1"]:
             assert view.metadata(key) == self.model.metadata.get(key, {})
+            assert view.archive_mode(key).mode == self.model.archive_modes.get(key, "on")
+            assert view.forgotten(key).index == self.model.archive_forgotten.get(key, 0)
         assert view.tokens() == ([token_record(*self.model.tokens[token]) for token in sorted(self.model.tokens)], None)
         for token in ("000000000001", "f00000000000"):
             known = self.model.tokens.get(token)

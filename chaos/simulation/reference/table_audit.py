@@ -31,6 +31,7 @@ from raftq.queues.blocks import COMPACTION_VERSION, Block, sparseness
 from raftq.queues.counters import COUNTS, TOTALS
 from raftq.queues.dedup import decode_dedup
 from raftq.queues.features import tokens
+from raftq.queues.features.archive_options import ARCHIVE_MODE
 from raftq.queues.features.groups import tables
 from raftq.queues.features.groups.fair_queues import MIGRATION
 from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE
@@ -133,6 +134,10 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     paused |= {SCHEDULE_PAUSE + item.key.encode() for item in schedules if item.definition.paused}
     pauses = {key for table in (PAUSE, SCHEDULE_PAUSE) for key, _ in _table(txn, table)}
     _expect_equal("pauses without a paused queue or schedule", pauses - paused, set())
+    with_mode = {key[1:].decode() for key, _ in _table(txn, ARCHIVE_MODE)}
+    _expect_equal(
+        "archive modes without a queue", with_mode - {one.key for one in queues.values()} - {*partitioned}, set()
+    )
     _check_tokens(txn)
     _expect_equal("deadlines", _read_timers(txn, keys.DEADLINE), _expected_lease_timers(txn))
     _expect_equal("timers by wall time", _read_timers(txn, keys.WALL_TIMER), _expected_wall_timers(txn))

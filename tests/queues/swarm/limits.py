@@ -24,6 +24,8 @@ _COUNTS, _SIZES = (2, 3), (16, 200)
 
 #: Limits of the work in one step, of the size of one record, and of caches, with the values that a run may give them.
 STEP_LIMITS: dict[str, tuple[int, ...]] = {
+    "archive.recorder._CACHED_MAX": _COUNTS,
+    "archive_options.FORGOTTEN_MAX": _COUNTS,
     "blocks.COALESCE_BYTES_MAX": _SIZES,
     "blocks.COMPACTION_BYTES_PER_UNIT": _SIZES,
     "blocks._CACHE_BYTES_MAX": _SIZES,
@@ -80,6 +82,8 @@ STEP_LIMITS: dict[str, tuple[int, ...]] = {
 
 #: Constants that split no work.
 FIXED: set[str] = {
+    # Above this, the archive has a gap
+    "archive.recorder.PURGES_MAX",
     # Formats
     "commands.VERSION_MAX",
     "ids_after_restore.SKIPPED_QUEUE_NUMBER_MAX",

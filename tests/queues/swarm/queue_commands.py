@@ -138,6 +138,11 @@ def repeat_version(load: Workload, kind: Any) -> Any:
     return kind(load.view.version)
 
 
+@generates(c.SetArchiveMode, c.ForgetArchive, weight=0.1)
+def change_archive(load: Workload, kind: Any) -> Any:
+    return kind(load.queue(), load.pick("on", "no-bodies", "off")) if kind is c.SetArchiveMode else kind(load.queue())
+
+
 @generates(c.PauseQueue, c.PauseQueueBy, weight=0.3)
 def pause(load: Workload, kind: Any) -> Any:
     fields = {"by": "ops", "duration_ms": load.pick(None, 1, 50, 2_000)} if kind is c.PauseQueueBy else {}

@@ -6,10 +6,11 @@ restarts when told to. So a cache, a read or an observer that changes a result m
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, cast
 
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands
+from raftq.queues.archive.records import Record, Series
 from raftq.queues.commands import Command, QueueCommand
 from raftq.queues.machine import Machine
 from raftq.queues.replicated_machine import QueueMachine
@@ -32,14 +33,30 @@ def _raise(error: Exception) -> None:
     raise error
 
 
+class _Archive:
+    """Takes the records of the leader's `Recorder`. A node that sees every entry must have no gap."""
+
+    enabled, options, purge_bytes_max = True, None, 1 << 30
+
+    def __init__(self) -> None:
+        self.purges: dict[int, Any] = {}
+
+    def add(self, _after: tuple[int, int], _entry: tuple[int, int], found: list[tuple[Series, Record]]) -> None:
+        commands.encode(found)
+
+    def lose(self, kind: int) -> None:
+        raise AssertionError(f"the archive lacks records of kind {kind}")
+
+
 class _Leader(QueueMachine):
-    """A node's state machine, except that a bug in `FailureStreaks` or `JobTimings` raises."""
+    """A node's state machine, except that a bug in one of its observers raises."""
 
     #: The reply and the effects of the latest command.
     outcome: tuple[Reply, list[Effect]]
 
     def __init__(self, tables: MemoryTxn) -> None:
-        super().__init__(tables)
+        super().__init__(tables, archive=cast("Any", _Archive()))
+        cast("Any", self._recorder)._on_bug = lambda _kind, error: _raise(error)
         self._streaks._on_bug = _raise  # type: ignore[method-assign]
         self._timings._on_bug = _raise  # type: ignore[method-assign]
 

@@ -58,6 +58,7 @@ from raftq.queues.commands import (
     ExtendAndReport,
     ExtendLate,
     FollowUp,
+    ForgetArchive,
     Grant,
     InBatch,
     Lease,
@@ -88,6 +89,7 @@ from raftq.queues.commands import (
     ResumeSchedule,
     RevokeToken,
     Schedule,
+    SetArchiveMode,
     SkipIds,
     Slots,
     Subscribe,
@@ -175,6 +177,7 @@ class Story:
         await self._paused()
         await self._paused_for_a_time()
         await self._quarantined()
+        await self._archived()
         await self._do(SkipIds())
         await self._do(TakeDigest())
 
@@ -593,6 +596,13 @@ class Story:
         await self._pass(6)
         await self._do(LiftQuarantine("queue default/mended"))
         await self._pass(1)
+
+    async def _archived(self) -> None:
+        """A queue whose archive was off for a while, and the erased archive of a queue that does not exist."""
+        await self._do(DefineQueue("default/cards", QueueSettings()))
+        await self._do(SetArchiveMode("default/cards", "off"))
+        await self._do(SetArchiveMode("default/cards", "no-bodies"))
+        await self._do(ForgetArchive("default/old-cards"))
 
     async def _extended_late(self) -> None:
         """A lease that has expired and continues, for one of its messages."""

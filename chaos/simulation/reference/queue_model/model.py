@@ -12,6 +12,7 @@ import msgspec
 
 from raftq.chaos.simulation.reference import queue_state
 from raftq.chaos.simulation.reference.batch_model import Batches
+from raftq.chaos.simulation.reference.queue_model.archive_options import change_archive
 from raftq.chaos.simulation.reference.queue_model.bulk_actions import manage_messages, remove_message
 from raftq.chaos.simulation.reference.queue_model.control_commands import incarnate, skip_ids
 from raftq.chaos.simulation.reference.queue_model.enqueue import (
@@ -198,6 +199,8 @@ class Model(ModelState):
                 return Refused("partition")
             case commands.DefineQueueWithMetadata():
                 return define_with_metadata(self, meta, command)
+            case commands.SetArchiveMode() | commands.ForgetArchive():
+                return change_archive(self, meta, command)
             case commands.PauseQueue():
                 return pause_by_operator(self, meta, command)
             case commands.DefineQueueWithOptions():

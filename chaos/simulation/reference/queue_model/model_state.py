@@ -31,6 +31,9 @@ class ModelState(ABC):
         self.outcomes = queue_state.Outcomes()
         #: Queue key -> the metadata that clients have stored with the queue.
         self.metadata: dict[str, dict[str, str]] = {}
+        #: Queue key -> its archive mode, and the log index at which its archive was last erased.
+        self.archive_modes: dict[str, str] = {}
+        self.archive_forgotten: dict[str, int] = {}
         #: Schedule key -> (definition, state).
         self.schedules: dict[str, tuple[commands.Schedule, replies.ScheduleState]] = {}
         #: Schedule key -> (total ticks, ticks left), for schedules with a repeat limit.

@@ -46,6 +46,7 @@ def apply_to_partitioned(model: ModelState, meta: Meta, command: Any, partitione
             end_subscriptions(model, command.queue)
             del model.partitioned[command.queue]
             model.metadata.pop(command.queue, None)
+            model.archive_modes.pop(command.queue, None)
             return replies.QueueDeleted(count)
         case commands.PurgeQueue():
             count = sum(len(queue.messages) for queue in partitions)

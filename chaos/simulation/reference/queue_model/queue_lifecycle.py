@@ -28,6 +28,7 @@ def delete_queue(model: ModelState, queue: Queue) -> Reply:
     _orphan_parts(model, queue)
     del model.queues[queue.key]
     model.metadata.pop(queue.key, None)
+    model.archive_modes.pop(queue.key, None)
     _forget_outcomes(model, queue.number)
     end_subscriptions(model, queue.key)
     return replies.QueueDeleted(len(queue.messages))

@@ -1,0 +1,203 @@
+"""Reads the archive of one queue: from this node's files where they are complete, and from other nodes elsewhere.
+
+All nodes archive the same records at the same positions, so it does not matter which node supplies a part. The log
+entries that no reachable node has archived are the gaps.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from typing import Final, Literal, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from raftq.api.interfaces import Archive, Node
+from raftq.queues.archive.queries import AFTER_ENTRY, Item, Position, Query, Result, Span, missing, without
+from raftq.queues.archive.records import EVENTS, PURGED, REMAINS, Cleared, Leftover, Messages
+from raftq.queues.views.view import View
+from raftq.replication.replica import ChangeRefused, ReplicaError
+
+#: Names of the requests between nodes.
+COVERAGE_CALL, QUERY_CALL = "archive-coverage", "archive-query"
+_COVERAGE_SECONDS, _QUERY_SECONDS = 2.0, 10.0
+#: A page ends with a cursor after this many queries to nodes, or when it has this many bytes.
+_QUERIES_MAX: Final = 32
+_PAGE_BYTES: Final = 2 << 20
+#: Stands for this node among the ids of the other nodes.
+_LOCAL: Final = ""
+
+decode_messages = msgspec.msgpack.Decoder(Messages).decode
+_decode_event = msgspec.msgpack.Decoder(Cleared).decode
+_decode_leftover = msgspec.msgpack.Decoder(Leftover).decode
+_encode = msgspec.msgpack.Encoder().encode
+
+PurgeState = Literal["complete", "recording", "incomplete", "no-bodies", "too-large"]
+
+
+class Purge(NamedTuple):
+    """A purge or deletion of a queue."""
+
+    #: The events that began it, one for each partition.
+    events: list[Cleared]
+    #: The log entry that removed its last leftover record. None if that has not happened yet, or is in a gap.
+    last_index: int | None
+    state: PurgeState
+
+    @property
+    def messages(self) -> int:
+        return sum(queue.ready + queue.leased + queue.delayed for event in self.events if (queue := event.queue))
+
+
+class ArchiveReader:
+    """Serves one request. It reads the archive up to the log entry of `view`, which should be linearizable."""
+
+    def __init__(self, node: Node, archive: Archive, view: View, queue: str) -> None:
+        self._node, self._archive, self._queue = node, archive, queue
+        #: The log entries that this queue's archive could contain.
+        self.whole = Span(*msgspec.structs.astuple(view.forgotten(queue)), view.index, view.wall_ms)
+        #: Node id -> stream -> the entries that the node has archived.
+        self._coverage: dict[str, dict[int, list[Span]]] = {}
+        self._has_asked_peers = False
+
+    def _spans(self, node: str, streams: list[int]) -> list[Span]:
+        holes = [hole for stream in streams for hole in missing(self.whole, self._coverage[node].get(stream, []))]
+        return without([self.whole], holes)
+
+    def gaps(self, streams: list[int]) -> list[Span]:
+        """Return the log entries that no node could supply. Call it after reading, which may find damage."""
+        return missing(self.whole, [span for node in self._coverage for span in self._spans(node, streams)])
+
+    async def load_coverage(self, streams: list[int]) -> None:
+        """Find out what this node has archived and, if that is not everything, what the other nodes have."""
+        self._coverage[_LOCAL] = await self._archive.coverage()
+        if self.gaps(streams) and not self._has_asked_peers:
+            self._has_asked_peers = True
+            status = self._node.replica.status()
+            peers = [peer.id for peer in status.peers if peer.reachable and peer.id != status.node_id]
+            await asyncio.gather(*map(self._load_peer_coverage, peers))
+
+    async def _load_peer_coverage(self, peer: str) -> None:
+        try:
+            data = await self._node.replica.call_peer(peer, COVERAGE_CALL, _encode(self.whole.last), _COVERAGE_SECONDS)
+            self._coverage[peer] = msgspec.msgpack.decode(data, type=dict[int, list[Span]])
+        except ReplicaError:
+            self._coverage[peer] = {}
+
+    async def page(self, query: Query) -> tuple[list[Item], Position | None]:
+        """Return the items of one page, and the position after which the next page continues, if there is one."""
+        if _LOCAL not in self._coverage:
+            await self.load_coverage(query.streams)
+        items: list[Item] = []
+        for _ in range(_QUERIES_MAX):
+            if (source := self._next_source(query)) is None:
+                return items, None
+            node, span = source
+            low, high = (span.after, AFTER_ENTRY), (span.last + 1, 0)
+            result = await self._ask(node, replace(query, low=max(query.low, low), high=min(query.high, high)))
+            if result is None:
+                continue
+            items += result.items
+            if result.cursor is not None:
+                return items, result.cursor
+            query = replace(query, limit=query.limit - len(result.items))
+            if query.newest_first:
+                query = replace(query, high=(span.after + 1, 0))
+            else:
+                query = replace(query, low=(span.last, AFTER_ENTRY))
+            if sum([len(item.record) for item in items]) >= _PAGE_BYTES:
+                break
+        return items, query.high if query.newest_first else query.low
+
+    def _next_source(self, query: Query) -> tuple[str, Span] | None:
+        """Return the node that has the query's next log entries, and these entries. This node wins a tie."""
+        after, _, last, _ = query.entries
+        found = [
+            (node, span._replace(after=max(span.after, after), last=min(span.last, last)))
+            for node in self._coverage
+            for span in self._spans(node, query.streams)
+            if max(span.after, after) < min(span.last, last)
+        ]
+        return min(found, key=lambda item: -item[1].last if query.newest_first else item[1].after, default=None)
+
+    async def _ask(self, node: str, query: Query) -> Result | None:
+        """Return the node's result. If it has none, update what the node is known to have, and return None."""
+        if node == _LOCAL:
+            result = await self._archive.query(query)
+            if result.is_unreadable:
+                await self.load_coverage(query.streams)
+        else:
+            try:
+                data = await self._node.replica.call_peer(node, QUERY_CALL, _encode(query), _QUERY_SECONDS)
+            except ReplicaError:
+                self._coverage[node] = {}
+                return None
+            result = msgspec.msgpack.decode(data, type=Result)
+            if result.is_unreadable:
+                await self._load_peer_coverage(node)
+        return None if result.is_unreadable else result
+
+    async def items(self, query: Query) -> AsyncIterator[Item]:
+        """Yield the items of all pages."""
+        while True:
+            items, cursor = await self.page(query)
+            for item in items:
+                yield item
+            if cursor is None:
+                return
+            query = replace(query, high=cursor) if query.newest_first else replace(query, low=cursor)
+
+    async def purges(self, limit: int) -> list[Purge]:
+        """Return the queue's latest purges and deletions, the newest first."""
+        begun: dict[int, list[Cleared]] = {}
+        ended: dict[int, int] = {}
+        async for item in self.items(Query(self._queue, (EVENTS,), limit=200, whole_records=True)):
+            event = _decode_event(item.record)
+            if event.queue is None:
+                ended[event.queue_number] = event.index
+            elif event.purge_id in begun or len(begun) < limit:
+                begun.setdefault(event.purge_id, []).insert(0, event)
+            else:
+                break
+        return [self._purge(events, ended) for events in begun.values()]
+
+    def _purge(self, events: list[Cleared], ended: dict[int, int]) -> Purge:
+        is_ended = all(event.queue_number in ended for event in events)
+        last_index = max(ended[event.queue_number] for event in events) if is_ended else None
+        first, last = events[0].index, last_index or self.whole.last
+        state: PurgeState = "complete" if is_ended else "recording"
+        if events[0].keeps != "all":
+            state = "no-bodies" if events[0].keeps == "no-bodies" else "too-large"
+        elif any(gap.after < last and gap.last >= first for gap in self.gaps([PURGED])):
+            state = "incomplete"
+        return Purge(events, last_index, state)
+
+    async def remains(self, purge: Purge) -> list[Messages | Leftover]:
+        """Return the records from which `queues.archive.purged_queue.rebuild` restores a purged queue.
+
+        Reading may find damage, so get the purge's state again afterwards. Also compare the number of rebuilt messages
+        with `Purge.messages`: a node with a smaller budget for purges supplies none.
+        """
+        first, numbers = purge.events[0], {event.queue_number for event in purge.events}
+        low, high = (first.index - 1, AFTER_ENTRY), ((purge.last_index or self.whole.last) + 1, 0)
+        query = Query(self._queue, (PURGED, REMAINS), low, high, newest_first=False, limit=2000, whole_records=True)
+        found: list[Messages | Leftover] = []
+        async for item in self.items(query):
+            record = decode_messages(item.record) if item.kind == PURGED else _decode_leftover(item.record)
+            if record.queue_number in numbers if isinstance(record, Messages) else record.purge_id == first.purge_id:
+                found.append(record)
+        return found
+
+
+async def answer_peer(node: Node, archive: Archive | None, name: str, data: bytes) -> bytes:
+    """Handle a request of another node's `ArchiveReader`. Raises ReplicaError."""
+    if archive is None or not archive.enabled:
+        raise ChangeRefused("this node has no archive")
+    if name == COVERAGE_CALL:
+        with suppress(ReplicaError):
+            if node.replica.stale().index < msgspec.msgpack.decode(data, type=int):
+                await node.replica.read()
+        return _encode(await archive.coverage())
+    return _encode(await archive.query(msgspec.msgpack.decode(data, type=Query)))

@@ -1,0 +1,25 @@
+"""The model of the commands that choose what the archive keeps of a queue, and that erase it."""
+
+from __future__ import annotations
+
+from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
+from raftq.chaos.simulation.reference.queue_model.partitions import is_partition
+from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY, UNKNOWN_QUEUE
+from raftq.queues.commands import ForgetArchive, SetArchiveMode
+from raftq.queues.replies import ArchiveChanged, Refused, Reply
+from raftq.replication.state_machine import Meta
+
+
+def change_archive(model: ModelState, meta: Meta, command: SetArchiveMode | ForgetArchive) -> Reply:
+    key = command.queue
+    if model.version < command.since:
+        return TOO_EARLY
+    if is_partition(model, key):
+        return Refused("partition")
+    if isinstance(command, ForgetArchive):
+        model.archive_forgotten[key] = meta.index
+    elif key in model.queues or key in model.partitioned:
+        model.archive_modes[key] = command.mode
+    else:
+        return UNKNOWN_QUEUE
+    return ArchiveChanged()

@@ -1,0 +1,250 @@
+"""The archive of a running node: buffers the records of applied entries, and writes and reads them in two threads.
+
+The event loop never waits for a file. If the writer lags or fails, records are dropped, and the files show a gap.
+
+Records are synced before each checkpoint. After a crash, the node applies the log again from its checkpoint, and so
+produces the later records again. A checkpoint waits for the archive only briefly.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import time
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import structlog
+
+from raftq.api.interfaces import ArchiveUsage
+from raftq.node.archive.scan import Scanner
+from raftq.node.archive.store import RECORD_BYTES, Batch, Budget, Store, stream_of
+from raftq.queues.archive.queries import Query, Result, Span
+from raftq.queues.archive.records import EVENTS, FINISHED, PURGED, Cleared, Leftover, Messages, Record, Series
+from raftq.queues.features.archive_options import ArchiveOptions, Forgotten
+from raftq.storage import checkpoint, damaged_files
+from raftq.storage.checkpoint import Checkpoint
+from raftq.storage.environment import Environment
+from raftq.storage.writer_thread import Done, Writer
+
+_log = structlog.get_logger("raftq.archive")
+
+FOLDER: Final = "archive"
+#: Buffered records go to the writer at this size, and are dropped while the writer is behind by `_BACKLOG_BYTES_MAX`.
+_BATCH_BYTES: Final = 2 << 20
+_BACKLOG_BYTES_MAX: Final = 64 << 20
+#: How long a checkpoint, a query and the end of the node wait for the writer.
+_CHECKPOINT_WAIT_SECONDS, _QUERY_WAIT_SECONDS, _CLOSE_WAIT_SECONDS = 0.5, 1.0, 5.0
+#: Interval at which an idle node removes old files and checks its free disk space.
+_MAINTENANCE_SECONDS: Final = 2.0
+_WARNING_SECONDS: Final = 600.0
+#: The share of the budget for purges that one purge may take. The rest is for the records around its messages.
+_PURGE_SHARE: Final = 0.75
+
+
+class Archive:
+    """Implements `queues.archive.recorder.Sink` and `api.interfaces.Archive`. Call its methods in the event loop."""
+
+    def __init__(
+        self, data: Path, budget: Budget, free_bytes: Callable[[], int], wall: Callable[[], float] = time.time
+    ) -> None:
+        """Read the summaries of the files in the data folder. If the archive is off, delete the files instead."""
+        self._data, self._budget = data, budget
+        self.enabled = budget.seconds > 0
+        self.keep_seconds = budget.seconds
+        self.purge_bytes_max = int(budget.purged_bytes * _PURGE_SHARE)
+        self.options: ArchiveOptions | None = None
+        if not self.enabled and (data / FOLDER).exists():
+            _log.warning("archive_seconds is 0, so the archive of this node is deleted")
+            shutil.rmtree(data / FOLDER, ignore_errors=True)
+        self._store = Store(data / FOLDER, budget, free_bytes, wall)
+        self.scanner = Scanner(self._store)
+        self._writer = ThreadPoolExecutor(1, "raftq-archive")
+        self._reader = ThreadPoolExecutor(1, "raftq-archive-reader")
+        self.purges: dict[int, tuple[str, Cleared] | None] = self._load_purges()
+        #: The buffered records, their size and the streams that lack records. They are of the entries after `_after`,
+        #: up to `_last`. Both are (index, wall time).
+        self._records: list[tuple[Series, Record]] = []
+        self._bytes = 0
+        self._lost: set[int] = set()
+        self._after = self._last = (0, 0)
+        #: Bytes handed to the writer and bytes that it has finished. Each is changed by one thread only.
+        self._submitted_bytes = self._finished_bytes = 0
+        self._last_task: Future[None] | None = None
+        #: The forgotten queues as of the last erasure.
+        self._erased: Mapping[str, Forgotten] = {}
+        self._has_unsynced_data = self._is_closed = False
+        self._warned_at = float("-inf")
+        self.lost_entries = 0
+
+    def _load_purges(self) -> dict[int, tuple[str, Cleared] | None]:
+        """Return the recorded purges, because the node may have stopped before it had removed their leftovers."""
+        purges: dict[int, tuple[str, Cleared] | None] = {}
+        decode = msgspec.msgpack.Decoder(list[Cleared]).decode
+        for segment in self._store.segments[PURGED]:
+            with suppress(OSError), segment.path.open("rb") as file:
+                for series in [series for series in segment.summaries if series.kind == EVENTS]:
+                    for chunk in segment.chunks_of(series, file.fileno()):
+                        for event in decode(segment.read(series, chunk, file.fileno()) or b"\x90"):
+                            if event.queue is not None:
+                                purge = series.queue, msgspec.structs.replace(event, queue=None, definition=None)
+                                purges[event.queue_number] = purge
+                                if event.kind == "queue-deleted":
+                                    purges[-event.queue.ids_number] = purge
+            segment.drop_chunks()
+        return purges
+
+    # Writing
+
+    def add(self, after: tuple[int, int], entry: tuple[int, int], found: list[tuple[Series, Record]]) -> None:
+        # `after` differs if the node has started, loaded a snapshot, or gone back to a checkpoint.
+        if after != self._last or self._bytes >= _BATCH_BYTES:
+            self.flush()
+            self._after = after
+        self._last = entry
+        if found:
+            self._records += found
+            for _, record in found:
+                if type(record) is Messages:
+                    self._bytes += RECORD_BYTES + len(record.block)
+                else:
+                    self._bytes += RECORD_BYTES + (len(record.value) if type(record) is Leftover else 0)
+
+    def lose(self, kind: int) -> None:
+        self._lost.add(stream_of(kind))
+
+    def flush(self, *, sync: bool = False) -> Future[None] | None:
+        """Hand the buffered records to the writer. Return its latest task, if there is any."""
+        forgotten = self._erased if self.options is None else self.options.forgotten
+        batch, size = None, self._bytes
+        if self._after != self._last:
+            batch = Batch(Span(*self._after, *self._last), self._records, self._lost)
+            self._records, self._bytes, self._lost, self._after = [], 0, set(), self._last
+            if self._submitted_bytes - self._finished_bytes > _BACKLOG_BYTES_MAX:
+                self.lost_entries += batch.span.last - batch.span.after
+                self._warn("the disk is too slow")
+                return None
+        needs_erasure = forgotten is not self._erased and bool(forgotten)
+        if not self._is_closed and (batch is not None or needs_erasure or (sync and self.enabled)):
+            size += 1024  # so that a writer that hangs cannot collect empty tasks without bound
+            self._submitted_bytes += size
+            self._last_task = self._writer.submit(self._write, batch, size, forgotten, sync)
+        return self._last_task
+
+    def _write(self, batch: Batch | None, size: int, forgotten: Mapping[str, Forgotten], sync: bool) -> None:
+        """Runs in the writer thread."""
+        if batch is not None:
+            is_whole = not batch.lost
+            for stream in (FINISHED, PURGED):
+                if not self._attempt(self._store.write, batch, stream, forgotten):
+                    is_whole = False
+                    self._attempt(self._store.close, stream)
+            self.lost_entries += 0 if is_whole else batch.span.last - batch.span.after
+            self._has_unsynced_data = True
+        if forgotten is not self._erased and self._attempt(self._erase, forgotten):
+            self._erased = forgotten
+        if self.enabled:
+            self._attempt(self._store.make_room)
+        if sync and self._has_unsynced_data:
+            self._has_unsynced_data = not self._attempt(self._store.sync)
+        self._finished_bytes += size
+
+    def _erase(self, forgotten: Mapping[str, Forgotten]) -> None:
+        self._store.erase(forgotten)
+        self._store.sync()
+        newest_ms = max([record.wall_ms for record in forgotten.values()], default=0)
+        for files in damaged_files.kept(self._data):
+            if files.moved_ms <= newest_ms:
+                damaged_files.remove(files)
+
+    def _attempt(self, action: Callable[..., object], *arguments: object) -> bool:
+        """Return whether the action succeeded. No error of the archive may stop the node."""
+        try:
+            action(*arguments)
+        except OSError as error:
+            self._warn(str(error))
+        except Exception as error:
+            self._warn("internal error: please report it", error)
+        else:
+            return True
+        return False
+
+    def _warn(self, cause: str, error: Exception | None = None) -> None:
+        if time.monotonic() - self._warned_at >= _WARNING_SECONDS:
+            self._warned_at = time.monotonic()
+            _log.warning("the archive of this node has a gap", cause=cause, exc_info=error)
+
+    def table_writer(self, environment: Environment) -> Writer[Checkpoint]:
+        """Return a writer of checkpoints that syncs the archive first. See `Dependencies.table_writer`."""
+        return _CheckpointWriter(environment, self)
+
+    def before_checkpoint(self) -> Future[None] | None:
+        """Start to sync the records so far. Return the task to wait for, or None if the writer is too far behind."""
+        is_behind = self._submitted_bytes - self._finished_bytes > _BACKLOG_BYTES_MAX // 2
+        task = self.flush(sync=True)
+        return None if is_behind else task
+
+    async def maintain(self) -> None:
+        """Remove old files, also while no entries are applied. Runs until it is cancelled."""
+        while True:
+            await asyncio.sleep(_MAINTENANCE_SECONDS)
+            if self._last_task is None or self._last_task.done():
+                self.flush(sync=True)
+
+    async def close(self) -> None:
+        self.flush(sync=True)
+        self._is_closed = True
+        tasks = [self._writer.submit(self._attempt, self._store.close, stream) for stream in (FINISHED, PURGED)]
+        await asyncio.wait([asyncio.wrap_future(task) for task in tasks], timeout=_CLOSE_WAIT_SECONDS)
+        self._writer.shutdown(wait=False)
+        self._reader.shutdown(wait=False, cancel_futures=True)
+
+    # Reading. The methods are documented in `api.interfaces.Archive`.
+
+    async def coverage(self) -> dict[int, list[Span]]:
+        task = self.flush()
+        if task is not None and not task.done():
+            await asyncio.wait([asyncio.wrap_future(task)], timeout=_QUERY_WAIT_SECONDS)
+        return {stream: self._store.coverage(stream) for stream in (FINISHED, PURGED)}
+
+    async def query(self, query: Query) -> Result:
+        return await asyncio.get_running_loop().run_in_executor(self._reader, self.scanner.run, query)
+
+    async def usage(self) -> ArchiveUsage:
+        return await asyncio.get_running_loop().run_in_executor(self._reader, self._usage)
+
+    def _usage(self) -> ArchiveUsage:
+        queues: dict[str, tuple[int, int]] = {}
+        for segment in (*self._store.segments[FINISHED], *self._store.segments[PURGED]):
+            for (_, queue), summary in segment.summaries.copy().items():
+                messages, size = queues.get(queue, (0, 0))
+                queues[queue] = messages + summary.messages, size + summary.size
+        budget = self._budget
+        return ArchiveUsage(self.size(FINISHED), budget.finished_bytes, self.size(PURGED), budget.purged_bytes, queues)
+
+    def size(self, stream: int) -> int:
+        return self._store.size(stream)
+
+    def gap_count(self) -> int:
+        """Return the number of holes between the oldest and the newest entry that this node has archived."""
+        return max(len(self._store.coverage(FINISHED)), len(self._store.coverage(PURGED)), 1) - 1
+
+
+class _CheckpointWriter(Writer[Checkpoint]):
+    def __init__(self, environment: Environment, archive: Archive) -> None:
+        self._environment, self._archive = environment, archive
+        self._archive_task: Future[None] | None = None
+        super().__init__(environment.folder, self._write_checkpoint, "raftq-tables")
+
+    def submit(self, data: Checkpoint, done: Done) -> None:
+        self._archive_task = self._archive.before_checkpoint()
+        super().submit(data, done)
+
+    def _write_checkpoint(self, data: Checkpoint) -> None:
+        if self._archive_task is not None:
+            wait([self._archive_task], _CHECKPOINT_WAIT_SECONDS)
+        checkpoint.write(self._environment, data)

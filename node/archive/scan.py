@@ -1,0 +1,143 @@
+"""Answers one query from the archive files of this node. It blocks, so run it in a thread.
+
+The summaries of the files say which of them can have a match. So the latest page of a queue costs the same however
+large the archive is. A search reads a bounded amount, and returns a cursor.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from collections.abc import Iterator
+from heapq import merge
+from itertools import groupby
+from operator import attrgetter, itemgetter
+from typing import Final
+
+import msgspec
+
+from raftq.node.archive.segment import Chunk, Segment, Summary
+from raftq.node.archive.store import Store, stream_of
+from raftq.queues.archive import queries
+from raftq.queues.archive.queries import AFTER_ENTRY, Item, Position, Query, Result, position_number
+from raftq.queues.archive.records import RECORD_TYPES, Messages, Series
+
+#: A query ends with a cursor after this much work, counted in bytes read, or when its items have `_RESULT_BYTES`.
+_WORK_MAX: Final = 32 << 20
+_RESULT_BYTES: Final = 2 << 20
+#: The work of reading a chunk or the head of a chunk, and of testing one message.
+_CHUNK_WORK, _MESSAGE_WORK = 2048, 1024
+#: Number of full files whose lists of chunks stay in memory.
+_CACHED_SEGMENTS: Final = 6
+
+_DECODERS: Final = {kind: msgspec.msgpack.Decoder(list[record]).decode for kind, record in RECORD_TYPES.items()}  # type: ignore[valid-type]
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class _Unreadable(Exception):
+    """Records that the query needs are damaged."""
+
+
+class Scanner:
+    """Use it from one thread at a time."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._cached: deque[Segment] = deque()
+        #: The work of the latest query.
+        self.work = 0
+
+    def run(self, query: Query) -> Result:
+        self.work = 0
+        try:
+            result = self._collect(query)
+        except _Unreadable:
+            return Result(is_unreadable=True)
+        # Check the coverage last, because the writer may remove files at any time.
+        has_holes = any(queries.missing(query.entries, self._store.coverage(stream)) for stream in query.streams)
+        return Result(is_unreadable=True) if has_holes else result
+
+    def _collect(self, query: Query) -> Result:
+        result, size = Result(), 0
+        series = [self._items(query, Series(kind, query.queue)) for kind in query.kinds]
+        for position, item in merge(*series, key=itemgetter(0), reverse=query.newest_first):
+            if item is not None:
+                result.items.append(item)
+                size += len(item.record)
+            is_done = len(result.items) >= query.limit or size >= _RESULT_BYTES or self.work >= _WORK_MAX
+            if is_done and query.low < position < query.high:
+                result.cursor = position
+                break
+        return result
+
+    def _items(self, query: Query, series: Series) -> Iterator[tuple[Position, Item | None]]:
+        """Yield the matching items in the query's order. After each chunk, yield a position without an item."""
+        step = -1 if query.newest_first else 1
+        for segment in self._store.segments[stream_of(series.kind)][::step]:
+            summary = segment.summaries.get(series)
+            if summary is None or not _may_match(query, summary):
+                continue
+            for chunk, payload in self._payloads(query, series, segment, step):
+                lowered = payload.lower() if query.texts else b""
+                if not query.texts or any(text in lowered for text in query.texts):
+                    yield from self._matches(query, series.kind, payload, step)
+                yield (chunk.first_index, 0) if query.newest_first else (chunk.last_index, AFTER_ENTRY - 1), None
+
+    def _payloads(self, query: Query, series: Series, segment: Segment, step: int) -> Iterator[tuple[Chunk, bytes]]:
+        try:
+            file = os.open(segment.path, os.O_RDONLY)
+            try:
+                for chunk in self._chunks(series, segment, file)[::step]:
+                    if _may_match(query, chunk):
+                        self.work += _CHUNK_WORK + chunk.size
+                        if (payload := segment.read(series, chunk, file)) is None:
+                            raise _Unreadable
+                        yield chunk, payload
+            finally:
+                os.close(file)
+        except OSError as error:
+            segment.damaged.append(segment.span)
+            raise _Unreadable from error
+
+    def _chunks(self, series: Series, segment: Segment, file: int) -> list[Chunk]:
+        was_cached = segment.chunks is not None
+        chunks = segment.chunks_of(series, file)
+        if not was_cached:
+            self.work += _CHUNK_WORK * sum(map(len, (segment.chunks or {}).values()))
+            self._cached.append(segment)
+            if len(self._cached) > _CACHED_SEGMENTS:
+                self._cached.popleft().drop_chunks()
+        return chunks
+
+    def _matches(self, query: Query, kind: int, payload: bytes, step: int) -> Iterator[tuple[Position, Item]]:
+        numbered = [
+            item for _, entry in groupby(_DECODERS[kind](payload), attrgetter("index")) for item in enumerate(entry)
+        ]
+        for number, record in numbered[::step]:
+            if (
+                not query.since_ms <= record.at_ms <= query.until_ms
+                or not query.low[0] <= record.index <= query.high[0]
+            ):
+                continue
+            first = position_number(kind, number, 0)
+            if query.whole_records:
+                if query.low < (position := (record.index, first)) < query.high:
+                    yield position, Item(position, kind, _encode(record))
+                continue
+            assert isinstance(record, Messages)
+            start = max(query.low[1] + 1 - first, 0) if record.index == query.low[0] else 0
+            end = min(query.high[1] - first, record.count) if record.index == query.high[0] else record.count
+            self.work += _MESSAGE_WORK * (max(end - start, 0) if query.texts else 1)
+            for offset, message in queries.matching(query, record, range(start, end)[::step]):
+                position = record.index, first + offset
+                yield position, Item(position, kind, _encode(message))
+
+
+def _may_match(query: Query, ranges: Summary | Chunk) -> bool:
+    return (
+        query.low < (ranges.last_index, AFTER_ENTRY - 1)
+        and (ranges.first_index, 0) < query.high
+        and query.since_ms <= ranges.last_ms
+        and ranges.first_ms <= query.until_ms
+        and (query.message is None or ranges.first_number <= query.message[2] <= ranges.last_number)
+    )

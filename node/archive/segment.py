@@ -1,0 +1,285 @@
+"""One file of the archive: a header, and then chunks. A chunk has records of one series, from whole log entries.
+
+The header says which log entries the file covers without a gap, and how long the file is. It is rewritten before each
+sync. So a file that lost its end, by a power cut or otherwise, is known to cover less. Headers and chunks have
+checksums. A full file gets a summary file next to it, so that a starting node need not read it.
+
+One thread changes a segment, and others may read it meanwhile.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+from xxhash import xxh3_64_digest, xxh3_64_intdigest
+
+from raftq.queues.archive.queries import Span
+from raftq.queues.archive.records import Series
+from raftq.storage import fsync
+
+SUFFIX: Final = ".archive"
+_SUMMARY_SUFFIX: Final = ".summary"
+_MAGIC: Final = b"raftqAR1"
+_CHECKSUM_BYTES: Final = 8
+#: Magic, the fields of `Span`, and the length of the file.
+_HEADER: Final = struct.Struct("<8s5Q")
+HEADER_BYTES: Final = _HEADER.size + _CHECKSUM_BYTES
+#: Kind, length of the queue key, and the fields of `Chunk` from `size` on. The queue key and a checksum follow.
+_CHUNK: Final = struct.Struct("<BH2I9Q")
+_CHUNK_HEAD_BYTES_MAX: Final = 1024
+#: Stored as the kind of a chunk whose records were overwritten with zeros.
+_ERASED: Final = 0xFF
+
+
+class Chunk(NamedTuple):
+    #: Where the chunk begins in its file.
+    offset: int
+    #: Size of the encoded records, and the number of messages in them.
+    size: int
+    messages: int
+    checksum: int
+    #: The inclusive ranges of the records' log indexes, wall times and sequence numbers.
+    first_index: int
+    last_index: int
+    first_ms: int
+    last_ms: int
+    first_number: int
+    last_number: int
+    #: The log entry up to which the file is complete if it ends after this chunk, and that entry's wall time.
+    complete_index: int
+    complete_ms: int
+
+
+class Summary(msgspec.Struct, array_like=True, gc=False, frozen=True):
+    """The sums and ranges over all chunks of a series in one file. The fields mean the same as in `Chunk`."""
+
+    size: int
+    messages: int
+    first_index: int
+    last_index: int
+    first_ms: int
+    last_ms: int
+    first_number: int
+    last_number: int
+
+
+_decode_summaries = msgspec.msgpack.Decoder(tuple[int, list[tuple[Series, Summary]]]).decode
+
+
+def _with_checksum(data: bytes) -> bytes:
+    return data + xxh3_64_digest(data)
+
+
+def _verified(stored: bytes) -> bytes | None:
+    data = stored[:-_CHECKSUM_BYTES]
+    return data if _with_checksum(data) == stored else None
+
+
+def _chunk_head(kind: int, queue: str, chunk: Chunk) -> bytes:
+    key = queue.encode()
+    return _with_checksum(_CHUNK.pack(kind, len(key), *chunk[1:]) + key)
+
+
+def _head_bytes(series: Series) -> int:
+    return _CHUNK.size + len(series.queue.encode()) + _CHECKSUM_BYTES
+
+
+def _write_all(file: int, data: bytes, offset: int) -> None:
+    view = memoryview(data)
+    while view:
+        written = os.pwrite(file, view, offset)
+        view, offset = view[written:], offset + written
+
+
+class Segment:
+    def __init__(self, path: Path, span: Span, size: int = HEADER_BYTES) -> None:
+        self.path, self.span, self.size = path, span, size
+        self.summaries: dict[Series, Summary] = {}
+        #: The entries whose records could not be read.
+        self.damaged: list[Span] = []
+        #: The chunks of each series. None for a full file, until `chunks_of` needs them.
+        self.chunks: dict[Series, list[Chunk]] | None = {}
+        #: The open file, while chunks are appended.
+        self.file: int | None = None
+        #: Keeps a reader from replacing `chunks` while the writer opens the file again.
+        self._lock = threading.Lock()
+
+    @classmethod
+    def create(cls, path: Path, after: int, after_ms: int) -> Segment:
+        segment = cls(path, Span(after, after_ms, after, after_ms))
+        path.with_suffix(_SUMMARY_SUFFIX).unlink(missing_ok=True)
+        segment.file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
+        try:
+            segment._write_header()
+        except OSError:
+            segment.delete()
+            raise
+        return segment
+
+    @classmethod
+    def load(cls, path: Path) -> Segment | None:
+        """Read a file's header and summary. Return None if the header is damaged. Raises OSError."""
+        with path.open("rb") as file:
+            header = _verified(file.read(HEADER_BYTES))
+        if header is None or len(header) != _HEADER.size or not header.startswith(_MAGIC):
+            return None
+        _, *span, size = _HEADER.unpack(header)
+        segment = cls(path, Span(*span), size)
+        with suppress(OSError, msgspec.DecodeError):
+            summarized, summaries = _decode_summaries(_verified(path.with_suffix(_SUMMARY_SUFFIX).read_bytes()) or b"")
+            if summarized == size == path.stat().st_size:
+                segment.summaries, segment.chunks = dict(summaries), None
+                return segment
+        segment.truncate(*segment.span[2:])
+        segment.close()
+        return segment
+
+    def _walk(self, file: int) -> Iterator[tuple[Series, Chunk, int]]:
+        """Yield each chunk with the offset of its end, up to the first chunk that is incomplete or has a bad head."""
+        offset, size = HEADER_BYTES, min(self.size, os.fstat(file).st_size)
+        while offset < size and len(data := os.pread(file, _CHUNK_HEAD_BYTES_MAX, offset)) >= _CHUNK.size:
+            kind, key_bytes, *fields = _CHUNK.unpack_from(data)
+            chunk, head = Chunk(offset, *fields), _verified(data[: _CHUNK.size + key_bytes + _CHECKSUM_BYTES])
+            if head is None or (offset := offset + len(head) + _CHECKSUM_BYTES + chunk.size) > size:
+                return
+            yield Series(kind, head[_CHUNK.size :].decode()), chunk, offset
+
+    def truncate(self, index: int, wall_ms: int) -> None:
+        """Cut the file after this log entry. Cut it earlier if it is damaged, or if an append spans the entry."""
+        with self._lock:
+            if self.file is None:
+                self.file = os.open(self.path, os.O_RDWR)
+        self.path.with_suffix(_SUMMARY_SUFFIX).unlink(missing_ok=True)
+        found = list(self._walk(self.file))
+        is_intact = (found[-1][2] if found else HEADER_BYTES) == self.size
+        kept, size, complete = 0, HEADER_BYTES, self.span[:2]
+        for number, (_, chunk, end) in enumerate(found, 1):
+            if chunk.complete_index <= index:
+                complete = chunk.complete_index, chunk.complete_ms
+                if chunk.complete_index >= chunk.last_index:  # the last chunk of an append
+                    kept, size = number, end
+        if is_intact and all(chunk.first_index > index for _, chunk, _ in found[kept:]):
+            complete = index, wall_ms
+        rebuilt = Segment(self.path, self.span)  # readers must not see lists that are half filled
+        for series, chunk, _ in found[:kept]:
+            rebuilt._index(series, chunk)
+        self.span = Span(*self.span[:2], *complete)
+        self.size, self.summaries, self.chunks = size, rebuilt.summaries, rebuilt.chunks
+        self.damaged = [span for span in self.damaged if span.after < complete[0]]
+        self._write_header()
+        os.ftruncate(self.file, size)
+
+    def _write_header(self) -> None:
+        assert self.file is not None
+        _write_all(self.file, _with_checksum(_HEADER.pack(_MAGIC, *self.span, self.size)), 0)
+
+    def append(self, chunks: list[tuple[Series, Chunk, bytes]], index: int, wall_ms: int) -> None:
+        """Append the chunks of the log entries up to `index`. Their offsets and checksums are set here."""
+        assert self.file is not None
+        parts, placed, offset = [], [], self.size
+        for number, (series, draft, payload) in enumerate(chunks, 1):
+            complete = (index, wall_ms) if number == len(chunks) else self.span[2:]
+            chunk = Chunk(offset, len(payload), draft.messages, xxh3_64_intdigest(payload), *draft[4:10], *complete)
+            parts += _chunk_head(*series, chunk), payload
+            placed.append((series, chunk))
+            offset += len(parts[-2]) + len(payload)
+        _write_all(self.file, b"".join(parts), self.size)
+        self.size = offset
+        for series, chunk in placed:
+            self._index(series, chunk)
+        self.span = Span(*self.span[:2], index, wall_ms)
+
+    def _index(self, series: Series, chunk: Chunk) -> None:
+        assert self.chunks is not None
+        if series.kind == _ERASED:
+            return
+        self.chunks.setdefault(series, []).append(chunk)
+        known = self.summaries.get(series) or Summary(0, 0, *chunk[4:10])
+        self.summaries[series] = Summary(
+            known.size + chunk.size,
+            known.messages + chunk.messages,
+            known.first_index,
+            chunk.last_index,
+            min(known.first_ms, chunk.first_ms),
+            max(known.last_ms, chunk.last_ms),
+            min(known.first_number, chunk.first_number),
+            max(known.last_number, chunk.last_number),
+        )
+
+    def sync(self) -> None:
+        if self.file is not None:
+            self._write_header()
+            fsync.sync_data(self.file)
+
+    def close(self) -> None:
+        """Sync and close the file, and write its summary."""
+        if self.file is None:
+            return
+        try:
+            self.sync()
+        finally:
+            os.close(self.file)
+            self.file = self.chunks = None
+        summary = _with_checksum(msgspec.msgpack.encode((self.size, list(self.summaries.items()))))
+        with suppress(OSError):  # without a summary, the file is read at the next start
+            self.path.with_suffix(_SUMMARY_SUFFIX).touch(0o600)
+            self.path.with_suffix(_SUMMARY_SUFFIX).write_bytes(summary)
+
+    def delete(self) -> None:
+        if self.file is not None:
+            os.close(self.file)
+            self.file = None
+        self.path.with_suffix(_SUMMARY_SUFFIX).unlink(missing_ok=True)
+        self.path.unlink(missing_ok=True)
+
+    def drop_chunks(self) -> None:
+        """Free the lists of chunks, unless the file is being written."""
+        with self._lock:
+            if self.file is None:
+                self.chunks = None
+
+    def chunks_of(self, series: Series, file: int) -> list[Chunk]:
+        """Return the readable chunks of a series. If the file has unreadable chunks, note the damage."""
+        chunks = self.chunks
+        if chunks is None:
+            chunks, end, complete = {}, HEADER_BYTES, self.span[:2]
+            for found, chunk, end in self._walk(file):  # noqa: B007 - the last value is used below
+                chunks.setdefault(found, []).append(chunk)
+                complete = chunk.complete_index, chunk.complete_ms
+            with self._lock:
+                if self.file is None:
+                    self.chunks = chunks
+            if end != self.size and (lost := Span(*complete, *self.span[2:])) not in self.damaged:
+                self.damaged.append(lost)
+        return chunks.get(series, [])
+
+    def read(self, series: Series, chunk: Chunk, file: int) -> bytes | None:
+        """Return the encoded records of a chunk. Return None, and note the damage, if they fail their checksum."""
+        payload = os.pread(file, chunk.size, chunk.offset + _head_bytes(series))
+        if xxh3_64_intdigest(payload) == chunk.checksum:
+            return payload
+        self.damaged.append(Span(chunk.first_index - 1, chunk.first_ms, chunk.last_index, chunk.last_ms))
+        return None
+
+    def erase(self, forgotten: dict[str, int]) -> None:
+        """Overwrite each chunk of these queues that begins at or before the queue's log index, in place."""
+        was_closed = self.file is None
+        self.truncate(*self.span[2:])  # also removes what follows a damaged head, which could not be searched
+        assert self.file is not None
+        for series, chunk, end in self._walk(self.file):
+            if series.kind != _ERASED and chunk.first_index <= forgotten.get(series.queue, 0):
+                _write_all(self.file, bytes(chunk.size), end - chunk.size)
+        self.sync()  # a chunk is marked as erased only once its zeros are on disk
+        for series, chunk, _ in self._walk(self.file):
+            if chunk.first_index <= forgotten.get(series.queue, 0):
+                _write_all(self.file, _chunk_head(_ERASED, series.queue, chunk), chunk.offset)
+        self.truncate(*self.span[2:])
+        if was_closed:
+            self.close()

@@ -1,0 +1,215 @@
+"""The folder of archive files: appends records, and removes the oldest files by age, by size and for the disk reserve.
+
+There are two streams of files, each with its own budget: finished messages, and purges. So acks cannot evict a purge.
+Only the archive's writer thread calls the methods that change files.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import count
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+import structlog
+
+from raftq.node.archive.segment import SUFFIX, Chunk, Segment
+from raftq.queues.archive.queries import Span, without
+from raftq.queues.archive.records import FINISHED, PURGED, Messages, Record, Series
+from raftq.queues.features.archive_options import Forgotten
+from raftq.storage import fsync
+
+_log = structlog.get_logger("raftq.archive")
+
+_STREAM_NAMES: Final = {FINISHED: "finished", PURGED: "purged"}
+#: A file is full at this share of its stream's budget, in bytes or in time, and at the latest at the maximum size.
+_SEGMENTS_MIN: Final = 16
+_SEGMENT_BYTES_MAX: Final = 16 << 20
+#: Each file counts as at least this large, which bounds the number of files.
+_SEGMENT_BYTES_MIN: Final = 4096
+#: A chunk ends with the log entry at which it reaches this size, since a query reads whole chunks.
+_CHUNK_BYTES: Final = 128 << 10
+#: Estimated size of a record without its messages.
+RECORD_BYTES: Final = 64
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class Budget(NamedTuple):
+    seconds: float
+    finished_bytes: int
+    purged_bytes: int
+    #: The archive gives up files and records to leave this much of the disk free.
+    free_bytes_min: int
+
+
+@dataclass
+class Batch:
+    """The records of consecutive log entries."""
+
+    span: Span
+    records: list[tuple[Series, Record]]
+    #: The streams for which the records are incomplete.
+    lost: set[int] = field(default_factory=set)
+
+
+def stream_of(kind: int) -> int:
+    return FINISHED if kind == FINISHED else PURGED
+
+
+class Store:
+    def __init__(self, folder: Path, budget: Budget, free_bytes: Callable[[], int], wall: Callable[[], float]) -> None:
+        self._folder, self._budget, self._free_bytes, self._wall = folder, budget, free_bytes, wall
+        self._bytes_max = {FINISHED: budget.finished_bytes, PURGED: budget.purged_bytes}
+        #: The files of each stream, the oldest first. A list is replaced and never modified, for the reading threads.
+        self.segments: dict[int, list[Segment]] = {stream: self._load(name) for stream, name in _STREAM_NAMES.items()}
+
+    def _load(self, name: str) -> list[Segment]:
+        found = []
+        for path in sorted(self._folder.glob(f"{name}-*{SUFFIX}")):
+            try:
+                segment = Segment.load(path)
+                if segment is None:
+                    _log.warning("removed a damaged file of the archive", file=str(path))
+                    Segment(path, Span(0, 0, 0, 0)).delete()
+                else:
+                    found.append(segment)
+            except OSError as error:
+                _log.warning("a file of the archive cannot be read", file=str(path), error=str(error))
+        return found
+
+    def coverage(self, stream: int) -> list[Span]:
+        """Return the log entries for which this node has all records of the stream."""
+        found: list[Span] = []
+        for segment in self.segments[stream]:
+            for span in without([segment.span], segment.damaged):
+                if found and found[-1].last == span.after:
+                    found[-1] = Span(*found[-1][:2], *span[2:])
+                else:
+                    found.append(span)
+        return found
+
+    def size(self, stream: int) -> int:
+        return sum([max(segment.size, _SEGMENT_BYTES_MIN) for segment in self.segments[stream]])
+
+    def write(self, batch: Batch, stream: int, forgotten: Mapping[str, Forgotten]) -> None:
+        """Append the batch's records of one stream. Raises OSError, also if the disk has no room above its reserve."""
+        span = batch.span
+        self._rewind(stream, span.after, span.after_ms)
+        if stream in batch.lost:
+            return
+        chunks = list(_chunks(batch, stream, forgotten))
+        if not self.make_room(sum([len(payload) for _, _, payload in chunks])):
+            raise OSError("the disk is close to its reserve")
+        segments = self.segments[stream]
+        if not segments or segments[-1].span.last != span.after or self._is_full(stream, segments[-1], span):
+            self.close(stream)
+            fsync.create_folder(self._folder)
+            path = self._folder / f"{_STREAM_NAMES[stream]}-{span.after:020}{SUFFIX}"
+            segments = self.segments[stream] = [*segments, Segment.create(path, span.after, span.after_ms)]
+            fsync.sync_folder(self._folder)
+        segments[-1].append(chunks, span.last, span.last_ms)
+
+    def _is_full(self, stream: int, segment: Segment, span: Span) -> bool:
+        first_ms = min([summary.first_ms for summary in segment.summaries.values()], default=span.last_ms)
+        return (
+            segment.file is None
+            or segment.size >= min(self._bytes_max[stream] // _SEGMENTS_MIN, _SEGMENT_BYTES_MAX)
+            or span.last_ms - first_ms >= 1000 * self._budget.seconds / _SEGMENTS_MIN
+        )
+
+    def _rewind(self, stream: int, index: int, wall_ms: int) -> None:
+        """Drop what follows the log entry `index`.
+
+        The node applies those entries again after a restart. In a restored cluster, they will be other entries.
+        """
+        while (segments := self.segments[stream]) and segments[-1].span.after >= index:
+            self.segments[stream] = segments[:-1]
+            segments[-1].delete()
+        if segments and segments[-1].span.last > index:
+            segments[-1].truncate(index, wall_ms)
+
+    def make_room(self, size: int = 0) -> bool:
+        """Remove the files that exceed a budget. Return whether the disk then has room for `size` more bytes."""
+        oldest_ms = 1000 * (self._wall() - self._budget.seconds)
+        for stream in _STREAM_NAMES:
+            while (segments := self.segments[stream]) and (
+                _newest_ms(segments[0]) < oldest_ms or self.size(stream) > self._bytes_max[stream]
+            ):
+                self._remove_oldest(stream)
+        while self._free_bytes() - size < self._budget.free_bytes_min:
+            stream = FINISHED if self.segments[FINISHED] else PURGED
+            if not self.segments[stream]:
+                return False
+            self._remove_oldest(stream)
+        return True
+
+    def _remove_oldest(self, stream: int) -> None:
+        oldest, *self.segments[stream] = self.segments[stream]
+        oldest.delete()
+
+    def erase(self, forgotten: Mapping[str, Forgotten]) -> None:
+        """Erase the records of forgotten queues. A file that cannot be changed is deleted. Raises OSError."""
+        for stream in _STREAM_NAMES:
+            for segment in self.segments[stream]:
+                indexes = {
+                    queue: forgotten[queue].index
+                    for (_, queue), summary in segment.summaries.items()
+                    if queue in forgotten and summary.first_index <= forgotten[queue].index
+                }
+                try:
+                    if indexes:
+                        segment.erase(indexes)
+                except OSError:
+                    segment.delete()
+                    self.segments[stream] = [other for other in self.segments[stream] if other is not segment]
+
+    def sync(self) -> None:
+        for segments in self.segments.values():
+            if segments:
+                segments[-1].sync()
+
+    def close(self, stream: int) -> None:
+        """Close the stream's newest file. The next write begins a new file."""
+        if self.segments[stream]:
+            self.segments[stream][-1].close()
+
+
+def _newest_ms(segment: Segment) -> int:
+    return max([summary.last_ms for summary in segment.summaries.values()], default=segment.span.last_ms)
+
+
+def _chunks(batch: Batch, stream: int, forgotten: Mapping[str, Forgotten]) -> Iterator[tuple[Series, Chunk, bytes]]:
+    """Group the records of one stream into chunks, without the records of forgotten queues."""
+    by_series: dict[Series, list[Record]] = {}
+    for series, record in batch.records:
+        if series in by_series:
+            by_series[series].append(record)
+        elif stream_of(series.kind) == stream:
+            by_series[series] = [record]
+    for series, found in by_series.items():
+        kept = found
+        if (limit := forgotten.get(series.queue)) is not None:
+            # The remains of an earlier purge may be recorded after the entry that forgets them.
+            first_ms = 0 if series.kind == FINISHED else limit.wall_ms + 1
+            kept = [item for item in found if item.index > limit.index and item.at_ms >= first_ms]
+        start = size = 0
+        for end, record in zip(count(1), kept):
+            size += RECORD_BYTES + len(record.block) if type(record) is Messages else RECORD_BYTES
+            if end == len(kept) or (size >= _CHUNK_BYTES and kept[end].index != record.index):
+                yield series, _describe(kept[start:end]), _encode(kept[start:end])
+                start, size = end, 0
+
+
+def _describe(found: list[Record]) -> Chunk:
+    """Return the counts and ranges of a chunk. `Segment.append` sets the other fields."""
+    messages = [record for record in found if type(record) is Messages]
+    times = [record.at_ms for record in found]
+    total = sum([record.count for record in messages])
+    if messages and messages[0].table:
+        total -= sum([int.from_bytes(record.removed).bit_count() for record in messages])
+    first = min([record.first for record in messages], default=0)
+    last = max([record.first + record.count - 1 for record in messages], default=0)
+    return Chunk(0, 0, total, 0, found[0].index, found[-1].index, min(times), max(times), first, last, 0, 0)

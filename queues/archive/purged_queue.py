@@ -1,0 +1,79 @@
+"""Rebuilds a purged or deleted queue from its archived remains, as the `QueueCopy` that a restore takes.
+
+The remains are table records. They are put into tables in memory, from which the code that exports a queue from a
+backup reads them. This takes time and memory in proportion to the purge: do not call it in the event loop of a node.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Sequence
+
+from raftq.queues import keys, records
+from raftq.queues.archive.records import Cleared, Leftover, Messages
+from raftq.queues.features.partitions import PARTITIONED, PartitionedRecord
+from raftq.queues.features.queue_export import QueueCopy
+from raftq.queues.features.queue_options import OPTIONS_TABLE
+from raftq.queues.machine import Machine
+from raftq.queues.records import QueueRecord
+
+
+def rebuild(key: str, events: Sequence[Cleared], remains: Iterable[Messages | Leftover], now_ms: int) -> QueueCopy:
+    """Return the queue `key` as it was before a purge. `events` are the events that began it, one for each partition.
+
+    `now_ms` is the wall time that decides which messages have expired.
+    """
+    definition = events[0].definition
+    assert definition is not None, events[0]
+    queues = {event.queue.key: event.queue for event in events if event.queue is not None}
+    tables = {keys.CLUSTER: definition.cluster}
+    if definition.partitions is not None:
+        model, unused = next(iter(queues.values())), records.decode_cluster(definition.cluster).last_queue + 1
+        whole = PartitionedRecord(key, events[0].purge_id, definition.partitions, model.created_index)
+        tables[PARTITIONED + key.encode()] = records.encode(whole)
+        for number, name in enumerate(whole.partitions, unused):  # a purge skips the partitions that are empty
+            queues.setdefault(name, QueueRecord(name, number, model.settings, model.created_index))
+    for queue in queues.values():
+        tables[keys.name(queue.key)] = records.encode(queue.number)
+        tables[keys.queue_prefix(keys.QUEUE, queue.number)] = records.encode(queue)
+    for name in (key, *queues):
+        tables[OPTIONS_TABLE + name.encode()] = records.encode(definition.options)
+    for record in remains:
+        if isinstance(record, Leftover):
+            tables[record.key] = record.value
+            continue
+        position = record.queue_number, record.priority, record.first
+        tables[keys.position_key(record.table, *position)] = record.block
+        if record.removed:
+            tables[keys.position_key(keys.REMOVED, *position)] = record.removed
+    copy = Machine(_ReadOnlyTables(tables)).view().copy(key, now_ms)
+    assert copy is not None, key
+    return copy._replace(
+        metadata=definition.metadata,
+        subscriptions=definition.subscriptions,
+        pause=definition.pause,
+        archive_mode=definition.mode,
+    )
+
+
+class _ReadOnlyTables:
+    """Implements `state_machine.Tables` over a dictionary that never changes."""
+
+    def __init__(self, values: dict[bytes, bytes]) -> None:
+        self._values, self._keys = values, sorted(values)
+
+    def get(self, key: bytes) -> bytes | None:
+        return self._values.get(key)
+
+    def put(self, key: bytes, value: bytes) -> None:
+        raise TypeError(f"cannot write {len(value)} bytes at {key.hex()}: these tables are read-only")
+
+    def delete(self, key: bytes) -> None:
+        raise TypeError(f"cannot delete {key.hex()}: these tables are read-only")
+
+    def keys(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[bytes]:
+        indexes = range(bisect_left(self._keys, low), bisect_left(self._keys, high))
+        return (self._keys[index] for index in (reversed(indexes) if reverse else indexes))
+
+    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        return ((key, self._values[key]) for key in self.keys(low, high, reverse=reverse))

@@ -1,0 +1,349 @@
+"""Observes the state machine, and hands the messages that leave a queue to the node's archive.
+
+A purge takes constant time, so its messages cannot be recorded at once. The recorder notes the queue's definition, and
+then each leftover record just before an `Expire` command removes it.
+
+Invariants: the recorder only reads the tables, and no command depends on it. Records are handed over only after their
+log entry is complete. A bug here makes a gap in the archive, and does not stop the node.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Protocol
+
+import structlog
+from msgspec.structs import replace
+
+from raftq.queues import keys, message_format, records
+from raftq.queues.archive.records import (
+    EVENTS,
+    FINISHED,
+    PURGED,
+    REMAINS,
+    TAKEN,
+    Cleared,
+    Leftover,
+    Messages,
+    PurgeKind,
+    QueueDefinition,
+    Record,
+    Series,
+)
+from raftq.queues.blocks import BLOB_OFFSET, Block, encode_block
+from raftq.queues.expiry import RETENTION
+from raftq.queues.features.archive_options import ArchiveOptions
+from raftq.queues.features.batches.batches import BATCH, PARTS, BatchRecord, decode_batch, decode_parts
+from raftq.queues.features.groups.tables import RATE_WINDOW
+from raftq.queues.features.message_history import FINISHED_HISTORY, HISTORY, MOVED
+from raftq.queues.features.metadata import QueueMetadata
+from raftq.queues.features.partitions import Partitions
+from raftq.queues.features.pauses import Pauses
+from raftq.queues.features.queue_export import CopyReads
+from raftq.queues.features.queue_options import QueueOptions
+from raftq.queues.features.results import OUTCOME
+from raftq.queues.hooks import Feature
+from raftq.queues.invariants import OBSERVER_BUGS
+from raftq.queues.records import MessageRange, QueueRecord, WorkerLeaseRecord
+from raftq.queues.state import State
+from raftq.queues.typing_compat import override
+from raftq.replication.state_machine import Meta
+from raftq.requests import ArchiveOutcome
+
+_log = structlog.get_logger("raftq.archive")
+
+#: Leftover records that an undo does not need.
+_UNNEEDED: Final = frozenset((keys.REQUEST, keys.REMOVED, RATE_WINDOW, OUTCOME, HISTORY, MOVED, FINISHED_HISTORY))
+#: These records outlive a purge, so they are leftovers only after a deletion.
+_DEDUP_TABLES: Final = (keys.DEDUP, keys.DEDUP_FLOOR)
+_REMOVALS: Final[dict[str, ArchiveOutcome]] = {
+    "cancelled": "cancelled",
+    "deleted": "deleted",
+    "replaced": "replaced",
+    RETENTION: "expired",
+}
+_CACHED_MAX: Final = 10_000
+#: A deletion of 100,000 queues has at most this many queue numbers whose leftovers are still being removed.
+PURGES_MAX: Final = 200_000
+
+
+class Sink(Protocol):
+    """The archive of a node, as the recorder sees it. It outlives the state machines that a node creates."""
+
+    #: Whether the node records messages at all.
+    enabled: bool
+    #: The replicated settings of the node's current state machine.
+    options: ArchiveOptions | None
+    #: A queue with more bytes than this is not recorded when it is purged.
+    purge_bytes_max: int
+    #: Queue number -> (queue key, first event) of the purge that ended that number. None: its leftovers are ignored.
+    #: A deletion is also listed under the negated `ids_number` for its dedup ids, since a purge may have that number.
+    purges: dict[int, tuple[str, Cleared] | None]
+
+    def add(self, after: tuple[int, int], entry: tuple[int, int], found: list[tuple[Series, Record]]) -> None:
+        """Take the records of a log entry. `entry` is its (index, wall time), and `after` is the entry before it."""
+
+    def lose(self, kind: int) -> None:
+        """Note that the entry that was just added lacks records of this kind."""
+
+
+class Recorder(Feature):
+    """It is not listed in `machine.FEATURES`, because it exists only on nodes whose archive is on."""
+
+    @classmethod
+    def attach(cls, state: State, sink: Sink) -> Recorder | None:
+        """Connect a new state machine to the node's archive. Return the recorder, or None if the archive is off."""
+        sink.options = state.component(ArchiveOptions)
+        if not sink.enabled:
+            return None
+        recorder = cls(state, sink)
+        state.hooks.features += (recorder,)
+        state.hooks.observers += (recorder,)
+        return recorder
+
+    def __init__(self, state: State, sink: Sink) -> None:
+        self._state, self._sink = state, sink
+        self._modes = state.component(ArchiveOptions).modes
+        self._tables = {*keys.per_queue_tables(), keys.DELETED} - _UNNEEDED
+        self._last_entry = state.cluster.index, state.cluster.wall_ms
+        #: The records of the current entry, and the kinds of records that it lacks.
+        self._found: list[tuple[Series, Record]] = []
+        self._lost: list[int] = []
+        #: Cache: queue number -> (series of its finished messages, partition).
+        self._series: dict[int, tuple[Series, int | None]] = {}
+        #: Cache: lease id -> (worker, start time, reason), so that a lease with many single acks is decoded once.
+        self._leases: dict[int, tuple[str | None, int | None, str]] = {}
+        #: The queue key and the event of the latest purge, which the next partition may continue.
+        self._last_purge: tuple[str, Cleared] | None = None
+        self._has_logged_bug = False
+
+    def end_entry(self) -> None:
+        cluster, found, after = self._state.cluster, self._found, self._last_entry
+        if cluster.index == after[0]:
+            return
+        self._found, self._last_entry = [], (cluster.index, cluster.wall_ms)
+        try:
+            self._sink.add(after, self._last_entry, found)
+            while self._lost:
+                self._sink.lose(self._lost.pop())
+        except OBSERVER_BUGS as error:
+            self._on_bug(FINISHED, error)
+            self._lost.append(PURGED)
+
+    def _on_bug(self, kind: int, error: Exception) -> None:
+        self._lost.append(kind)
+        if not self._has_logged_bug:
+            self._has_logged_bug = True
+            _log.error("the archive has a gap after an internal error: please report it", exc_info=error)
+
+    def _series_of(self, queue: QueueRecord) -> tuple[Series, int | None]:
+        if len(self._series) >= _CACHED_MAX:
+            self._series.clear()
+        parent = self._state.component(Partitions).parent_of(queue.key)
+        partition = None if parent is None else int(queue.key.rpartition(".")[2])
+        found = self._series[queue.number] = Series(FINISHED, queue.key if parent is None else parent.key), partition
+        return found
+
+    # Finished messages
+
+    @override
+    def on_ack(self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:
+        try:
+            worker, leased_at_ms, reason = self._leases.get(lease_id) or self._read_lease(meta, queue, lease_id)
+            for message_range in ranges:
+                self._add(meta, queue, message_range, "acked", reason, worker, leased_at_ms)
+        except OBSERVER_BUGS as error:
+            self._on_bug(FINISHED, error)
+
+    def _read_lease(self, meta: Meta, queue: QueueRecord, lease_id: int) -> tuple[str | None, int | None, str]:
+        value = self._state.txn.get(keys.lease(queue.number, lease_id))
+        if value is None:
+            return None, meta.wall_ms, TAKEN
+        lease = records.decode_lease(value)
+        found = (lease.worker, lease.since_ms, "") if type(lease) is WorkerLeaseRecord else (None, None, "")
+        if lease.count > 1:
+            if len(self._leases) >= _CACHED_MAX:
+                self._leases.clear()
+            self._leases[lease_id] = found
+        return found
+
+    @override
+    def on_drop(
+        self, meta: Meta, queue: QueueRecord, message_range: MessageRange, reason: str, is_dead_letter: bool
+    ) -> None:
+        try:
+            outcome = "dead" if is_dead_letter else _REMOVALS.get(reason, "dropped")
+            self._add(meta, queue, message_range, outcome, "" if reason == outcome else reason, None, None)
+        except OBSERVER_BUGS as error:
+            self._on_bug(FINISHED, error)
+
+    def _add(
+        self,
+        meta: Meta,
+        queue: QueueRecord,
+        messages: MessageRange,
+        outcome: ArchiveOutcome,
+        reason: str,
+        worker: str | None,
+        leased_at_ms: int | None,
+    ) -> None:
+        series, partition = self._series.get(queue.number) or self._series_of(queue)
+        mode = self._modes[series.queue].mode if series.queue in self._modes else "on"
+        if mode == "off":
+            return
+        block = self._state.blocks.block_of(queue.number, messages)
+        value = block.value
+        if messages.count != block.count:
+            selected = block.messages(messages.first - messages.block, messages.count)
+            value = value[:BLOB_OFFSET] + message_format.pack(selected)
+        record = Messages(
+            meta.index,
+            meta.wall_ms,
+            outcome,
+            reason,
+            queue.number,
+            partition,
+            messages.priority,
+            messages.first,
+            messages.count,
+            value if mode == "on" else _without_bodies(value),
+            mode == "on",
+            messages.deliveries,
+            messages.failures,
+            worker,
+            leased_at_ms,
+        )
+        if messages.deliveries > (outcome == "acked"):
+            low, high = (
+                keys.position_key(HISTORY, queue.number, messages.priority, number)
+                for number in (messages.first, messages.first + messages.count)
+            )
+            record.histories = {keys.position_of(key)[1]: value for key, value in self._state.txn.scan(low, high)}
+        self._found.append((series, record))
+
+    # Purges and deletions
+
+    @override
+    def before_purge(self, queue: QueueRecord, *, deletes_queue: bool) -> None:
+        try:
+            self._begin_purge(queue, "queue-deleted" if deletes_queue else "purged")
+        except OBSERVER_BUGS as error:
+            self._on_bug(PURGED, error)
+
+    def _begin_purge(self, queue: QueueRecord, kind: PurgeKind) -> None:
+        (_, key), partition = self._series_of(queue)
+        cluster = self._state.cluster
+        numbers = (-queue.ids_number, queue.number) if kind == "queue-deleted" else (queue.number,)
+        last = self._last_purge[1] if self._last_purge is not None and self._last_purge[0] == key else None
+        if (
+            last is not None
+            and (last.index, last.kind) == (cluster.index, kind)
+            and (last.partition or 0) < (partition or 0)
+        ):
+            event = replace(last, queue_number=queue.number, partition=partition)
+            definition = None
+        else:
+            definition = self._definition(key)
+            if definition.mode == "off":
+                self._track(numbers, None)
+                return
+            event = Cleared(cluster.index, cluster.wall_ms, queue.number, kind, queue.number, partition, "all")
+            if self._purged_bytes(key) > self._sink.purge_bytes_max:
+                event.keeps = "nothing"
+            elif definition.mode == "no-bodies":
+                event.keeps = "no-bodies"
+        self._last_purge = key, event
+        self._track(numbers, (key, event))
+        before = records.decode_queue(records.encode(queue))  # a copy, because the purge changes the record
+        self._found.append((Series(EVENTS, key), replace(event, queue=before, definition=definition)))
+
+    def _purged_bytes(self, key: str) -> int:
+        whole = self._state.partitioned.get(key)
+        queues = map(self._state.queues.peek, [key] if whole is None else whole.queues)
+        return sum(queue.bytes for queue in queues if queue is not None)
+
+    def _definition(self, key: str) -> QueueDefinition:
+        state, reads = self._state, CopyReads(self._state)
+        return QueueDefinition(
+            reads.partitions(key),
+            dict(state.component(QueueOptions).get(key)),
+            dict(state.component(QueueMetadata).get(key)),
+            [item._replace(metadata=dict(item.metadata)) for item in reads.subscription_copies(key)],
+            state.component(Pauses).find(key),
+            self._modes[key].mode if key in self._modes else "on",
+            records.encode(state.cluster),
+        )
+
+    def _track(self, numbers: tuple[int, ...], purge: tuple[str, Cleared] | None) -> None:
+        purges = self._sink.purges
+        purges.update(dict.fromkeys(numbers, purge))
+        if len(purges) > PURGES_MAX:
+            self._sink.purges = dict(list(purges.items())[len(purges) // 2 :])
+
+    @override
+    def before_clear(self, queue: QueueRecord) -> None:
+        """Ignore the leftovers of a queue that is emptied without a purge, because its messages live on elsewhere."""
+        if queue.number not in self._sink.purges:
+            self._track((queue.number,), None)
+
+    @override
+    def before_leftover_delete(self, key: bytes) -> None:
+        try:
+            if key[:1] in self._tables:
+                self._add_leftover(key[:1], key)
+        except OBSERVER_BUGS as error:
+            self._on_bug(PURGED, error)
+
+    def _add_leftover(self, table: bytes, key: bytes) -> None:
+        number, txn, index = keys.queue_of(key), self._state.txn, self._state.cluster.index
+        purges = self._sink.purges
+        purge = purges.get(-number if table in _DEDUP_TABLES else number)
+        if purge is None:
+            # Topics and partitioned names also have a number, with a key in DELETED and nothing else to record.
+            if number not in purges and table not in (*_DEDUP_TABLES, keys.DELETED):
+                self._lost.append(PURGED)  # this node did not see the purge, for example because it got a snapshot
+            return
+        name, event = purge
+        if table == keys.DELETED:
+            if number == event.queue_number:
+                self._found.append((Series(EVENTS, name), replace(event, index=index)))
+        elif table in (keys.BLOCK, keys.SIDE_BLOCK) and event.keeps != "nothing":
+            self._found.append((Series(PURGED, name), self._purged_block(event, key)))
+        elif event.keeps == "all":
+            value = txn.get(key) or b""
+            for item in [(key, value), *(self._batches_of(value) if table == PARTS else ())]:
+                self._found.append((Series(REMAINS, name), Leftover(index, event.at_ms, event.purge_id, *item)))
+
+    def _purged_block(self, event: Cleared, key: bytes) -> Messages:
+        txn, has_bodies = self._state.txn, event.keeps == "all"
+        value = txn.get(key) or b""
+        return Messages(
+            self._state.cluster.index,
+            event.at_ms,
+            event.kind,
+            "",
+            event.queue_number,
+            event.partition,
+            *keys.position_of(key),
+            Block(value).count,
+            value if has_bodies else _without_bodies(value),
+            has_bodies,
+            removed=txn.get(keys.REMOVED + key[1:]) or b"",
+            table=key[:1],
+        )
+
+    def _batches_of(self, parts: bytes) -> list[tuple[bytes, bytes]]:
+        """Return the table records with the `then` of these parts, and with the name of their batch."""
+        found: list[tuple[bytes, bytes]] = []
+        number: int | None = decode_parts(parts).batch
+        while number is not None and (value := self._state.txn.get(key := BATCH + number.to_bytes(8, "big"))):
+            batch = decode_batch(value)
+            # The follow-ups of a named batch do not belong to this queue.
+            found.append((key, records.encode(BatchRecord(batch.key, [])) if batch.key else value))
+            number = None if batch.parent is None else batch.parent[0]
+        return found
+
+
+def _without_bodies(value: bytes) -> bytes:
+    block = Block(value)
+    stripped = [data and message_format.without_body(data) for data in block.messages(0, block.count)]
+    return encode_block(block.enqueued_at_ms, message_format.pack(stripped))

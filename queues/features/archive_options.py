@@ -1,0 +1,149 @@
+"""The replicated part of the archive: what it keeps of each queue, and the command that erases what it has kept.
+
+The archived messages are in files of each node, see `queues.archive`. These two commands go through the log, so that
+they also reach a node that is down. The mode is no queue option, because a definition of the queue resets those.
+
+Owns the tables ARCHIVE_MODE and FORGOTTEN. Invariant: each record in ARCHIVE_MODE belongs to an existing queue.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from raftq.queues import records
+from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, unknown_queue
+from raftq.queues.features.metadata import exists
+from raftq.queues.features.partitions import Partitions
+from raftq.queues.hooks import Feature
+from raftq.queues.keys import table
+from raftq.queues.reads import Reads
+from raftq.queues.records import QueueKey
+from raftq.queues.state import State
+from raftq.queues.typing_compat import override
+from raftq.replication.state_machine import Meta
+from raftq.requests import ArchiveMode
+
+#: Table: queue key -> ModeRecord. A partitioned queue has one record for all its partitions.
+ARCHIVE_MODE = table(b"\xbc")
+#: Table: queue key -> Forgotten. The record outlives its queue, since a node may learn of it only from a snapshot.
+FORGOTTEN = table(b"\xbd")
+
+ARCHIVE_VERSION: Final = 13
+#: Maximum number of records in FORGOTTEN. Above it, the oldest is removed.
+FORGOTTEN_MAX: Final = 10_000
+
+
+class ModeRecord(msgspec.Struct, array_like=True, gc=False, frozen=True):
+    mode: ArchiveMode = "on"
+    #: Wall times at which the mode first became "off", and at which it last stopped being "off". 0: never.
+    off_from_ms: int = 0
+    off_until_ms: int = 0
+
+
+class Forgotten(msgspec.Struct, array_like=True, gc=False, frozen=True):
+    """The log entry of a queue's latest `ForgetArchive`. Nothing that left the queue up to this entry is kept."""
+
+    index: int
+    wall_ms: int
+
+
+class SetArchiveMode(QueueCommand, tag=125):
+    since = ARCHIVE_VERSION
+    feature_name = "Archive settings of queues"
+    passes_quarantine = True
+    queue: QueueKey
+    mode: ArchiveMode
+
+
+class ForgetArchive(QueueCommand, tag=126):
+    """Make every node erase what it has archived of the queue. The queue need not exist any more."""
+
+    since = ARCHIVE_VERSION
+    feature_name = "Requests to erase an archive"
+    passes_quarantine = True
+    queue: QueueKey
+
+
+class ArchiveChanged(Reply, tag=125):
+    """The reply to `SetArchiveMode` and `ForgetArchive`."""
+
+
+decode_mode = msgspec.msgpack.Decoder(ModeRecord).decode
+decode_forgotten = msgspec.msgpack.Decoder(Forgotten).decode
+
+
+class ArchiveOptions(Feature):
+    def __init__(self, state: State) -> None:
+        self._txn = txn = state.txn
+        self.modes = {
+            key[1:].decode(): decode_mode(value) for key, value in txn.scan(ARCHIVE_MODE, ARCHIVE_MODE + b"\xff")
+        }
+        #: This mapping is replaced and never modified, so that other threads can read it.
+        self.forgotten: Mapping[str, Forgotten] = {
+            key[1:].decode(): decode_forgotten(value) for key, value in txn.scan(FORGOTTEN, FORGOTTEN + b"\xff")
+        }
+
+    def set_mode(self, key: str, mode: ArchiveMode, now_ms: int) -> None:
+        before = self.modes.get(key, ModeRecord())
+        off_from_ms = before.off_from_ms or (now_ms if mode == "off" else 0)
+        record = ModeRecord(mode, off_from_ms, now_ms if before.mode == "off" != mode else before.off_until_ms)
+        if record == ModeRecord():
+            self.on_queue_delete(key)
+        else:
+            self.modes[key] = record
+            self._txn.put(ARCHIVE_MODE + key.encode(), records.encode(record))
+
+    def forget(self, key: str, meta: Meta) -> None:
+        forgotten = {**self.forgotten, key: Forgotten(meta.index, meta.wall_ms)}
+        self._txn.put(FORGOTTEN + key.encode(), records.encode(forgotten[key]))
+        if len(forgotten) > FORGOTTEN_MAX:
+            _, oldest = min((record.index, name) for name, record in forgotten.items())
+            del forgotten[oldest]
+            self._txn.delete(FORGOTTEN + oldest.encode())
+        self.forgotten = forgotten
+
+    @override
+    def on_queue_delete(self, key: str) -> None:
+        if self.modes.pop(key, None) is not None:
+            self._txn.delete(ARCHIVE_MODE + key.encode())
+
+
+def _refuse_partition(state: State, key: str) -> Refused | None:
+    parent = state.component(Partitions).parent_of(key)
+    if parent is None:
+        return None
+    return Refused("partition", f"the queue is a partition: name {parent.key.partition('/')[2]}, which has them all")
+
+
+@handles(SetArchiveMode, accepts_partitioned=True)
+def set_mode(state: State, meta: Meta, command: SetArchiveMode) -> tuple[ArchiveChanged | Refused, list[Effect]]:
+    if not exists(state, command.queue):
+        return unknown_queue(command.queue), []
+    if (refusal := _refuse_partition(state, command.queue)) is not None:
+        return refusal, []
+    state.component(ArchiveOptions).set_mode(command.queue, command.mode, meta.wall_ms)
+    return ArchiveChanged(), []
+
+
+@handles(ForgetArchive, weight=50, accepts_partitioned=True)
+def forget(state: State, meta: Meta, command: ForgetArchive) -> tuple[ArchiveChanged | Refused, list[Effect]]:
+    if (refusal := _refuse_partition(state, command.queue)) is not None:
+        return refusal, []
+    state.component(ArchiveOptions).forget(command.queue, meta)
+    return ArchiveChanged(), []
+
+
+class ArchiveReads(Reads):
+    """Queries about the archive settings of queues."""
+
+    __slots__ = ()
+
+    def archive_mode(self, key: str) -> ModeRecord:
+        return self._state.component(ArchiveOptions).modes.get(key, ModeRecord())
+
+    def forgotten(self, key: str) -> Forgotten:
+        """Return the log entry up to which the queue's archive is erased. Its index is 0 if there is none."""
+        return self._state.component(ArchiveOptions).forgotten.get(key, Forgotten(0, 0))

@@ -1,0 +1,177 @@
+"""After a fault of a node's archive, the node works, other nodes fill the gap, and the rest is reported."""
+
+from __future__ import annotations
+
+import shutil
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftq.node.archive import archive, segment
+from raftq.node.archive.store import Store
+from raftq.queues.archive.recorder import Recorder
+from tests.api.archive.conftest import BUDGET, Cluster
+
+ALL = list(range(6))[::-1]
+
+
+async def six_jobs(cluster: Cluster) -> None:
+    for body in range(6):
+        await cluster.run_jobs(body)
+        await cluster.flush()
+
+
+def flip(path: Path, offset: int) -> None:
+    data = bytearray(path.read_bytes())
+    data[offset] ^= 1
+    path.write_bytes(data)
+
+
+FAULTS: dict[str, Callable[[Path], Any]] = {
+    "truncated": lambda path: path.write_bytes(path.read_bytes()[:-200]),
+    "zeros at the end": lambda path: path.write_bytes(path.read_bytes()[:-200] + bytes(200)),
+    "empty": lambda path: path.write_bytes(b""),
+    "deleted": Path.unlink,
+    "header": lambda path: flip(path, 10),
+    "head of a chunk": lambda path: flip(path, segment.HEADER_BYTES + 5),
+    "records": lambda path: flip(path, -3),
+    "folder": lambda path: shutil.rmtree(path.parent),
+}
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("fault", FAULTS)
+async def test_a_damaged_file_is_filled_by_another_node_or_reported(
+    cluster: Cluster, fault: str, restarts: bool
+) -> None:
+    await cluster.start(2)
+    await six_jobs(cluster)
+    for member in cluster.members:
+        await member.restart()
+        FAULTS[fault](member.files()[0])
+        if restarts:
+            await member.restart()
+        if member is cluster.members[0]:
+            assert await cluster.bodies("limit=2") == ALL
+            assert await cluster.bodies("order=oldest") == ALL[::-1]
+            assert (await cluster.page())["gaps"] == []
+    await cluster.run_jobs("later")
+    page = await cluster.page()
+    found = [message["body"] for message in page["messages"]]
+    assert found[0] == "later"
+    if fault == "header" and not restarts:  # a running node has read the header already
+        assert (found[1:], page["gaps"]) == (ALL, [])
+        return
+    acks = [meta.wall_ms for meta, command in cluster.log if type(command).__name__.startswith("Ack")]
+    assert (lost := [acks[body] for body in ALL if body not in found])
+    assert all(any(gap["from_ms"] <= ms <= gap["to_ms"] for gap in page["gaps"]) for ms in lost)
+    assert max(lost) < page["complete_since_ms"] <= acks[-1]
+
+
+async def test_entries_that_are_applied_again_are_archived_once(cluster: Cluster) -> None:
+    await cluster.start()
+    [member] = cluster.members
+    await cluster.run_jobs("before")
+    await cluster.flush()
+    await cluster.client.enqueue("waits", queue="other")
+    await cluster.flush()
+    checkpoint, applied = member.copy_of_tables(), len(cluster.log)
+    await six_jobs(cluster)
+    expected = await cluster.page()
+    await member.restart(checkpoint)
+    for entry in cluster.log[applied:]:
+        member.apply(*entry)
+    assert await cluster.page() == expected
+
+
+async def test_a_restored_cluster_does_not_show_the_messages_of_the_abandoned_log(cluster: Cluster) -> None:
+    client = await cluster.start()
+    await cluster.run_jobs("before")
+    backup, client_index = cluster.members[0].copy_of_tables(), client.replica.index
+    await cluster.flush()
+    await six_jobs(cluster)
+    await cluster.members[0].restart(backup)
+    client.replica.index = client_index
+    await cluster.run_jobs("after")
+    assert await cluster.bodies() == ["after", "before"]
+
+
+async def test_a_node_that_got_a_snapshot_asks_the_others(cluster: Cluster) -> None:
+    await cluster.start(2)
+    first, second = cluster.members
+    await cluster.run_jobs("both")
+    second.is_down = True
+    await cluster.run_jobs("missed")
+    await second.restart(first.copy_of_tables())
+    await cluster.run_jobs("again")
+    assert await cluster.bodies(node=1) == ["again", "missed", "both"]
+    assert ((await cluster.page(node=1))["gaps"], second.archive.gap_count()) == ([], 1)
+    second.client.replica.members = []
+    assert len((await cluster.page(node=1))["gaps"]) == 1
+
+
+async def test_a_full_disk_takes_the_archive_and_not_the_acks(cluster: Cluster) -> None:
+    await cluster.start()
+    [member] = cluster.members
+    await six_jobs(cluster)
+    member.free_bytes = BUDGET.free_bytes_min - 1
+    await six_jobs(cluster)
+    assert (member.files(), member.archive.lost_entries) == ([], 18)
+    member.free_bytes, full_until_ms = 1 << 40, cluster.client.replica.clock_ms
+    await cluster.run_jobs("later")
+    assert (await cluster.bodies(), (await cluster.page())["complete_since_ms"]) == (["later"], full_until_ms + 1)
+
+
+async def test_acks_evict_old_acks_but_no_purge_and_age_evicts_both(cluster: Cluster) -> None:
+    client = await cluster.start(budget=BUDGET._replace(finished_bytes=100_000))
+    [member] = cluster.members
+    await client.enqueue("purged")
+    await client("POST", "/v1/queues/jobs/purge")
+    cluster.expire()
+    for body in range(30):
+        await cluster.run_jobs([body, "x" * 10_000])
+        await cluster.flush()
+    assert 50_000 < sum(path.stat().st_size for path in member.files()) <= 100_000
+    page = await cluster.page("outcome=acked")
+    assert page["messages"][0]["body"][0] == 29
+    assert 0 < page["complete_since_ms"] <= page["messages"][-1]["finished_at_ms"]
+    assert await cluster.bodies("outcome=purged") == ["purged"]
+    client.replica.clock_ms += 86_401_000
+    await cluster.run_jobs("new")
+    assert await cluster.bodies() == ["new"]
+
+
+@pytest.mark.parametrize(("owner", "method"), [(Recorder, "_add"), (Store, "write"), (segment.Segment, "append")])
+async def test_a_bug_makes_a_gap_and_changes_no_table(cluster: Cluster, owner: type, method: str) -> None:
+    await cluster.start()
+    await cluster.run_jobs("before")
+    await cluster.flush()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(owner, method, lambda *_: 1 // 0)
+        await cluster.run_jobs("lost")
+        await cluster.flush()
+    await cluster.run_jobs("after")
+    assert (await cluster.bodies(), len((await cluster.page())["gaps"])) == (["after", "before"], 1)
+    assert (await cluster.client("GET", "/v1/queues/jobs/stats")).json["totals"]["acked"] == 3
+
+
+async def test_a_writer_that_hangs_delays_no_ack_and_bounds_the_memory(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(archive, "_BATCH_BYTES", 1)
+    monkeypatch.setattr(archive, "_BACKLOG_BYTES_MAX", 3000)
+    await cluster.start()
+    [member], released = cluster.members, threading.Event()
+    member.archive._writer.submit(released.wait)
+    try:
+        for body in range(10):
+            await cluster.run_jobs(body)
+        assert member.archive.before_checkpoint() is None
+    finally:
+        released.set()
+    member.archive._writer.submit(int).result()
+    await cluster.run_jobs("after")
+    assert (await cluster.bodies(), len((await cluster.page())["gaps"])) == (["after", 2, 1, 0], 1)

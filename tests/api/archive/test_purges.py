@@ -1,0 +1,115 @@
+"""The archive has everything that an export of the queue had just before its purge or deletion."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftq.api.archive.reader import ArchiveReader
+from raftq.queues.archive.purged_queue import rebuild
+from raftq.queues.commands import Expire
+from raftq.queues.features.queue_export import QueueCopy
+from tests.api.archive.conftest import BUDGET, Cluster
+
+JOBS, PATH = "default/jobs", "/v1/queues/jobs"
+
+
+async def fill(cluster: Cluster, settings: dict[str, Any]) -> None:
+    client = cluster.client
+    await client("PUT", PATH, settings)
+    await client("PUT", "/v1/topics/news")
+    assert (await client("PUT", "/v1/topics/news/subscriptions/jobs")).status == 201
+    await client("PUT", "/v1/batches/import", {"then": [{"queue": "other", "body": "all done"}]})
+    await client.enqueue("acked", "leased", "cancelled", "retried", "ready")
+    for fields in (
+        {"delay_seconds": 5},
+        {"expires_seconds": 5},
+        {"priority": 4, "delay_seconds": 600, "attributes": {"a": 1}},
+        {"group": "g"},
+        {"group": "g"},
+        {"replace_key": "k"},
+        {"dedup_id": "unique", "dedup_until": "done"},
+        {"then": [{"queue": "other", "body": "next"}]},
+        {"batch": "import"},
+    ):
+        assert (await client("POST", f"{PATH}/messages", {"body": list(fields), **fields})).status == 201
+    leased = [(await client.lease(lease_seconds=5))[0] for _ in range(4)]
+    await cluster.settle("ack", leased[:1])
+    await client("POST", f"{PATH}/messages/{leased[2]['id']}/cancel")
+    await cluster.settle("nack", leased[3:], delay_seconds=60, reason="later")
+    await client("POST", f"{PATH}/pause")
+
+
+def comparable(copy: QueueCopy | None) -> Any:
+    assert copy is not None
+    return copy._replace(messages=list(copy.messages), finished_dedup_ids=0)  # type: ignore[arg-type]
+
+
+async def rebuilt(cluster: Cluster, now_ms: int, node: int = 0) -> QueueCopy:
+    member = cluster.members[node]
+    reader = ArchiveReader(member.client.node, member.archive, member.machine.view(), JOBS)  # type: ignore[arg-type]
+    [purge] = await reader.purges(10)
+    assert (purge.state, purge.messages) == ("complete", 13)
+    return rebuild(JOBS, purge.events, await reader.remains(purge), now_ms)
+
+
+async def states(cluster: Cluster, node: int = 0) -> list[str]:
+    reply = await cluster.members[node].client("GET", f"{PATH}/archive/purges")
+    return [purge["state"] for purge in reply.json["purges"]]
+
+
+@pytest.mark.parametrize("settings", [{}, {"max_leased_per_group": 1}, {"fair": True}, {"partitions": 3}], ids=str)
+@pytest.mark.parametrize(("method", "path"), [("POST", f"{PATH}/purge"), ("DELETE", PATH)])
+async def test_a_queue_is_rebuilt_although_timers_and_a_restart_come_before_its_cleanup(
+    cluster: Cluster, settings: dict[str, Any], method: str, path: str
+) -> None:
+    client = await cluster.start()
+    await fill(cluster, settings)
+    now_ms = client.replica.clock_ms
+    before = comparable(client.replica.stale().copy(JOBS, now_ms))
+    await client(method, path)
+    cluster.apply(Expire(2))
+    assert await states(cluster) == ["recording"]
+    await cluster.members[0].restart()
+    client.replica.clock_ms += 10_000
+    cluster.expire(3)
+    after = comparable(await rebuilt(cluster, now_ms))
+    assert [item._replace(message=item.message._replace(deadline_ms=None)) for item in after.messages] == [
+        item._replace(message=item.message._replace(deadline_ms=None)) for item in before.messages
+    ]
+    assert after._replace(messages=[], info=None) == before._replace(messages=[], info=None)
+    assert (after.info.settings, after.info.options) == (before.info.settings, before.info.options)
+    assert len(await cluster.messages("outcome=purged,queue-deleted&limit=5")) == 13
+
+
+async def test_a_node_that_missed_a_purge_does_not_claim_its_remains(cluster: Cluster) -> None:
+    client = await cluster.start(2)
+    first, second = cluster.members
+    await fill(cluster, {})
+    second.is_down = True
+    await client("POST", f"{PATH}/purge")
+    await second.restart(first.copy_of_tables())
+    cluster.expire(3)
+    assert len(list((await rebuilt(cluster, 0, node=1)).messages)) == 13
+
+
+async def test_a_purge_with_a_gap_is_incomplete(cluster: Cluster) -> None:
+    client = await cluster.start()
+    await fill(cluster, {})
+    await client("POST", f"{PATH}/purge")
+    await cluster.flush()
+    cluster.apply(Expire(2))
+    cluster.members[0].archive.lose(1)
+    await cluster.flush()
+    cluster.expire()
+    assert await states(cluster) == ["incomplete"]
+
+
+async def test_a_purge_over_the_budget_is_marked_and_evicts_no_other(cluster: Cluster) -> None:
+    client = await cluster.start(budget=BUDGET._replace(purged_bytes=100_000))
+    for body in ("small", "x" * 90_000):
+        await client.enqueue(body)
+        await client("POST", f"{PATH}/purge")
+        cluster.expire()
+    assert (await states(cluster), await cluster.bodies()) == (["too-large", "complete"], ["small"])
