@@ -122,6 +122,11 @@ class Api:
         self.shared.history.on_leader_change(leader)
         self.shared.websockets.on_leader_change(leader)
 
+    def on_halt(self) -> None:
+        """Callback for the replica: this node has halted or resumed, so the requests that wait must look again."""
+        self.shared.waiters.wake_all()
+        self.shared.leader_changed.notify_all()
+
     async def handle(self, connection: ClientConnection, request: Request) -> Response:
         """Dispatch a request and return its response. Raises only if the connection breaks or the task is cancelled."""
         ctx, counts = RequestContext(self.shared, connection, request), self.shared.counters

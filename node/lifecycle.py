@@ -73,6 +73,7 @@ class Node:
                 archive=self.archive,
             ),
             on_role=self._on_role,
+            on_halt=self._api.on_halt,
             on_notification=self._api.on_peer_message,
             on_call=self._api.on_peer_request,
             on_fatal=self._on_fatal,
