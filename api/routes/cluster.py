@@ -115,7 +115,7 @@ async def void(ctx: RequestContext) -> Response:
     without = sorted({identifiers.checked_name("without", node) for node in payload.without})
     index = await _change_cluster(ctx, lambda: ctx.node.replica.void(payload.index, without, token=ctx.token))
     ctx.activity = RequestActivity(
-        name=ctx.node.replica.status().node_id, changes={"entry": payload.index, "without": without}
+        name=ctx.node.replica.status().node_id, changes={"entry": payload.index, "without": ", ".join(without)}
     )
     return ctx.respond(response_schemas.VoidResponse(index))
 

@@ -90,7 +90,7 @@ class Obstacles(NamedTuple):
         if self.passed:
             sentences.append(f"{', '.join(self.passed)} did apply them.")
         if self.missing:
-            sentences.append(f"It removes {', '.join(self.missing)} from the cluster, with that data folder for ever.")
+            sentences.append(f"It removes {', '.join(self.missing)} for good: only an empty data folder can rejoin.")
         if self.halt.owner is None or self.halt.quarantined:
             sentences.append("Nothing new is quarantined, so the cluster may halt again.")
         return " ".join(sentences)
