@@ -125,6 +125,8 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     "open-batch": {"batch": "import-7", "parts": "41 parts", "length": "25 min"},
     "failed-batch": {"batch": "import-7", "length": "1 h"},
     "silent-node": {"stopped": ""},
+    "differing-nodes": {"nodes": "`n1` and `n2`"},
+    "unverified": {"length": "2 days"},
     "no-majority": {"others": ", and does not reach `n1` and `n3`"},
     "halted": {
         "entry": "4711",

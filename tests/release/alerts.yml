@@ -138,6 +138,22 @@ tests:
         eval_time: 1450m
         exp_samples: []
 
+  - name: One cluster fails a verification, one has a damaged node, one is not verified, and one is well
+    interval: 1m
+    input_series:
+      - {series: 'raftq_verification_failed{job="raftq", cluster="a", instance="n1"}', values: "1x20"}
+      - {series: 'raftq_verification_failed{job="raftq", cluster="b", instance="n1"}', values: "0x20"}
+      - {series: 'raftq_causes{job="raftq", cluster="b", instance="n1", type="damaged-node", level="stuck"}', values: "1x20"}
+      - {series: 'raftq_causes{job="raftq", cluster="c", instance="n1", type="unverified", level="look"}', values: "1x20"}
+      - {series: 'raftq_verification_failed{job="raftq", cluster="d", instance="n1"}', values: "0x20"}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing", alertname!="RaftqNoLeader"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="RaftqDataDamaged", cluster="a"}', value: 1}
+          - {labels: '{alertname="RaftqDataDamaged", cluster="b"}', value: 1}
+          - {labels: '{alertname="RaftqDataNotVerified", cluster="c"}', value: 1}
+
   - name: Work is stuck in two queues, and a third deserves a look; a node has an alert of its own
     interval: 1m
     input_series:

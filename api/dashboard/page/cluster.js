@@ -2,16 +2,28 @@
 
 import { field, requestDialog } from "./dialog.js";
 import { h, render, simpleTable } from "./dom.js";
-import { bytes, count } from "./format.js";
+import { bytes, count, duration } from "./format.js";
 import { get, path } from "./http.js";
 import { live } from "./live_state.js";
 import { mayManageCluster } from "./permissions.js";
 
 const POLL_MS = 3000;
 
+/** Describe the last verification of the data. Only a verification that all nodes finished has passed. */
+const describeVerification = ({ verification, verifying }) => {
+  const running = verifying ? " A verification is running." : "";
+  if (!verification) return `The data has not been verified yet.${running}`;
+  const others = Object.entries(verification.nodes).filter(([, outcome]) => outcome !== "equal");
+  const details = others.length ? ` (${others.map(([node, outcome]) => `${node}: ${outcome}`).join(", ")})` : "";
+  const result = verification.result === "unfinished" ? "did not finish" : verification.result;
+  const text = `The last verification of the data ${result} ${duration(verification.age_seconds)} ago${details}.${running}`;
+  return verification.result === "passed" ? text : h("span", { class: "problem" }, text);
+};
+
 export const cluster = () => {
   const list = h("div", { class: "scroll", tabindex: "0", role: "region", "aria-label": "Nodes" });
   const summary = h("p", { class: "quiet" });
+  const verified = h("p", { class: "quiet" });
   const row = (node, info, maxApplied, restart) => {
     const actions = [
       node.id !== live.leader && node.voter && h("button", { class: "link", click: () => transfer(node.id) }, "Make leader"),
@@ -38,6 +50,7 @@ export const cluster = () => {
     const columns = { Node: "", Role: "", "Entries behind": "number", Version: "", Restart: "", "Free disk": "number", Data: "number", "Peer address": "" };
     if (mayManageCluster()) columns.Actions = "";
     render(summary, `Cluster ${status.cluster_id}, term ${status.term}`);
+    render(verified, describeVerification(status));
     render(list, simpleTable(columns, status.nodes.map((node, index) => row(node, infos[index], maxApplied, restarts?.nodes.find((entry) => entry.node === node.id)))));
   };
   const transfer = async (node) => {
@@ -83,7 +96,7 @@ export const cluster = () => {
   return {
     title: "Cluster",
     actions: [mayManageCluster() && h("button", { class: "main", click: add }, "Add a node")],
-    element: h("div", {}, summary, list),
+    element: h("div", {}, summary, list, verified),
     close: () => clearInterval(timer),
   };
 };

@@ -42,6 +42,9 @@ CauseType = Literal[
     "open-batch",
     "failed-batch",
     "silent-node",
+    "damaged-node",
+    "differing-nodes",
+    "unverified",
     "no-majority",
     "halted",
     "disk",
@@ -300,6 +303,29 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "Start it again, or look at its machine. If it is lost, replace it: `raftq cluster replace {node} NEW`.",
         "a node is down or hangs for 10 seconds; for 2 minutes if it was stopped in an orderly way, as for an upgrade, "
         "or had yet to be upgraded",
+    ),
+    "damaged-node": CauseTemplate(
+        "stuck",
+        "`{node}` has left the cluster, because its data is damaged.",
+        "",
+        "Its log says what is damaged, and whether it repairs itself. If it does not, start it with an empty folder and "
+        "`--join`, then `raftq cluster replace {node} {node}`. Check its disk and memory.",
+        "a node has found a wrong checksum, or that its data differs from a majority's",
+    ),
+    "differing-nodes": CauseTemplate(
+        "stuck",
+        "The data of {nodes} differs, and no majority says which is right.",
+        "",
+        "Start the nodes that are down, then `raftq cluster verify`. If all run, save a backup from each, and replace "
+        "the nodes that you do not trust.",
+        "the last verification found different digests in one release, and no majority for any of them",
+    ),
+    "unverified": CauseTemplate(
+        "look",
+        "No verification of the data has passed for {length}.",
+        "",
+        "`raftq cluster verify` runs one now, and names the nodes that do not finish. Their logs say why.",
+        "none has passed for twice `verify_interval_seconds`, and at least 2 hours",
     ),
     "no-majority": CauseTemplate(
         "stuck",

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from raftq.api.monitoring.causes import reseed_rules
+from raftq.api.monitoring.causes import reseed_rules, verification_rules
 from raftq.api.monitoring.causes.cause_types import Finding, format_count, format_duration, format_list, make_finding
 from raftq.replication.replica import HaltSummary, MemberProblem, PeerStatus, Status
 
@@ -39,11 +39,13 @@ def find(status: Status, now_ms: int) -> Iterator[Finding]:
         yield _no_majority_cause(status, now_ms)
     if status.halt is not None:
         yield _halt_cause(status.halt, status.leader)
+    repairing = {reseed.node for reseed in status.reseeds if reseed.state in ("waiting", "copying")}
+    yield from verification_rules.find(status.verification, now_ms, repairing)
     if status.leader is None:
         return
     # A node that asks for a re-seed runs, although it does not respond as a member.
     asking = {reseed.node for reseed in status.reseeds if reseed.state == "waiting"}
-    for peer in (peer for peer in status.peers if peer.id not in asking):
+    for peer in (peer for peer in status.peers if peer.id not in asking and peer.id not in status.verification.damaged):
         grace_seconds = SILENT_SECONDS if peer.stopping is False else STOPPING_SECONDS
         if not peer.reachable and peer.silent_seconds is not None and peer.silent_seconds > grace_seconds:
             yield _silent_node_cause(peer, peer.silent_seconds, now_ms)
