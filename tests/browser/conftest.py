@@ -31,7 +31,11 @@ def browser() -> Iterator[Any]:
 
 def start(folder: Path, *, secure: bool = False) -> LocalCluster:
     cluster = LocalCluster(
-        folder, size=3, port=free_port_range(3, PEER_PORT_OFFSET), secure=secure, flags=LASTING_LEADER
+        folder,
+        size=3,
+        port=free_port_range(3, PEER_PORT_OFFSET),
+        secure=secure,
+        flags=(*LASTING_LEADER, "--archive-seconds=3600"),
     )
     cluster.start_all()
     cluster.wait_ready()

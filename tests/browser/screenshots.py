@@ -20,21 +20,28 @@ from tests.browser.troubles import PastCluster
 
 DOCS = Path(__file__).parents[2] / "docs" / "pictures"
 #: View -> picture in the documents.
-SHOWN = {"": "dashboard.png", "queues": "dashboard-queues.png", "queues/mail.dead": "dashboard-queue.png"}
+SHOWN = {
+    "": "dashboard.png",
+    "queues": "dashboard-queues.png",
+    "queues/payments": "dashboard-jobs.png",
+    "queues/mail.dead": "dashboard-queue.png",
+}
 TABS = ("workers", "reasons", "settings", "activity")
 VIEWS = (
     *SHOWN,
+    "queues/mail/finished",
     "queues/orders",
     "queues/orders/groups",
     *(f"queues/mail.dead/{tab}" for tab in TABS),
     "search?text=4711",
     "workers",
+    "batches",
     "schedules",
     "activity",
     "tokens",
     "cluster",
 )
-SIZES = {"wide": (1280, 900), "narrow": (375, 800)}
+SIZES = {"wide": (1280, 900), "narrow": (390, 800)}
 
 
 def keep_busy(cluster: PastCluster, ended: threading.Event) -> None:

@@ -101,5 +101,7 @@ def test_only_a_cluster_token_sees_the_activity(page: Any, tmp_path: Any) -> Non
         page.get_by_role("link", name="Workers").click()
         page.get_by_role("row").filter(has_text="jobs").wait_for()
         assert page.get_by_role("link", name="Activity").count() == 0
+        page.get_by_role("link", name="jobs", exact=True).click()
+        page.get_by_text("This token may not see finished jobs").wait_for()
     finally:
         cluster.close(seconds=5)

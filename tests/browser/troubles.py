@@ -32,7 +32,7 @@ class PastCluster(LocalCluster):
         self.token, kept = first_token.generate()
         folder.mkdir()
         secret_file.write(folder / "first.token", kept)
-        flags = (*LASTING_LEADER, "--tokens", f"--first-token-file={folder / 'first.token'}")
+        flags = (*LASTING_LEADER, "--archive-seconds=86400", "--tokens", f"--first-token-file={folder / 'first.token'}")
         super().__init__(folder, size=3, port=free_port_range(3, PEER_PORT_OFFSET), flags=flags)
         self._clock = folder / "clock"
         with patch.dict(os.environ, faketime.environment(self._clock)):

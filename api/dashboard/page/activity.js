@@ -4,7 +4,7 @@ import { causeTitle } from "./cause_types.js";
 import { h, render } from "./dom.js";
 import { clock, count, inLocalTime, pluralize, time } from "./format.js";
 import { get } from "./http.js";
-import { storeFilter, urlIn, urlOf } from "./routing.js";
+import { storeFilter, urlIn, urlOf, withFilter } from "./routing.js";
 import { Table } from "./table.js";
 
 const POLL_MS = 5000;
@@ -46,7 +46,9 @@ const describeChanges = (action) => (isCause(action) ? describeCause(action.chan
 export const changesCell = (action) => {
   const { ids, messages } = action.changes;
   if (!Array.isArray(ids)) return h("span", { title: describeChanges(action) }, describeChanges(action));
-  const link = (id, index) => [index > 0 && ", ", h("a", { href: urlIn(action.namespace, "messages", id) }, id)];
+  const isGone = ["messages cancelled", "messages deleted"].includes(action.did);
+  const url = (id) => (isGone ? withFilter(urlIn(action.namespace, "queues", action.name, "finished"), { job: id }) : urlIn(action.namespace, "messages", id));
+  const link = (id, index) => [index > 0 && ", ", h("a", { href: url(id) }, id)];
   return h("span", {}, messages > 1 && `${pluralize(messages, "message")}: `, ids.map(link), messages > ids.length && " and more");
 };
 

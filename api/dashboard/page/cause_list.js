@@ -73,7 +73,7 @@ export const causeList = ({ onQueuePage = false } = {}) => {
         h("small", {}, ended ? endedText(cause, isMuted) : formatSentence(cause.text)),
         onQueuePage && !ended && h("small", {}, formatSentence(cause.help)),
       ),
-      h("div", { class: "number" }, h("span", {}, cause.waiting !== undefined && count(cause.waiting)), h("small", {}, cause.since_ms && age(cause.since_ms))),
+      h("div", { class: "number" }, h("span", { class: cause.waiting ? null : "zero" }, cause.waiting !== undefined && count(cause.waiting)), h("small", {}, cause.since_ms && age(cause.since_ms))),
       !onQueuePage && (cause.queue ? sparklines.cell(cause.queue) : h("span")),
       h("div", { class: "acts" }, !ended && [remedyButton(cause, onQueuePage), moreMenu(cause)]),
     );

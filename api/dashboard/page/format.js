@@ -35,6 +35,13 @@ export const duration = (seconds) => {
   return `${Math.floor(seconds)} s`;
 };
 
+/** Format how long a job waited or ran, more exactly than `duration`. */
+export const elapsed = (milliseconds) => {
+  if (milliseconds === null || milliseconds === undefined) return "–";
+  if (milliseconds < 1000) return `${Math.round(milliseconds)} ms`;
+  return milliseconds < 10000 ? `${(milliseconds / 1000).toFixed(1)} s` : duration(milliseconds / 1000);
+};
+
 export const age = (milliseconds) =>
   milliseconds === null || milliseconds === undefined ? "–" : duration(Math.max(0, Date.now() - milliseconds) / 1000);
 

@@ -20,7 +20,7 @@ export class Problem extends Error {
 }
 
 /** Paths whose responses contain messages, and so need lossless JSON parsing. */
-const HAS_MESSAGES = /^v1\/(queues\/[^/]+\/messages|messages|schedules)\b/;
+const HAS_MESSAGES = /^v1\/(queues\/[^/]+\/(archive\/)?messages|messages|schedules)\b/;
 
 const headers = () => {
   const result = { "Raftq-Forward": "proxy" };

@@ -4,8 +4,11 @@ import { h, render } from "./dom.js";
 
 const POLL_MS = 5000;
 
+/** Return whether repeating the request would fail in the same way. 429 only means that the node is busy. */
+export const isPermanent = (error) => error.status >= 400 && error.status < 500 && error.status !== 429;
+
 /**
- * Return `{element, load, close}`. `read` returns the element's content, and is polled every few seconds. After a 4xx response, polling pauses until
+ * Return `{element, load, close}`. `read` returns the element's content, and is polled every few seconds. After a permanent error, polling pauses until
  * an explicit `load` gets another result.
  */
 export const polled = (read, milliseconds = POLL_MS) => {
@@ -21,7 +24,7 @@ export const polled = (read, milliseconds = POLL_MS) => {
       isRefused = false;
     } catch (error) {
       content = h("p", { class: "problem" }, error.message);
-      isRefused = error.status >= 400 && error.status < 500;
+      isRefused = isPermanent(error);
     }
     if (requestId === latestRequest) render(element, content);
   };

@@ -2,7 +2,7 @@
 
 import { causeList } from "./cause_list.js";
 import { fact, h, render } from "./dom.js";
-import { age, bytes, count, duration, rate, time } from "./format.js";
+import { age, bytes, count, duration, elapsed, rate, time } from "./format.js";
 import { queueCharts } from "./history_charts.js";
 import { get, path } from "./http.js";
 import { queueLink } from "./links.js";
@@ -16,8 +16,12 @@ import { redriveProgress } from "./redrive_progress.js";
 import { urlOf } from "./routing.js";
 
 const POLL_MS = 3000;
-/** Whether the charts are expanded. Collapsed by default on small screens, where they would push the messages out of view. */
-let hasCharts = matchMedia("(min-width: 720px) and (min-height: 900px)").matches;
+const largeScreen = matchMedia("(min-width: 720px) and (min-height: 900px)");
+/** Whether the user has expanded or collapsed the charts. Null until then. */
+let wantsCharts = null;
+
+/** On a small screen, the charts give way to the messages of a queue that nobody works on, such as a dead-letter queue. */
+const showsCharts = (stats) => wantsCharts ?? (largeScreen.matches || !stats || !stats.ready || stats.totals.acked > 0);
 
 /** Estimate when the queue will be empty, from the rates of the last seconds. */
 const drainTime = (stats) => {
@@ -46,6 +50,11 @@ const statFacts = (stats) => [
   fact("failed", rate(rateOf(stats, "nacked") + rateOf(stats, "expired"))),
 ];
 
+const timingFacts = (kind, percentiles) =>
+  Object.entries({ median: "p50", p99: "p99" }).map(([label, field]) =>
+    fact(`${kind} ${label}`, percentiles ? elapsed(percentiles[field] * 1000) : h("span", { class: "zero" }, "–")),
+  );
+
 /** Return the names of the queues whose dead letters go to `name`. */
 const deadLetterSources = (name) => [...live.queues.values()].filter((stats) => stats.dead_letter_queue === name).map((stats) => stats.name);
 
@@ -59,8 +68,10 @@ export const queue = (name, { parts, filter }) => {
   let opened = null;
   const numbers = h("dl", { class: "facts" });
   const charts = queueCharts(name);
-  const toggle = (event) => (hasCharts = event.currentTarget.open);
-  const chartsSection = h("details", { class: "past", open: hasCharts, toggle }, h("summary", {}, "Charts"), charts.element);
+  const timings = h("dl", { class: "facts timings", title: "In the last 5 minutes. Wait time lasts until the first lease, and run time from lease to ack." });
+  const toggle = () => (wantsCharts = !chartsSection.open);
+  const chartsSection = h("details", { class: "past" }, h("summary", { click: toggle }, "Charts"), charts.element);
+  let hasPlacedCharts = false;
   const causeView = causeList({ onQueuePage: true });
   const mutedView = h("div");
   const problem = h("p", { class: "problem", role: "alert" });
@@ -68,11 +79,17 @@ export const queue = (name, { parts, filter }) => {
   const bar = h("nav", { class: "tabs", "aria-label": "Tabs" });
   const content = h("div");
 
+  const showTimings = ({ wait_seconds: wait, run_seconds: run }) => {
+    timings.classList.toggle("empty", !wait && !run);
+    render(timings, timingFacts("wait", wait), timingFacts("run", run));
+  };
   const load = async () => {
     if (live.complete && !live.queues.has(name) && !settings?.partitions) return;
     try {
       settings = await get(path`v1/queues/${name}`);
-      ({ causes, muted } = await get(path`v1/queues/${name}/causes`));
+      const [stats, diagnosis] = await Promise.all([get(path`v1/queues/${name}/stats`), get(path`v1/queues/${name}/causes`)]);
+      ({ causes, muted } = diagnosis);
+      showTimings(stats);
       render(problem);
     } catch (error) {
       render(problem, error.message);
@@ -125,11 +142,12 @@ export const queue = (name, { parts, filter }) => {
       may("produce", name) && h("button", { class: "main", click: act(() => enqueue(name)) }, "Enqueue a message"),
       may("admin", name) && menu("More", "…", ...menuItems),
     ],
-    element: h("div", {}, problem, causeView.element, mutedView, numbers, redrive.element, chartsSection, bar, content),
+    element: h("div", {}, problem, causeView.element, mutedView, h("div", { class: "figures" }, numbers, timings), redrive.element, chartsSection, bar, content),
     navigate,
     update() {
       charts.update();
       const stats = live.queues.get(name);
+      if (live.complete && !hasPlacedCharts) [chartsSection.open, hasPlacedCharts] = [showsCharts(stats), true];
       pause.textContent = isPaused() ? "Resume" : "Pause";
       causeView.update(causes);
       render(mutedView, mutedTypes(name, muted, load));
@@ -139,6 +157,7 @@ export const queue = (name, { parts, filter }) => {
         const partitions = Array.from({ length: settings?.partitions ?? 0 }, (_, index) => `${name}.${index}`);
         const state = partitions.length ? fact("partitions", links(partitions)) : fact("state", "There is no such queue now.");
         if (live.complete) render(numbers, state);
+        if (live.complete && !partitions.length) render(timings);
         return;
       }
       const sources = deadLetterSources(name);

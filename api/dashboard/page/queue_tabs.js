@@ -3,8 +3,9 @@
 import { reasons } from "./failure_reasons.js";
 import { mayManageCluster } from "./permissions.js";
 import { queueActivity } from "./queue_activity.js";
+import { finished } from "./queue_finished.js";
 import { groups } from "./queue_groups.js";
-import { messages } from "./queue_messages.js";
+import { jobs } from "./queue_jobs.js";
 import { settings } from "./queue_settings.js";
 import { workers } from "./queue_workers.js";
 
@@ -19,7 +20,8 @@ import { workers } from "./queue_workers.js";
  * shown as a badge on the tab.
  */
 export const TABS = [
-  { path: "", title: "Messages", open: messages },
+  { path: "", title: "Messages", open: jobs },
+  { path: "finished", title: "Finished", open: finished },
   { path: "workers", title: "Workers", open: workers },
   { path: "groups", title: "Groups", open: groups, appliesTo: (settings) => settings?.max_leased_per_group && !settings.partitions, stuck: "blocked-group" },
   { path: "reasons", title: "Reasons", open: reasons },

@@ -18,7 +18,7 @@ from raftq.api.http import identifiers, problems, request_schemas
 from raftq.api.http.response_schemas import BulkActionResponse, BulkActionResult, EndLeasesResponse
 from raftq.api.http.responses import Response
 from raftq.api.request import auth, leader_retries
-from raftq.api.request.audit import activity_for_messages
+from raftq.api.request.audit import activity_for_ids, activity_for_messages
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose, request_key
 from raftq.api.request.reads import catch_up_for_targets, linearizable_view, require_queue, up_to_date_view
@@ -56,7 +56,7 @@ async def delete_message(ctx: RequestContext) -> Response:
     if parsed is None:
         raise problems.unknown_message()
     await propose(ctx, commands.DeleteMessage(queue, *parsed), replies.MessageDeleted, queue)
-    ctx.activity = activity_for_messages(1)
+    ctx.activity = activity_for_ids([ctx.parameters[1]])
     return Response(status=204, content_type="")
 
 
@@ -96,7 +96,9 @@ async def _run_bulk_action(
     for queue, queue_positions in _by_partition(view, ctx.queue, positions.values()).items():
         results = await _propose_in_chunks(ctx, commands.ManageMessages(queue, action, queue_positions, to, request))
         status.update(zip(queue_positions, results, strict=True))
-    ctx.activity = activity_for_messages([*status.values()].count(replies.DONE))
+    ctx.activity = activity_for_ids(
+        [identifiers.message_id(*at) for at, code in status.items() if code == replies.DONE]
+    )
     return ctx.respond(
         BulkActionResponse([BulkActionResult(name, _STATUS[status[positions[name]]]) for name in payload.ids])
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 from structlog.testing import capture_logs
@@ -94,7 +95,7 @@ async def test_each_change_of_a_queue_has_its_word_and_its_settings(client: Clie
         ("changed", "queue", "jobs", {"max_messages": 5}),
         ("paused", "queue", "jobs", {"paused": True}),
         ("resumed", "queue", "jobs", {"paused": False}),
-        ("messages deleted", "queue", "jobs", {"messages": 1}),
+        ("messages deleted", "queue", "jobs", {"messages": 1, "ids": [ANY]}),
         ("purged", "queue", "jobs", {"messages": 2}),
         ("deleted", "queue", "jobs", {"messages": 0}),
     ]

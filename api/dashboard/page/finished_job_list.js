@@ -1,0 +1,67 @@
+// The table of a queue's finished jobs, and the notes on what the archive lacks. The Finished tab and the queue's first tab share them.
+
+import { h, simpleTable } from "./dom.js";
+import { outcomeOf } from "./finished_job_panel.js";
+import { bodyPreview, clock, count, elapsed, time } from "./format.js";
+import { get, path } from "./http.js";
+import { may } from "./permissions.js";
+
+const COLUMNS = { Finished: "at", Outcome: "outcome", Body: "", Worker: "worker", Waited: "number waited", Ran: "number ran", Tries: "number tries" };
+/** Maximum number of gaps that are named. */
+const GAPS_MAX = 3;
+
+export const mayReadArchive = (queue) => may("admin", queue) && may("read", queue);
+
+export const NO_RIGHTS = "This token may not see finished jobs: it needs the scopes admin and read on this queue.";
+
+/** Return a page of the queue's finished jobs, newest first. Empty parameters are omitted. */
+export const readFinished = (queue, parameters) => {
+  const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value));
+  return get(`${path`v1/queues/${queue}/archive/messages`}?${query}`).catch((error) => {
+    if (error.status !== 404) throw error;
+    return { enabled: false, messages: [], cursor: null }; // the leader has an older version, without an archive
+  });
+};
+
+/** Return the time of day, with the date if it is not today. */
+const shortTime = (at) => (new Date(at).toDateString() === new Date().toDateString() ? clock(at) : time(at).slice(5, 16));
+
+/** Return the table. `urlOf(job)` is the address that a click on the job's row opens, and `openedId` the job that is open. */
+export const finishedTable = (jobs, urlOf, openedId = null) => {
+  const follow = (event) => !event.target.closest("a") && getSelection().isCollapsed && event.currentTarget.querySelector("a").click();
+  const number = (kind, text, isZero) => h("td", { class: `number ${kind}${isZero ? " zero" : ""}` }, text);
+  const row = (job) => {
+    const { label, level = "" } = outcomeOf(job);
+    return h(
+      "tr",
+      { "data-key": job.position, "aria-current": job.id === openedId ? "true" : null, click: follow },
+      h("td", { class: "at" }, h("a", { class: "name", href: urlOf(job), title: `Job ${job.id}` }, shortTime(job.finished_at_ms))),
+      h("td", { class: `outcome level ${level}`, title: job.reason }, label),
+      h("td", { class: job.has_body ? "body" : "body zero" }, job.has_body ? bodyPreview(job) : job.id),
+      h("td", { class: "worker", title: job.worker }, job.worker ?? ""),
+      number("waited", elapsed(job.wait_ms), job.wait_ms === null),
+      number("ran", elapsed(job.run_ms), job.run_ms === null),
+      number("tries", count(job.deliveries), job.deliveries <= 1),
+    );
+  };
+  return h("div", { class: "scroll finished", tabindex: "0", role: "region", "aria-label": "Finished jobs" }, simpleTable(COLUMNS, jobs.map(row)));
+};
+
+/** Return the sentences that say why finished jobs or their bodies may be missing from this page of the archive. */
+export const archiveNotes = (queue, { enabled, mode, gaps, complete_since_ms: since }) => {
+  const note = (...content) => h("p", { class: "quiet" }, content);
+  if (!enabled) return note("The archive is off, so finished jobs are not kept. To turn it on, set ", h("code", {}, "archive_seconds"), " on each node.");
+  const holes = gaps.filter((gap) => gap.from_ms > 0);
+  const start = gaps.find((gap) => !gap.from_ms)?.to_ms ?? (holes.length ? 0 : since);
+  const periods = holes.slice(-GAPS_MAX).map((gap) => `from ${shortTime(gap.from_ms)} to ${shortTime(gap.to_ms)}`);
+  const others = holes.length > GAPS_MAX ? `, and in ${count(holes.length - GAPS_MAX)} earlier periods` : "";
+  return [
+    mode === "off" && note(`The archive of ${queue} is off, so its finished jobs are not kept.`),
+    mode === "no-bodies" && note(`The archive keeps no bodies of ${queue}.`),
+    holes.length > 0 && h("p", { class: "level look" }, `The archive has a gap: jobs that finished ${periods.join(", ")}${others} may be missing.`),
+    start > 0 && note(`The archive reaches back to ${time(start)}.`),
+  ];
+};
+
+/** Return whether the archive records the queue's jobs. */
+export const isRecording = ({ enabled, mode }) => enabled && mode !== "off";

@@ -1,0 +1,176 @@
+// The Finished tab of a queue: its archived jobs, filtered by time, outcome, worker and text, with a side panel for one job.
+
+import { debounce, h, render } from "./dom.js";
+import { archiveNotes, finishedTable, isRecording, mayReadArchive, NO_RIGHTS, readFinished } from "./finished_job_list.js";
+import { finishedJobPanel, OUTCOMES } from "./finished_job_panel.js";
+import { count } from "./format.js";
+import { inUse } from "./freeze_rows_on_hover.js";
+import { onKey } from "./keyboard_shortcuts.js";
+import { isMessageId } from "./message_search.js";
+import { isPermanent } from "./polling.js";
+import { storeFilter, urlOf, withFilter } from "./routing.js";
+
+const POLL_MS = 2000;
+const PAGE_SIZE = 50;
+
+/** Convert a time in the URL, which is UTC so that it means the same to a colleague, to the value of a `datetime-local` field. */
+const toLocal = (text) => (Date.parse(text) ? new Date(text).toLocaleString("sv-SE").replace(" ", "T") : "");
+const toUtc = (value) => (Date.parse(value) ? new Date(value).toISOString() : "");
+
+/** Return the parameters of the archive's routes for a filter. */
+const selection = ({ from, to, outcome, worker, text }) => ({
+  since_ms: Date.parse(from),
+  until_ms: Date.parse(to) + 999, // the whole last second
+  outcome,
+  worker,
+  ...(isMessageId(text) ? { id: text } : { text }),
+});
+
+/** Return `{what, when, read, write}`: two rows of fields, and access to their values. `change` is called when the user has changed a field. */
+const filterFields = (change) => {
+  const typed = debounce(300, change);
+  const search = (label, placeholder) => h("input", { type: "search", "aria-label": label, placeholder, maxlength: 200, input: typed });
+  const moment = () => h("input", { type: "datetime-local", step: 1, change });
+  const options = Object.entries(OUTCOMES).map(([value, { label }]) => h("option", { value }, label));
+  const outcome = h("select", { "aria-label": "Outcome", change }, h("option", { value: "" }, "any outcome"), options);
+  const [text, worker, from, to] = [search("Search finished jobs", "Text or id"), search("Worker", "Worker"), moment(), moment()];
+  return {
+    what: [text, outcome, worker],
+    when: [h("label", {}, "From ", from), h("label", {}, "To ", to)],
+    read: () => ({ text: text.value.trim(), outcome: outcome.value, worker: worker.value.trim(), from: toUtc(from.value), to: toUtc(to.value) }),
+    write(filter) {
+      [text.value, outcome.value, worker.value] = [filter.text ?? "", Object.hasOwn(OUTCOMES, filter.outcome) ? filter.outcome : "", filter.worker ?? ""];
+      [from.value, to.value] = [toLocal(filter.from), toLocal(filter.to)];
+    },
+  };
+};
+
+/** Return the tab. `initial` is the filter from the URL, with the `job` that is open. */
+export const finished = (queue, initial) => {
+  if (!mayReadArchive(queue)) return { element: h("p", { class: "quiet" }, NO_RIGHTS) };
+  const fields = filterFields(() => search());
+  fields.write(initial);
+  let filter = fields.read();
+  /** The latest response, with the jobs of all pages that are shown. Null before the first response. */
+  let page = null;
+  let opened = null;
+  /** Whether the list follows new jobs. A filtered list does not, because each request may scan the whole archive. */
+  let isLive = false;
+  let isLoading = false;
+  let latestRequest = 0;
+  const status = h("span", { class: "quiet", role: "status" });
+  const problem = h("p", { class: "problem", role: "alert" });
+  const notes = h("div");
+  const list = h("div");
+  const more = h("button", { hidden: true, click: () => load(page.cursor) }, "Show more");
+  const actions = h("div", { class: "buttons" }, h("button", { click: () => load() }, "Refresh"));
+  const panel = h("div", { class: "beside", hidden: true });
+
+  const isFiltered = () => Object.values(filter).some(Boolean);
+  const statusText = () => {
+    if (isLoading && !isLive) return `${count(page?.messages.length ?? 0)} found, searching …`;
+    if (!page.messages.length) return isFiltered() ? "None found" : isRecording(page) ? "No job has finished." : "";
+    return isLive ? "The latest, as they come" : `${count(page.messages.length)} ${page.cursor ? "shown" : "found"}`;
+  };
+  const draw = () => {
+    if (!page) return;
+    const jobUrl = (job) => withFilter(urlOf("queues", queue, "finished"), { ...filter, job: job.id });
+    render(list, page.messages.length > 0 && finishedTable(page.messages, jobUrl, opened));
+    render(notes, archiveNotes(queue, page));
+    render(status, statusText());
+    more.hidden = !page.cursor || isLoading;
+  };
+
+  /** Show the first page, or append the page at `cursor`. A search may need many requests to fill a page. */
+  const load = async (cursor = null) => {
+    latestRequest += 1;
+    const requestId = latestRequest;
+    const jobs = cursor ? [...page.messages] : [];
+    const wanted = jobs.length + PAGE_SIZE;
+    isLive = !cursor && !isFiltered();
+    isLoading = true;
+    try {
+      while (isLoading) {
+        const result = await readFinished(queue, { ...selection(filter), limit: wanted - jobs.length, cursor });
+        if (requestId !== latestRequest) return;
+        jobs.push(...result.messages);
+        cursor = result.cursor;
+        page = { ...result, messages: jobs };
+        isLoading = cursor !== null && jobs.length < wanted;
+        render(problem);
+        draw();
+      }
+    } catch (error) {
+      if (requestId !== latestRequest) return;
+      isLoading = false;
+      isLive &&= !isPermanent(error);
+      render(status);
+      render(problem, error.message);
+    }
+  };
+  /** Apply the filter in the fields. The old list is removed at once, so that it is never taken for the new filter's result. */
+  const search = () => {
+    if (!panel.isConnected) return; // the user left the tab while typing
+    filter = fields.read();
+    storeFilter({ ...filter, job: opened });
+    page = null;
+    more.hidden = true;
+    render(list);
+    render(status, "Searching …");
+    load();
+  };
+
+  const close = () => opened && open(null);
+  const move = (step) => {
+    const next = page?.messages[page.messages.findIndex((job) => job.id === opened) + step];
+    if (opened && next) open(next.id);
+  };
+  /** Open a job in the side panel, or close the panel if `id` is null. */
+  const open = async (id) => {
+    opened = id;
+    storeFilter({ ...filter, job: id });
+    panel.hidden = !id;
+    draw();
+    if (!id) return panel.replaceChildren();
+    let content;
+    try {
+      const job = page?.messages.find((item) => item.id === id) ?? (await findJob(id));
+      content = finishedJobPanel(job, { move, close });
+    } catch (error) {
+      content = h("aside", { class: "card panel" }, h("p", { class: "problem" }, error.message), h("button", { click: close }, "Close"));
+    }
+    if (opened !== id) return;
+    panel.replaceChildren(content);
+    content.focus({ preventScroll: true });
+  };
+  const findJob = async (id) => {
+    let cursor = null;
+    do {
+      const result = await readFinished(queue, { id, limit: 1, cursor });
+      if (result.messages.length) return result.messages[0];
+      cursor = result.cursor;
+    } while (cursor && opened === id);
+    throw new Error(`The archive has no job ${id}.`);
+  };
+
+  const unbinders = [onKey("j", () => move(1)), onKey("k", () => move(-1)), onKey("Escape", close)];
+  const timer = setInterval(() => isLive && !isLoading && !opened && !inUse(list) && load(), POLL_MS);
+  load();
+  if (initial.job) open(initial.job);
+  const bars = [h("div", { class: "bar filters" }, fields.what, actions), h("div", { class: "bar" }, fields.when, status)];
+  return {
+    element: h("div", { class: "with-panel" }, h("div", {}, bars, problem, notes, list, more), panel),
+    load: () => load(),
+    navigate(next) {
+      fields.write(next);
+      if (JSON.stringify(fields.read()) !== JSON.stringify(filter)) search();
+      if ((next.job ?? null) !== opened) open(next.job ?? null);
+    },
+    close() {
+      latestRequest += 1;
+      opened = null;
+      clearInterval(timer);
+      unbinders.forEach((unbind) => unbind());
+    },
+  };
+};

@@ -1,0 +1,45 @@
+// The first tab of a queue: its messages, followed by its latest finished jobs as they come.
+
+import { h } from "./dom.js";
+import { archiveNotes, finishedTable, isRecording, mayReadArchive, NO_RIGHTS, readFinished } from "./finished_job_list.js";
+import { inUse } from "./freeze_rows_on_hover.js";
+import { polled } from "./polling.js";
+import { messages } from "./queue_messages.js";
+import { urlOf, withFilter } from "./routing.js";
+
+const POLL_MS = 2000;
+const ROWS = 10;
+
+const latestFinished = (queue) => {
+  if (!mayReadArchive(queue)) return { element: h("p", { class: "quiet" }, NO_RIGHTS) };
+  const tabUrl = urlOf("queues", queue, "finished");
+  let page = null;
+  const list = polled(async () => {
+    if (!page?.messages.length || !inUse(list.element)) page = await readFinished(queue, { limit: ROWS });
+    if (!page.messages.length) return [isRecording(page) && h("p", { class: "quiet" }, "No job has finished."), archiveNotes(queue, page)];
+    const table = finishedTable(page.messages, (job) => withFilter(tabUrl, { job: job.id }));
+    return [table, h("p", {}, h("a", { href: tabUrl }, "Show all, or filter")), archiveNotes(queue, page)];
+  }, POLL_MS);
+  return list;
+};
+
+export const jobs = (queue, filter) => {
+  const waiting = messages(queue, filter);
+  const finished = latestFinished(queue);
+  // The list of messages is short until the user works with it, so that the finished jobs are in view.
+  const element = h("div", { class: Object.keys(filter).length ? null : "glance" });
+  for (const event of ["click", "input", "keyup"]) waiting.element.addEventListener(event, () => element.classList.remove("glance"));
+  element.append(waiting.element, h("section", { class: "latest" }, h("h2", {}, "Latest finished jobs"), finished.element));
+  return {
+    ...waiting,
+    element,
+    load() {
+      waiting.load?.();
+      finished.load?.();
+    },
+    close() {
+      waiting.close?.();
+      finished.close?.();
+    },
+  };
+};
