@@ -703,6 +703,13 @@ class Client(SyncClient[AsyncClient]):
         """Transfer leadership to `node`, or to the follower with the longest log. Returns the new leader."""
         return self._loop.run(self._wrapped.transfer(node))
 
+    def start_verification(self) -> int:
+        """Start a verification of the data of all nodes, and return its log index.
+
+        It has ended when the `verification` of `cluster()` has at least this index.
+        """
+        return self._loop.run(self._wrapped.start_verification())
+
     def create_token(
         self, name: str, grants: Sequence[Grant], *, namespace: str = "default", expires_seconds: float | None = None
     ) -> MadeToken:

@@ -275,6 +275,11 @@ class Config(Struct, frozen=True, kw_only=True):
         Duration, about("Close a connection whose client has read nothing of its response for this time (Linux).")
     ] = 60.0
     idle_seconds_max: Annotated[Duration, about("Close a connection without a request after this time.")] = 300.0
+    verify_interval_seconds: Annotated[
+        float,
+        Meta(ge=0, le=366 * 86_400, title="seconds, or 12h or 7d", extra=_parsed_by(units.seconds)),
+        about("Time between verifications of the data, while this node leads. 0 turns off all automatic ones."),
+    ] = 86_400.0
     stop_seconds_max: Annotated[
         Seconds, about("Maximum time for a stop, which completes requests in flight and hands over leadership.")
     ] = 10.0

@@ -66,6 +66,22 @@ def _metrics() -> Iterator[Metric]:
     yield Metric("raftq_leaders_met_total", "counter", text, lambda node: node.leaders_met)
     text = "Unix time at which the first certificate of this node or of its authorities expires; +Inf without any."
     yield Metric("raftq_certificate_expires_timestamp_seconds", "gauge", text, _first_expiry)
+    text = "Time since the last verification of the data, whatever its result; +Inf if there was none."
+    yield Metric("raftq_verification_age_seconds", "gauge", text, _verification_age)
+    text = "1 if the last verification found intact and equal data on all nodes."
+    yield Metric("raftq_verification_passed", "gauge", text, lambda node: _has_result(node, "passed"))
+    text = "1 if the last verification found damage or a difference. One that did not finish has neither passed nor failed."
+    yield Metric("raftq_verification_failed", "gauge", text, lambda node: _has_result(node, "failed"))
+
+
+def _verification_age(node: MetricsSource) -> float:
+    last = node.replica.status().verification.last
+    return math.inf if last is None else max(node.replica.wall_ms() - last.at_ms, 0) / 1000
+
+
+def _has_result(node: MetricsSource, result: str) -> int:
+    last = node.replica.status().verification.last
+    return int(last is not None and last.result == result)
 
 
 def _first_expiry(node: MetricsSource) -> float:

@@ -31,6 +31,7 @@ def replica_config(config: Config, identity: Identity, security: Security) -> Re
             heartbeat=config.heartbeat_ms / 1000,
         ),
         disk_reserve_bytes=config.disk_reserve_bytes,
+        verify_interval=config.verify_interval_seconds,
         forwards=config.forwards_max,
         machine_version=VERSION_MAX,
         peer_security=security.peer,
