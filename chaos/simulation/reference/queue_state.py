@@ -303,6 +303,7 @@ class Queue:
     windows: dict[str, RateWindow] = field(default_factory=dict)
     #: If true, the current command wakes long polls as if all ready messages of the queue were new.
     announce_all: bool = False
+    is_quarantined: bool = False
     next_number: int = 1
     messages: list[Message] = field(default_factory=list)
     leases: dict[int, list[Slot]] = field(default_factory=dict)
@@ -335,7 +336,7 @@ class Queue:
             "leased": len(self.in_state("leased")),
             "delayed": len(self.in_state("delayed")),
             "bytes": size_of(self.messages),
-            "oldest_ready_ms": min((message.age_start_ms for message in ready), default=None),
+            "oldest_ready_ms": None if self.is_quarantined else min((m.age_start_ms for m in ready), default=None),
             "partitions": None,
         }
         return QueueInfo(**{name: found.get(name, 0) for name in QueueInfo.__struct_fields__})
@@ -405,7 +406,7 @@ class Queue:
     def ready_now(self, groups: list[str] | None = None) -> int:
         """Return how many messages can be leased now, optionally only from `groups`."""
         found = [message for message in self.leasable() if groups is None or message.group in groups]
-        return 0 if self.settings.paused else min(len(found), self.allowance())
+        return 0 if self.settings.paused or self.is_quarantined else min(len(found), self.allowance())
 
     def before_leased(self) -> dict[str, list[Message]]:
         """Return group key -> the ready messages that come before all leased messages of that group.

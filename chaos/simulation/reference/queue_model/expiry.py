@@ -54,7 +54,10 @@ def expire(model: ModelState, meta: Meta, limit: int) -> Reply:
         _, owner, record = min(found, key=lambda due: due[0])
         budget -= 1
         if record is model.batches.backlog:
+            announced = {queue for queue in model.queues.values() if queue.announce_all}
             budget -= FOLLOW_UP_COST * model.batches.send_next(meta) - 1
+            for queue in model.queues.values():  # these follow-ups wake polls only if the whole step adds messages
+                queue.announce_all = queue in announced
         elif isinstance(record, Batch):
             done.records_removed += owner.on_due(meta, record)
         elif isinstance(record, Pause):

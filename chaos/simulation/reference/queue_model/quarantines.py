@@ -59,6 +59,8 @@ def _void(model: ModelState, meta: Meta, command: Void) -> Reply:
     model.quarantines[owner] = Quarantine(
         owner, command.index, command.error, command.text, command.release, meta.wall_ms
     )
+    for key, queue in model.queues.items():
+        queue.is_quarantined = model.owner_of_queue(key) in model.quarantines
     return replies.Voided(began_quarantine=True)
 
 
@@ -71,5 +73,6 @@ def _lift(model: ModelState, command: commands.LiftQuarantine) -> Reply:
     if any(message.moved_to for queue in owned for message in queue.messages):
         return Refused("move_unfinished")
     for key, queue in model.queues.items():
-        queue.announce_all = queue.announce_all or model.owner_of_queue(key) == command.owner
+        if model.owner_of_queue(key) == command.owner:
+            queue.is_quarantined, queue.announce_all = False, True
     return replies.QuarantineLifted(model.quarantines.pop(command.owner))
