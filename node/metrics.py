@@ -70,7 +70,7 @@ def _metrics() -> Iterator[Metric]:
     yield Metric("raftq_verification_age_seconds", "gauge", text, _verification_age)
     text = "1 if the last verification found intact and equal data on all nodes."
     yield Metric("raftq_verification_passed", "gauge", text, lambda node: _has_result(node, "passed"))
-    text = "1 if the last verification found damage or a difference. One that did not finish has neither passed nor failed."
+    text = "1 if the last verification found damage or a difference. An unfinished one has neither passed nor failed."
     yield Metric("raftq_verification_failed", "gauge", text, lambda node: _has_result(node, "failed"))
 
 
