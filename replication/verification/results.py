@@ -55,10 +55,13 @@ class Verification(msgspec.Struct, frozen=True):
         """Return the later verification. For the same index, combine what both know."""
         if other.index != self.index:
             return other if other.index > self.index else self
-        nodes = other.nodes | {
-            node: max(outcome, other.nodes.get(node, outcome), key=_RANKS.index) for node, outcome in self.nodes.items()
-        }
-        return Verification(self.index, self.at_ms, nodes, other.starts | self.starts)
+        nodes, starts = dict(self.nodes), other.starts | self.starts
+        for node, outcome in other.nodes.items():
+            if node not in nodes or _RANKS.index(outcome) > _RANKS.index(nodes[node]):
+                nodes[node] = outcome
+                if node in other.starts:  # an outcome stays with the process that it is about
+                    starts[node] = other.starts[node]
+        return Verification(self.index, self.at_ms, nodes, starts)
 
 
 class VerificationStatus(msgspec.Struct, frozen=True):

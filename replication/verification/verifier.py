@@ -242,7 +242,8 @@ class Verifier:
             return
         reports = {node: report for node, report in self._reports.get(index, {}).items() if node in run.members}
         nodes = {node: self._outcome(node, reports, run) for node in run.members}
-        self._exit_if_differing(index, nodes)
+        result = Verification(index, run.at_ms, nodes, {node: report.start for node, report in reports.items()})
+        self._exit_if_differing(result)
         silent_since = self._monotonic() - _SILENT_SECONDS
         is_awaiting = any(
             self._applier.digests.newest is not None if node == self._raft.id else run.active_at[node] > silent_since
@@ -251,7 +252,6 @@ class Verifier:
         )
         if run.has_ended or not is_awaiting:
             run.has_ended = True
-            result = Verification(index, run.at_ms, nodes, {node: report.start for node, report in reports.items()})
             if self._adopt(result):
                 self._send(_result_message(result))
 
@@ -263,7 +263,7 @@ class Verifier:
     def _adopt(self, result: Verification) -> bool:
         """Merge `result` into the last result, and return whether that has changed."""
         stored = self._stored
-        self._exit_if_differing(result.index, result.nodes)
+        self._exit_if_differing(result)
         last = result if stored.last is None else stored.last.merge(result)
         if last == stored.last:
             return False
@@ -276,9 +276,10 @@ class Verifier:
         log(f"verification of the data: {last.result}", index=last.index, **({"nodes": others} if others else {}))
         return True
 
-    def _exit_if_differing(self, index: int, nodes: dict[str, Outcome]) -> None:
-        own = self._raft.id
-        if nodes.get(own) == "differs" and own in self._reports.get(index, {}):
+    def _exit_if_differing(self, result: Verification) -> None:
+        """A result may be about an earlier folder of this node, even if the new folder has replayed the same digest."""
+        own, index = self._raft.id, result.index
+        if result.nodes.get(own) == "differs" and result.starts.get(own) == self._start(own):
             self._fail(TablesDiffer(f"the tables are damaged: at log index {index}, they differ from the majority's"))
 
 

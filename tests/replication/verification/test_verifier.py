@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from raftq.replication.raft_replica import RaftReplica
@@ -90,6 +91,17 @@ async def test_a_changed_node_stops_and_the_others_know_why(
         await cluster.start("n3")  # as after a person has deleted the damage record
         await until(lambda: not leader.status().verification.damaged)
         assert not cluster.running["n3"]._closed
+
+
+async def test_a_result_about_an_earlier_folder_does_not_stop_a_node(tmp_path: Path) -> None:
+    """A new folder replays the log, and so computes a digest at the index at which the old one differed."""
+    async with replicas(tmp_path, size=1, verify_interval=0) as cluster:
+        verifier = (await cluster.leader())._verifier
+        own = await verifier.run()
+        earlier = Verification(own.index, own.at_ms, {"n1": "differs"}, {"n1": "old-uuid/1"})
+        for result in (earlier, own.merge(earlier), earlier.merge(own)):
+            verifier.on_message("n1", {"type": "verified", "result": msgspec.msgpack.encode(result)})
+        assert not cluster.fatal
 
 
 async def test_a_node_that_returns_is_verified(tmp_path: Path) -> None:
