@@ -29,7 +29,7 @@ x-environment: &environment
   STAY_DOWN: "true"
 
 services:
-  # Writes the peer secret and the first token once, and ends.
+  # Writes the peer secret, the first token and the lifetime of the archive once, and ends.
   secrets:
     build:
       context: .
@@ -44,6 +44,7 @@ services:
       - -ceu
       - |
         umask 077
+        test -e secret || echo 1d > archive-seconds
         test -e secret || raftq secret new secret
         test -e token || { rm -f first-token.json; raftq tokens first first-token.json > token.new; mv token.new token; }
 

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from raftq.bench import (
+    archive,
     broker_comparison,
     catchup,
     dashboard,
@@ -59,6 +60,8 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "outbox": outbox.run,
     "peers": broker_comparison.run,
     "dashboard": dashboard.run,
+    "archive": archive.run_cost,
+    "archive-list": archive.run_listing,
 }
 
 

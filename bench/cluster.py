@@ -175,14 +175,16 @@ class Cluster:
 
 
 @contextmanager
-def running(parent: Path, nodes: int = 3, *, secure: bool = False) -> Iterator[Cluster]:
+def running(
+    parent: Path, nodes: int = 3, *, secure: bool = False, environment: Mapping[str, str] = MappingProxyType({})
+) -> Iterator[Cluster]:
     """Start a new cluster in a new folder under `parent`, and remove it afterwards. A node that dies stays down.
-    secure: use certificates and tokens."""
+    secure: use certificates and tokens. environment: variables with settings of the nodes."""
     folder = Path(tempfile.mkdtemp(prefix="bench-", dir=parent.absolute()))
     size, port = str(nodes), str(free_port_range(nodes, PEER_PORT_OFFSET))
     command = [find_command("raftq"), "up", "--no-restart", "--nodes", size, "--data", str(folder), "--port", port]
     try:
-        with running_process([*command, *["--secure"] * secure], folder, stop=signal.SIGTERM) as up:
+        with running_process([*command, *["--secure"] * secure], folder, environment, stop=signal.SIGTERM) as up:
             cluster = Cluster(folder)
             if secure:
                 cluster.access = wait_until(lambda: _read_access(folder), "the first token is told")

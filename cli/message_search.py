@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import urlencode
@@ -10,6 +11,7 @@ import click
 import msgspec
 
 from raftq.cli import message_output
+from raftq.cli.archive import output as archive_output
 from raftq.cli.connection import call_cluster, queue_options
 from raftq.cli.paged_lists import Columns, print_pages
 from raftq.cli.table_output import format_utc
@@ -32,7 +34,7 @@ def find(text: str) -> None:
     """Find messages of all queues by a text.
 
     TEXT is in the body, an attribute, the group or a reason. Or it is the id of a message. Large queues take a while:
-    Ctrl-C ends the search.
+    Ctrl-C ends the search. With the scopes admin and read, the archive is searched last.
     """
 
     async def run(client: AsyncClient) -> None:
@@ -65,6 +67,10 @@ async def _search(client: AsyncClient, text: str) -> AsyncIterator[list[SearchHi
             )
             yield [SearchHit(name, message) for message in page["messages"]]
             before, after = after, page["cursor"]
+    query = {"message_id" if re.fullmatch(r"\d{1,10}-\d-\d{1,18}", text, re.ASCII) else "text": text}
+    for name in await archive_output.archived_queues(client):
+        async for archived in archive_output.pages(client, name, None, **query):
+            yield [SearchHit(name, archive_output.to_json(message)) for message in archived.messages]
 
 
 def _search_path(path: str, text: str, cursor: str | None, **extra: str) -> str:

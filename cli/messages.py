@@ -12,6 +12,7 @@ import click
 import msgspec
 
 from raftq.cli import failure_reasons, message_output
+from raftq.cli.archive import output as archive_output
 from raftq.cli.body_argument import BodyCommand, is_stdin
 from raftq.cli.chain_options import chain_options, next_messages
 from raftq.cli.command_group import CommandGroup
@@ -30,6 +31,7 @@ from raftq.node.exit_codes import Exit, Fatal
 from raftq.requests import WORKER_PAUSE_SECONDS_MAX
 
 if TYPE_CHECKING:
+    from raftq.client.archive import ArchivedMessage
     from raftq.client.client import AsyncClient
 
 STATES = ("ready", "delayed", "leased")
@@ -266,7 +268,8 @@ def _columns(first: Sequence[Message]) -> Columns:
 def show(queue: str, message_id: tuple[str, ...], wait: float) -> None:
     """Show one message with all of its fields, its outcome, and its history.
 
-    For several messages, it shows a line for each. A queue keeps outcomes only if it has --result-seconds."""
+    For several messages, it shows a line for each. A queue keeps outcomes only if it has --result-seconds. Otherwise
+    a single finished message is shown from the archive, which needs the scopes admin and read."""
     if len(message_id) > 1:
         _print_jobs(call_cluster(lambda client: client.jobs(queue, message_id, wait_seconds=wait)))
     else:
@@ -300,7 +303,19 @@ def _show_message(queue: str, message_id: str, wait: float) -> None:
         except NotFound:  # the message was redriven, and now has another id
             return job, job, history
 
-    job, message, history = call_cluster(find)
+    async def find_anywhere(client: AsyncClient) -> tuple[Job, Message | None, MessageStory | None] | ArchivedMessage:
+        try:
+            return await find(client)
+        except NotFound:
+            if (archived := await archive_output.find_by_id(client, queue, message_id)) is None:
+                raise
+            return archived
+
+    found = call_cluster(find_anywhere)
+    if not isinstance(found, tuple):
+        archive_output.print_message(queue, found)
+        return
+    job, message, history = found
     if message is None:
         _print_outcome(job, history)
         return

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
@@ -29,13 +30,16 @@ from raftq.cli.table_output import format_pause, format_utc, format_value, print
 from raftq.client.errors import NotFound, Refused
 from raftq.client.validation import queue_name
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.requests import DELAY_SECONDS_MAX
+from raftq.requests import DELAY_SECONDS_MAX, ArchiveMode
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
     from raftq.client.settings import QueueState
 
 _HINTS = ErrorHints(unknown="check with raftq queues show")
+_archive_option = click.option(
+    "--archive", type=click.Choice(get_args(ArchiveMode)), help="What the archive keeps of finished messages.  [on]"
+)
 
 
 @click.group(
@@ -71,7 +75,15 @@ def list_all(prefix: str) -> None:
 @queue_options
 def show(queue: str) -> None:
     """Show the settings of a queue. For its counts, see raftq stats."""
-    _print_settings(call_cluster(lambda client: client.read(_queue_path(queue), dict[str, Any])))
+
+    async def read(client: AsyncClient) -> Mapping[str, Any]:
+        settings = await client.read(_queue_path(queue), dict[str, Any])
+        with suppress(NotFound):  # nodes of older versions have no archive
+            if (mode := (await client.archive_settings(queue)).mode) != "on":
+                settings["archive"] = mode
+        return settings
+
+    _print_settings(call_cluster(read))
 
 
 @queues.command()
@@ -147,8 +159,9 @@ def groups(queue: str) -> None:
 @settings_options
 @click.option("--partitions", type=Number(1), help="Number of partitions. It cannot change later.")
 @click.option("--if-missing", is_flag=True, help="If the queue exists, leave it unchanged.")
+@_archive_option
 @queue_options
-def create(queue: str, partitions: int | None, if_missing: bool, **settings: Any) -> None:
+def create(queue: str, partitions: int | None, if_missing: bool, archive: ArchiveMode | None, **settings: Any) -> None:
     """Create a queue with these settings."""
     path = _queue_path(queue)
     requested = to_api_settings(settings | {"partitions": partitions})
@@ -157,7 +170,8 @@ def create(queue: str, partitions: int | None, if_missing: bool, **settings: Any
         try:
             existing = await client.read(path, dict[str, Any])
         except NotFound:
-            return await client.define_queue(queue, requested, if_missing=True)
+            created = await client.define_queue(queue, requested, if_missing=True)
+            return await _with_archive_mode(client, queue, created, archive)
         if not if_missing:
             raise Fatal(Exit.REFUSED, f"{queue} already exists: change it with raftq queues set")
         return existing
@@ -168,16 +182,29 @@ def create(queue: str, partitions: int | None, if_missing: bool, **settings: Any
 @queues.command("set")
 @queue_argument()
 @settings_options
+@_archive_option
 @queue_options
-def change(queue: str, **settings: Any) -> None:
+def change(queue: str, archive: ArchiveMode | None, **settings: Any) -> None:
     """Change settings of a queue.
 
     Other settings keep their values. The value `default` restores the default of a setting.
     """
     changes = to_api_settings(settings)
-    if not changes:
+    if not changes and archive is None:
         raise click.UsageError("add a setting to change, such as --lease-seconds 60")
-    _print_settings(call_cluster(lambda client: client.change_queue(queue, changes), hints=_HINTS))
+
+    async def run(client: AsyncClient) -> Mapping[str, Any]:
+        changed = await (client.change_queue(queue, changes) if changes else client.queue_settings(queue))
+        return await _with_archive_mode(client, queue, changed, archive)
+
+    _print_settings(call_cluster(run, hints=_HINTS))
+
+
+async def _with_archive_mode(
+    client: AsyncClient, queue: str, settings: Mapping[str, Any], mode: ArchiveMode | None
+) -> Mapping[str, Any]:
+    """Set the queue's archive mode, if one is given, and return the settings with it."""
+    return settings if mode is None else {**settings, "archive": (await client.set_archive_mode(queue, mode)).mode}
 
 
 @queues.command()

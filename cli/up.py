@@ -63,7 +63,7 @@ def up(
     interrupt_on_signals()
     if secure or ((state := ClusterFile(data).read()) is not None and state.secure):
         os.umask(0o077)  # the nodes inherit the umask, so their files are private too
-    cluster = LocalCluster(data, size=nodes, port=port, peer_port=peer_port, secure=secure)
+    cluster = LocalCluster(data, size=nodes, port=port, peer_port=peer_port, secure=secure, archive=True)
     try:
         _run(cluster, data, tour=tour, restart=not no_restart)
     except KeyboardInterrupt:

@@ -8,6 +8,11 @@
 # Other containers, and ports that Docker publishes, reach only a node that does not listen on loopback.
 [[ ${1:-} != trial ]] || set -- trial --host 0.0.0.0 "${@:2}"
 
+# The first-time set-up of a cluster writes this file, so that the archive stays off in clusters that existed before it.
+if [[ ${1:-} == node && -r /cluster/archive-seconds ]]; then
+  export RAFTQ_ARCHIVE_SECONDS=${RAFTQ_ARCHIVE_SECONDS:-$(</cluster/archive-seconds)}
+fi
+
 signals=0 raftq=
 stop() {
   ((signals += 1))

@@ -5,10 +5,13 @@ from __future__ import annotations
 import os
 import socket
 import subprocess
+import tomllib
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from raftq import text_files
 from raftq.node.cluster_file import LocalClusterState, LocalNode
 from raftq.node_process import spawn_node
 
@@ -28,7 +31,16 @@ def spawn(state: LocalClusterState, node: LocalNode, flags: Sequence[str]) -> su
     environ = {name: value for name, value in os.environ.items() if name not in _WITHHELD_VARIABLES} | {
         "RAFTQ_JOIN": "false"
     }
+    if state.archive and not _file_sets_archive(environ.get("RAFTQ_CONFIG")):
+        environ.setdefault("RAFTQ_ARCHIVE_SECONDS", "1d")
     return spawn_node([*_setting_flags(state, node), *flags], log, env=environ)
+
+
+def _file_sets_archive(config_file: str | None) -> bool:
+    """Return whether the user's settings file has `archive_seconds`, which a variable would override."""
+    with suppress(OSError, ValueError):  # the node reports a file that it cannot read
+        return bool(config_file) and "archive_seconds" in tomllib.loads(text_files.read(Path(config_file or "")))
+    return False
 
 
 def _setting_flags(state: LocalClusterState, node: LocalNode) -> list[str]:

@@ -44,6 +44,8 @@ class LocalClusterState(msgspec.Struct):
     #: True if the cluster uses TLS, a shared secret and tokens. Their files are in the folder `secure` next to
     #: `cluster.json`.
     secure: bool = False
+    #: True if the nodes keep finished messages for a day, unless their own settings say otherwise.
+    archive: bool = False
 
     def node(self, node_id: str) -> LocalNode:
         """Return the node with this name. Raises Fatal if there is none."""

@@ -50,12 +50,13 @@ class LocalCluster:
         peer_port: int | None = None,
         flags: Sequence[str] = (),
         secure: bool = False,
+        archive: bool = False,
     ) -> None:
         """Lock the folder, and open its cluster or create one. No node is started yet. Raises Fatal.
 
         A new cluster has `size` nodes (default 3), with consecutive API ports from `port` and peer ports from
         `peer_port`. A `secure` cluster has certificates, a shared secret and tokens. For an existing cluster, `port`
-        moves the API ports. `flags` are added to each `raftq node` command.
+        moves the API ports. `flags` are added to each `raftq node` command. `archive` applies only to a new cluster.
         """
         self.folder = folder.absolute()
         self.file = ClusterFile(self.folder)
@@ -66,7 +67,7 @@ class LocalCluster:
         #: Each node's entry in `cluster.json` at the time of its last start.
         self._started: dict[str, LocalNode] = {}
         try:
-            state = self._open(size, port, peer_port, secure)
+            state = self._open(size, port, peer_port, secure, archive)
             #: The cluster's certificates, secret and tokens, or None if it was created without `secure`.
             self.secure = _prepare_credentials(self.folder) if state.secure else None
         except BaseException:
@@ -231,13 +232,16 @@ class LocalCluster:
             raise Fatal(Exit.NOT_READY, line)
         return self.leader()
 
-    def _open(self, size: int | None, port: int | None, peer_port: int | None, secure: bool) -> LocalClusterState:
+    def _open(
+        self, size: int | None, port: int | None, peer_port: int | None, secure: bool, archive: bool
+    ) -> LocalClusterState:
         state = self.file.read()
         if state is None:
             if (self.folder / "data.mdb").exists():
                 line = f"{self.folder} holds the data of one node: start it with raftq node, or give another --data"
                 raise Fatal(Exit.CONFIG, line)
             state = new_state(self.folder, size or 3, FIRST_PORT if port is None else port, peer_port, secure=secure)
+            state.archive = archive
             _check_ports(state, "stop that, or choose other ports with --peer-port")
             self.file.create(state)
             return state

@@ -1,0 +1,1 @@
+"""The `raftq archive` commands, and the output of archived messages, which `raftq messages` shares."""

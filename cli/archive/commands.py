@@ -1,0 +1,148 @@
+"""The `raftq archive` commands: show the size of the archive, list its messages, and erase those of a queue."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from datetime import UTC, datetime, time
+from typing import TYPE_CHECKING, Any, get_args
+
+import click
+from click.core import ParameterSource
+
+from raftq.cli.archive import output
+from raftq.cli.command_group import CommandGroup
+from raftq.cli.confirmation import confirm, yes_option
+from raftq.cli.connection import ErrorHints, call_cluster, print_if_json, print_result, queue_options
+from raftq.cli.message_output import escape_unprintable
+from raftq.cli.name_arguments import queue_argument
+from raftq.cli.option_types import Number, PastTime, PeriodEnd, resolve_period_end
+from raftq.cli.paged_lists import Columns, print_pages
+from raftq.cli.table_output import format_duration, format_utc, print_table
+from raftq.requests import ArchiveOutcome
+
+if TYPE_CHECKING:
+    from raftq.client.archive import ArchivedMessage, ArchivePage
+    from raftq.client.client import AsyncClient
+
+_QUEUES_SHOWN = 20
+
+
+@click.group(
+    cls=CommandGroup,
+    invoke_without_command=True,
+    examples=(
+        "raftq archive",
+        "raftq archive list mails --since 14:00 --text ada@example.org",
+        "raftq archive list mails --outcome dead --since '2h ago' --all",
+        "raftq archive forget cards",
+    ),
+)
+@queue_options
+def archive() -> None:
+    """See the messages that have left a queue.
+
+    Without a command, show the size of the archive, and the queues that take most of it.
+    """
+    context = click.get_current_context()
+    if context.invoked_subcommand is not None:
+        if any(context.get_parameter_source(item.name or "") is ParameterSource.COMMANDLINE for item in archive.params):
+            raise click.UsageError(f"put the options after the command: raftq archive {context.invoked_subcommand} ...")
+        return
+    overview = call_cluster(lambda client: client.archive_overview())
+    if print_if_json(overview):
+        return
+    if overview.enabled:
+        click.echo(
+            f"{overview.node} keeps messages for {format_duration(overview.keep_seconds)}: "
+            f"{_size(overview.bytes)} of {_size(overview.bytes_max)} for finished messages, "
+            f"{_size(overview.purge_bytes)} of {_size(overview.purge_bytes_max)} for purges"
+        )
+    click.echo("\n".join(output.completeness_lines(overview)))
+    if overview.queues:
+        first, total = overview.queues[0], sum(queue.bytes for queue in overview.queues)
+        click.echo(f"{first.name} uses most of it: {first.bytes / total:.0%}\n")
+        rows = [(queue.name, f"{queue.messages:,}", _size(queue.bytes)) for queue in overview.queues[:_QUEUES_SHOWN]]
+        print_table([("queue", "messages", "size"), *rows], head=True)
+    if len(overview.queues) > _QUEUES_SHOWN:
+        click.echo(f"and {len(overview.queues) - _QUEUES_SHOWN:,} smaller queues: --json lists them")
+
+
+def _size(size: int) -> str:
+    unit, name = next((pair for pair in ((1 << 30, "GiB"), (1 << 20, "MiB")) if size >= pair[0]), (1 << 10, "KiB"))
+    return f"{size / unit:,.1f} {name}"
+
+
+@archive.command("list")
+@queue_argument()
+@click.option("--since", type=PastTime(), help="Only messages that left from then on, such as 14:00 (UTC) or 2h ago.")
+@click.option("--until", "end", type=PeriodEnd(), help="Only messages that left until then.")
+@click.option("--text", help="Only messages with this text in the body, an attribute, the group or a reason.")
+@click.option(
+    "--outcome",
+    "outcomes",
+    type=click.Choice(get_args(ArchiveOutcome)),
+    metavar="OUTCOME",
+    multiple=True,
+    help=f"Only messages that ended so: {', '.join(get_args(ArchiveOutcome))}. May be repeated.",
+)
+@click.option("--worker", help="Only messages whose last lease this worker had.")
+@click.option("--limit", type=Number(1), default=100, help="Maximum number of messages.  [100]")
+@click.option("--all", "lists_all", is_flag=True, help="List all messages, without a limit.")
+@queue_options
+def list_messages(
+    queue: str, since: datetime | None, end: datetime | time | None, limit: int, lists_all: bool, **query: Any
+) -> None:
+    """List the messages that have left a queue, the newest first.
+
+    The queue need not exist any more. It needs a token with the scopes admin and read.
+    """
+    until = None if end is None else resolve_period_end(end, since, datetime.now(UTC))
+    if since is not None and until is not None and until < since:
+        times = [format_utc(int(timestamp.timestamp() * 1000)) for timestamp in (until, since)]
+        raise click.UsageError(f"--until ({times[0]}) is before --since ({times[1]}): swap them, or add the dates")
+    last_page: list[ArchivePage] = []
+
+    async def messages(client: AsyncClient) -> AsyncIterator[list[ArchivedMessage]]:
+        async for page in output.pages(client, queue, None if lists_all else limit, since=since, until=until, **query):
+            last_page[:] = [page]
+            yield page.messages
+
+    has_printed = call_cluster(
+        lambda client: print_pages(messages(client), "messages", lambda _: _COLUMNS, output.to_json)
+    )
+    [page] = last_page
+    notes = [] if has_printed or not page.enabled else [f"no archived message of {queue} matches"]
+    if page.cursor is not None:
+        notes.append("there may be more: add --all, or narrow the time with --until")
+    if page.mode == "off":
+        notes.append(f"{queue} is not archived: raftq queues set {queue} --archive on")
+    click.echo("\n".join(notes + output.completeness_lines(page)), err=True)
+
+
+def _row(message: ArchivedMessage) -> tuple[str, ...]:
+    return (
+        message.id,
+        format_utc(message.finished_at_ms),
+        message.outcome,
+        escape_unprintable(message.worker or "-"),
+        output.format_ms(message.wait_ms),
+        output.format_ms(message.run_ms),
+        output.body_text(message),
+    )
+
+
+_COLUMNS = Columns(("id", "finished", "outcome", "worker", "waited", "ran", "body"), _row)
+
+
+@archive.command()
+@queue_argument()
+@yes_option
+@queue_options
+def forget(queue: str, yes: bool) -> None:
+    """Erase everything that is archived of a queue, on every node.
+
+    A node that is down erases its files when it is back. To keep nothing in the future: raftq queues set --archive off.
+    """
+    confirm(f"Permanently erase the archive of {queue}, including its purged messages?", yes)
+    result = call_cluster(lambda client: client.forget_archive(queue), hints=ErrorHints(unknown="run it again"))
+    print_result(result, f"erased the archive of {queue}")
