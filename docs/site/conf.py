@@ -13,7 +13,7 @@ MENU = {
     "How do I write a program?": ("docs/guide", "docs/django", "examples/README"),
     "How do I move to it?": ("docs/celery", "docs/sqs", "docs/sns"),
     "How do I run it?": ("docs/machines", "docs/kubernetes", "docs/growth"),
-    "How do I keep it running?": ("docs/operations", "docs/monitoring", "docs/security"),
+    "How do I keep it running?": ("docs/operations", "docs/monitoring", "docs/archive", "docs/security"),
     "Why does my message not arrive?": ("docs/problems", "docs/dashboard"),
     "Is it safe, and fast?": ("docs/semantics", "docs/proof", "docs/testing", "docs/benchmarks"),
     "Where do I look up ...?": ("docs/words", "docs/client", "docs/api", "docs/cli", "docs/configuration", "CHANGELOG"),

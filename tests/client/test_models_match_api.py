@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from raftq import Delivery, Queue
+from raftq.api.archive import schemas as archived
 from raftq.api.http import request_schemas
 from raftq.api.http import response_schemas as shown
 from raftq.api.monitoring import (
@@ -26,7 +27,7 @@ from raftq.api.monitoring import (
 )
 from raftq.api.monitoring.causes import cause_types
 from raftq.api.routes import quarantines
-from raftq.client import models, settings, stats, transactions
+from raftq.client import archive, models, settings, stats, transactions
 from raftq.client.worker.handler_function import Options
 
 #: Fields that only a message in its queue has.
@@ -43,6 +44,21 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.Message, shown.PeekedMessage, {"deadline_ms"}),
     # It inherits the fields of a peek. `Leased` says for all its messages which limits the queue has.
     (models.LeasedMessage, shown.LeasedMessage, PEEKED | {"rate_limited", "max_leased"}),
+    (archive.ArchivedMessage, archived.ArchivedMessage, {"state", "due_ms", "nack_reason"}),
+    *[
+        (getattr(archive, name), getattr(archived, name), set())
+        for name in (
+            "ArchivePage",
+            "ArchiveGap",
+            "ArchivedAttempt",
+            "ArchivedPurge",
+            "ArchivedPurges",
+            "ArchivedQueue",
+            "ArchiveOverview",
+            "ArchiveSettings",
+            "ArchiveForgotten",
+        )
+    ],
     (models.DeadLetter, shown.DeadLetter, set()),
     (models.Page, shown.MessagePage, set()),
     (models.EnqueuedMessage, shown.EnqueueResult, set()),

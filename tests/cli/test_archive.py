@@ -1,0 +1,61 @@
+"""`raftq archive`, and the archived messages in `raftq messages` and `raftq queues`."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Any, cast
+
+import pytest
+
+from raftq import AsyncClient, NewMessage
+from raftq.queues.commands import VERSION_MAX
+from raftq.replication.commands import SetVersion
+from tests.api.archive.conftest import BUDGET, Cluster, Member
+from tests.api.conftest import Client
+from tests.cli.conftest import Raftq
+
+
+@pytest.fixture
+async def archived(raftq: Raftq) -> AsyncIterator[list[str]]:
+    """Give the node an archive, ack two messages of `mails` and one of `other`, and yield the ids of the first two."""
+    cluster = Cluster(cast("Any", None), raftq.folder)
+    cluster.members = [Member(Client(raftq.node, cast("Any", None)), raftq.folder, BUDGET)]
+    raftq.node.replica.apply = cluster.apply  # type: ignore[method-assign]
+    cluster.apply(SetVersion(VERSION_MAX))
+    async with AsyncClient(raftq.node.url) as client:
+        for queue, bodies in (("other", ["x"]), ("mails", ["ada@example.org", "bob@example.org"])):
+            await client.enqueue(queue, [NewMessage(body=body) for body in bodies])
+            leased = await client.lease(queue, max=2)
+            await client.ack(queue, [message.receipt for message in leased])
+    yield [message.id for message in leased]
+    await cluster.members[0].archive.close()
+
+
+async def test_finished_messages_are_listed_shown_and_found(raftq: Raftq, archived: list[str]) -> None:
+    assert "mails uses most of it" in (await raftq("archive")).out
+    listed = await raftq(
+        "archive", "list", "mails", "--since", "2020-01-01 14:00", "--text", "ADA", "--outcome", "acked"
+    )
+    assert listed.out.splitlines()[1].split()[::3][:2] == [archived[0], "acked"]
+    assert ("bob" in listed.out, listed.error) == (False, "the archive is complete since the cluster was created\n")
+    assert "add --all" in (await raftq("archive", "list", "mails", "--limit", "1")).error
+    assert (await raftq("messages", "show", "mails", archived[1])).out.endswith("\nbob@example.org\n")
+    for text in ("bob@", archived[1]):
+        [hit] = (await raftq("messages", "find", text, "--json")).json["messages"]
+        assert (hit["queue"], hit["id"], hit["state"]) == ("mails", archived[1], "acked")
+
+
+async def test_a_queue_keeps_less_and_is_forgotten_after_a_confirmation(raftq: Raftq, archived: list[str]) -> None:
+    assert (await raftq("queues", "set", "mails", "--archive", "off")).code == 0
+    assert (await raftq("queues", "show", "mails", "--json")).json["archive"] == "off"
+    assert "add --yes" in (await raftq("archive", "forget", "mails")).error
+    assert "after the command" in (await raftq("archive", "--namespace", "a", "forget", "mails", "--yes")).error
+    assert (await raftq("messages", "show", "mails", archived[0])).code == 0
+    assert (await raftq("archive", "forget", "mails", "--yes")).code == 0
+    assert (await raftq("messages", "show", "mails", archived[0])).code != 0
+    assert "mails is not archived" in (await raftq("archive", "list", "mails")).error
+
+
+async def test_without_an_archive_the_commands_say_how_to_turn_it_on(raftq: Raftq) -> None:
+    assert "RAFTQ_ARCHIVE_SECONDS" in (await raftq("archive")).out
+    assert "RAFTQ_ARCHIVE_SECONDS" in (await raftq("archive", "list", "mails")).error
