@@ -132,6 +132,7 @@ class Node:
         for task in self._background_tasks:
             task.cancel()
         await self.replica.close()
+        await self.archive.close()
         self.environment.close()
 
     def leads(self) -> bool:

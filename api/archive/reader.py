@@ -56,8 +56,9 @@ class ArchiveReader:
 
     def __init__(self, node: Node, archive: Archive, view: View, queue: str) -> None:
         self._node, self._archive, self._queue = node, archive, queue
+        forgotten = view.forgotten(queue)
         #: The log entries that this queue's archive could contain.
-        self.whole = Span(*msgspec.structs.astuple(view.forgotten(queue)), view.index, view.wall_ms)
+        self.whole = Span(forgotten.index, forgotten.wall_ms, view.index, view.wall_ms)
         #: Node id -> stream -> the entries that the node has archived.
         self._coverage: dict[str, dict[int, list[Span]]] = {}
         self._has_asked_peers = False

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from heapq import merge
 from itertools import groupby
 from operator import attrgetter, itemgetter
@@ -20,7 +20,7 @@ from raftq.node.archive.segment import Chunk, Segment, Summary
 from raftq.node.archive.store import Store, stream_of
 from raftq.queues.archive import queries
 from raftq.queues.archive.queries import AFTER_ENTRY, Item, Position, Query, Result, position_number
-from raftq.queues.archive.records import RECORD_TYPES, Messages, Series
+from raftq.queues.archive.records import EVENTS, FINISHED, PURGED, REMAINS, Cleared, Leftover, Messages, Record, Series
 
 #: A query ends with a cursor after this much work, counted in bytes read, or when its items have `_RESULT_BYTES`.
 _WORK_MAX: Final = 32 << 20
@@ -30,7 +30,12 @@ _CHUNK_WORK, _MESSAGE_WORK = 2048, 1024
 #: Number of full files whose lists of chunks stay in memory.
 _CACHED_SEGMENTS: Final = 6
 
-_DECODERS: Final = {kind: msgspec.msgpack.Decoder(list[record]).decode for kind, record in RECORD_TYPES.items()}  # type: ignore[valid-type]
+_DECODERS: Final[dict[int, Callable[[bytes], Sequence[Record]]]] = {
+    FINISHED: msgspec.msgpack.Decoder(list[Messages]).decode,
+    PURGED: msgspec.msgpack.Decoder(list[Messages]).decode,
+    EVENTS: msgspec.msgpack.Decoder(list[Cleared]).decode,
+    REMAINS: msgspec.msgpack.Decoder(list[Leftover]).decode,
+}
 _encode = msgspec.msgpack.Encoder().encode
 
 

@@ -183,7 +183,8 @@ class Segment:
     def append(self, chunks: list[tuple[Series, Chunk, bytes]], index: int, wall_ms: int) -> None:
         """Append the chunks of the log entries up to `index`. Their offsets and checksums are set here."""
         assert self.file is not None
-        parts, placed, offset = [], [], self.size
+        parts: list[bytes] = []
+        placed, offset = [], self.size
         for number, (series, draft, payload) in enumerate(chunks, 1):
             complete = (index, wall_ms) if number == len(chunks) else self.span[2:]
             chunk = Chunk(offset, len(payload), draft.messages, xxh3_64_intdigest(payload), *draft[4:10], *complete)

@@ -97,11 +97,3 @@ class Leftover(Record, array_like=True, gc=False):
     purge_id: int
     key: bytes
     value: bytes
-
-
-RECORD_TYPES: Final[dict[int, type[Record]]] = {
-    FINISHED: Messages,
-    PURGED: Messages,
-    EVENTS: Cleared,
-    REMAINS: Leftover,
-}
