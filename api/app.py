@@ -41,7 +41,7 @@ from raftq.api.request.listener import Listener
 from raftq.api.request.routing import RequestPlan, Router, plan_request
 from raftq.api.route_table import ROUTES
 from raftq.api.sqs import route as sqs
-from raftq.replication.replica import ForwardLimitReached, NotLeader, ReplicaError
+from raftq.replication.replica import ForwardLimitReached, Halted, NotLeader, ReplicaError
 from raftq.storage.errors import EnvironmentDamaged
 
 _log = structlog.get_logger("raftq.api")
@@ -194,9 +194,8 @@ class Api:
 
     async def _error_response(self, ctx: RequestContext, error: Exception) -> Response:
         """Turn the exception of a refused or failed request into its response."""
-        if (
-            isinstance(error, NotLeader) and ctx.route is not None and leader_redirect.should_redirect(ctx)
-        ):  # NotLeader guarantees that nothing was applied
+        is_for_leader = isinstance(error, NotLeader) and not isinstance(error, Halted)  # nothing was applied
+        if is_for_leader and ctx.route is not None and leader_redirect.should_redirect(ctx):
             try:
                 return leader_redirect.redirect(ctx)
             except Problem as no_leader:

@@ -19,7 +19,6 @@ from raftq.api.monitoring.causes.cause_types import TEMPLATES, CauseType, Level
 from raftq.api.request.shared_state import SharedState
 from raftq.api.routes.stats import age_seconds
 from raftq.queues.views.job_timings import Timings
-from raftq.replication.halts.failures import MachineErrors
 from raftq.replication.replica import NotLeader, Status
 from raftq.replication.stage_metrics import BOUNDS, Histogram
 
@@ -135,7 +134,7 @@ def _halted(scrape: Scrape) -> Iterator[Sample]:
 
 def _machine_errors(scrape: Scrape) -> Iterator[Sample]:
     counts = scrape.shared.node.replica.machine_errors
-    return (((method,), counts.get(method, 0)) for method in MachineErrors.METHODS)
+    return (((method,), counts.get(method, 0)) for method in ("apply", "admit", "due", "weight_of"))
 
 
 def _stages(scrape: Scrape) -> Iterator[Sample]:

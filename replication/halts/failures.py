@@ -62,8 +62,6 @@ def _log_fields(error: BaseException) -> dict[str, Any]:
 class MachineErrors:
     """Counts the exceptions of the state machine in this process, by the method that raised them."""
 
-    METHODS: Final = ("apply", "admit", "due", "weight_of")
-
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
 
