@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import click
+from msgspec.structs import asdict
 
 from raftq.cli.backup_age import backup_time_ms
 from raftq.cli.connection import wants_json
@@ -33,7 +34,7 @@ def _as_json(backup: OfflineBackup, size: int) -> dict[str, Any]:
         "log_from": str(backup.log_from),
         "last_index": backup.last_index,
         "voided": [[skipped[0], skipped[-1]] for skipped in backup.voided],
-        "failed": backup.failed and backup.failed._asdict() | {"later_commands": backup.later_commands},
+        "failed": backup.failed and asdict(backup.failed) | {"later_commands": backup.later_commands},
         "warnings": backup.warnings,
     }
 

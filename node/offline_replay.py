@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.replication import commands, entries
@@ -31,7 +33,7 @@ _REPLIES_AFTER_ENTRY_VERSION: Final = 13
 _PENDING_BYTES_MAX: Final = 32 * 1024 * 1024
 
 
-class FailedEntry(NamedTuple):
+class FailedEntry(msgspec.Struct, frozen=True):
     """The entry at which the state machine raised an exception."""
 
     index: int

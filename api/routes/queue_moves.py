@@ -30,7 +30,7 @@ async def step(ctx: RequestContext) -> Response:
     reply, _ = await propose(ctx, command, replies.MessagesMoved, queue)
     ctx.activity = activity_for_messages(reply.moved)
     held = holding_queue(queue)
-    is_holding = held != command.target and read_before_change(ctx, lambda view: view.message_count(held))
+    is_holding = held != command.target and read_before_change(ctx, lambda view: view.message_count(held) > 0)
     return ctx.respond(
         MoveStep(
             moved=reply.moved,

@@ -83,11 +83,14 @@ async def test_a_partition_is_not_restored_as_a_plain_queue_of_its_name(raftq: R
         assert ended.code == 0, ended
 
 
-def test_sigterm_reports_an_incomplete_restore(capsys: pytest.CaptureFixture[str]) -> None:
+def test_sigterm_reports_an_incomplete_restore(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftq.node.restore.verify_backup", lambda _file: signal.raise_signal(signal.SIGTERM))
     before = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
     try:
-        with pytest.raises(SystemExit) as ended, restore_queue._reporting_interruption("jobs"):
-            signal.raise_signal(signal.SIGTERM)
+        with pytest.raises(SystemExit) as ended:
+            restore_queue.restore_queue(BACKUP, "jobs", "jobs", adds=False)
     finally:
         signal.signal(signal.SIGINT, before)
     assert ended.value.code == 128 + signal.SIGTERM

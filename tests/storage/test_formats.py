@@ -126,6 +126,10 @@ def test_the_state_machine_continues_with_released_data(old: Old) -> None:
     going = GoingOn(Machine(overlay), old.expected)
     going.do(SetVersion(VERSION_MAX))
     known = old.expected["views"]["queues"]
+    if "default/leaving" in known:  # its move is unfinished
+        assert going.do(commands.MoveMessages("default/leaving", "default/refuge")).moved == 1
+    for quarantine in going.machine.view().quarantines():
+        going.do(commands.LiftQuarantine(quarantine.owner))
     for key in (*known, *old.expected["views"].get("partitions", ())):
         going.do(Enqueue(key, [EnqueuePart(9, 0, blob(b'"new"'))]))
         leasable = going.machine.view().ready(key)

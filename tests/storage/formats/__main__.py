@@ -68,6 +68,7 @@ from raftq.queues.commands import (
     LiftQuarantine,
     ManageMessages,
     MessageOption,
+    MoveMessages,
     Nack,
     NackToTail,
     NackWithReason,
@@ -178,6 +179,7 @@ class Story:
         await self._paused_for_a_time()
         await self._quarantined()
         await self._archived()
+        await self._moved()
         await self._do(SkipIds())
         await self._do(TakeDigest())
 
@@ -581,6 +583,17 @@ class Story:
         number, lease = await self._lease("default/checked", 3, 10 * MINUTE_MS)
         receipts = [CheckedSlots(lease, [0], 8_986_625), CheckedSlots(lease, [1], [2]), CheckedSlots(lease, [2], [4])]
         assert (await self._do(Ack("default/checked", number, receipts))).results == [b"\0", b"\0", b"\1"]
+
+    async def _moved(self) -> None:
+        """A quarantined queue whose messages were all moved, and one whose move has a message left."""
+        await self._do(Enqueue("default/rescued", [_part("ready", "leased"), _part("delayed", delay_ms=MONTH_MS)]))
+        await self._lease("default/rescued", 1, 10 * MINUTE_MS)
+        await self._do(Enqueue("default/leaving", [_part(*map(str, range(151)))]))
+        for name in ("rescued", "leaving"):
+            index = (await self._replica.propose(Expire())).index + 1
+            await self._do(Void(index, f"queue default/{name}", "KeyError", "leases.py:7", "0.5.0"))
+            await self._do(MoveMessages(f"default/{name}", "default/refuge", RequestKey("move-1", 60 * MINUTE_MS)))
+        await self._pass(1)
 
     async def _quarantined(self) -> None:
         """A quarantined queue with a parked timer and a holding queue, and a queue whose quarantine was lifted."""
