@@ -363,7 +363,7 @@ def full(monkeypatch):
     """The connections to followers have no room for replies."""
 
     def send(peers, nodes, message, **lane):
-        return [] if message.get("replies") else sends(peers, nodes, message, **lane)
+        return [] if message["type"] == "outcomes" and message["replies"] else sends(peers, nodes, message, **lane)
 
     sends = Peers.send
     monkeypatch.setattr(Peers, "send", send)
