@@ -206,8 +206,17 @@ class LocalCluster:
         return next((leader for leader in leaders if len(leaders) == 1 and leader in self._processes), None)
 
     def damaged(self) -> list[str]:
-        """Return the running nodes that have found their data damaged, and have not given it up yet."""
-        return [node.id for node in self.nodes if node.id in self.running and Path(node.data, _DAMAGE_RECORD).exists()]
+        """Return the running nodes that have found their data damaged, and wait to be re-seeded."""
+        marked = [node.id for node in self.nodes if Path(node.data, _DAMAGE_RECORD).exists()]
+        # A damaged node that is about to exit serves no health check.
+        return [node_id for node_id in marked if node_id in self.running and self._is_live(node_id)]
+
+    def _is_live(self, node_id: str) -> bool:
+        try:
+            url = f"{self.url(node_id)}/healthz"
+            return http_probe.request("GET", url, seconds=1.0, credentials=self.credentials).status == 200
+        except OSError:
+            return False
 
     def wait_ready(self, seconds: float = 60.0) -> str:
         """Wait until every running node knows the leader, and return the leader.
