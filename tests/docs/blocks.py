@@ -57,6 +57,7 @@ NOT_RUN = {
     "docs/kubernetes.md: kubectl rollout status statefu": "needs Kubernetes",
     "docs/kubernetes.md: raftq cluster remove raftq-4 &": "needs Kubernetes. See tests/cluster/test_membership.py",
     "docs/kubernetes.md: kubectl delete pvc data-raftq-": "needs Kubernetes. See tests/cluster/test_membership.py",
+    "docs/operations.md: $ raftq cluster verify": "needs a damaged node. See tests/cli/test_cluster_verify.py",
     "docs/operations.md: docker compose -f cluster.yml": "tests/docker/test_cluster_yml.py",
     'docs/operations.md: peer_address = "10.0.0.4:8701"': "tests/cluster/test_membership.py",
     "docs/proof.md: export RAFTQ_TOKEN=$(cat admin": "needs machines; see tests/chaos/clusters/test_remote.py",
