@@ -36,7 +36,9 @@ COMMANDS = {
     "lease": CommandEntry("raftq.cli.messages", "Lease messages from a queue."),
     "ack": CommandEntry("raftq.cli.messages", "Ack leased messages: their work is done."),
     "nack": CommandEntry("raftq.cli.messages", "Return leased messages to the queue and count a failure."),
-    "stats": CommandEntry("raftq.cli.stats", "Show the counts of one queue, or of all queues together."),
+    "stats": CommandEntry(
+        "raftq.cli.stats", "Show the counts, wait time and run time of one queue, or of all queues together."
+    ),
     "why": CommandEntry("raftq.cli.why_stuck", "Say why work is stuck, and what helps."),
     "reasons": CommandEntry("raftq.cli.failure_reasons", "Show why messages of a queue failed, with counts."),
     "queues": CommandEntry("raftq.cli.queues", "List, create and change queues."),
