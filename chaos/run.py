@@ -19,6 +19,7 @@ from typing import Any, Final
 import msgspec
 
 import raftq
+from raftq.chaos.alarms import find_alarms
 from raftq.chaos.checkers import get_workload
 from raftq.chaos.checkers.workload import Op, OpResult, Script
 from raftq.chaos.clients import SHORT_TIMEOUTS, Client
@@ -95,6 +96,7 @@ class Runner:
         self._is_stopping = False
         self._errors: list[str] = []
         self._expected_exit_codes = {code for _, nemesis, _ in parse_nemeses(plan) for code in nemesis.exits}
+        self._expected_alarms = {alarm for _, nemesis, _ in parse_nemeses(plan) for alarm in nemesis.alarms}
 
     async def run(self) -> None:
         """Run all phases on a cluster that is already started, and leave it running."""
@@ -325,10 +327,13 @@ class Runner:
         self._history.write(LastLine(digests=digests, replicas=replicas, stats=stats, errors=errors))
 
     def _defects(self) -> Iterator[str]:
-        """Yield the first defects in each node's log."""
+        """Yield the first defects and unexpected alarms in each node's log."""
         for node in self._cluster.nodes:
-            for line in find_defects(self._cluster.log(node).read_bytes(), older=self.plan.upgrade_from is not None):
+            log = self._cluster.log(node).read_bytes()
+            for line in find_defects(log, older=self.plan.upgrade_from is not None):
                 yield f"{node}: {line.decode(errors='replace')}"
+            for alarm in find_alarms(log, self._expected_alarms):
+                yield f"{node}: {alarm}"
 
 
 def find_defects(log: bytes, *, older: bool = False) -> list[bytes]:

@@ -29,7 +29,8 @@ END: Final = "<!-- chaos matrix: end -->"
 #: Nemeses that are run with the workload `queue`, on a local and on a Docker cluster.
 _LOCAL_NEMESES: Final = (
     "none kill kill:leader kill:all pause pause:leader partition isolate bridge one-way flap clients loss delay "
-    "throttle clock-jump clock-drift bit-flips truncation lost-data old-data members rolling kill,partition mixed"
+    "throttle clock-jump clock-drift bit-flips truncation lost-data old-data members rolling kill,partition mixed "
+    "mixed-intact"
 )
 _DOCKER_NEMESES: Final = (
     "none kill kill:all pause partition one-way flap unplug loss disk-full disk-slow squeeze squeeze-memory clock-jump "

@@ -23,6 +23,8 @@ from raftq.node_process import RAFTQ, last_line, spawn_node
 
 _STOP_SECONDS = 20.0
 _START_SECONDS = 60.0
+#: Nodes verify their data this often instead of daily, so that verifications meet faults.
+_VERIFY_SECONDS = 15
 
 
 class _Node:
@@ -108,7 +110,11 @@ class LocalCluster(Cluster):
         environment = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
         if self._with_clocks:
             environment |= faketime.environment(state.clock)
-        raftq = (self._older, *RAFTQ[1:]) if self._older and node in self.old_version_nodes else RAFTQ
+        raftq: tuple[str, ...] = RAFTQ
+        if self._older and node in self.old_version_nodes:
+            raftq = (self._older, *RAFTQ[1:])
+        else:
+            environment["RAFTQ_VERIFY_INTERVAL_SECONDS"] = str(_VERIFY_SECONDS)
         state.process = spawn_node(self._settings(state), state.log, raftq=raftq, env=environment)
         state.opening = asyncio.create_task(_open_proxies(state))
 

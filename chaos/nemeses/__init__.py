@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from typing import Final
 
+from raftq.chaos.alarms import OF_DAMAGE
 from raftq.chaos.nemeses import data_loss, machines, network
 from raftq.chaos.nemeses.nemesis import TARGETS, Nemesis, NemesisContext, Target, nemesis
 
@@ -40,10 +41,14 @@ NEMESES: Final[dict[str, Nemesis]] = {
     "squeeze": machines.squeeze,
     "squeeze-memory": machines.squeeze_memory,
     "bit-flips": data_loss.damage_nemesis(
-        "flipped bits in the file of a stopped node", "flipped bits in the data", data_loss.flip_bits, refused=False
+        "flipped bits in the file of a stopped node",
+        "flipped bits in the data",
+        data_loss.flip_bits,
+        refused=False,
+        alarms=OF_DAMAGE,
     ),
     "truncation": data_loss.damage_nemesis(
-        "the file of a stopped node cut off", "truncation of the data", data_loss.truncate
+        "the file of a stopped node cut off", "truncation of the data", data_loss.truncate, alarms=OF_DAMAGE
     ),
     "lost-data": data_loss.damage_nemesis(
         "the folder of a stopped node is gone", "loss of the data", data_loss.delete_folder
@@ -67,28 +72,36 @@ def choose_mix(possible: list[Nemesis], rng: random.Random) -> list[Nemesis]:
     return [nemesis for nemesis in chosen if nemesis not in replacing[1:]]
 
 
-@nemesis(
-    "two or three of these at once, chosen again each time",
-    uses=("clocks", "older"),
-    exits=(*data_loss.EXIT_CODES, *machines.DISK_EXIT_CODES, machines.OUT_OF_MEMORY),
+def _mix_of(summary: str, candidates: list[Nemesis]) -> Nemesis:
+    @nemesis(
+        summary,
+        uses=("clocks", "older"),
+        exits=(*data_loss.EXIT_CODES, *machines.DISK_EXIT_CODES, machines.OUT_OF_MEMORY),
+        alarms=tuple(alarm for candidate in candidates for alarm in candidate.alarms),
+    )
+    async def mixed(context: NemesisContext) -> AsyncIterator[None]:
+        possible = [
+            candidate
+            for candidate in candidates
+            if len(context.cluster.nodes) >= candidate.nodes
+            and not any(map(context.cluster.why_unsupported, candidate.needs))
+        ]
+        chosen = choose_mix(possible, context.rng)
+        async with AsyncExitStack() as stack:
+            # A nemesis that needs "data" replaces a node when its fault ends, which works only if the other nodes are
+            # healthy. The exit stack ends faults in reverse order, so start that nemesis first to make it end last.
+            for candidate in sorted(chosen, key=lambda candidate: "data" not in candidate.needs):
+                await stack.enter_async_context(candidate.inject(context))
+            yield
+
+    return mixed
+
+
+NEMESES["mixed"] = _mix_of("two or three of these at once, chosen again each time", list(_SINGLE))
+NEMESES["mixed-intact"] = _mix_of(
+    "like mixed, but no file is damaged, so no node may raise an alarm",
+    [single for single in _SINGLE if not single.alarms],
 )
-async def _mixed(context: NemesisContext) -> AsyncIterator[None]:
-    possible = [
-        candidate
-        for candidate in _SINGLE
-        if len(context.cluster.nodes) >= candidate.nodes
-        and not any(map(context.cluster.why_unsupported, candidate.needs))
-    ]
-    chosen = choose_mix(possible, context.rng)
-    async with AsyncExitStack() as stack:
-        # A nemesis that needs "data" replaces a node when its fault ends, which works only if the other nodes are
-        # healthy. The exit stack ends faults in reverse order, so start that nemesis first to make it end last.
-        for candidate in sorted(chosen, key=lambda candidate: "data" not in candidate.needs):
-            await stack.enter_async_context(candidate.inject(context))
-        yield
-
-
-NEMESES["mixed"] = _mixed
 
 
 def parse_nemesis(text: str) -> tuple[str, Nemesis, Target | None]:

@@ -17,6 +17,7 @@ from typing import Final
 
 import lmdb
 
+from raftq.chaos.alarms import Alarm
 from raftq.chaos.clusters.cluster import NodeExit
 from raftq.chaos.nemeses.nemesis import Nemesis, NemesisContext, nemesis
 from raftq.client.client import AsyncClient
@@ -114,14 +115,19 @@ async def change_members(context: NemesisContext) -> AsyncIterator[None]:
 
 
 def damage_nemesis(
-    summary: str, what: str, damage: Callable[[Path, random.Random], None], *, refused: bool = True
+    summary: str,
+    what: str,
+    damage: Callable[[Path, random.Random], None],
+    *,
+    refused: bool = True,
+    alarms: tuple[Alarm, ...] = (),
 ) -> Nemesis:
     """Return a nemesis that applies `damage` to the data folder of a stopped node.
 
     refused: the restarted node must exit on its own. If False, it may run until it reads the damaged data.
     """
 
-    @nemesis(summary, needs=("data",), exits=EXIT_CODES)
+    @nemesis(summary, needs=("data",), exits=EXIT_CODES, alarms=alarms)
     async def fault(context: NemesisContext) -> AsyncIterator[None]:
         async with _reserve_and_replace(context) as (target_name, node, exited):
             context.record_fault(f"{what} of {target_name}", [node])

@@ -10,6 +10,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from raftq.chaos.alarms import Alarm
 from raftq.chaos.clusters.cluster import Capability, Cluster, NodeExit
 from raftq.chaos.probes import Probes
 
@@ -144,6 +145,8 @@ class Nemesis(msgspec.Struct, frozen=True, kw_only=True):
     nodes: int = 1
     #: Exit codes with which nodes are expected to exit during this fault.
     exits: tuple[int, ...] = ()
+    #: Alarms that nodes may raise because of this fault. Any other alarm fails the run.
+    alarms: tuple[Alarm, ...] = ()
 
 
 def nemesis(summary: str, **options: Any) -> Callable[[Callable[[NemesisContext], AsyncIterator[None]]], Nemesis]:

@@ -125,6 +125,7 @@ class Verifier:
     def on_reply_mismatch(self, node: str) -> None:
         """Called when the replies of the follower `node` differ from this leader's."""
         if self._timing.mismatch is None and self._release(node) == self._release(self._raft.id):
+            _log.warning("a follower's replies differ from the leader's", peer=node)
             self._timing.mismatch = node
             self._start_if_due()
 

@@ -20,6 +20,7 @@ from typing import Any
 import pytest
 
 from raftq import Client
+from raftq.chaos.alarms import find_alarms
 from raftq.free_ports import free_port
 from raftq.node.exit_codes import Exit
 from raftq.node.polling import wait_until
@@ -105,6 +106,10 @@ class Nodes:
             process.kill()
             process.communicate()
 
+    def alarms(self) -> list[str]:
+        """Return the alarms of all processes that have run."""
+        return [alarm for log in self._folder.glob("n?-*.log") for alarm in find_alarms(log.read_bytes())]
+
     def leader(self) -> str:
         """Wait until all running nodes name the same one of them."""
         named: set[Any] = set()
@@ -180,3 +185,5 @@ def test_the_upgrade_of_the_manual_works_as_printed(old: Installation, nodes: No
             bodies += [message.body for message in leased]
     assert count > 0
     assert bodies == list(range(count))
+    new.run("raftq cluster verify", everyone)
+    assert nodes.alarms() == []
