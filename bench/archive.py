@@ -9,7 +9,7 @@ from typing import Annotated, Final
 from raftq.bench import cluster, request_scripts
 from raftq.bench.cluster import Cluster, Measurement
 from raftq.bench.connection import BenchmarkError, Connection
-from raftq.bench.report import BenchmarkResult, Table, print_progress
+from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
 from raftq.bench.system_stats import median
 from raftq.bench.thresholds import at_least, at_most
 
@@ -40,7 +40,8 @@ def run_cost(
                     raise BenchmarkError(
                         "the archive dropped records, so its cost is too low: use a faster or emptier disk"
                     )
-    rows, thresholds = [], []
+    rows: list[Row] = []
+    thresholds = []
     for name in SCENARIOS:
         without, with_archive = (median(item.load.rate for item in found[name, keep]) for keep in ("0", "1d"))
         cpu_us = [median(item.cpu_us for item in found[name, keep]) for keep in ("0", "1d")]

@@ -34,9 +34,9 @@ from raftq.replication.raft.read_index import PendingReads, ReadIndexRequest
 from raftq.replication.raft.state_digests import Digests
 from raftq.replication.replica import Committed, Halted, NotLeader, ReplicaError, Stopping, Token, TooLarge, View
 from raftq.replication.replica_config import ReplicaConfig
+from raftq.replication.reply_hashes import ReplyHashes
 from raftq.replication.stage_metrics import Stages
 from raftq.replication.state_machine import DetailedReply, Meta, NextEntry, StateMachine, Tables
-from raftq.replication.verification.reply_hashes import ReplyHashes
 from raftq.storage.database import from_u64, u64
 from raftq.storage.environment import Environment
 from raftq.storage.write_overlay import Overlay

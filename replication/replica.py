@@ -13,7 +13,7 @@ from typing import Any, Literal, Protocol, TypeVar
 import msgspec
 
 from raftq.replication.stage_metrics import Stages
-from raftq.replication.verification.results import VerificationStatus
+from raftq.replication.verification_results import VerificationStatus
 
 #: The type of a read's result: the read-only view that the state machine offers of its tables.
 View = TypeVar("View")

@@ -15,8 +15,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from raftq.api.http.request_schemas import AttributeValue, Filter
 from raftq.queues.commands import Scope
-from raftq.replication import replica
-from raftq.replication.verification import results
+from raftq.replication import replica, verification_results
 from raftq.requests import DedupUntil, Priority
 
 Count = Annotated[int, Meta(ge=0)]
@@ -706,10 +705,10 @@ class Verification(ResponseStruct):
     at_ms: Milliseconds
     age_seconds: float
     #: passed: all nodes have intact and equal data. unfinished: nothing wrong was found, but not all nodes took part.
-    result: results.Result
+    result: verification_results.Result
     #: Node id -> outcome. differs: from a majority. damaged: the node has exited because of damage. undecided: nodes
     #: disagree, and none has a majority. incomparable: the node differs only from nodes of other releases.
-    nodes: dict[str, results.Outcome]
+    nodes: dict[str, verification_results.Outcome]
 
 
 class VerificationStarted(ResponseStruct):

@@ -182,7 +182,7 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
     "digest_awaited": {"index": Number},
     # The sender still works on its digests up to this log index.
     "digest_running": {"index": Number},
-    # The last result that the sender knows: an encoded `verification.results.Verification`.
+    # The last result that the sender knows: an encoded `verification_results.Verification`.
     "verified": {"result": bytes},
     # The sender exits, because its data is damaged.
     "damaged": {},

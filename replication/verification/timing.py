@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from raftq.replication.verification.results import Verification
+from raftq.replication.verification_results import Verification
 
 #: Longest backoff between verifications, and the time after which one that did not finish is repeated.
 _BACKOFF_SECONDS_MAX: Final = 3600.0

@@ -23,8 +23,8 @@ from raftq.replication.raft.raft import Raft
 from raftq.replication.raft.state import PeerMessage
 from raftq.replication.replica import OutcomeUnknown, ReplicaError
 from raftq.replication.replica_config import ReplicaConfig
-from raftq.replication.verification.results import Outcome, Report, Verification, VerificationStatus, outcome_of
 from raftq.replication.verification.timing import VerificationTiming
+from raftq.replication.verification_results import Outcome, Report, Verification, VerificationStatus, outcome_of
 from raftq.storage import damage_record
 from raftq.storage.errors import TablesDiffer
 

@@ -29,7 +29,7 @@ from raftq.queues.views.view import View
 from raftq.replication.replica import Committed, NotLeader, PeerStatus, Status, Stopping
 from raftq.replication.stage_metrics import Stages
 from raftq.replication.state_machine import Meta
-from raftq.replication.verification.results import VerificationStatus
+from raftq.replication.verification_results import VerificationStatus
 
 
 class LocalReplica:

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 from raftq.api.monitoring.causes.cause_types import Finding, format_duration, format_list, make_finding
-from raftq.replication.verification.results import VerificationStatus
+from raftq.replication.verification_results import VerificationStatus
 
 #: However short the interval between verifications is, an upgrade or a repair may keep them from passing for this long.
 _GRACE_SECONDS_MIN: Final = 7200.0

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftq.replication.verification.results import Verification
 from raftq.replication.verification.timing import VerificationTiming
+from raftq.replication.verification_results import Verification
 
 DAY = 86_400
 STARTS = {"n1": "1", "n2": "1", "n3": "1"}

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from raftq.replication.raft_replica import RaftReplica
-from raftq.replication.verification.results import Verification
+from raftq.replication.verification_results import Verification
 from raftq.storage.checksums import add_checksum
 from raftq.storage.database import Database
 from raftq.storage.digest import TablesState

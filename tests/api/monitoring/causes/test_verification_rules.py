@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftq.api.monitoring.causes import verification_rules
-from raftq.replication.verification.results import Verification, VerificationStatus
+from raftq.replication.verification_results import Verification, VerificationStatus
 
 DAY_MS = 86_400_000
 

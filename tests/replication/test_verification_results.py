@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.replication.verification.results import Report, Verification, outcome_of
+from raftq.replication.verification_results import Report, Verification, outcome_of
 
 
 @pytest.mark.parametrize(

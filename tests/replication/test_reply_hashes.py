@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from raftq.replication.reply_hashes import ReplyHashes
 from raftq.replication.state_machine import DetailedReply
-from raftq.replication.verification.reply_hashes import ReplyHashes
 
 
 def applied(indexes: range, wrong: int = 0, hashes: ReplyHashes | None = None) -> ReplyHashes:
