@@ -112,6 +112,13 @@ def refuse_lift(state: State, queues: list[QueueRecord]) -> Refused | None:
     return None
 
 
+def forget(state: State, queues: list[QueueRecord]) -> None:
+    """Drop the cursors of moves that found only unreadable messages. A later move must read the queue again."""
+    for queue in queues:
+        if find(state, queue) is not None:
+            state.txn.delete(keys.queue_prefix(MOVE, queue.number))
+
+
 @handles(MoveMessages, weight=1_000, accepts_partitioned=True)
 def move(state: State, meta: Meta, command: MoveMessages) -> tuple[MessagesMoved | Refused, list[Effect]]:
     name = state.partitioned.get(command.queue)

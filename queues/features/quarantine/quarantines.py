@@ -153,6 +153,7 @@ def lift(state: State, _meta: Meta, command: LiftQuarantine) -> tuple[Quarantine
         return Refused("unknown_quarantine", command.owner), []
     if (refusal := queue_moves.refuse_lift(state, quarantines.queues_of(command.owner))) is not None:
         return refusal, []
+    queue_moves.forget(state, quarantines.queues_of(command.owner))
     quarantines.end(command.owner)
     effects = [effect for queue in quarantines.queues_of(command.owner) for effect in ready_effects(state, queue, 0)]
     return QuarantineLifted(quarantine), effects

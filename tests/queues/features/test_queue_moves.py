@@ -15,6 +15,7 @@ from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.queues.features.groups.fair_rotation import ROTATION, TURNS
 from raftq.queues.features.groups.tables import ELIGIBLE, GROUP, MEMBER
 from raftq.queues.features.message_ttl import Expires
+from raftq.queues.features.queue_export import CopyReads
 from raftq.queues.replies import MessagesMoved
 from raftq.replication.commands import SetVersion, Void
 from tests.queues.conftest import QUEUE, Driver, blob
@@ -215,6 +216,19 @@ def test_unreadable_messages_are_reported_and_not_deleted(driver: Driver, monkey
     wait(driver)
     assert (bodies(driver), driver.txn.get(unreadable)) == ([b"1", b"4", b"5"], b"short")
     assert driver.do(c.LiftQuarantine(OWNER)).detail.endswith("purge it")
+
+
+def test_a_move_after_a_lift_reads_the_messages_that_were_unreadable(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    driver.enqueue(b"1")
+    quarantine(driver)
+    with monkeypatch.context() as defective:
+        defective.setattr(CopyReads, "_stored_copy", lambda *_: None)
+        defective.setattr(table_audit, "check", lambda _txn: None)
+        assert move(driver).unreadable
+    driver.do(c.LiftQuarantine(OWNER))
+    assert (move(driver), bodies(driver)) == (MessagesMoved(1, 0, done=True), [b"1"])
 
 
 def test_messages_that_only_the_counters_have_are_reported(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
