@@ -15,7 +15,7 @@ from raftq.replication.disk_space import DiskSpace
 from raftq.replication.entries import Clocks
 from raftq.replication.proposals import LocalProposal, Proposals
 from raftq.replication.replica_config import ReplicaConfig
-from raftq.replication.state_machine import StateMachine
+from raftq.replication.state_machine import DueWork, StateMachine
 
 NEVER = float("inf")
 #: Pause before the state machine is polled again after it has raised an exception.
@@ -49,21 +49,30 @@ class LeaderTasks:
         self.next_poll_at = NEVER
         if self._in_flight:
             return
+        has_room = not self._disks.low_nodes()
+        if (due := self._propose_due(machine, clocks, has_room=has_room)) is None:
+            self.next_poll_at = now + _RETRY_SECONDS
+            if has_room and not self._in_flight:
+                # A defect in the work that adds data, such as one schedule, must not stop all other timers.
+                self._propose_due(machine, clocks, has_room=False)
+        elif not self._in_flight:
+            self.next_poll_at = min(
+                _to_monotonic(now, due.lease_ms, clocks.lease_ms),
+                _to_monotonic(now, due.wall_ms, clocks.wall_ms, ahead_ms),
+            )
+
+    def _propose_due(self, machine: StateMachine[Any], clocks: Clocks, *, has_room: bool) -> DueWork | None:
+        """Return None if the state machine has raised an exception."""
         method = "due"
         try:
-            due = machine.due(clocks, has_room=not self._disks.low_nodes())
+            due = machine.due(clocks, has_room=has_room)
             method = "weight_of"
             for command in due.commands:
                 self.propose(command, machine.weight_of(command))
         except Exception as error:
             self._proposals.errors.record(method, error)
-            self.next_poll_at = now + _RETRY_SECONDS
-            return
-        if not self._in_flight:
-            self.next_poll_at = min(
-                _to_monotonic(now, due.lease_ms, clocks.lease_ms),
-                _to_monotonic(now, due.wall_ms, clocks.wall_ms, ahead_ms),
-            )
+            return None
+        return due
 
     def poll_soon(self, now: float) -> None:
         """Schedule a poll within one tick. Called after entries were applied, because they may have set new timers."""
