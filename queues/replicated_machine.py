@@ -115,6 +115,10 @@ class QueueMachine(Machine, StateMachine[View]):
         if self._recorder is not None:
             self._recorder.end_entry()
 
+    def take_over_views(self, failed: QueueMachine) -> None:
+        self._view = failed._view
+        View.__init__(self._view, self._state)
+
     def mute(self, *, muted: bool) -> None:
         self._muted = muted
 

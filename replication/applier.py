@@ -487,8 +487,17 @@ class Applier(Generic[View]):
             self._roll_back()
             self.halts.halt(second, self.machine)
             return False
-        self.halts.on_second_attempt_passed(failure, self.machine)
+        if (request := self.halts.on_second_attempt_passed(failure, self.machine)) is not None:
+            if self._raft.is_leader:
+                self.on_quarantine_asked(request)
+            elif (leader := self._raft.leader) is not None:
+                self._members.peers.send([leader], {"type": "quarantine_asked", **request})
         return True
+
+    def on_quarantine_asked(self, request: Mapping[str, str]) -> None:
+        can_append = self.leading_term is not None and self._entry_clocks() is not None
+        if can_append and self.machine.supports_void and not self.machine.is_quarantined(request["owner"]):
+            self.decisions.quarantine(request, self._clock)
 
     def _abandon_requests(self, index: int) -> None:
         """Fail all pending requests, because no reply is delivered from the entry `index`, and it may be voided."""
@@ -505,7 +514,8 @@ class Applier(Generic[View]):
         If an entry fails that has passed before, EntryFailed shuts the node down: its clients may have had replies.
         """
         self.overlay.discard()
-        self.machine = self._new_machine(self.overlay)
+        failed, self.machine = self.machine, self._new_machine(self.overlay)
+        self.machine.take_over_views(failed)
         self.machine.mute(muted=True)
         first = self.checkpoints.last_begun + 1
         for command, index, term in read_entries(self._raft.journal, first, self._raft.applied_index):

@@ -42,7 +42,8 @@ class Incarnate(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag
 class Void(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=113, gc=False):
     """Ends a halt: no node applies the entry `index`, which raised an exception, or any later entry before this one.
 
-    It is always the first command of its entry. The state machine should quarantine `owner`.
+    It is the first command of its entry, unless `index` is that entry itself, so that nothing is skipped. The state
+    machine should quarantine `owner`.
     """
 
     index: int

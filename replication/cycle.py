@@ -367,6 +367,8 @@ class Cycle(Generic[View]):
                 self._verifier.on_message(node, message)
             elif kind == "digest_asked":
                 applier.on_digest_asked()
+            elif kind == "quarantine_asked":
+                applier.on_quarantine_asked(message)
             elif kind == "index_asked":
                 applier.on_read_index_request(node, message["number"])
             elif kind == "roster":

@@ -8,7 +8,7 @@ them.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final, Generic, NamedTuple, Protocol
+from typing import Any, Final, Generic, NamedTuple, Protocol, Self
 
 import msgspec
 
@@ -179,6 +179,12 @@ class StateMachine(Generic[View]):
         This is called on a new object, with the state before the failed entry.
         """
         return False
+
+    def take_over_views(self, failed: Self) -> None:
+        """Called on a new object: make the views that `failed` has returned show this object's state.
+
+        A read may have got its view before the failed entry, and must not see that entry's changes in a cache.
+        """
 
     def mute(self, *, muted: bool) -> None:
         """Stop or resume all effects outside the tables, such as notifications.

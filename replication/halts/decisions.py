@@ -1,23 +1,24 @@
 """Ends a halt from the leader: with a `Void`, with a `Retry`, or by transferring leadership to a member that has passed
 the entry. Where none of these is safe and useful, a person decides.
 
-Invariant: a `Void` is appended only if the log has none for that entry, and every node that could have applied the
-entry has promised since the last `Retry` in the log, or was named by a person.
+Invariant: a `Void` that skips an entry is appended only if the log has none for that entry, and every node that could
+have applied the entry has promised since the last `Retry` in the log, or was named by a person.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from itertools import pairwise
 from typing import Final
 
 import structlog
+from msgspec.structs import replace
 
 from raftq.replication import commands, entries
 from raftq.replication.commands import Incarnate, Retry, Void
 from raftq.replication.halts.halt_state import HOUR_MS, Halts
-from raftq.replication.halts.obstacles import Obstacles
+from raftq.replication.halts.obstacles import VOIDS_PER_HOUR_MAX, Obstacles
 from raftq.replication.halts.promises import DecisionSearch, read_entries
 from raftq.replication.raft.cluster_clock import ClusterClock
 from raftq.replication.raft.journal import REGULAR
@@ -39,6 +40,8 @@ class Decisions:
         self._retries: dict[int, int] = {}
         #: (index of the failed entry, nodes to do without) while a person's request to void it waits.
         self._request: tuple[int, frozenset[str]] | None = None
+        #: Owner -> wall time at which this node, as the leader, last quarantined it without a halt.
+        self._quarantined_ms: dict[str, int] = {}
 
     def on_elected(self) -> None:
         """Find the last `Void` in the log, before this leader sends an old entry to any follower."""
@@ -103,14 +106,33 @@ class Decisions:
     def _incarnations(self, first: int) -> list[bytes]:
         """Return the commands of the entries from index `first` on that contain an `Incarnate`.
 
-        They must not get lost with the voided entries, or old receipts and ids would be valid again.
+        They must not get lost with the voided entries, or old receipts and ids would be valid again. An earlier `Void`
+        in such an entry is repeated as one that skips nothing, because the `Incarnate` needs its quarantine.
         """
-        journal, found = self._raft.journal, []
+        journal, found = self._raft.journal, list[bytes]()
         for entry, _, _ in read_entries(journal, first, journal.last_index):
             encoded = entries.decode(entry, 1)[1] if entry[:1] == REGULAR else []
             if _INCARNATE in encoded:
-                found += [bytes(data) for data in encoded if data[1] != Void.__struct_config__.tag]
+                for data in encoded:
+                    if data[1] == Void.__struct_config__.tag:
+                        found.append(commands.encode(replace(commands.decode(data), index=journal.last_index + 1)))
+                    else:
+                        found.append(bytes(data))
         return found
+
+    def quarantine(self, request: Mapping[str, str], clock: ClusterClock) -> None:
+        """Leader: quarantine the owner that a `quarantine_asked` message names, with a `Void` that skips nothing.
+
+        The limit per hour keeps one faulty node from stopping all queues.
+        """
+        owner, now_ms = request["owner"], self._wall_ms()
+        self._quarantined_ms = {name: ms for name, ms in self._quarantined_ms.items() if now_ms - ms < HOUR_MS}
+        if len(self._quarantined_ms.keys() - {owner}) >= VOIDS_PER_HOUR_MAX:
+            return
+        void = Void(self._raft.journal.last_index + 1, owner, request["error"], request["text"], request["release"])
+        if self._append([commands.encode(void)], clock):
+            self._quarantined_ms[owner] = now_ms
+            _log.warning("quarantining after repeated failures", owner=owner, error=void.error, at=void.text)
 
     def _append(self, encoded: list[bytes], clock: ClusterClock) -> int:
         """Append an entry with these commands, and return its index, or 0 if the cluster's time is not known yet."""

@@ -74,6 +74,8 @@ class Halts:
         self.applied: dict[str, int] = {}
         #: True after a second attempt has passed, until the leader was asked to compare the nodes' tables.
         self.wants_digest = False
+        #: Owner -> when it last made an entry fail that then passed the second attempt.
+        self._failed_at: dict[str, float] = {}
         self._update_barrier()
 
     def members(self) -> list[Halt]:
@@ -84,10 +86,22 @@ class Halts:
 
     # Halting
 
-    def on_second_attempt_passed(self, failure: EntryFailed, machine: StateMachine[Any]) -> None:
-        _log.error("entry failed once, and passed after a rollback", **self._log_fields(failure, machine))
+    def on_second_attempt_passed(self, failure: EntryFailed, machine: StateMachine[Any]) -> dict[str, str] | None:
+        """Return the fields of a `quarantine_asked` message if the same owner has failed like this in the last hour.
+
+        The earlier rollback has emptied all caches, so the defect is in the work for waiting clients, and will recur.
+        """
+        owner, error, now = failure.owner, failure.error, self._raft.clock()
+        _log.error("entry failed once, and passed after a rollback", owner=owner, **self._log_fields(failure, machine))
         self.wants_digest = True
         self._on_change()
+        if owner is None or not machine.supports_void:
+            return None
+        self._failed_at = {name: at for name, at in self._failed_at.items() if now - at < HOUR_MS / 1000}
+        is_repeated, self._failed_at[owner] = owner in self._failed_at, now
+        text = f"{place_of(error)} (seen in entry {failure.index} on {self._raft.id})"
+        request = {"owner": owner, "error": type(error).__name__, "text": text, "release": self._release}
+        return request if is_repeated else None
 
     def halt(self, failure: EntryFailed, machine: StateMachine[Any]) -> None:
         """Halt before the failed entry, and promise not to apply it. `machine` has the state before the entry."""

@@ -188,6 +188,8 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
     "damaged": {},
     # Asks the leader for a digest, because an entry has failed once on the sender.
     "digest_asked": {},
+    # Asks the leader for a quarantine, because entries keep failing once on the sender. The fields are those of `Void`.
+    "quarantine_asked": {"owner": str, "error": str, "text": str, "release": str},
     # Sent while a member is halted. `halt` is the sender's encoded `replica.Halt`, or empty if it is not halted.
     "halt": {"applied": Number, "halt": bytes},
     "roster": {"known": dict[str, tuple[str, Number, Number]]},

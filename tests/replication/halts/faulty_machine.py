@@ -28,7 +28,11 @@ class Defects:
     check: Callable[[str, Any], None] = lambda _method, _command: None
     #: The values of the entries that have ended while the state machine was not muted.
     effects: list[str] = field(default_factory=list)
+    #: The owners that make an `Incarnate` fail, unless they are quarantined.
+    fail_incarnation: tuple[str, ...] = ()
     polls: int = 0
+    #: The commands that the next successful poll returns.
+    due: list[Any] = field(default_factory=list)
 
 
 class FaultyMachine(StateMachine[list[str]]):
@@ -71,6 +75,10 @@ class FaultyMachine(StateMachine[list[str]]):
             self._tables.put(b"version", b"%d" % max(command.version, self.version))
         elif isinstance(command, Incarnate):
             self._add(meta, "incarnate")
+            for owner in self._defects.fail_incarnation:
+                if not self.is_quarantined(owner):
+                    self._last = Put(owner)
+                    raise KeyError(owner)
         elif isinstance(command, Void) and command.owner:
             self._tables.put(b"quarantined " + command.owner.encode(), b"1")
 
@@ -100,5 +108,8 @@ class FaultyMachine(StateMachine[list[str]]):
 
     def due(self, clocks: Clocks, *, has_room: bool) -> DueWork:
         self._defects.check("due", None)
+        if has_room:
+            self._defects.check("ticks", None)
         self._defects.polls += 1
-        return DueWork()
+        due, self._defects.due = self._defects.due, []
+        return DueWork(due)

@@ -142,6 +142,44 @@ async def test_an_entry_that_fails_once_is_applied_and_a_digest_follows(tmp_path
         await until(lambda: commands_in(leader, commands.TakeDigest()))
 
 
+@pytest.mark.parametrize("at", ["n1", "n2"])
+async def test_an_owner_whose_deliveries_keep_failing_is_quarantined(tmp_path: Path, at: str) -> None:
+    async with cluster_in(tmp_path) as cluster:
+        cluster.plant(method="deliveries")
+        cluster.running["n1"]._applier.forward_handler.nodes_missing = lambda _index: []  # type: ignore[method-assign]
+        for owner in ("other", "jobs", "jobs"):
+            await cluster.fail(owner, at)
+        await until(lambda: all(node._applier.machine.is_quarantined("jobs") for node in cluster.running.values()))
+        await cluster.agree_on("first", BAD, BAD, BAD)
+        assert not cluster.running["n1"]._applier.machine.is_quarantined("other")
+
+
+async def test_failing_deliveries_quarantine_only_three_owners_in_an_hour(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path, 1) as cluster:
+        cluster.plant(method="deliveries")
+        node = cluster.running["n1"]
+        for owner in "aabbccdd":
+            await cluster.fail(owner)
+        await node.propose(Put("other", "after"))
+        assert [node._applier.machine.is_quarantined(owner) for owner in "abcd"] == [True, True, True, False]
+
+
+async def test_an_incarnation_that_fails_in_two_owners_passes_when_both_are_quarantined(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path, 1) as cluster:
+        cluster.defects["n1"].fail_incarnation = ("a", "b")
+        with pytest.raises(OutcomeUnknown):
+            await cluster.running["n1"].propose(Incarnate())
+        await cluster.agree_on("first", "incarnate")
+
+
+async def test_timers_run_although_polling_the_schedules_fails(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path, 1) as cluster:
+        cluster.plant(method="ticks")
+        cluster.defects["n1"].due = [Put("other", "timer")]
+        cluster.running["n1"]._applier.leader_tasks.poll_soon(0.0)
+        await cluster.agree_on("first", "timer")
+
+
 def commands_in(node: RaftReplica[Any], command: Any) -> bool:
     journal = node._raft.journal
     log = promises.read_entries(journal, journal.first_index + 1, journal.last_index)

@@ -42,6 +42,7 @@ WHOLE: dict[str, dict[str, Any]] = {
     "digest": {"index": 8, "digest": "00ff"},
     "digest_awaited": {"index": 8},
     "digest_asked": {},
+    "quarantine_asked": {"owner": "queue default/jobs", "error": "KeyError", "text": "leases.py:7", "release": "0.5.0"},
     "halt": {"applied": 8, "halt": b""},
     "digest_running": {"index": 8},
     "verified": {"result": b"\x80"},

@@ -63,7 +63,8 @@ class Node:
             is_defective, self.txn = self.txn.is_defective, DefectiveTxn()
             for key, value in before.items():
                 self.txn.put(key, value)
-            self.txn.is_defective, self.machine = is_defective, QueueMachine(self.txn)
+            self.txn.is_defective, self.machine, broken = is_defective, QueueMachine(self.txn), self.machine
+            self.machine.take_over_views(broken)
             return owner or "unknown"
         return None
 
@@ -144,6 +145,14 @@ def test_a_failure_in_reading_the_leased_messages_is_blamed_on_their_queue(
     node.apply(c.Enqueue(BAD, [PART]))
     monkeypatch.setattr("raftq.queues.machine.deliveries_of_range", lambda *_: {}[0])
     assert node.apply(c.Lease(BAD, 1)) == f"queue {BAD}"
+
+
+def test_a_view_from_before_a_failed_entry_shows_none_of_its_changes(node: Node) -> None:
+    view = node.machine.view()
+    node.txn.is_defective = in_bad_queue
+    for _attempt in range(2):
+        assert node.apply(c.Transact("default", [c.Enqueue(GOOD, [PART]), c.Enqueue(BAD, [PART])]))
+        assert view.message_count(GOOD) == 0
 
 
 def test_a_defect_in_one_partition_is_blamed_on_the_whole_queue(node: Node) -> None:
