@@ -141,6 +141,10 @@ class RaftReplica(Cycle[View]):
         applied = self._raft.memberships.base
         return self._members.self_fencing.is_named(applied) and self._raft.id in applied.voters
 
+    def reported_applied_index(self, node: str) -> int:
+        """Return the applied index that another member has last reported during a halt, or 0."""
+        return self._applier.halts.applied.get(node, 0)
+
     def fail_if_folder_is_empty(self) -> None:
         """From now on, fail with EmptyFolderRefused instead of fencing a folder that has no entries yet."""
         error = EmptyFolderRefused(f"the folder is empty, but the member {self._raft.id} had another one")

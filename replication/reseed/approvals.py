@@ -82,11 +82,17 @@ class ReseedApprovals:
         """Return the present decision on a request, and start the next step if there is one."""
         raft = self._raft
         applicant = Applicant(hello.node_id, hello.peer_address, hello.version, request)
-        # A follower's configuration may be outdated. But a folder that it has fenced stays fenced, so the follower can
-        # pass on an operator's decision even if the leader's release knows no re-seeding.
-        if (raft.is_leader or request.uuid) and conditions.is_approved(applicant, raft.memberships.base):
+        is_leading = raft.is_leader and raft.own_term_committed
+        # The applied configuration may be outdated on a follower, and on a leader that replays its log. But a folder
+        # that it names as fenced stays fenced, so any node can pass on an operator's decision, even if the leader's
+        # release knows no re-seeding.
+        applied = raft.memberships.base
+        is_current = is_leading and raft.memberships.index <= raft.applied_index
+        if conditions.is_approved(applicant, applied) and (
+            is_current or applied.members[applicant.node].void == request.uuid
+        ):
             return ReseedDecision("approved")
-        if not (raft.is_leader and raft.own_term_committed) or raft.awaits_first_responses:
+        if not is_leading or raft.awaits_first_responses:
             return ReseedDecision("not-leader")
         try:
             obstacle = conditions.find_obstacle(applicant, self._facts(applicant.node))

@@ -21,7 +21,7 @@ from raftq.replication.reseed.damaged_node import DamagedNode, ReseedRefused
 from raftq.storage.checksums import add_checksum
 from tests.replication.halts.faulty_machine import Put
 from tests.replication.halts.test_halts import BAD, cluster_in
-from tests.replication.replicas import Replicas, drain, enqueue, replicas, until
+from tests.replication.replicas import Replicas, drain, enqueue, free_addresses, replicas, until
 
 DAMAGED = ReseedRequest("checksum", "a flipped bit", uuid="uuid-n3", boot=1, spare_bytes=1 << 40)
 
@@ -91,6 +91,19 @@ async def test_a_damaged_folder_that_is_not_the_members_changes_nothing(tmp_path
         assert (cluster.running["n1"]._raft.voters, states(cluster)) == (("n1", "n2", "n3"), [])
 
 
+async def test_a_follower_that_has_missed_the_promotion_of_a_member_does_not_approve_its_reseed(tmp_path: Path) -> None:
+    """The follower still has the configuration in which the member was added, and waited for its first folder."""
+    async with replicas(tmp_path) as cluster:
+        leader, follower = await cluster.leader(), cluster.running["n2"]
+        [address] = free_addresses(1)
+        await until(lambda: not leader._raft.awaits_first_responses)
+        await leader.add("n4", address)
+        await until(lambda: "n4" in follower._raft.memberships.base.members)
+        hello = replace(follower._members.hello_of("n2"), node_id="n4", node_uuid="", peer_address=address)
+        request = replace(DAMAGED, uuid="uuid-n4")
+        assert [node.reseeds.decide(hello, request).state for node in (follower, leader)] == ["not-leader", "approved"]
+
+
 async def test_an_empty_folder_is_taken_back_only_with_the_setting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -143,6 +156,7 @@ async def test_a_node_that_alone_fails_at_an_entry_gets_the_data_of_those_that_h
         halted = cluster.running["n3"]
         await until(lambda: conditions.is_halted_alone(halted.status()))
         assert not conditions.is_halted_alone(cluster.running["n2"].status())
+        assert halted.reported_applied_index("n1") > halted.status().applied_index
         await cluster.kill("n3")
         await ask(halted.config, [], cause="digest")
         cluster.fix("n3")  # the exception came from its data
