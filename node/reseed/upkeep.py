@@ -48,6 +48,8 @@ class ReseedUpkeep:
         self._marker = reseed_marker.read(self._folder)
         self._kept = {files: files.disk_bytes() for files in damaged_files.kept(self._folder)}
         self._halted_alone_steps = 0
+        #: The leader's applied index when this node was first seen halted alone, or None if it is not.
+        self._leader_index: int | None = None
         self._last_error = ""
         replica.reseeds.on_approved = self._on_approved
         # Write the copy before any peer sees the new start counter. A single node cannot be re-seeded, and needs none.
@@ -121,7 +123,12 @@ class ReseedUpkeep:
 
     def _check_halt(self, status: Status) -> None:
         """Stop the replica as damaged if it has been halted alone for long enough, and a re-seed is possible."""
-        is_due = conditions.is_halted_alone(status) and self._can_be_reseeded()
+        if not (status.leader and conditions.is_halted_alone(status) and self._can_be_reseeded()):
+            self._leader_index = None
+        elif self._leader_index is None:
+            self._leader_index = self._replica.reported_applied_index(status.leader)
+        # The leader may have passed the entry by a `Void`, in entries or a snapshot that this node is still receiving.
+        is_due = self._leader_index is not None and status.commit_index >= self._leader_index
         self._halted_alone_steps = self._halted_alone_steps + 1 if is_due else 0
         if self._halted_alone_steps * _STEP_SECONDS >= HALTED_ALONE_SECONDS:
             halt = status.halt

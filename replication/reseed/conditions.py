@@ -164,6 +164,8 @@ def is_halted_alone(status: Status) -> bool:
     """
     if status.halt is None or status.halt.halted != [status.node_id] or status.leader not in status.halt.passed:
         return False
+    if any(halt.restarted for halt in status.halts):  # this process only keeps a promise, and has not tried the entry
+        return False
     return (
         len(status.peers) >= VOTERS_MIN
         and all(peer.voter and peer.reachable for peer in status.peers)

@@ -29,12 +29,14 @@ class Scene:
         reseed_marker.begin(folder, 1000 * START, "a flipped bit")
         self.now, self.free, self.votes, self.members = float(START), 10 * GIB, True, b"stored"
         self.status = replace(status(), node_id="n3", leader="n1", peers=[peer("n1"), peer("n2"), peer("n3")])
+        self.leader_applied = self.status.commit_index
         self.actions: list[Action] = []
         self.failures: list[BaseException] = []
         replica: Any = SimpleNamespace(
             reseeds=SimpleNamespace(),
             status=lambda: self.status,
             votes_with_own_folder=lambda: self.votes,
+            reported_applied_index=lambda _node: self.leader_applied,
             wall_ms=lambda: 0,
             fail=self.failures.append,
             environment=SimpleNamespace(
@@ -98,3 +100,16 @@ async def test_the_setting_keeps_a_halted_node_running(tmp_path: Path) -> None:
     scene.status.halt, scene.now = halted_at_seven("n3"), START + 86_400
     await scene.steps(20)
     assert scene.failures == []
+
+
+async def test_a_halted_node_that_is_still_catching_up_keeps_its_data(tmp_path: Path) -> None:
+    """The entries that it lacks, or the snapshot that it loads, may contain the `Void`."""
+    scene = Scene(tmp_path)
+    scene.status.halt, scene.now = halted_at_seven("n3"), START + 86_400
+    scene.leader_applied += 1000
+    await scene.steps(20)
+    assert scene.failures == []
+    scene.status.commit_index += 1000
+    scene.leader_applied += 5  # a busy leader is always ahead
+    await scene.steps(15)
+    assert [type(error) for error in scene.failures] == [TablesDiffer]

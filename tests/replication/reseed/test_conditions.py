@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from raftq.replication.network.wire import ReseedDecision, ReseedRequest
 from raftq.replication.raft.membership import Configuration, Member
-from raftq.replication.replica import HaltSummary, Status
+from raftq.replication.replica import Halt, HaltSummary, Status
 from raftq.replication.reseed import conditions
 from raftq.replication.reseed.conditions import Applicant, ClusterFacts
 from tests.api.monitoring.causes.test_node_rules import peer, status
@@ -149,6 +149,7 @@ def test_a_halt_counts_as_damage_only_if_all_others_run_the_same_release_and_go_
         seen("n3", version="9.9.9"),
         seen("n3", reachable=False),
         seen("n3", voter=False),
+        replace(seen("n3"), halts=[Halt("n3", 7, "KeyError", "", None, restarted=True)]),
         replace(seen("n3"), leader=None),
         replace(seen("n3"), leader="n2"),
         replace(seen("n3"), peers=[peer("n1"), peer("n3")]),
