@@ -63,13 +63,12 @@ class StorageFull(StorageFailed):
     """A write failed because the disk is full."""
 
 
-#: LMDB's exceptions for corrupt data on disk.
+#: LMDB's exceptions for corrupt data on disk. PanicError is not one: it follows a failed write, and the data is intact.
 _DAMAGE = (
     lmdb.CorruptedError,
     lmdb.PageNotFoundError,
     lmdb.InvalidError,
     lmdb.VersionMismatchError,
-    lmdb.PanicError,
     lmdb.IncompatibleError,
     lmdb.BadDbiError,
 )

@@ -10,7 +10,7 @@ import lmdb
 import pytest
 
 from raftq import disk_errors
-from raftq.storage import errors
+from raftq.storage import damage_record, errors
 from raftq.storage.errors import StorageFailed, StorageFull
 
 
@@ -51,3 +51,11 @@ def test_a_commit_that_lmdb_cut_short_is_a_full_disk_when_no_room_is_left(
     failure = errors.commit_failure(tmp_path / "n1", cause)
     assert type(failure) is kind
     assert said.format(tmp_path / "n1") in str(failure)
+
+
+def test_a_read_after_a_failed_commit_does_not_mark_the_folder_as_damaged(tmp_path: Path) -> None:
+    """Once the write of a meta page has failed, LMDB refuses every transaction until it is opened again."""
+    panic = lmdb.PanicError("mdb_txn_begin: MDB_PANIC: Update of meta page failed or environment had fatal error")
+    panic.code = -30795
+    for failure in (errors.read_failure("table 'tables'", panic), errors.commit_failure(tmp_path, panic)):
+        assert (type(failure), damage_record.damage_of(failure, 0)) == (StorageFailed, None)
