@@ -11,14 +11,14 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftq.storage import damage_record
+from raftq.storage import damage_record, log_location
 from raftq.storage.database import DATA, LOCK
 from raftq.storage.fsync import create_folder, sync_folder
 
 FOLDER_NAME: Final = "before-reseed"
 _TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
-#: The replicated data, and the files that describe it. Other files, such as the activity log, stay where they are.
-_PATTERNS: Final = (DATA, LOCK, "log.*", "incoming*", "snapshots", "member.json", damage_record.FILE_NAME)
+#: The replicated data besides the log, and the files that describe it. Other files, such as the activity log, stay.
+_PATTERNS: Final = (DATA, LOCK, "incoming*", "snapshots", "member.json", damage_record.FILE_NAME)
 
 
 class KeptFiles(NamedTuple):
@@ -43,9 +43,9 @@ def move_aside(folder: Path, moved_ms: int) -> None:
     target = path_for(folder, moved_ms)
     create_folder(target.parent)
     create_folder(target)
-    for pattern in _PATTERNS:
-        for path in sorted(folder.glob(pattern)):
-            path.rename(target / path.name)
+    logs = [path for path in folder.glob("log.*") if log_location.number_of(path) is not None]
+    for path in sorted(logs) + [path for pattern in _PATTERNS for path in sorted(folder.glob(pattern))]:
+        path.rename(target / path.name)
     sync_folder(target)
     sync_folder(folder)
 

@@ -85,3 +85,11 @@ def test_a_second_reseed_never_overwrites_the_files_of_the_first(tmp_path: Path)
 def test_an_unreadable_marker_makes_the_node_join(tmp_path: Path) -> None:
     (tmp_path / "reseed.json").write_bytes(b"\xff")
     assert reseed_marker.read(tmp_path) == reseed_marker.Marker("joining")
+
+
+def test_an_operators_file_stays_in_the_data_folder(tmp_path: Path) -> None:
+    damaged_folder(tmp_path)
+    for name in ("log.txt", "log.1.gz", "log.2.part"):
+        (tmp_path / name).touch()
+    reseed_marker.begin(tmp_path, NOW_MS, "a flipped bit")
+    assert sorted(path.name for path in tmp_path.glob("log.*")) == ["log.1.gz", "log.txt"]
