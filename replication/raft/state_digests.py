@@ -104,6 +104,9 @@ class Digests:
                 except StorageError:  # not `finally`: after a cancellation, the thread may still use the transaction
                     state.close()
                     raise
+                except (OSError, MemoryError) as error:  # these may pass, and say nothing about the data
+                    _log.warning("the verification of the data was stopped", reason=repr(error))
+                    result = None
                 state.close()
                 if self.newest == state.applied:
                     self.newest = None

@@ -55,16 +55,20 @@ class VerificationTiming:
         if starts != self._starts:
             self._starts, self._changed_at = starts, now
 
-    def reason(self, now: float, wall_ms: int, last: Verification | None, *, is_steady: bool) -> str | None:
+    def reason(
+        self, now: float, wall_ms: int, last: Verification | None, *, is_steady: bool, is_degraded: bool = False
+    ) -> str | None:
         """Return why a verification is due, or None.
 
-        `is_steady`: all reachable members have caught up, and run the same release.
+        `is_steady`: all reachable members have caught up, and run the same release. `is_degraded`: a member is down or
+        does not vote, and the majority needs all the others. A node that found damage in a record which nobody reads
+        would then stop the cluster, and could not be re-seeded. So only differing replies are a reason.
         """
         if not self._interval_seconds:
             return None
         if self.mismatch is not None and self._after_mismatch.allows(now):
             return f"the replies of {self.mismatch} differ from the leader's"
-        if now - self._started_at < self._settle_seconds:
+        if is_degraded or now - self._started_at < self._settle_seconds:
             return None
         if last is None:
             return "the data was never verified" if self._any.allows(now) else None

@@ -144,12 +144,17 @@ class Verifier:
         raft, applier = self._raft, self._applier
         if applier.leading_term is None or self._proposal is not None or self._is_running():
             return
+        reachable, configuration = self._reachable(), raft.configuration
         is_steady = all(
             (raft.applied_index_of(node) or 0) >= self._earlier_commit and self._release(node) == self._release(raft.id)
-            for node in self._reachable()
+            for node in reachable
             if node != raft.id
         )
-        reason = self._timing.reason(self._monotonic(), applier.wall_ms(), self._stored.last, is_steady=is_steady)
+        voting = sum(configuration.members[node].voter for node in reachable)
+        is_degraded = voting < len(configuration.members) and voting <= configuration.majority()
+        reason = self._timing.reason(
+            self._monotonic(), applier.wall_ms(), self._stored.last, is_steady=is_steady, is_degraded=is_degraded
+        )
         if reason is not None:
             with suppress(ReplicaError):  # the next tick tries again
                 self._proposal = applier.propose(TakeDigest())

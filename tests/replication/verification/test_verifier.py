@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -9,12 +10,16 @@ from typing import Any
 import msgspec
 import pytest
 
+from raftq.replication.raft.progress import Flow
 from raftq.replication.raft_replica import RaftReplica
+from raftq.replication.verification.timing import VerificationTiming
 from raftq.replication.verification_results import Verification
 from raftq.storage.checksums import add_checksum
 from raftq.storage.database import Database
 from raftq.storage.digest import TablesState
 from raftq.storage.errors import EnvironmentDamaged, TablesDiffer
+from tests.replication.halts.faulty_machine import Put
+from tests.replication.halts.test_halts import cluster_in
 from tests.replication.replicas import Replicas, enqueue, lease, replicas, until
 
 
@@ -154,3 +159,72 @@ async def test_a_long_digest_lets_entries_be_applied_and_can_be_dropped(
             monkeypatch.setattr(leader.environment, "free_bytes", lambda: 0)
             assert (await result_after(leader, 0)).result == "unfinished"
         assert not cluster.fatal
+
+
+async def test_no_scan_starts_by_itself_while_a_damaged_node_would_cost_the_majority(tmp_path: Path) -> None:
+    async with replicas(tmp_path, verify_settle=3600.0) as cluster:
+        leader = await enqueue_everywhere(cluster)
+        await cluster.kill("n3")
+        verifier = leader._verifier
+        await until(lambda: len(verifier._reachable()) == 2)
+        verifier._timing = VerificationTiming(86_400, 0, 0)
+        verifier.tick()
+        assert verifier._proposal is None
+        await cluster.start("n3")
+        assert (await result_after(leader, 0)).result == "passed"
+
+
+async def test_a_digest_that_cannot_look_at_the_disk_is_dropped_and_the_next_one_runs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail() -> int:
+        raise OSError(errno.EIO, "Input/output error")
+
+    async with replicas(tmp_path, size=1, verify_interval=0) as cluster:
+        leader = await cluster.leader()
+        with monkeypatch.context() as patch:
+            patch.setattr(leader._applier.digests, "_room_bytes", fail)
+            assert (await result_after(leader, await leader.verify())).result == "unfinished"
+        assert (await leader._verifier.run()).result == "passed"
+
+
+async def test_a_verification_passes_although_an_entry_is_voided_meanwhile(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with cluster_in(tmp_path, verify_interval=0) as cluster:
+        leader = cluster.running["n1"]
+        with monkeypatch.context() as patch:
+            patch.setattr(TablesState, "step", lambda _state, _chunks: None)
+            index = await leader.verify()
+            cluster.plant()
+            await cluster.fail()
+            await cluster.agree_on("first")
+            await leader.propose(Put("other", "second"))
+        assert (await result_after(leader, index)).result == "passed"
+        assert (await leader._verifier.run()).result == "passed"
+        await cluster.agree_on("first", "second")
+
+
+async def test_a_snapshot_drops_a_running_digest_and_condemns_no_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with cluster_in(
+        tmp_path, verify_interval=0, flow=Flow(lag_bytes=64 * 1024), checkpoint_pause=0.01
+    ) as cluster:
+        leader, follower, step = cluster.running["n1"], cluster.running["n3"], TablesState.step
+
+        def endless_on_follower(state: TablesState, chunks: int = 1) -> str | None:
+            return None if state._database is follower.environment else step(state, chunks)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(TablesState, "step", endless_on_follower)
+            await leader.verify()
+            await until(lambda: follower._applier.digests._hashing is not None)
+            with monkeypatch.context() as deaf:
+                deaf.setattr(follower._raft, "step", lambda _node, _message: None)
+                end = leader.status().last_index
+                while leader.status().first_index <= end + 1:
+                    await leader.propose(Put("other", "x" * 8000))
+            await until(lambda: follower.snapshots_installed == 1 and not follower.status().verification.running)
+        assert (await result_after(follower, 0)).nodes == {"n1": "equal", "n2": "equal", "n3": "unfinished"}
+        assert ((await leader._verifier.run()).result, cluster.fatal) == ("passed", {})
