@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
+from raftq.chaos.simulation.containment_faults import WEATHERS
 from raftq.chaos.simulation.faults import FAULT_PROFILES, MIXED
 from raftq.chaos.simulation.run_results import OPERATIONS_MIN, SECONDS_MIN, Options, Result
 from raftq.cli.option_types import Duration, Number
@@ -38,7 +39,11 @@ _PROGRESS_SECONDS = 30.0
     "--seconds", type=Duration(0), default=SECONDS_MIN, show_default=True, help="Minimum simulated time with faults."
 )
 @click.option("--operations", type=int, default=OPERATIONS_MIN, show_default=True, help="Minimum number of operations.")
-@click.option("--weather", type=click.Choice([MIXED, *FAULT_PROFILES]), help="Kind of faults.  [default: by seed]")
+@click.option(
+    "--weather",
+    type=click.Choice([MIXED, *FAULT_PROFILES, *WEATHERS]),
+    help="Kind of faults. The last three make short runs.  [default: by seed]",
+)
 @click.option("--keep", help="Keep only these faults of the schedule: numbers such as 0,3,17, or `none`.")
 @click.option("--mutation", help="Break the engine in this way first (raftq.chaos.simulation.mutations).")
 @click.option("--trace", is_flag=True, help="Print every step.")
@@ -175,7 +180,7 @@ def _print_totals(results: list[Result], elapsed: float, jobs: int) -> None:
     counts = _sum_counts(result.faults for result in results)
     seeds = Counter(kind for result in results for kind, count in result.faults.items() if count)
     for kind in sorted(counts):
-        click.echo(f"  {kind:<20} {counts[kind]:>9} {seeds[kind]:>7}")
+        click.echo(f"  {kind:<26} {counts[kind]:>9} {seeds[kind]:>7}")
 
 
 def _print_branches(counts: dict[str, int]) -> None:

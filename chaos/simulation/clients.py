@@ -34,11 +34,12 @@ from raftq.chaos.simulation.queries import (
     SubscriptionsQuery,
     TokensQuery,
 )
-from raftq.queues import commands, message_format
+from raftq.queues import commands, message_format, receipt_checks
 from raftq.queues.commands import (
     Ack,
     Backoff,
     CancelRedrive,
+    CheckedSlots,
     Command,
     CreateToken,
     DefineQueue,
@@ -55,6 +56,8 @@ from raftq.queues.commands import (
     Grant,
     Lease,
     LeaseGroups,
+    LeaseSlots,
+    LiftQuarantine,
     ManageMessages,
     Nack,
     NackWithReason,
@@ -76,7 +79,7 @@ from raftq.queues.commands import (
 )
 from raftq.queues.replies import Leased
 from raftq.queues.views.view import View
-from raftq.replication.replica import Committed, OutcomeUnknown, ReplicaError
+from raftq.replication.replica import Committed, OutcomeUnknown, Quarantined, ReplicaError
 
 #: The queues of the workload, as "namespace/name". HOT has such short leases that they expire while workers hold them.
 #: Dead letters of JOBS go to DEAD and are redriven. SCRATCH is purged, and its messages are replaced and discarded.
@@ -94,6 +97,8 @@ QUEUES: Final = (HOT, HOT, JOBS, JOBS, JOBS, IDS, IDS, TEMPORARY, SCRATCH, GROUP
 #: Keys of the partitions of the queue PARTITIONED.
 PARTITIONS: Final = tuple(f"{PARTITIONED}.{index}" for index in range(3))
 LARGE: Final = "default/large"
+#: A queue that no planted defect names, so that it shows whether the other queues work during a quarantine.
+BYSTANDER: Final = "default/bystander"
 TOPIC: Final = "default/news"
 SCHEDULE: Final = "default/beat"
 
@@ -176,6 +181,8 @@ class Clients:
         self.operations: Counter[str] = Counter()
         self.outcomes: Counter[Outcome] = Counter()
         self.stopped = False
+        #: Whether receipts carry a check, as they do once the cluster has reached `receipt_checks.VERSION`.
+        self.checks_receipts = False
         self._running_sessions = 0
         pause = clients * _OPS_PER_SESSION / rate
         self._clients = [
@@ -194,9 +201,21 @@ class Clients:
         """Make the clients stop starting sessions and stop retrying."""
         self.stopped = True
 
-    def probe(self) -> None:
+    def probe(self, queue: str = JOBS) -> None:
         """Start one more write, which is retried until it succeeds, to detect that the cluster has recovered."""
-        self.start_session(self._clients[0].probe())
+        self.start_session(self._clients[0].probe(queue))
+
+    def fill(self, queue: str, delay_ms: int) -> None:
+        """Let each client enqueue to `queue` twice, mostly with this delay."""
+        for client in self._clients * 2:
+            self.start_session(client.enqueue_to(queue, delay_ms))
+
+    def work_at(self, node: str, queue: str) -> None:
+        """Let a client lease a message of `queue` at `node`, and ack it."""
+        self.start_session(self._clients[-1].work_at(node, queue))
+
+    def lift(self, owner: str) -> None:
+        self.start_session(self._clients[0].lift(owner))
 
     def read_for(self, seconds: float) -> None:
         for client in [*self._clients, *self._clients]:
@@ -251,10 +270,25 @@ class _Client:
         self._sessions += 1
         self._clients.start_session(session, done)
 
-    async def probe(self) -> None:
+    async def enqueue_to(self, queue: str, delay_ms: int) -> None:
+        command = self._enqueue(queue)
+        command.parts[0] = msgspec.structs.replace(command.parts[0], delay_ms=delay_ms)
+        await self._write(command)
+
+    async def work_at(self, node: str, queue: str) -> None:
+        self._node = node
+        op = await self._write(msgspec.structs.replace(self._lease(queue), max=1, settle=False))
+        if op is not None and isinstance(op.reply, Leased) and op.reply.ranges:
+            await self._write(Ack(queue, op.reply.queue_number, [self._receipts(op.reply)]))
+
+    async def lift(self, owner: str) -> None:
+        await self._write(LiftQuarantine(owner))
+
+    async def probe(self, queue: str) -> None:
         while True:
-            command = self._enqueue(JOBS)
-            if await self._attempt_write(command, commands.encode(command), 0.5) is not None:
+            command = self._enqueue(queue)
+            op = await self._attempt_write(command, commands.encode(command), 0.5)
+            if op is not None and op.outcome == "ok":
                 return
             await asyncio.sleep(0.02)
 
@@ -360,6 +394,13 @@ class _Client:
             groups=rng.sample(_GROUPS, 2) if queue in (GROUPED, PARTITIONED) and rng.random() < 0.3 else None,
         )
 
+    def _receipts(self, lease: Leased, slots: list[int] | None = None) -> LeaseSlots:
+        """Name slots of a lease, by default all, as the API does for the receipts that it has issued."""
+        slots = _all_slots(lease) if slots is None else slots
+        if self._clients.checks_receipts:
+            return CheckedSlots(lease.lease_id, slots, receipt_checks.check_of(lease.ranges))
+        return Slots(lease.lease_id, slots)
+
     def _redrive(self) -> Redrive:
         rng = self._rng
         return Redrive(
@@ -397,9 +438,9 @@ class _Client:
         rng, lease = self._rng, op.reply
         await asyncio.sleep(rng.choice((0.01, 0.05, 0.2, 0.6)) * rng.random())
         if rng.random() < 0.15:
-            await self._write(Extend(queue, lease.queue_number, [_all_slots(lease)], rng.choice((None, 500))))
+            await self._write(Extend(queue, lease.queue_number, [self._receipts(lease)], rng.choice((None, 500))))
             await asyncio.sleep(0.3 * rng.random())
-        slots = _all_slots(lease).slots
+        slots = _all_slots(lease)
         rng.shuffle(slots)
         while slots and rng.random() < 0.92:
             number = rng.choice((2, 10, 20))
@@ -421,11 +462,11 @@ class _Client:
         leases = [msgspec.structs.replace(self._lease(LARGE), max=1) for _ in range(8)]
         for op in await asyncio.gather(*map(self._write, leases)):
             if op is not None and isinstance(op.reply, Leased) and op.reply.ranges:
-                await self._write(Ack(LARGE, op.reply.queue_number, [_all_slots(op.reply)]))
+                await self._write(Ack(LARGE, op.reply.queue_number, [self._receipts(op.reply)]))
 
     async def _settle(self, queue: str, lease: Leased, slots: list[int]) -> None:
         rng = self._rng
-        leases = [Slots(lease.lease_id, slots)]
+        leases = [self._receipts(lease, slots)]
         roll = rng.random()
         command: Command = Ack(queue, lease.queue_number, leases, self._maybe_request_key(0.1))
         if roll < 0.12:
@@ -451,7 +492,7 @@ class _Client:
         operations: list[Operation] = []
         if op is not None and isinstance(op.reply, Leased) and op.reply.ranges:
             number, slots = op.reply.queue_number, _all_slots(op.reply)
-            some = Slots(slots.lease_id, rng.sample(slots.slots, rng.randint(1, len(slots.slots))))
+            some = self._receipts(op.reply, rng.sample(slots, rng.randint(1, len(slots))))
             operations.append(rng.choice((Ack, Ack, Ack, Nack, Release, Reject))(queue, number, [some]))
             await asyncio.sleep(rng.choice((0.01, 0.1, 1.0)) * rng.random())
         targets = [key for key in _SETTINGS if key.startswith(namespace)]
@@ -592,6 +633,8 @@ class _Client:
             op.index, op.position, op.reply = committed.index, committed.position, committed.reply
             op.messages = committed.details
         self._returned(op)
+        if isinstance(committed, Quarantined):  # A quarantine lasts longer than a client retries.
+            return op
         return op if op.outcome == "ok" or (stop_on_unknown and op.outcome == "unknown") else None
 
     async def _read(self, query: Query) -> ReadResult | None:
@@ -615,13 +658,15 @@ class _Client:
         return op
 
     async def _attempt(self, op: Op, call: Callable[[], asyncio.Future[Any]], timeout: float) -> Any:
-        """Await `call` and set `op.outcome`. Return the call's result, or None if it failed or timed out."""
+        """Await `call` and set `op.outcome`. Return its result or `Quarantined`, or None after other errors."""
         result = None
         try:
             result = await asyncio.wait_for(call(), timeout)
         except (TimeoutError, OutcomeUnknown):
             op.outcome = "unknown"
             self._switch_node(op, op.node if self._rng.random() < 0.4 else None)
+        except Quarantined as refusal:
+            op.outcome, result = "no", refusal
         except ReplicaError as error:
             op.outcome = "no"
             self._switch_node(op, getattr(error, "leader", None))
@@ -645,5 +690,5 @@ class _Client:
         self._clients.listener.returned(op)
 
 
-def _all_slots(lease: Leased) -> Slots:
-    return Slots(lease.lease_id, list(range(sum(leased_range.count for leased_range in lease.ranges))))
+def _all_slots(lease: Leased) -> list[int]:
+    return list(range(sum(leased_range.count for leased_range in lease.ranges)))

@@ -50,7 +50,7 @@ def schedule(rng: Random, names: list[str], seconds: float) -> list[Fault]:
     A fault that destroys a node's data gets a period to itself, in which no other fault occurs.
     """
     faults: list[Fault] = []
-    generator = _FaultGenerator(rng, names)
+    generator = FaultGenerator(rng, names)
     quiet = _quiet_periods(rng, seconds)
     for begin, end in _busy_periods(quiet, seconds):
         count = max(2, int((end - begin) * (0.45 + 0.35 * rng.random())))
@@ -110,7 +110,7 @@ def storm(rng: Random, names: list[str], seconds: float, profile: FaultProfile) 
 
     It covers 1.5 times `seconds`, the longest time that a run may take.
     """
-    generator = _FaultGenerator(rng, names, profile.weights, profile.lasts)
+    generator = FaultGenerator(rng, names, profile.weights, profile.lasts)
     longest = 1.5 * seconds
     count = max(int(longest), FAULTS_MIN)
     faults = [generator.fault(CALM_SECONDS + longest * rng.random(), 2 * longest) for _ in range(count)]
@@ -140,7 +140,7 @@ def _busy_periods(quiet: list[tuple[float, float]], seconds: float) -> list[tupl
     return [(begin, end) for begin, end in zip(edges[::2], edges[1::2], strict=True) if end - begin > 1.0]
 
 
-class _FaultGenerator:
+class FaultGenerator:
     """Generates random faults. The weights of the fault kinds vary from seed to seed."""
 
     def __init__(

@@ -12,8 +12,9 @@ import msgspec
 
 from raftq.queues import commands
 from raftq.replication import entries
-from raftq.replication.commands import UnknownCommand
+from raftq.replication.commands import Retry, UnknownCommand, Void
 from raftq.replication.entries import Clocks
+from raftq.replication.halts.promises import decision_in
 from raftq.replication.raft.journal import REGULAR
 from raftq.replication.raft.membership import Configuration
 from raftq.replication.state_machine import Tables
@@ -52,6 +53,8 @@ class Op(msgspec.Struct):
     messages: Any = None
     #: The result of the query. Set only for a successful read.
     view: ReadResult | None = None
+    #: True if a damaged replica may have made the reply or the result, which then need not match the reference model.
+    may_be_wrong: bool = False
 
     @property
     def log_position(self) -> tuple[int, int]:
@@ -191,6 +194,36 @@ class History:
         self.last = 1
         #: `log` contains every entry up to this index, without gaps.
         self.known = 1
+        #: The ranges of entries that a committed `Void` has voided, and the indexes of the `Retry` entries.
+        self.voided: list[range] = []
+        self.retries: set[int] = set()
+        #: Index of an entry with commands -> the first node that applied it.
+        self.applied_by: dict[int, str] = {}
+
+    def is_skipped(self, index: int) -> bool:
+        """Return whether the state machine does not get the commands of this entry."""
+        return index in self.retries or any(index in voided for voided in self.voided)
+
+    def record_applied(self, node: str, index: int) -> None:
+        """Record that `node` has applied a committed entry. Raises Violation if the entry is voided."""
+        if self.log[index].command[:1] == REGULAR and index not in self.retries:
+            self.applied_by.setdefault(index, node)
+            self._check_not_applied([voided for voided in self.voided if index in voided])
+
+    def _check_not_applied(self, ranges: list[range]) -> None:
+        """Only a node that has applied an entry can reply to its commands, or show them to a read."""
+        for voided in ranges:
+            for index in self.applied_by.keys() & voided:
+                details = f"{self.applied_by[index]} applied entry {index}, which entry {voided.stop} voids"
+                raise Violation("no voided entry is applied", details)
+
+    def _record_decision(self, index: int, command: bytes) -> None:
+        decision = decision_in(command)
+        if isinstance(decision, Retry):
+            self.retries.add(index)
+        elif isinstance(decision, Void):
+            self.voided.append(range(decision.index, index))
+            self._check_not_applied(self.voided[-1:])
 
     def commit(self, index: int, term: int, command: bytes, node: str, known_in: int) -> None:
         """Record a committed entry. Raises Violation if a different entry was committed at this index."""
@@ -200,6 +233,7 @@ class History:
             self.last = max(self.last, index)
             while self.known + 1 in self.log:
                 self.known += 1
+            self._record_decision(index, command)
         elif existing.term != term or existing.command != command:
             raise Violation(
                 "state machine safety",

@@ -403,6 +403,30 @@ _ALL: Final = (
         "A batch ends, and what follows it is not sent.",
         Edit("queues.features.batches.batches", "sender, selected)", "sender, [])"),
     ),
+    _mutation(
+        "forget-the-promise",
+        "A node that restarts with a fix applies an entry that it has promised to skip.",
+        Edit("replication.halts.halt_state", "for promise in promises.stored(named)}", "for promise in ()}"),
+        weather="defects",
+    ),
+    _mutation(
+        "void-without-all-promises",
+        "The leader voids an entry that another member may have applied.",
+        Edit("replication.halts.decisions", "(members.keys() - promised) | self._former_members()", "()"),
+        weather="defects",
+    ),
+    _mutation(
+        "receipts-without-a-check",
+        "The ack of a message from a damaged replica removes another message.",
+        Swap("queues.receipt_checks", "check_of", _always(1)),
+        weather="damage",
+    ),
+    _mutation(
+        "overlook-a-different-digest",
+        "A replica that differs from the majority is never found.",
+        Swap("replication.verification.verifier", "Verifier._exit_if_differing", _always(None)),
+        weather="damage",
+    ),
 )
 
 MUTATIONS: Final = {mutation.name: mutation for mutation in _ALL}

@@ -74,6 +74,8 @@ class Nemesis:
         self._target, self._scheduler, self._network = target, target.scheduler, target.network
         self._rng = target.scheduler.rng_for("nemesis")
         self.fault_counts: Counter[str] = Counter()
+        #: Kind of fault -> the function that injects it, for the faults that other modules implement.
+        self.injectors: dict[str, Callable[..., None]] = {}
         self._healed = False
         self._active_losses: list[MessageFaultRates] = []
         #: Number of each active fault -> the callback that repairs it.
@@ -93,19 +95,19 @@ class Nemesis:
 
     def plan(self, faults: list[Fault]) -> None:
         for fault in faults:
-            self._scheduler.at(fault.at, self._inject, fault)
+            self._scheduler.at(fault.at, self.inject, fault)
 
-    def _inject(self, fault: Fault) -> None:
+    def inject(self, fault: Fault) -> None:
         if self._healed:
             return
         self._target.trace.line("----", str(fault).strip())
         self.fault_counts[fault.kind] += 1
-        getattr(self, f"_{fault.kind}")(**fault.arguments)
+        (self.injectors.get(fault.kind) or getattr(self, f"_{fault.kind}"))(**fault.arguments)
 
     def inject_persistent(self, fault: Fault) -> None:
         """Inject a fault that persists until the next call of `heal`."""
         self._healed = False
-        self._inject(fault)
+        self.inject(fault)
         self._healed = True
 
     def heal(self, dead: Sequence[SimNode] = ()) -> None:
@@ -126,7 +128,7 @@ class Nemesis:
         for node in dead:
             node.kill(power=True)
 
-    def _later(self, seconds: float, call: Callable[..., object], *arguments: Any) -> None:
+    def later(self, seconds: float, call: Callable[..., object], *arguments: Any) -> None:
         """Run `call` after `seconds`, unless `heal` has ended all faults by then."""
         self._scheduler.after(seconds, lambda: self._healed or call(*arguments))
 
@@ -141,7 +143,7 @@ class Nemesis:
         if repair is not None:
             repair()
 
-    def _resolve_node(self, which: str) -> SimNode:
+    def resolve_node(self, which: str) -> SimNode:
         nodes = self._target.nodes
         leader = self._target.leader()
         if which == "leader" and leader is not None:
@@ -154,7 +156,7 @@ class Nemesis:
     # Process faults
 
     def _crash(self, node: str, down: float, power: bool) -> None:
-        machine = self._resolve_node(node)
+        machine = self.resolve_node(node)
         machine.kill(power=power)
         self._repair_after(down, machine.start)
 
@@ -163,34 +165,34 @@ class Nemesis:
 
         If `again` is not 0, cut its power that many seconds after it restarts.
         """
-        machine = self._resolve_node(node)
+        machine = self.resolve_node(node)
 
         def struck() -> None:
             self._scheduler.after(down, machine.start)
             if again:
-                self._later(down + again, self._crash, machine.id, down, True)
+                self.later(down + again, self._crash, machine.id, down, True)
 
         machine.crash_trigger = CrashTrigger(point, count, power, struck)
 
     def _crash_many(self, nodes: list[str], down: float, apart: float) -> None:
         for name in nodes:
-            machine = self._resolve_node(name)
+            machine = self.resolve_node(name)
             machine.kill(power=True)
             self._repair_after(down + apart * self._rng.random(), machine.start)
 
     def _restart(self, node: str, down: float) -> None:
-        machine = self._resolve_node(node)
+        machine = self.resolve_node(node)
         machine.stop()
         self._repair_after(down + 1.0, lambda: self._force_restart(machine))
 
     def _pause(self, node: str, lasts: float) -> None:
-        machine = self._resolve_node(node)
+        machine = self.resolve_node(node)
         machine.pause()
         self._repair_after(lasts, machine.resume)
 
     def _busy(self, node: str, lasts: float, seconds: float) -> None:
         """Let some callbacks block the node's event loop for up to `seconds`, while its disk writes continue."""
-        machine = self._resolve_node(node)
+        machine = self.resolve_node(node)
         if machine.up:
             loop = machine.loop
             loop.busy_seconds = seconds
@@ -199,10 +201,10 @@ class Nemesis:
     # Network faults
 
     def _cut(self, source: str, target: str, lasts: float, keep: bool) -> None:
-        self._cut_links([(self._resolve_node(source).address, self._resolve_node(target).address)], lasts, keep)
+        self._cut_links([(self.resolve_node(source).address, self.resolve_node(target).address)], lasts, keep)
 
     def _isolate(self, node: str, lasts: float, keep: bool, way: str) -> None:
-        own = self._resolve_node(node).address
+        own = self.resolve_node(node).address
         others = [other.address for other in self._target.nodes.values() if other.address != own]
         into = [(other, own) for other in others] if way in ("in", "both") else []
         out = [(own, other) for other in others] if way in ("out", "both") else []
@@ -223,10 +225,10 @@ class Nemesis:
                 self._repair_after(lasts, lambda source=source, target=target: self._network.restore(source, target))  # type: ignore[misc]
 
     def _reset(self, node: str, other: str) -> None:
-        self._network.reset(self._resolve_node(node).address, self._resolve_node(other).address)
+        self._network.reset(self.resolve_node(node).address, self.resolve_node(other).address)
 
     def _slow_link(self, source: str, target: str, lasts: float, factor: float) -> None:
-        link = self._network.link(self._resolve_node(source).address, self._resolve_node(target).address)
+        link = self._network.link(self.resolve_node(source).address, self.resolve_node(target).address)
         link.slow = factor
         self._repair_after(lasts, lambda: setattr(link, "slow", 1.0))
 
@@ -245,7 +247,7 @@ class Nemesis:
         The other nodes then elect a new leader while their older responses are still on the way. So the node may learn
         that it won an election when another node already leads.
         """
-        machine = self._resolve_node(node)
+        machine = self.resolve_node(node)
         links = [
             self._network.link(other.address, machine.address)
             for other in self._target.nodes.values()
@@ -254,8 +256,8 @@ class Nemesis:
         for link in links:
             link.late = late
             self._repair_after(lasts, lambda link=link: setattr(link, "late", 0.0))  # type: ignore[misc]
-        self._later(2 * late, self._isolate, machine.id, lasts - 2 * late, True, "out")
-        self._later(2 * late, self._target.read_for, lasts - 2 * late)
+        self.later(2 * late, self._isolate, machine.id, lasts - 2 * late, True, "out")
+        self.later(2 * late, self._target.read_for, lasts - 2 * late)
 
     def _lossy(self, lasts: float, **chances: float) -> None:
         loss = MessageFaultRates(**chances)
@@ -278,16 +280,16 @@ class Nemesis:
     # Disk and clock faults
 
     def _slow_disk(self, node: str, lasts: float, factor: float) -> None:
-        device = self._resolve_node(node).device
+        device = self.resolve_node(node).device
         device.slow = factor
         self._repair_after(lasts, lambda: setattr(device, "slow", 1.0))
 
     def _hang_disk(self, node: str, seconds: float) -> None:
-        self._resolve_node(node).device.hang = seconds
+        self.resolve_node(node).device.hang = seconds
 
     def _fail_disk(self, node: str, failure: Any, down: float) -> None:
         """Make the node's next disk commit fail. The node exits, and restarts when the disk is repaired."""
-        machine = self._resolve_node(node)
+        machine = self.resolve_node(node)
         machine.device.failure = failure
         self._repair_after(down, lambda: self._repair_disk(machine))
 
@@ -297,7 +299,7 @@ class Nemesis:
         node.start()
 
     def _full_disk(self, node: str, lasts: float) -> None:
-        device = self._resolve_node(node).device
+        device = self.resolve_node(node).device
         device.free_bytes = 0
         self._repair_after(lasts, lambda: setattr(device, "free_bytes", FREE_BYTES))
 
@@ -307,14 +309,14 @@ class Nemesis:
 
         Space becomes free again when a checkpoint lets the node delete old log segments.
         """
-        machine = self._resolve_node(node)
+        machine = self.resolve_node(node)
         if machine.up and machine.replica is not None:
             log_bytes = machine.replica.environment.log.used_bytes
             machine.device.free_bytes = min_free_bytes(1) + log_bytes + room
             self._repair_after(lasts, lambda: setattr(machine.device, "free_bytes", FREE_BYTES))
 
     def _step_clock(self, node: str, seconds: float, lasts: float) -> None:
-        machine = self._resolve_node(node)
+        machine = self.resolve_node(node)
         machine.clock.step(seconds)
         self._repair_after(lasts, lambda: machine.clock.set_wall(machine.true_wall_time()))
 
@@ -351,7 +353,7 @@ class Nemesis:
             )
 
     def _drift_clock(self, node: str, rate: float, lasts: float) -> None:
-        machine = self._resolve_node(node)
+        machine = self.resolve_node(node)
         machine.clock.drift(rate)
         self._repair_after(lasts, lambda: machine.clock.drift(1.0))
 
@@ -362,7 +364,7 @@ class Nemesis:
         arrived.
         """
         for index, target in enumerate(targets):
-            self._later(apart * index, self._transfer_now, target)
+            self.later(apart * index, self._transfer_now, target)
 
     def _transfer_now(self, target: str | None) -> None:
         leader = self._target.leader()
@@ -381,7 +383,7 @@ class Nemesis:
             self._isolate(leader.id, silent, keep=True, way="in")
             self._slow_disk(leader.id, count * apart + silent + 0.3, 10.0)
         for index in range(count):
-            self._later(apart * index, self._digest_now)
+            self.later(apart * index, self._digest_now)
         self._target.read_for(count * apart + silent + 0.3)
 
     def _digest_now(self) -> None:
@@ -390,14 +392,14 @@ class Nemesis:
             leader.send_admin_request(lambda replica: replica.digest(), self._result_tracer("digest"))
 
     def _backup(self, node: str) -> None:
-        machine = self._resolve_node(node)
+        machine = self.resolve_node(node)
         self._number += 1
         path = self._target.folder / f"backup-{self._number}"
         machine.send_admin_request(lambda replica: replica.backup(path), self._result_tracer(f"backup of {machine.id}"))
 
     def _inspect(self, node: str) -> None:
         """Read a node's status and its list of queues, as an operator would."""
-        self._resolve_node(node).send_admin_request(_read_status, self._result_tracer("status"))
+        self.resolve_node(node).send_admin_request(_read_status, self._result_tracer("status"))
 
     def _result_tracer(self, task: str) -> Callable[[Any], None]:
         def trace_result(result: Any) -> None:
@@ -414,7 +416,7 @@ class Nemesis:
         oldest = min(node.version for node in self._target.nodes.values() if node.name_in_use)
         version = self._rng.randint(min(oldest + 1, VERSION_MAX), VERSION_MAX)
         for index, node in enumerate(self._target.nodes.values()):
-            self._later(apart * index, self._upgrade_one, node, version)
+            self.later(apart * index, self._upgrade_one, node, version)
 
     def _upgrade_one(self, node: SimNode, version: int) -> None:
         node.stop()
@@ -443,15 +445,15 @@ class Nemesis:
             else:
                 self._transfer_now(None)
         if lasts:
-            self._later(after, self._isolate, "leader", lasts, False, "both")
+            self.later(after, self._isolate, "leader", lasts, False, "both")
 
     def _grow(self, *, alone: bool = True) -> None:
         spare = self._spare()
         if spare is not None and not (alone and self.pending_tasks):
-            self._join(spare, replaces=None)
+            self.join(spare, replaces=None)
 
     def _shrink(self, node: str, *, alone: bool = True) -> None:
-        machine = self._resolve_node(node)
+        machine = self.resolve_node(node)
         # A learner may have joined to replace a voter, so counting all members would count that seat twice.
         voters = self._target.voters()
         if (
@@ -472,10 +474,10 @@ class Nemesis:
 
     def _swap(self, node: str, *, alone: bool = True) -> None:
         """Replace a healthy node, often the leader, with a spare machine."""
-        machine = self._resolve_node(node)
+        machine = self.resolve_node(node)
         spare = self._spare()
         if spare is not None and not (alone and self.pending_tasks) and machine.id in self._target.members():
-            self._join(spare, replaces=machine.id)
+            self.join(spare, replaces=machine.id)
             self._scheduler.after(4.0, self._retire, machine, machine.uuid)
 
     def _spare(self) -> SimNode | None:
@@ -496,7 +498,7 @@ class Nemesis:
             node.kill()
             node.name_in_use = False
 
-    def _join(self, node: SimNode, replaces: str | None) -> None:
+    def join(self, node: SimNode, replaces: str | None) -> None:
         """Wipe the machine, and add it to the cluster under its name, optionally replacing the member `replaces`."""
         node.kill()
         node.wipe()
@@ -553,7 +555,7 @@ class Nemesis:
     def _old_copy(self, node: str, age: float) -> None:
         """Replace the node's data folder with a copy that is `age` seconds old."""
         self._repair_all()
-        machine = self._resolve_node(node)
+        machine = self.resolve_node(node)
         self._number += 1
         copy = self._target.folder / f"copy-{self._number}"
         self._scheduler.after(SETTLE_SECONDS - age, self._copy, machine, copy, int(3 * age / SETTLE_SECONDS))
@@ -573,7 +575,7 @@ class Nemesis:
                 self._scheduler.after(0.1 + 0.3 * index, self._force_restart, node)
 
     def _destroy_data(self, name: str, destroy: Callable[[SimNode], object]) -> None:
-        node = self._resolve_node(name)
+        node = self.resolve_node(name)
         if self._is_cluster_healthy() and node.up:
             self.fault_counts["data lost"] += 1
             node.kill(power=True)
@@ -588,7 +590,7 @@ class Nemesis:
         A node that was restored from an old copy may continue if the copy lacks nothing.
         """
         if node.exclusion is not None or not self._target.is_member(node.id, node.uuid):
-            self._join(node, replaces=node.id)
+            self.join(node, replaces=node.id)
         elif polls > 1:
             self._scheduler.after(_FENCED_WITHIN_SECONDS, self._replace, node, polls - 1)
 
@@ -598,13 +600,13 @@ class Nemesis:
         self._scheduler.after(SETTLE_SECONDS, self._exchange_now, node)
 
     def _exchange_now(self, name: str) -> None:
-        node = self._resolve_node(name)
+        node = self.resolve_node(name)
         spare = self._spare()
         if self._is_cluster_healthy() and spare is not None:
             self.fault_counts["data lost"] += 1
             node.kill(power=True)
             node.name_in_use = False
-            self._scheduler.after(1.0, self._join, spare, node.id)
+            self._scheduler.after(1.0, self.join, spare, node.id)
 
     def _is_cluster_healthy(self) -> bool:
         """Return whether the cluster can tolerate losing a node's data: all members are up, there is a leader, no
@@ -614,7 +616,7 @@ class Nemesis:
         """
         members = [self._target.nodes[name] for name in self._target.members()]
         settled = self._target.leader() is not None and self.pending_tasks is None
-        return settled and len(self._target.voters()) > 2 and all(node.up for node in members)
+        return settled and len(self._target.voters()) > 2 and all(node.up and node.halt is None for node in members)
 
 
 async def _read_status(replica: RaftReplica[Any]) -> tuple[Status, int]:

@@ -19,6 +19,7 @@ from typing import Any, Protocol, TypeVar, cast
 import msgspec
 
 from raftq.chaos.simulation.checkers.command_encoding import CheckedReplica
+from raftq.chaos.simulation.defects import Defect, DefectiveMachine
 from raftq.chaos.simulation.disk import (
     CrashPoint,
     Disk,
@@ -33,22 +34,27 @@ from raftq.chaos.simulation.history import NodeView, ReadResult
 from raftq.chaos.simulation.network import Network, SimPeers
 from raftq.chaos.simulation.trace import Trace
 from raftq.queues.commands import VERSION_MAX, Command
-from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.views.view import View
 from raftq.replication.clock_and_io_providers import Dependencies
+from raftq.replication.halts.failures import EntryFailed
 from raftq.replication.network.peers import Peers
+from raftq.replication.network.wire import ReseedRequest
 from raftq.replication.raft.membership import Configuration
 from raftq.replication.raft.raft import Raft
-from raftq.replication.replica import Committed, NotLeader, OutcomeUnknown, ReplicaError
+from raftq.replication.replica import Committed, Halt, NotLeader, OutcomeUnknown, ReplicaError
 from raftq.replication.replica_config import ReplicaConfig
+from raftq.replication.reseed import conditions
+from raftq.replication.reseed.damaged_node import DamagedNode, ReseedRefused
 from raftq.replication.state_machine import Tables
-from raftq.storage import digest
+from raftq.storage import damage_record, digest, reseed_marker
 from raftq.storage.environment import Environment
-from raftq.storage.errors import StorageError
+from raftq.storage.errors import StorageError, TablesDiffer
 from raftq.storage.snapshot import SnapshotError
 from raftq.storage.writer_thread import Writer
 
 _IDENTITY = "identity"
+#: A damaged node that is halted alone for this long gives up its data. A real node waits longer (`node.reseed.upkeep`).
+_HALTED_ALONE_SECONDS = 1.5
 T = TypeVar("T")
 
 
@@ -97,6 +103,8 @@ class NodeHost(Protocol):
     def stepped(self, node: SimNode) -> None: ...
     def sent(self, node: SimNode, target: str, message: dict[str, Any]) -> None: ...
     def entry_applied(self, node: SimNode, index: int, term: int, command: bytes) -> None: ...
+    def entry_failed(self, node: SimNode, failure: EntryFailed) -> None: ...
+    def before_reseed(self, node: SimNode) -> None: ...
     def ended(self, node: SimNode, error: BaseException) -> None:
         """Called when the node's process exits on its own with `error`, without being killed."""
         ...
@@ -114,7 +122,11 @@ class _ObservedReplica(CheckedReplica[View]):
         self.watcher.host.stepped(self.watcher)
 
     def _apply_entry(self, command: bytes, index: int, term: int) -> None:
-        super()._apply_entry(command, index, term)
+        try:
+            super()._apply_entry(command, index, term)
+        except EntryFailed as failure:
+            self.watcher.host.entry_failed(self.watcher, failure)
+            raise
         self.watcher.host.entry_applied(self.watcher, index, term, command)
         self.watcher.loop.thread_switch_point()
 
@@ -137,6 +149,12 @@ class SimNode(Process, NodeView):
         self.version = VERSION_MAX
         self.join = False
         self.uuid = ""
+        #: The start counter in the data folder, and the members' addresses when the replica last ran. A real node keeps
+        #: a copy of both for a re-seed (`node.reseed.member_file`).
+        self.boot = 0
+        self._addresses: dict[str, str] = {}
+        #: The defects of the installed release. The running state machine shares this list.
+        self.defects: list[Defect] = []
         self.loop: NodeLoop
         self.replica: _ObservedReplica | None = None
         #: How often the process was started, and how many data folders the machine has had.
@@ -174,6 +192,9 @@ class SimNode(Process, NodeView):
         self.loop.call_soon(self._boot)
 
     def _boot(self) -> None:
+        if (damage := damage_record.read(self.folder)) is not None:
+            self.loop.create_task(self._reseed(damage))
+            return
         try:
             environment = self._environment = SimEnvironment(self.folder, self.device, self)
             replica = self._build(environment, self._identify(environment))
@@ -197,13 +218,12 @@ class SimNode(Process, NodeView):
         else:
             identity = msgspec.msgpack.decode(stored, type=Identity)
         identity.boot += 1
-        self.uuid = identity.uuid
+        self.uuid, self.boot = identity.uuid, identity.boot
         environment.append({_IDENTITY: msgspec.msgpack.encode(identity)})
         return identity
 
-    def _build(self, environment: SimEnvironment, identity: Identity) -> _ObservedReplica:
-        host = self.host
-        config = ReplicaConfig(
+    def _config(self, identity: Identity) -> ReplicaConfig:
+        return ReplicaConfig(
             node_id=self.id,
             cluster_id="simulated",
             node_uuid=identity.uuid,
@@ -214,19 +234,20 @@ class SimNode(Process, NodeView):
             version=str(self.version),
             machine_version=self.version,
             join=self.join,
-            **host.settings(self),
+            **self.host.settings(self),
         )
 
-        def writer(make: Callable[..., SimWriter[Any]], _environment: Environment) -> SimWriter[Any]:
+    def _dependencies(self) -> Dependencies:
+        def writer(make: Callable[..., SimWriter[Any]], environment: Environment) -> SimWriter[Any]:
             sim_writer = make(environment, self.rng)
             self._writers.append(sim_writer)
             return sim_writer
 
         def peers(*arguments: Any, **callbacks: Any) -> SimPeers:
-            self._peers = SimPeers(*arguments, **callbacks, network=host.network, loop=self.loop, process=self)
+            self._peers = SimPeers(*arguments, **callbacks, network=self.host.network, loop=self.loop, process=self)
             return self._peers
 
-        dependencies = Dependencies(
+        return Dependencies(
             monotonic=self._monotonic,
             wall=self.clock.wall,
             rand=self.rng.random,
@@ -234,7 +255,10 @@ class SimNode(Process, NodeView):
             table_writer=cast("Callable[[Environment], Writer[Any]]", partial(writer, table_writer)),
             peers=cast("Callable[..., Peers]", peers),
         )
-        queues = partial(QueueMachine, version_max=self.version)
+
+    def _build(self, environment: SimEnvironment, identity: Identity) -> _ObservedReplica:
+        config, dependencies = self._config(identity), self._dependencies()
+        queues = partial(DefectiveMachine, version_max=self.version, defects=self.defects)
         return _ObservedReplica(
             config, environment, queues, dependencies=dependencies, on_role=self._on_role, on_fatal=self._fatal
         )
@@ -250,7 +274,41 @@ class SimNode(Process, NodeView):
         """Exit the process after a fatal error, as `raftq node` does."""
         self.host.trace.line(self.id, f"ends: {str(error).replace(str(self.folder.parent), '')}")
         self.kill()
+        if (damage := damage_record.damage_of(error, 0)) is not None:
+            damage_record.write(self.folder, damage)
         self.host.ended(self, error)
+
+    async def _reseed(self, damage: damage_record.Damage) -> None:
+        """Ask the cluster for a re-seed, move the files aside, and start again, as `node.reseed.repair` does."""
+        request = ReseedRequest(damage.cause, uuid=self.uuid, boot=self.boot, spare_bytes=self.device.free_bytes)
+        on_waiting = partial(self.host.trace.line, self.id)
+        config = self._config(Identity("", 0))
+        try:
+            await DamagedNode(
+                config, self._addresses, lambda: request, on_waiting, self._dependencies()
+            ).wait_for_approval()
+        except ReseedRefused as refusal:
+            self.exclusion = refusal
+            self.loop.call_soon(self.kill)
+            return
+        self.host.before_reseed(self)
+        await asyncio.sleep(0.02 * self.rng.random())
+        self.host.trace.line(self.id, "moves its files aside")
+        reseed_marker.begin(self.folder, int(1000 * self.true_wall_time()), "")
+        device = self.device
+        device.synced_commit, device.unsynced, device.replaced, device.deleted = 0, [], None, None
+        self.uuid, self.join = "", True
+        self.loop.call_soon(self._boot)
+
+    async def give_up_if_halted_alone(self) -> None:
+        """Exit as damaged once only this node is halted, as `node.reseed.upkeep` does."""
+        was_alone = False
+        while self.replica is not None:
+            is_alone = self.halt is not None and conditions.is_halted_alone(self.replica.status())
+            if is_alone and was_alone:
+                self.loop.call_soon(self.replica.fail, TablesDiffer("an entry raises only on this node"))
+            was_alone = is_alone
+            await asyncio.sleep(_HALTED_ALONE_SECONDS)
 
     def kill(self, *, power: bool = False) -> None:
         """Kill the process, as with SIGKILL.
@@ -266,6 +324,8 @@ class SimNode(Process, NodeView):
     def _release_resources(self) -> None:
         """Release the connections, writers and files of the dead process, as the kernel does."""
         self.up = self.paused = False
+        if self.replica is not None:
+            self._addresses = self.configuration.addresses()
         self.replica = self._raft = None  # type: ignore[assignment]
         self._waiting = []
         if self._peers is not None:
@@ -423,11 +483,13 @@ class SimNode(Process, NodeView):
         self, call: Callable[[_ObservedReplica], Coroutine[Any, Any, Any]], on_result: Callable[[Any], None]
     ) -> None:
         assert self.replica is not None
-        self.loop.create_task(self._run_admin_request(call(self.replica), on_result))
+        self.loop.create_task(self._run_admin_request(partial(call, self.replica), on_result))
 
-    async def _run_admin_request(self, request: Coroutine[Any, Any, Any], on_result: Callable[[Any], None]) -> None:
+    async def _run_admin_request(
+        self, request: Callable[[], Coroutine[Any, Any, Any]], on_result: Callable[[Any], None]
+    ) -> None:
         try:
-            result = await request
+            result = await request()
         except (ReplicaError, SnapshotError, StorageError, OSError) as error:
             result = error
         on_result(result)
@@ -520,6 +582,49 @@ class SimNode(Process, NodeView):
 
     def tables(self) -> Tables:
         return self._running_replica._applier.overlay
+
+    # State that matters when a defect or damage is contained
+
+    @property
+    def has_tables(self) -> bool:
+        return self.replica is not None and self.replica._applier.has_tables
+
+    def alter_record(self, key: bytes, value: bytes | None) -> None:
+        """Change a record of the tables, or hide it if `value` is None. Its checksum stays valid."""
+        applier = self._running_replica._applier
+        if value is None:
+            applier.overlay.delete(key)
+        else:
+            applier.overlay.put(key, value)
+        applier.machine = applier._new_machine(applier.overlay)  # The caches of the old one may have the record.
+
+    def view(self) -> View:
+        return self._running_replica.stale()
+
+    @property
+    def halt(self) -> Halt | None:
+        return None if self.replica is None else self.replica._applier.halts.active
+
+    @property
+    def void_index(self) -> int:
+        """Index of the last `Void` that this node has appended, or found in its log when it was elected."""
+        return self._raft.void_index
+
+    def alarm(self, *, after_damage: bool) -> str:
+        """Return what this node reports as wrong with the state machine or the data, or "".
+
+        `after_damage`: another node was damaged, so differences between the nodes are expected.
+        """
+        replica = self._running_replica
+        if methods := replica.machine_errors.keys() - {"apply"}:
+            return f"the state machine raised in {sorted(methods)}"
+        if after_damage:
+            return ""
+        verifier = replica._verifier
+        if verifier._timing.mismatch is not None:
+            return f"the replies of {verifier._timing.mismatch} differ"
+        last = verifier._stored.last
+        return f"the verification failed: {last}" if last is not None and last.result == "failed" else ""
 
     @property
     def _running_replica(self) -> _ObservedReplica:

@@ -35,6 +35,8 @@ class QueueInfoQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
     def run_on_model(self, model: Model, clocks: Clocks) -> Any:
         queue = model.queues.get(self.queue)
         info = None if queue is None else queue.info()
+        if info is not None and model.owner_of_queue(self.queue) in model.quarantines:
+            info = msgspec.structs.replace(info, oldest_ready_ms=None)  # The indexes of such a queue are not read.
         leasable = 0 if queue is None else queue.ready_now()
         return *clocks, info, leasable
 

@@ -26,7 +26,7 @@ class Options(msgspec.Struct, kw_only=True, omit_defaults=True):
     seconds: float = SECONDS_MIN
     operations: int = OPERATIONS_MIN
     #: Name of the fault profile, which selects the kinds of fault: a key of `faults.FAULT_PROFILES`, or "mixed" for the
-    #: default mix.
+    #: default mix. One of `containment_faults.WEATHERS` makes a short run with a defect or damage.
     weather: str | None = None
     #: Indexes of the faults in the schedule that are injected. None: all of them.
     keep: list[int] | None = None

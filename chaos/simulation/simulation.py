@@ -2,7 +2,10 @@
 
 The nodes start, and clients work while faults are injected. Then the faults end: within ten election timeouts a write
 must succeed, and all nodes must converge. Next, one fault persists, and clients must still make progress. Finally
-everything is checked once more. Safety is checked after every step of every node, and the first violation ends the run.
+everything is checked once more. A run with a defect or damage first recovers with it, and then once more after its
+repair. The short runs that concentrate on those faults have no persistent fault.
+
+Safety is checked after every step of every node, and the first violation ends the run.
 """
 
 from __future__ import annotations
@@ -21,8 +24,11 @@ from typing import Any, Final
 import msgspec
 import structlog
 
+from raftq.chaos.simulation import containment_faults
 from raftq.chaos.simulation.checkers import Checkers, RecoveryChecker, StabilityChecker
-from raftq.chaos.simulation.clients import Clients
+from raftq.chaos.simulation.checkers.liveness import converged
+from raftq.chaos.simulation.clients import BYSTANDER, JOBS, Clients
+from raftq.chaos.simulation.containment_nemesis import ContainmentNemesis
 from raftq.chaos.simulation.disk import folder_in_memory
 from raftq.chaos.simulation.event_loop import Clock, NodeLoop, Scheduler
 from raftq.chaos.simulation.faults import (
@@ -43,8 +49,10 @@ from raftq.chaos.simulation.network import Network
 from raftq.chaos.simulation.node import SimNode
 from raftq.chaos.simulation.run_results import Failure, Options, Result
 from raftq.chaos.simulation.trace import Trace
+from raftq.queues import receipt_checks
 from raftq.queues.commands import VERSION_MAX, Command
 from raftq.queues.views.view import View
+from raftq.replication.halts.failures import EntryFailed
 from raftq.replication.raft import membership
 from raftq.replication.raft.membership import Configuration
 from raftq.replication.raft.progress import Flow, Timing
@@ -70,6 +78,10 @@ _SATURATION_LIMITS: Final = {
     "uncommitted_bytes": 4 * SATURATION_BYTES,
     "waiting_commands": 200,
 }
+#: `ReplicaConfig` fields of runs with a defect or damage: frequent verifications, and fast snapshots for a re-seed.
+_CONTAINMENT_LIMITS: Final = {"verify_interval": 5.0, "verify_settle": 1.0, "chunk_bytes": 20_000}
+#: Time that the cluster may need to find and repair damage, in addition to the usual time for recovery.
+_REPAIR_SECONDS: Final = 20.0
 #: Write loads as (concurrent writers per client, body bytes, longest pause between writes in seconds). The first
 #: saturates slow links, and the second only shows that writes still succeed.
 _SATURATING_LOAD: Final = (4, 8_000, 0.2)
@@ -99,21 +111,32 @@ def run(seed: int, options: Options | None = None, write: Callable[[str], None] 
 
 
 class Simulation:
-    """The state and phases of one simulated run. Implements `node.NodeHost` and `nemesis.NemesisTarget`."""
+    """The state and phases of one simulated run. Implements `node.NodeHost` and `ContainmentTarget`."""
 
     def __init__(self, seed: int, options: Options, folder: Path, write: Callable[[str], None] | None) -> None:
         self.options, self.folder = options, folder
+        self._is_short = options.weather in containment_faults.WEATHERS
+        share = containment_faults.SHORT_SHARE if self._is_short else 1.0
+        self._seconds, self._operations = share * options.seconds, share * options.operations
         self.scheduler = scheduler = Scheduler(seed)
         self.trace = Trace(scheduler, write)
         self.trace.state = self._state
         rng = scheduler.rng_for("cluster")
         self.network = Network(scheduler, self.trace)
         self.network.bytes_per_second = rng.choice([50e6, 1e6, 200e3])
-        size = options.nodes or rng.choice([3, 3, 3, 5, 5, 7])
+        size = options.nodes or rng.choice([3, 3, 3, 5] if self._is_short else [3, 3, 3, 5, 5, 7])
         self._names = [f"n{number}" for number in range(1, size + 1)]
         self._profile = _choose_profile(scheduler, options)
         self._limits = _choose_limits(scheduler, self._profile)
-        self._large = large = scheduler.rng_for("bodies").random() < _LARGE_BODY_SHARE
+        self._large = large = scheduler.rng_for("bodies").random() < _LARGE_BODY_SHARE and not self._is_short
+        kind_rng, own_rng = scheduler.rng_for("added faults"), scheduler.rng_for("containment")
+        may_lose_data = self._profile is None and not self._is_short
+        #: `containment_faults.DEFECTS` or `DAMAGE` if the run has such faults.
+        self._contained = (
+            None if large else containment_faults.choose_kind(kind_rng, options.weather, may_lose_data=may_lose_data)
+        )
+        if self._contained is not None:
+            self._limits |= _CONTAINMENT_LIMITS
         if large:
             self.network.bytes_per_second = 1e9
             self._limits = {name: self._limits[name] for name in _NON_SIZE_SETTINGS}
@@ -123,6 +146,9 @@ class Simulation:
         self.nodes = {name: SimNode(self, name, folder / name) for name in (*self._names, *spares)}
         # Half of the seeds begin with the newest version of the state machine's rules, the others with an earlier one.
         version = min(1 + int(2 * (VERSION_MAX - 1) * rng.random()), VERSION_MAX)
+        # Only the newest versions void entries and check receipts. A few defects strike before those.
+        if self._contained == containment_faults.DAMAGE or (self._contained and own_rng.random() < 0.8):
+            version = VERSION_MAX
         # Runs with large bodies need the newest version, because nodes of early versions do not forward commands to the
         # leader.
         for name in self._names:
@@ -136,25 +162,39 @@ class Simulation:
             self.nodes[name].name_in_use = False
         self._configuration = 0, membership.bootstrap({name: self.nodes[name].address for name in self._names})
         self.checkers = Checkers()
-        self._workload = Clients(
-            _ClientCluster(self), _OperationListener(self), rate=1.1 * options.operations / options.seconds, large=large
+        self.workload = Clients(
+            _ClientCluster(self),
+            _OperationListener(self),
+            rate=1.1 * options.operations / options.seconds,
+            clients=3 if self._is_short else 6,
+            large=large,
         )
         self.nemesis = Nemesis(self)
+        self._containment = ContainmentNemesis(self)
         rng = scheduler.rng_for("faults")
-        if self._profile is None:
+        if self._is_short:
+            self.faults = []
+        elif self._profile is None:
             ahead = clocks_ahead(scheduler.rng_for("clocks"), options.seconds)
             self.faults = ahead + schedule(rng, self._names, options.seconds)
         else:
             self.faults = storm(rng, self._names, options.seconds, self._profile)
+        if self._contained is not None:
+            added = containment_faults.schedule(
+                own_rng, self._names, self._seconds, self._contained, is_short=self._is_short
+            )
+            self.faults = sorted(self.faults + added, key=lambda fault: fault.at)
         self.failure: Failure | None = None
 
     def run(self) -> None:
         for name in self._names:
             self.scheduler.after(self.nodes[name].rng.random() * 0.3, self.nodes[name].start)
         self.nemesis.plan(self._selected_faults())
-        self.clients.call_soon(self._workload.start)
-        self.scheduler.run(self.options.seconds)
-        while self._workload.operations.total() < self.options.operations and not self.scheduler.stopped:
+        self.clients.call_soon(self.workload.start)
+        if self._contained == containment_faults.DEFECTS:
+            self._containment.operator.start()
+        self.scheduler.run(self._seconds)
+        while self.workload.operations.total() < self._operations and not self.scheduler.stopped:
             self.scheduler.run(self.scheduler.now + 1.0)
         self._heal_and_verify()
 
@@ -163,15 +203,26 @@ class Simulation:
         return self.faults if options.keep is None else [self.faults[index] for index in options.keep]
 
     def _heal_and_verify(self) -> None:
-        """End the faults, and check that the cluster recovers in time, converges, and keeps working under one
-        persistent fault.
-
-        In half of the runs, the persistent fault is a minority of nodes that stays down.
-        """
+        """End the faults, and check that the cluster recovers in time and converges."""
         if self.scheduler.stopped:
             return
         self.trace.line("----", "faults end")
-        self._workload.stop()
+        self.workload.stop()
+        if self._contained is not None:
+            self._recover([], BYSTANDER)
+        if self._contained == containment_faults.DEFECTS and not self.scheduler.stopped:
+            self._containment.operator.finish()
+            self._recover([])
+        if not self._is_short and not self.scheduler.stopped:
+            self._verify_under_fault()
+        if not self.scheduler.stopped:
+            self.run_check(self.checkers.at_rest, self._live_members())
+
+    def _verify_under_fault(self) -> None:
+        """Check that the cluster recovers and keeps working under one persistent fault, and converges after it.
+
+        In half of the runs, the persistent fault is a minority of nodes that stays down.
+        """
         dying = self._profile is not None and self._profile.dying
         dead = self._choose_minority(dying) if dying or self.scheduler.rng_for("dead").random() < 0.5 else []
         fault = None if dead or self._large else persistent_fault(self.scheduler.rng_for("staying"))
@@ -183,8 +234,6 @@ class Simulation:
         self._run_under_fault(fault)
         if not self.scheduler.stopped:
             self._recover([])
-        if not self.scheduler.stopped:
-            self.run_check(self.checkers.at_rest, self._live_members())
 
     def _choose_minority(self, largest: bool) -> list[SimNode]:
         """Choose voters that stay down for the final phase, as many as possible if `largest` is true.
@@ -215,14 +264,16 @@ class Simulation:
             if node.name_in_use and node.exclusion is None and named[node.id] in (None, node.uuid)
         ]
 
-    def _recover(self, dead: list[SimNode]) -> None:
+    def _recover(self, dead: list[SimNode], probed_queue: str = JOBS) -> None:
         """Repair all faults, leave the `dead` nodes down, and run until the other nodes have converged or a checker
         reports a violation.
         """
         self.trace.line("----", f"all is mended but {', '.join(node.id for node in dead) or 'nothing'}")
         self.nemesis.heal(dead)
         liveness = self.checkers.liveness = RecoveryChecker(self.scheduler.now, ELECTION_SECONDS)
-        self.clients.call_soon(self._workload.probe)
+        if self.checkers.damaged:
+            liveness.extend(self.scheduler.now, _REPAIR_SECONDS)
+        self.clients.call_soon(self.workload.probe, probed_queue)
         reached = False
         while not reached and not self.scheduler.stopped:
             self.scheduler.run(self.scheduler.now + _POLL_SECONDS)
@@ -242,7 +293,7 @@ class Simulation:
             self.scheduler.now, ELECTION_SECONDS, self._live_members()
         )
         fills = fault is not None and fault.kind == "full_links"
-        self.clients.call_soon(self._workload.write_for, seconds, *(_SATURATING_LOAD if fills else _LIGHT_LOAD))
+        self.clients.call_soon(self.workload.write_for, seconds, *(_SATURATING_LOAD if fills else _LIGHT_LOAD))
         while self.scheduler.now < until and not self.scheduler.stopped:
             self.scheduler.run(self.scheduler.now + _POLL_SECONDS)
             self.run_check(stability.check, self.scheduler.now, self._live_members())
@@ -250,12 +301,15 @@ class Simulation:
     def _has_recovered(self, liveness: RecoveryChecker, dead: int) -> bool:
         live, members = self._live_members(), self.members()
         is_complete = bool(dead) or (self.nemesis.pending_tasks is None and len(live) == len(members))
+        if self._contained is not None and is_complete and converged(live):
+            nodes = [self.nodes[node.id] for node in live]
+            is_complete = self._containment.operator.is_done and self._containment.is_repaired(nodes)
         try:
-            return liveness.has_recovered(self.scheduler.now, live, idle=self._workload.idle and is_complete)
+            return liveness.has_recovered(self.scheduler.now, live, idle=self.workload.idle and is_complete)
         except Violation as late:
             waiting = (
                 f"members {', '.join(members)}, operator at {self.nemesis.pending_tasks!r}, "
-                f"clients idle {self._workload.idle}"
+                f"clients idle {self.workload.idle}"
             )
             raise Violation(late.invariant, f"{late.details}; {waiting}") from None
 
@@ -270,6 +324,7 @@ class Simulation:
     def result(self) -> Result:
         scheduler, network = self.scheduler, self.network
         counted = Counter(self.nemesis.fault_counts)
+        counted += Counter(self.checkers.event_counts())
         counted.update({"messages lost": network.lost, "repeated": network.repeated, "overtaken": network.overtaken})
         return Result(
             seed=scheduler.seed,
@@ -277,7 +332,7 @@ class Simulation:
             trace_hash=scheduler.trace.hexdigest(),
             seconds=scheduler.now,
             steps=scheduler.steps,
-            operations=self._workload.operations.total(),
+            operations=self.workload.operations.total(),
             schedule=self.faults,
             faults=dict(sorted(counted.items())),
             failure=self.failure,
@@ -300,7 +355,7 @@ class Simulation:
         return member is not None and member.uuid == uuid
 
     def read_for(self, seconds: float) -> None:
-        self.clients.call_soon(self._workload.read_for, seconds)
+        self.clients.call_soon(self.workload.read_for, seconds)
 
     def _known_configuration(self) -> Configuration:
         """Return the newest configuration that a leader has applied.
@@ -319,11 +374,15 @@ class Simulation:
         return {"members": members, "peer_address": node.address, **self._limits}
 
     def started(self, node: SimNode) -> None:
+        self._containment.started(node)
         self.run_check(self.checkers.started, node)
 
     def stepped(self, node: SimNode) -> None:
         if node.up:
             self.run_check(self.checkers.stepped, node)
+            self.run_check(self._containment.stepped, node)
+            if self._contained is not None and not self.workload.checks_receipts and node.has_tables:
+                self.workload.checks_receipts = node.view().version >= receipt_checks.VERSION
 
     def sent(self, node: SimNode, target: str, message: dict[str, Any]) -> None:
         self.run_check(self.checkers.sent, node.id, target, message)
@@ -331,10 +390,19 @@ class Simulation:
     def entry_applied(self, node: SimNode, index: int, term: int, command: bytes) -> None:
         self.run_check(self.checkers.entry_applied, node.id, index, term, command)
 
+    def entry_failed(self, node: SimNode, failure: EntryFailed) -> None:
+        self.run_check(self._containment.entry_failed, node, failure)
+
+    def before_reseed(self, node: SimNode) -> None:
+        self.run_check(self._containment.before_reseed, node)
+
+    def may_be_wrong(self, op: Op) -> bool:
+        return self._containment.may_be_wrong(op)
+
     def ended(self, node: SimNode, error: BaseException) -> None:
         if isinstance(error, Fenced):
             node.exclusion = error
-        elif not isinstance(error, StorageFailed):
+        elif not self._containment.excuses_exit(node, error) and not isinstance(error, StorageFailed):
             self.fail("no node ends by itself", f"{node.id}: {error!r}")
 
     def _unexpected(self, error: BaseException) -> None:
@@ -387,6 +455,7 @@ class _OperationListener:
         simulation = self._simulation
         simulation.scheduler.add_to_hash(repr((op.id, op.outcome, op.index, op.position)).encode())
         simulation.trace.line(op.client, f"is told {op.outcome} by {op.node}: {op.reply or op.view!r} at {op.index}")
+        op.may_be_wrong = simulation.may_be_wrong(op)
         simulation.run_check(simulation.checkers.returned, op)
 
 
@@ -416,7 +485,7 @@ class _ClientCluster:
 def _choose_profile(scheduler: Scheduler, options: Options) -> FaultProfile | None:
     """Return the profile that restricts this run to a few kinds of fault, or None for the default mix of faults."""
     name = options.weather or choose_profile(scheduler.rng_for("weather"))
-    return None if name == MIXED else FAULT_PROFILES[name]
+    return None if name == MIXED or name in containment_faults.WEATHERS else FAULT_PROFILES[name]
 
 
 def _choose_limits(scheduler: Scheduler, profile: FaultProfile | None) -> dict[str, Any]:

@@ -2,7 +2,8 @@
 
 Start with `Checkers`, which forwards each event to the others: `raft`, `majority` and `members` check the nodes,
 `linearizable` checks what clients see, `table_digests` compares the nodes' tables, and `liveness` checks recovery after
-the faults. Invariants that need the whole log or all tables are checked at the end of the run.
+the faults. `containment` checks acks and re-seeds, which matter when a replica is damaged.
+Invariants that need the whole log or all tables are checked at the end of the run.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from typing import Any, Final
 
 from raftq.chaos.simulation import batch_workload
 from raftq.chaos.simulation.checkers import table_digests
+from raftq.chaos.simulation.checkers.containment import FolderChecker
 from raftq.chaos.simulation.checkers.linearizable import LinearizabilityChecker
 from raftq.chaos.simulation.checkers.liveness import RecoveryChecker, StabilityChecker, converged, describe_node
 from raftq.chaos.simulation.checkers.majority import MajorityChecker
@@ -36,6 +38,9 @@ class Checkers:
         self._majorities = MajorityChecker(self._raft, self.history)
         self._members = MembershipChecker(self._raft, self.history)
         self._linearizable = LinearizabilityChecker(self.history)
+        self._folders = FolderChecker(self.history)
+        #: The nodes whose data folder is damaged. Their tables are compared only at the end of the run.
+        self.damaged: set[str] = set()
         self._digests = table_digests.Digests()
         self._last_digest_interval: dict[str, int] = {}
 
@@ -51,7 +56,11 @@ class Checkers:
         self._members.stepped(node)
         if self.history.known != known:
             self._linearizable.advance()
-        if self._last_digest_interval.get(node.id) != node.applied_index // _DIGEST_EVERY:
+        self._folders.advance()
+        if (
+            node.id not in self.damaged
+            and self._last_digest_interval.get(node.id) != node.applied_index // _DIGEST_EVERY
+        ):
             self._last_digest_interval[node.id] = node.applied_index // _DIGEST_EVERY
             self._digests.record(node.id, *node.digest())
 
@@ -62,6 +71,23 @@ class Checkers:
 
     def entry_applied(self, node: str, index: int, term: int, command: bytes) -> None:
         self._raft.entry_applied(node, index, term, command)
+
+    def before_folder_moved(self, node: str, uuid: str) -> None:
+        """Called when a damaged node is about to give up its data folder, which has this uuid."""
+        self._folders.check_fenced(node, uuid)
+        self._majorities.check_other_copy(node)
+
+    def extend_recovery(self, now: float) -> None:
+        """Called when an operator has done something that the cluster needed in order to recover."""
+        if isinstance(self.liveness, RecoveryChecker):
+            self.liveness.extend(now)
+
+    def event_counts(self) -> dict[str, int]:
+        return {
+            "void": len(self.history.voided),
+            "retry": len(self.history.retries),
+            "wrong reply": self._linearizable.wrong_replies,
+        }
 
     def invoked(self, op: Op) -> None:
         self._linearizable.invoked(op)

@@ -13,6 +13,7 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from raftq.chaos.simulation import queries
+from raftq.chaos.simulation.checkers.containment import AckChecker
 from raftq.chaos.simulation.history import (
     History,
     Op,
@@ -28,7 +29,7 @@ from raftq.queues import commands
 from raftq.queues.commands import Command, Expire, Tick
 from raftq.queues.replies import Leased, Reply
 from raftq.queues.views.view import Delivery, MessageState, View
-from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
+from raftq.replication.commands import Incarnate, SetVersion, TakeDigest, Void
 from raftq.replication.entries import Clocks
 from raftq.replication.state_machine import Meta
 
@@ -38,7 +39,7 @@ _AFTER_ALL: Final = 1 << 62
 #: Number of messages per queue and state that the final comparison reads. No run has more in one queue.
 _MESSAGES_MAX: Final = 1_000
 #: Commands that nodes and operators propose. They may appear in the log although no client sent them.
-_INTERNAL_COMMANDS: Final = (Expire, Incarnate, SetVersion, TakeDigest, Tick)
+_INTERNAL_COMMANDS: Final = (Expire, Incarnate, SetVersion, TakeDigest, Tick, Void)
 
 
 class ModelResult(NamedTuple):
@@ -63,7 +64,11 @@ class LinearizabilityChecker:
     def __init__(self, history: History) -> None:
         self._history = history
         self._model = Model()
-        self._clocks = Clocks(0, 0)
+        #: The timestamps of the last entry that the model has applied, and of the last one even if it was skipped.
+        self._clocks = self._log_clocks = Clocks(0, 0)
+        self._acks = AckChecker()
+        #: Number of replies and reads of a damaged replica that differed from the model.
+        self.wrong_replies = 0
         #: Index of the last entry that the model has applied, and of the last entry whose commands were counted.
         self._model_index = self._counted_index = 1
         self._model_results: dict[LogPosition, ModelResult] = {}
@@ -90,6 +95,7 @@ class LinearizabilityChecker:
 
     def returned(self, op: Op) -> None:
         floor = self._floors.pop(op.id)
+        self._acks.returned(op)
         if op.kind == "read":
             if op.outcome == "ok":
                 self._on_read_returned(op, floor)
@@ -194,6 +200,9 @@ class LinearizabilityChecker:
 
     def _check_reply(self, op: Op) -> None:
         result = self._model_results[op.log_position]
+        if op.may_be_wrong:
+            self.wrong_replies += strip_details(op.reply) != result.reply
+            return
         if strip_details(op.reply) != result.reply:
             raise Violation(
                 "linearizability", f"{_describe_op(op)} got the reply {op.reply}, the model says {result.reply}"
@@ -207,7 +216,7 @@ class LinearizabilityChecker:
         """Check that a client sent each command of the entry, and that no command is in the log more often than it was
         sent.
         """
-        payload = decode_entry(self._history.log[index].command)
+        payload = None if index in self._history.retries else decode_entry(self._history.log[index].command)
         for position, data in enumerate(payload[1] if payload else ()):
             command = bytes(data)
             sent = self._sent.get(command)
@@ -238,11 +247,8 @@ class LinearizabilityChecker:
         entry = self._history.log[index]
         payload = decode_entry(entry.command)
         if payload is not None:
-            if payload[0] < self._clocks or payload[0].wall_ms < self._clocks.wall_ms:
-                raise Violation("clocks only grow", f"entry {index} has {payload[0]}, one before it {self._clocks}")
-            if payload[0].wall_ms - self._clocks.wall_ms < payload[0].lease_ms // 2 - self._clocks.lease_ms // 2:
-                details = f"entry {index} has {payload[0]}, one before it {self._clocks}"
-                raise Violation("wall time runs at least half as fast as lease time", details)
+            self._check_clocks(index, payload[0])
+        if payload is not None and not self._history.is_skipped(index):
             self._clocks = payload[0]
             meta = Meta(index, 0, entry.term, *self._clocks)
             for position, data in enumerate(payload[1]):
@@ -253,8 +259,18 @@ class LinearizabilityChecker:
         for op in self._reads.pop(index, ()):
             self._check_read(op)
 
+    def _check_clocks(self, index: int, clocks: Clocks) -> None:
+        before, self._log_clocks = self._log_clocks, clocks
+        if clocks < before or clocks.wall_ms < before.wall_ms:
+            raise Violation("clocks only grow", f"entry {index} has {clocks}, one before it {before}")
+        if clocks.wall_ms - before.wall_ms < clocks.lease_ms // 2 - before.lease_ms // 2:
+            details = f"entry {index} has {clocks}, one before it {before}"
+            raise Violation("wall time runs at least half as fast as lease time", details)
+
     def _apply_command(self, meta: Meta, command: Command) -> ModelResult:
+        held = self._acks.held_before(self._model, command)
         reply = self._model.reply_to(meta, command)
+        self._acks.check(meta.index, held)
         messages: list[Delivery | None] | None = None
         if isinstance(reply, Leased):
             found = self._model.deliveries(reply)
@@ -281,7 +297,9 @@ class LinearizabilityChecker:
     def _check_read(self, op: Op) -> None:
         assert op.view is not None
         expected = queries.decode(op.command).run_on_model(self._model, self._clocks)
-        if op.view.value != expected:
+        if op.may_be_wrong:
+            self.wrong_replies += op.view.value != expected
+        elif op.view.value != expected:
             raise Violation("linearizable reads", f"{_describe_op(op)} saw {op.view.value}, the model has {expected}")
 
 

@@ -33,6 +33,10 @@ class RecoveryChecker:
         #: The highest log index that every node had applied at an earlier poll. None before the first poll.
         self._applied: int | None = None
 
+    def extend(self, now: float, seconds: float = 0.0) -> None:
+        """Start the timeout again, with `seconds` more, because the cluster had to wait for something outside it."""
+        self._deadline = max(self._deadline, min(now + seconds + self._timeout, self._since + LONGEST_SECONDS))
+
     def returned(self, op: Op) -> None:
         """Remember the first successful write that was invoked after the faults ended."""
         if op.kind == "write" and op.outcome == "ok" and op.invoked_at >= self._since:
@@ -46,7 +50,7 @@ class RecoveryChecker:
         if self._first_write is not None and idle and converged(nodes):
             return True
         if self._makes_progress(nodes):
-            self._deadline = min(now + self._timeout, self._since + LONGEST_SECONDS)
+            self.extend(now)
         if now < self._deadline:
             return False
         state = ", ".join(describe_node(node) for node in nodes)

@@ -139,6 +139,13 @@ class MajorityChecker:
                 f"{op.view.applied_index}, but {committed} was committed when it was invoked",
             )
 
+    def check_other_copy(self, node: str) -> None:
+        """Check that a node other than `node` has the last committed entry on its disk, and so all committed data."""
+        last = self._history.last
+        term = self._history.log[last].term
+        if not any(self._has_on_disk(other, last, term) for other in self._disks if other != node):
+            raise Violation("no last copy is moved", f"{node} moves its folder, but no other node has entry {last}")
+
     def _record_vote(self, term: object, candidate: str, voter: str) -> None:
         assert isinstance(term, int)
         self._votes.setdefault((term, candidate), set()).add(voter)

@@ -306,14 +306,16 @@ class RaftChecker:
 
     def entry_applied(self, node: str, index: int, term: int, command: bytes) -> None:
         state = self._nodes[node]
-        if index != state.applied + 1 and not (
+        self._history.commit(index, term, command, node, state.view.term)
+        self._history.record_applied(node, index)
+        is_next = index == state.applied + 1 or range(state.applied + 1, index) in self._history.voided
+        if not is_next and not (
             index > state.applied
             and self._installed_snapshot(state.view, state)
             and index - 1 - state.view.first_index < 2
         ):
             raise Violation("applied once", f"{node} applied entry {index} after entry {state.applied}")
         state.applied = index
-        self._history.commit(index, term, command, node, state.view.term)
 
     @staticmethod
     def _installed_snapshot(view: NodeView, state: _NodeState) -> bool:
@@ -331,7 +333,8 @@ class RaftChecker:
             raise Violation("applied once", f"{view.id} applied {applied}, beyond its commit index {state.commit}")
         if applied == state.applied:
             return
-        if applied < state.applied or not self._installed_snapshot(view, state):
+        has_skipped = range(state.applied + 1, applied + 1) in self._history.voided
+        if applied < state.applied or not (has_skipped or self._installed_snapshot(view, state)):
             raise Violation(
                 "applied once",
                 f"the applied index of {view.id} went from {state.applied} to {applied} without applying",

@@ -79,7 +79,7 @@ def check_final_tables(history: History, digests: Digests, nodes: list[NodeView]
     replica = InMemoryReplica()
     for index in range(1, history.known + 1):
         entry = history.log.get(index)
-        if entry is not None:
+        if entry is not None and not history.is_skipped(index):
             replica.apply(index, entry.term, entry.command)
         if index in digests.by_index:
             digests.record("the canonical log", index, digest(replica.tables))

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftq.chaos.simulation import mutation_runner, mutations
+from raftq.chaos.simulation.containment_faults import WEATHERS
 from raftq.chaos.simulation.faults import FAULT_PROFILES
 from raftq.chaos.simulation.mutation_runner import Trial, TrialResult
 from raftq.chaos.simulation.mutations import MUTATIONS, Edit, Mutation, Swap, transformers
@@ -111,4 +112,4 @@ def test_equal_conditions_share_one_control() -> None:
 
 
 def test_each_mutation_names_a_known_weather() -> None:
-    assert {row.options.weather for row in mutation_runner.mutation_trials()} <= {None, *FAULT_PROFILES}
+    assert {row.options.weather for row in mutation_runner.mutation_trials()} <= {None, *FAULT_PROFILES, *WEATHERS}
