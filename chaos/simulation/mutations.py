@@ -407,24 +407,28 @@ _ALL: Final = (
         "forget-the-promise",
         "A node that restarts with a fix applies an entry that it has promised to skip.",
         Edit("replication.halts.halt_state", "for promise in promises.stored(named)}", "for promise in ()}"),
+        seed=236,
         weather="defects",
     ),
     _mutation(
         "void-without-all-promises",
         "The leader voids an entry that another member may have applied.",
         Edit("replication.halts.decisions", "(members.keys() - promised) | self._former_members()", "()"),
+        seed=6,
         weather="defects",
     ),
     _mutation(
         "receipts-without-a-check",
         "The ack of a message from a damaged replica removes another message.",
         Swap("queues.receipt_checks", "check_of", _always(1)),
+        seed=21,
         weather="damage",
     ),
     _mutation(
         "overlook-a-different-digest",
         "A replica that differs from the majority is never found.",
         Swap("replication.verification.verifier", "Verifier._exit_if_differing", _always(None)),
+        seed=9,
         weather="damage",
     ),
 )

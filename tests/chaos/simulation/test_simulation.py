@@ -61,6 +61,16 @@ def test_a_chosen_weather_repeats_exactly(weather: str) -> None:
     assert {fault.kind for fault in result.schedule} <= {*FAULT_PROFILES[weather].weights, "lossy", "slow_network"}
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("weather", "seed", "event"), [("defects", 236, "void"), ("defects", 6, "entry failed"), ("damage", 21, "damaged")]
+)
+def test_a_defect_or_damage_is_contained(weather: str, seed: int, event: str) -> None:
+    result = simulation.run(seed, Options(weather=weather))
+    assert result.failure is None
+    assert result.faults[event]
+
+
 def test_the_weather_of_a_seed_can_also_be_chosen() -> None:
     seed = next(seed for seed in range(100) if choose_profile(Scheduler(seed).rng_for("weather")) == "stalls")
     asked = msgspec.structs.replace(SHORT, weather="stalls")
