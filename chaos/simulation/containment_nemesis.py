@@ -145,7 +145,7 @@ class ContainmentNemesis:
         """Return whether `error` may be a result of the node's damage. If so, restart the node if it has exited."""
         if node is not self._damaged:
             return False
-        self._scheduler.after(_RESTART_SECONDS, lambda: node.name_in_use and node.start())
+        self._scheduler.after(_RESTART_SECONDS, lambda: node.start() if node.name_in_use else None)
         if (damage := damage_record.damage_of(error, 0)) is not None:
             self._nemesis.fault_counts[f"found by {damage.cause}"] += 1
             self._reached("damage found", node)

@@ -51,7 +51,11 @@ class ContainmentOperator:
     def start(self) -> None:
         self._scheduler.after(_POLL_SECONDS, self.start)
         if (leader := self._target.leader()) is not None:
-            leader.send_admin_request(_inspect, partial(self._scheduler.after, 0.0, self._on_inspected, leader))
+            leader.send_admin_request(_inspect, partial(self._on_response, leader))
+
+    def _on_response(self, leader: SimNode, result: Any) -> None:
+        """Continue outside the leader's event loop, because the operator may kill that process."""
+        self._scheduler.after(0.0, self._on_inspected, leader, result)
 
     def finish(self) -> None:
         """From now on, install the fix on every node, and then lift all quarantines."""
