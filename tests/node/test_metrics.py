@@ -18,6 +18,8 @@ from tests.node.conftest import Node, Settings
 ROOT = Path(__file__).parents[2]
 #: Metrics about peers, which this node does not have.
 OF_PEERS = {"raftq_raft_peer_lag_entries", "raftq_raft_peer_lag_seconds", "raftq_raft_peer_reachable"}
+#: Metrics that are absent until there is a quarantine, a lease or an ack.
+OF_EVENTS = {"raftq_quarantined"} | {f"raftq_queue_{of}_{p}_seconds" for of in ("wait", "run") for p in ("p50", "p99")}
 
 
 def test_a_node_has_all_documented_metrics(start: Callable[..., Node], settings: Settings) -> None:
@@ -27,12 +29,12 @@ def test_a_node_has_all_documented_metrics(start: Callable[..., Node], settings:
     text = http_probe.request("GET", f"{settings.url}/metrics").text
     families = {family.name: family for family in text_string_to_metric_families(text)}
     documented = {name for name, *_ in (*FAMILIES, *METRICS)}
-    assert {name.removesuffix("_total") for name in documented - OF_PEERS} == {
+    assert {name.removesuffix("_total") for name in documented - OF_PEERS - OF_EVENTS} == {
         name for name in families if name.startswith("raftq_")
     }
     assert "process_resident_memory_bytes" in families
     there = {sample.name for family in families.values() for sample in family.samples}
-    assert _named_elsewhere() <= there | OF_PEERS
+    assert _named_elsewhere() <= there | OF_PEERS | OF_EVENTS
     assert system_stats.metric(text, system_stats.COMMITS_METRIC) > 0
     assert system_stats.metric(text, system_stats.COMMIT_SECONDS_METRIC) > 0
     assert 'raftq_request_stage_seconds_count{stage="replicate"} 0' not in text
