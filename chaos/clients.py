@@ -103,6 +103,25 @@ class Client:
         return OpResult(completed.outcome, completed.got)
 
 
+async def drain_queue(client: Client, queue: str) -> bool:
+    """Lease and ack all ready messages of the queue.
+
+    Return whether there may be more: some were found, or some are leased or delayed.
+    """
+    found = False
+    while True:
+        leased = await client.invoke(Op("lease", queue, {"max": 500, "lease_seconds": 30.0}))
+        if not leased.messages:
+            break
+        found = True
+        await client.invoke(Op("ack", queue, {"receipts": [message["receipt"] for message in leased.messages]}))
+    stats = await client.invoke(Op("read", queue, {"what": "stats", "consistency": "linearizable"}))
+    left = stats.outcome != "ok" or any(stats.got[state] for state in ("ready", "leased", "delayed"))
+    if left and not found:
+        await asyncio.sleep(0.1)
+    return found or left
+
+
 # Operations. Each reads its arguments from `op.given`, and returns the result that the history records.
 
 

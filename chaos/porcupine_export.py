@@ -14,13 +14,14 @@ from typing import Final
 
 import msgspec
 
+from raftq.chaos.checkers.workload import VICTIM
 from raftq.chaos.history_db import LEASE_CLOCK_MARGIN, STRICT_ORDER_QUEUES, HistoryDb
 
 _NEVER_SECONDS: Final = 1e9
 _NEXT: Final = """(SELECT min(op.ended) FROM leased next JOIN op ON op.id = next.op
   WHERE next.key = {0}.key AND next.home = {0}.home AND next.fence > {0}.fence)"""
 #: Query for all exported operations, sorted by partition. A message's sequence number comes from its enqueue response,
-#: or else from a lease.
+#: or else from a lease. The queues of nemeses are left out, because a move ends their leases early.
 _OPERATIONS: Final = f"""
 WITH granted AS (
   SELECT home, grp, key, receipt, fence, min(first) + seconds {LEASE_CLOCK_MARGIN} AS ends, min(first) AS called,
@@ -44,7 +45,8 @@ found AS (
   WHERE outcome = 'ok' OR verb <> 'extend' AND (verb <> 'ack' OR {_NEXT.format("granted")} IS NULL))
 SELECT home || CASE WHEN grp IS NOT NULL AND home IN ({STRICT_ORDER_QUEUES}) THEN ', group ' || grp
   ELSE ', message ' || key END AS messages, verb, key, receipt, status, number, ends, called, returned
-FROM found WHERE NOT EXISTS (SELECT 1 FROM scheduled WHERE scheduled.key = found.key) ORDER BY messages, called"""
+FROM found WHERE NOT EXISTS (SELECT 1 FROM scheduled WHERE scheduled.key = found.key)
+AND home NOT IN (SELECT queue FROM op WHERE client = '{VICTIM}') ORDER BY messages, called"""
 
 
 class Operation(msgspec.Struct):

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import random
 import re
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
@@ -22,7 +24,7 @@ import raftq
 from raftq.chaos.alarms import find_alarms
 from raftq.chaos.checkers import get_workload
 from raftq.chaos.checkers.workload import Op, OpResult, Script
-from raftq.chaos.clients import SHORT_TIMEOUTS, Client
+from raftq.chaos.clients import SHORT_TIMEOUTS, Client, drain_queue
 from raftq.chaos.clusters import faketime
 from raftq.chaos.clusters.cluster import Cluster, NodeExit, Unsupported
 from raftq.chaos.clusters.local import LocalCluster
@@ -73,7 +75,10 @@ def _cluster(plan: Plan, folder: Path) -> Cluster:
         return RemoteCluster(folder, plan.urls, plan.commands)
     with_clocks = "clocks" in wanted_capabilities(plan) and not faketime.why_unavailable()
     if plan.cluster == "local":
-        return LocalCluster(folder, plan.nodes, with_clocks=with_clocks, older=plan.upgrade_from)
+        with_defects = "defects" in wanted_capabilities(plan)
+        return LocalCluster(
+            folder, plan.nodes, with_clocks=with_clocks, with_defects=with_defects, older=plan.upgrade_from
+        )
     from raftq.chaos.clusters.docker import DockerCluster  # imported late: it needs the docker library
 
     return DockerCluster(folder, plan.nodes, with_clocks=with_clocks, older=plan.upgrade_from)
@@ -90,6 +95,8 @@ class Runner:
         self._enqueued = 0
         self._probes = Probes(cluster)
         self._operations, self._faults = itertools.count(1), itertools.count(1)
+        #: Name of a nemesis -> number of faults that it has injected.
+        self._injected: Counter[str] = Counter()
         self._restarter = Restarter(cluster, self._on_exit)
         self._data_loss_lock = asyncio.Lock()
         self._unrecovered = asyncio.Event()
@@ -224,13 +231,16 @@ class Runner:
     async def _run_nemesis(
         self, end: float, rng: random.Random, name: str, nemesis: Nemesis, target: Target | None
     ) -> None:
-        """Inject faults repeatedly until the monotonic time `end`.
+        """Inject faults repeatedly until the monotonic time `end`, or as often as `nemesis.times` says.
 
         Stop early if the cluster has failed to recover from a fault, because one more fault would then exceed the
         number of failures that the cluster tolerates.
         """
         await asyncio.sleep(rng.uniform(*PAUSE_SECONDS))
-        while (left := end - time.monotonic()) > nemesis.seconds[0] and not self._unrecovered.is_set():
+        while not self._unrecovered.is_set():
+            left = end - time.monotonic() if nemesis.times is None else math.inf
+            if left <= nemesis.seconds[0] or self._injected[name] == nemesis.times:
+                return
             await self._inject_fault(name, nemesis, target, rng, min(rng.uniform(*nemesis.seconds), left))
             await asyncio.sleep(rng.uniform(*PAUSE_SECONDS))
 
@@ -253,7 +263,10 @@ class Runner:
             self._errors.append,
             target,
             self._data_loss_lock,
+            self._client,
+            self._injected[name],
         )
+        self._injected[name] += 1
         try:
             async with nemesis.inject(context):
                 await asyncio.sleep(seconds)
@@ -316,7 +329,7 @@ class Runner:
                 # all queues must be empty twice in a row, since a message may move to another queue between two checks
                 seen_empty = 0
                 while seen_empty < 2:
-                    found = [queue for queue in self._workload.queues if await _drain_queue(client, queue)]
+                    found = [queue for queue in self._workload.queues if await drain_queue(client, queue)]
                     seen_empty = 0 if found else seen_empty + 1
 
     async def _finish(self, client: Client) -> None:
@@ -353,22 +366,3 @@ async def _invoke_all(client: Client, ops: tuple[Op, ...]) -> None:
     for op in ops:
         response = await client.invoke(op)
         assert response.outcome == "ok", f"{op.op} of {op.queue}: {response.outcome}"
-
-
-async def _drain_queue(client: Client, queue: str) -> bool:
-    """Lease and ack all ready messages of the queue.
-
-    Return whether there may be more: some were found, or some are leased or delayed.
-    """
-    found = False
-    while True:
-        leased = await client.invoke(Op("lease", queue, {"max": 500, "lease_seconds": 30.0}))
-        if not leased.messages:
-            break
-        found = True
-        await client.invoke(Op("ack", queue, {"receipts": [message["receipt"] for message in leased.messages]}))
-    stats = await client.invoke(Op("read", queue, {"what": "stats", "consistency": "linearizable"}))
-    left = stats.outcome != "ok" or any(stats.got[state] for state in ("ready", "leased", "delayed"))
-    if left and not found:
-        await asyncio.sleep(0.1)
-    return found or left

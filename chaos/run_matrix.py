@@ -30,7 +30,7 @@ END: Final = "<!-- chaos matrix: end -->"
 _LOCAL_NEMESES: Final = (
     "none kill kill:leader kill:all pause pause:leader partition isolate bridge one-way flap clients loss delay "
     "throttle clock-jump clock-drift bit-flips truncation lost-data old-data members rolling kill,partition mixed "
-    "mixed-intact"
+    "mixed-intact defect self-repair"
 )
 _DOCKER_NEMESES: Final = (
     "none kill kill:all pause partition one-way flap unplug loss disk-full disk-slow squeeze squeeze-memory clock-jump "

@@ -10,13 +10,16 @@ from statistics import median
 from typing import Final, NamedTuple
 
 from raftq.chaos.checkers.verdict import Finding, Findings, Verdict
+from raftq.chaos.checkers.workload import VICTIM
 from raftq.chaos.history_db import HistoryDb
 
 #: Longest allowed time without a successful operation while no fault is active.
 RECOVERY_SECONDS: Final = 10.0
+#: Longest time for which a defect in one queue may pause the others, if there is no other fault.
+PAUSE_SECONDS: Final = 5.0
 #: SQL condition that selects normal client operations. It excludes file copies, which take long even without faults,
-#: and the operations that set up the queues and empty them at the end of the run.
-_WORK: Final = "client NOT IN ('setup', 'drain') AND kind NOT IN ('write_file', 'read_file')"
+#: the operations that set up the queues and empty them at the end of the run, and those of nemeses.
+_WORK: Final = f"client NOT IN ('setup', 'drain', '{VICTIM}') AND kind NOT IN ('write_file', 'read_file')"
 _SUCCESSES: Final = f"""SELECT ended FROM op WHERE outcome = 'ok' AND {_WORK} AND ended BETWEEN ? AND ?
 ORDER BY ended"""
 #: Minimum length of a run for detecting leaks. In a shorter run, growth cannot be told apart from warm-up.
@@ -115,7 +118,19 @@ def check_availability(db: HistoryDb) -> Verdict:
     if recovery is not None:
         counts["recovery_seconds"] = round(recovery, 3)
     findings = [Finding(text) for text in _availability_violations(db, gaps, recovery)]
+    if (paused := _pause_by_defects(db, gaps)) is not None:
+        counts["paused_seconds"] = round(paused, 3)
+        text += f"; a defect paused the other queues for {paused:.1f} s at most"
+        if paused > PAUSE_SECONDS and db.run.nemeses == ["defect"]:
+            findings.append(Finding(f"the other queues did not resume within {PAUSE_SECONDS:g} s"))
     return Verdict("violated" if findings else "valid", text, counts, findings)
+
+
+def _pause_by_defects(db: HistoryDb, gaps: list[Window]) -> float | None:
+    """Return the longest time without success during a planted defect, or None if the run had no such fault."""
+    defects = [fault for fault in db.faults if fault.nemesis == "defect"]
+    during = (gap for fault in defects for gap in gaps if fault.began < gap.ended and fault.ended > gap.began)
+    return max((gap.seconds for gap in during), default=None)
 
 
 def success_gaps(db: HistoryDb) -> Iterator[Window]:

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Generator, Iterator, Mapping
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from raftq.chaos.history import Outcome
+
+#: Name of the client with which a nemesis uses a queue of its own. It is no part of the workload.
+VICTIM: Final = "victim"
 
 
 class Op(msgspec.Struct):

@@ -20,13 +20,15 @@ from raftq.client.transport import Headers
 #: - clocks: set wall clocks.
 #: - disks: fill disks, or make them hang.
 #: - data: change a stopped node's data folder.
+#: - live-data: change a running node's data folder.
+#: - defects: plant a defect in the state machine.
 #: - squeeze: limit CPU and memory.
 #: - unplug: disconnect a node from all networks.
 #: - older: start nodes in an older version.
 #: - clients: cut links to clients.
 Capability = (
     Literal["links", "loss", "delay", "throttle", "clocks", "disks", "data", "squeeze", "unplug", "older", "clients"]
-    | Literal["kill", "pause", "stop"]
+    | Literal["kill", "pause", "stop", "live-data", "defects"]
 )
 
 #: Used instead of a node name in `DirectedLinks`, to mean all clients.
@@ -140,6 +142,10 @@ class Cluster(ABC):
         """Set the node's wall clock `ahead_seconds` ahead of real time, running at `speed`."""
         raise NotImplementedError
 
+    def set_defect(self, defect: str) -> None:
+        """Plant a defect in all nodes, as `defective_node.py` describes it, or remove it if `defect` is empty."""
+        raise NotImplementedError
+
     async def fill_disk(self, node: str, *, leave_bytes: int) -> None:
         raise NotImplementedError
 
@@ -162,7 +168,7 @@ class Cluster(ABC):
         raise NotImplementedError
 
     def data(self, node: str) -> Path:
-        """Return the data folder of a node that is down."""
+        """Return the data folder of a node, which must be down unless the cluster supports `live-data`."""
         raise NotImplementedError
 
     async def start_empty(self, node: str) -> str:

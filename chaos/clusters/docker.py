@@ -87,6 +87,8 @@ class DockerCluster(Cluster):
     def why_unsupported(self, capability: Capability) -> str | None:
         if capability in ("delay", "throttle"):
             return "packets are only dropped here: use --cluster local"
+        if capability in ("live-data", "defects"):
+            return "the code and the files of a running container are not changed: use --cluster local"
         if capability == "clocks":
             return faketime.why_unavailable()
         if capability == "older":

@@ -48,12 +48,20 @@ class _Node:
 class LocalCluster(Cluster):
     kind = "local"
 
-    def __init__(self, folder: Path, size: int, *, with_clocks: bool = False, older: str | None = None) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        size: int,
+        *,
+        with_clocks: bool = False,
+        with_defects: bool = False,
+        older: str | None = None,
+    ) -> None:
         """Prepare `size` nodes, without starting them.
 
-        `with_clocks` allows setting the nodes' clocks. `older` is the Python interpreter of an older raftq
-        installation, in which the nodes run until they are upgraded. Raises Unsupported if that installation cannot run
-        a node.
+        `with_clocks` allows setting the nodes' clocks, and `with_defects` planting defects. `older` is the Python
+        interpreter of an older raftq installation, in which the nodes run until they are upgraded. Raises Unsupported
+        if that installation cannot run a node.
         """
         if older is not None:
             _check_installation(older)
@@ -63,12 +71,19 @@ class LocalCluster(Cluster):
         self.old_version_nodes, self._older = set(self.nodes if older else ()), older
         self._members = ",".join(f"{node.name}={node.peer_address}" for node in self._nodes.values())
         self._with_clocks = with_clocks
+        self._defect_file = folder / "defect"
+        self._raftq: tuple[str, ...] = RAFTQ
+        if with_defects:
+            self._raftq = (*RAFTQ[:-1], "raftq.chaos.clusters.defective_node", str(self._defect_file))
+            self.set_defect("")
 
     def why_unsupported(self, capability: Capability) -> str | None:
         if capability == "clocks":
             return faketime.why_unavailable()
         if capability in ("disks", "squeeze", "unplug"):
             return "processes share this machine's disk, CPU and network: use --cluster docker"
+        if capability == "defects" and self._older is not None:
+            return "an older version cannot contain a defect: leave out --upgrade-from"
         if capability == "older" and self._older is None:
             return "its nodes begin in this version: name the Python of an older installation with --upgrade-from"
         return None
@@ -110,7 +125,7 @@ class LocalCluster(Cluster):
         environment = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
         if self._with_clocks:
             environment |= faketime.environment(state.clock)
-        raftq: tuple[str, ...] = RAFTQ
+        raftq = self._raftq
         if self._older and node in self.old_version_nodes:
             raftq = (self._older, *RAFTQ[1:])
         else:
@@ -147,6 +162,9 @@ class LocalCluster(Cluster):
 
     async def set_clock(self, node: str, ahead_seconds: float, speed: float = 1.0) -> None:
         faketime.write_clock(self._nodes[node].clock, ahead_seconds, speed)
+
+    def set_defect(self, defect: str) -> None:
+        self._defect_file.write_text(defect)
 
     async def start_empty(self, node: str) -> str:
         state = self._nodes[node]

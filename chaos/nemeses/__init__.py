@@ -1,7 +1,8 @@
 """The nemeses, which inject the faults of chaos runs. `NEMESES` lists them by name.
 
 Start with `nemesis.py`, which defines the interface. `machines.py` has process, clock and disk faults, `network.py` has
-partitions and slow links, and `data_loss.py` has damaged data folders and membership changes.
+partitions and slow links, and `data_loss.py` has damaged data folders and membership changes. `defects.py` and
+`self_repair.py` test the containment of a defect and the repair of a damaged node, each on a `victim_queue.py`.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from contextlib import AsyncExitStack
 from typing import Final
 
 from raftq.chaos.alarms import OF_DAMAGE
-from raftq.chaos.nemeses import data_loss, machines, network
+from raftq.chaos.nemeses import data_loss, defects, machines, network, self_repair
 from raftq.chaos.nemeses.nemesis import TARGETS, Nemesis, NemesisContext, Target, nemesis
 
 NEMESES: Final[dict[str, Nemesis]] = {
@@ -102,6 +103,9 @@ NEMESES["mixed-intact"] = _mix_of(
     "like mixed, but no file is damaged, so no node may raise an alarm",
     [single for single in _SINGLE if not single.alarms],
 )
+# These are in no mix, because a cluster handles only a few of them by itself, and only while all nodes respond.
+NEMESES["defect"] = defects.plant_defect
+NEMESES["self-repair"] = self_repair.damage_messages
 
 
 def parse_nemesis(text: str) -> tuple[str, Nemesis, Target | None]:

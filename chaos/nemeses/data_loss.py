@@ -28,7 +28,7 @@ from raftq.client.request_retries import Patience
 EXIT_CODES: Final = (13, 21)
 _PAGE_BYTES: Final = 4096
 #: The file that a node creates in its data folder when it starts again without its old data.
-_RESEED_MARKER: Final = "reseed.json"
+RESEED_MARKER: Final = "reseed.json"
 #: Timeout for a node to detect that it must not use its data folder, and to exit.
 _DETECTION_SECONDS: Final = 20.0
 #: Timeout for a membership change, and for a new node to catch up.
@@ -148,7 +148,7 @@ async def _expect_refusal(context: NemesisContext, node: str, exited: asyncio.Fu
     running without becoming ready: a node that was replaced earlier starts with `--join`, and may just wait to be
     added. Nor is it an error if the node gives up the folder by itself, to be re-seeded.
     """
-    marker = context.cluster.data(node) / _RESEED_MARKER
+    marker = context.cluster.data(node) / RESEED_MARKER
     try:
         async with asyncio.timeout(_DETECTION_SECONDS):
             while not (await asyncio.wait([exited], timeout=0.1))[0]:

@@ -11,6 +11,7 @@ from typing import Any, Final, Literal
 import msgspec
 
 from raftq.chaos.alarms import Alarm
+from raftq.chaos.clients import Client
 from raftq.chaos.clusters.cluster import Capability, Cluster, NodeExit
 from raftq.chaos.probes import Probes
 
@@ -78,6 +79,10 @@ class NemesisContext(msgspec.Struct):
     target: Target | None
     #: Lock held by nemeses that destroy a node's data or change the membership.
     data_loss_lock: asyncio.Lock
+    #: Returns a client with the given name, whose operations the history records.
+    new_client: Callable[[str], Client]
+    #: Number of faults that this nemesis has injected before in this run.
+    number: int = 0
 
     async def leader(self) -> str:
         """Return the leader, or a random unreserved node if there is no leader or it is reserved."""
@@ -138,6 +143,8 @@ class Nemesis(msgspec.Struct, frozen=True, kw_only=True):
     inject: InjectFault
     #: Shortest and longest duration of one fault.
     seconds: tuple[float, float] = (1.0, 5.0)
+    #: The exact number of faults in a run, which is extended if necessary. None: as many as fit into the run.
+    times: int | None = None
     needs: tuple[Capability, ...] = ()
     #: Capabilities that the nemesis uses if the cluster has them, but does not require.
     uses: tuple[Capability, ...] = ()

@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from raftq.chaos.checkers import Analysis, check, cluster_health
-from raftq.chaos.history import AnyLine, Complete, Final, Invoke, Phase, Sample
+from raftq.chaos.history import AnyLine, Complete, Fault, Final, Invoke, Phase, Run, Sample
 from raftq.chaos.history_db import HistoryDb, Topics
 from tests.chaos.histories import QUEUES, Held, Model, end, model_at_work, write
 
@@ -363,6 +363,20 @@ def test_time_with_only_file_operations_is_not_downtime(tmp_path: Path) -> None:
     model.now += 60
     tell(model, "read_file", {}, {"lines": 3, "sha256": "same"})
     assert judged(tmp_path, end(model)).verdicts["availability"].outcome == "valid"
+
+
+@pytest.mark.parametrize(("seconds", "outcome"), [(2, "valid"), (7, "violated")])
+def test_a_defect_may_pause_the_other_queues_for_five_seconds(tmp_path: Path, seconds: int, outcome: str) -> None:
+    lines: list[AnyLine] = [
+        Run(workload="queue", nemeses=["defect"], cluster="local", seconds=30, seed=1, command="again"),
+        Phase(at=0, name="faults"),
+        Fault(at=0.5, id=1, nemesis="defect", what="a defect", phase="begin"),
+    ]
+    for number, (client, at) in enumerate([("w0", 1), ("victim", 2), ("w0", 1 + seconds)]):
+        lines += [Invoke(at=at, id=number, client=client, op="lease", queue="jobs")]
+        lines += [Complete(at=at, id=number, outcome="ok")]
+    verdict = judged(tmp_path, lines).verdicts["availability"]
+    assert (verdict.outcome, verdict.counts["paused_seconds"]) == (outcome, seconds)
 
 
 def test_a_published_message_is_in_the_queues_whose_filter_takes_it() -> None:

@@ -120,7 +120,15 @@ def context_of(cluster: LocalCluster) -> tuple[NemesisContext, list[list[str]]]:
     restarter = Restarter(cluster, lambda _: None)
     rng, lock = random.Random(7), asyncio.Lock()
     return NemesisContext(
-        cluster, Probes(cluster), restarter, rng, lambda _, nodes: told.append(nodes), lambda _: None, None, lock
+        cluster,
+        Probes(cluster),
+        restarter,
+        rng,
+        record_fault=lambda _, nodes: told.append(nodes),
+        report_error=lambda _: None,
+        target=None,
+        data_loss_lock=lock,
+        new_client=lambda _: pytest.fail("these faults use no queue"),
     ), told
 
 
