@@ -120,7 +120,7 @@ def check_availability(db: HistoryDb) -> Verdict:
     findings = [Finding(text) for text in _availability_violations(db, gaps, recovery)]
     if (paused := _pause_by_defects(db, gaps)) is not None:
         counts["paused_seconds"] = round(paused, 3)
-        text += f"; a defect paused the other queues for {paused:.1f} s at most"
+        text += f"; during defects, the other queues paused for {paused:.1f} s at most"
         if paused > PAUSE_SECONDS and db.run.nemeses == ["defect"]:
             findings.append(Finding(f"the other queues did not resume within {PAUSE_SECONDS:g} s"))
     return Verdict("violated" if findings else "valid", text, counts, findings)
