@@ -18,6 +18,8 @@ from typing import Any, Protocol, TypeVar
 
 from raftq.api.http.problems import Problem
 from raftq.api.state.admission import Budget
+from raftq.replication.replica import NotLeader
+from raftq.storage.errors import EnvironmentDamaged
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -79,10 +81,11 @@ class _SharedScan:
 
 
 class Scanner:
-    """Runs and throttles all scans of a node. `applied_index` returns the index of the last applied log entry."""
+    """Runs and throttles all scans of a node."""
 
-    def __init__(self, applied_index: Callable[[], int]) -> None:
-        self._applied_index = applied_index
+    def __init__(self, applied_index: Callable[[], int], fail: Callable[[Exception], None]) -> None:
+        """`applied_index` returns the index of the last applied log entry. `fail` shuts the node down."""
+        self._applied_index, self._fail = applied_index, fail
         self._index = -1
         self._busy_until = 0.0
         self._step_lock = asyncio.Lock()
@@ -98,7 +101,8 @@ class Scanner:
         """Call `read` and return its result, after the earlier calls of all scans and after any throttling pause.
 
         `read` blocks the event loop, so it must read at most RECORDS_PER_STEP records. It sees the tables as they are
-        when it runs.
+        when it runs. If they are damaged, the node shuts down, and this raises NotLeader, as when a snapshot replaces
+        them: a scan in the background has no request that would report the damage.
         """
         async with self._step_lock:
             owed = self._pause_until - monotonic()
@@ -107,6 +111,9 @@ class Scanner:
             began, cpu_seconds = monotonic(), thread_time()
             try:
                 return read()
+            except EnvironmentDamaged as error:
+                self._fail(error)
+                raise NotLeader(None) from error
             finally:
                 cpu_seconds = (
                     thread_time() - cpu_seconds

@@ -18,6 +18,7 @@ from raftq.api.state.loop_throttle import wake
 from raftq.api.streams.frames import FrameFormat
 from raftq.api.streams.websocket import WebSocket
 from raftq.replication.replica import Halted, NotLeader, ReplicaError, Stopping
+from raftq.storage.errors import EnvironmentDamaged
 
 #: Maximum size of an outgoing frame, unless a single item is larger.
 FRAME_BYTES_MAX = 1024 * 1024
@@ -71,6 +72,9 @@ class StreamWriter(WebSocket):
             case ConnectionError():
                 # The operation was a long poll, and was aborted because the stream is closing.
                 return self.to_problem(Stopping() if self.node.stopping else NotLeader(None))
+            case EnvironmentDamaged():
+                self.node.fail(error)
+                return problems.internal_error(error)
             case _:
                 _log.error("an operation of a stream failed", **problems.log_fields(error))
                 return problems.internal_error(error)

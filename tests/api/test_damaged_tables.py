@@ -1,0 +1,39 @@
+"""A node shuts down when it reads damaged data, also outside an HTTP request."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock, patch
+
+import pytest
+
+from raftq.api.monitoring.diagnosis_routes import cause_labels
+from raftq.queues.views.view import View
+from raftq.storage.errors import EnvironmentDamaged
+from tests.api.conftest import Serve
+from tests.api.fake_node import LocalNode, LocalReplica
+from tests.api.streams.test_stream_handler import opener, put
+
+DAMAGE = EnvironmentDamaged("bad page")
+
+
+@pytest.fixture
+def fail(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    monkeypatch.setattr(LocalNode, "fail", mock := Mock())
+    return mock
+
+
+async def test_damage_that_a_background_scan_finds_stops_the_node(fail: Mock, serve: Serve) -> None:
+    client = await serve()
+    await client("POST", "/v1/queues/jobs/messages", {"body": 1})
+    with patch.object(View, "diagnostics", side_effect=DAMAGE):
+        assert await cause_labels(client.node.api.shared, 60) is None
+    fail.assert_called_with(DAMAGE)
+
+
+async def test_damage_that_a_stream_finds_stops_the_node(fail: Mock, serve: Serve) -> None:
+    async with opener() as connect:
+        stream = await connect(await serve())
+        with patch.object(LocalReplica, "propose", side_effect=DAMAGE):
+            [problem] = await stream.ask(put(1))
+    assert problem["status"] == 500
+    fail.assert_called_with(DAMAGE)
