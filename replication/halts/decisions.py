@@ -153,12 +153,16 @@ class Decisions:
         promised = {other.node for other in same if other.promised and other.since == since}
         applied = {node: max(halts.applied.get(node, 0), raft.applied_index_of(node) or 0) for node in members}
         applied[raft.id] = raft.applied_index
-        hour_ago_ms = self._wall_ms() - HOUR_MS
+        if not halt.voidable and raft.leader and raft.leader != raft.id and raft.leader not in halts.applied:
+            # A leader of 0.4.0 or older reports nothing. It applies each committed entry, or exits.
+            applied[raft.leader] = raft.commit_index
+        hour_ago_ms, removed = self._wall_ms() - HOUR_MS, self._former_members()
         return Obstacles(
             halt=halt,
             halted=[other.node for other in same],
             passed=[node for node in members if applied[node] >= index],
-            missing=sorted((members.keys() - promised) | self._former_members()),
+            missing=sorted((members.keys() - promised) | removed),
+            removed=sorted(removed),
             maybe_applied=[other.node for other in same if other.maybe_applied],
             recent_voids=sum(
                 promise.voided_ms > hour_ago_ms for promise in halts.promises.values() if promise.voided_by

@@ -18,6 +18,8 @@ class Obstacles(NamedTuple):
     halted: list[str]
     passed: list[str]
     missing: list[str]
+    #: The nodes in `missing` whose data folder has left the cluster, so that they can never promise.
+    removed: list[str]
     #: The members that have promised, but may have applied the entry before a restart.
     maybe_applied: list[str]
     #: Number of voids in the last hour.
@@ -57,6 +59,8 @@ class Obstacles(NamedTuple):
             advice = _UPGRADE
             if self.passed:
                 advice += f" Keep {', '.join(self.passed)} running: only there is the work after the entry applied."
+        elif self.removed:
+            advice = f"{', '.join(self.removed)} left the cluster after the entry, and cannot promise. {_UPGRADE}"
         elif self.missing:
             advice = f"Start {', '.join(self.missing)}, with 0.5.0 or later: the cluster then continues by itself."
         else:

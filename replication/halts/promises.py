@@ -54,9 +54,10 @@ def decision_in(entry: bytes) -> Void | Retry | None:
 
 def voided_ranges(log: Iterable[tuple[int, bytes]]) -> list[range]:
     """Return the indexes of the entries that are skipped, given (index, entry) of a log. Each range ends before its
-    `Void`, which is applied.
+    `Void`, which is applied. No range is empty.
     """
-    return [range(found.index, index) for index, entry in log if isinstance(found := decision_in(entry), Void)]
+    voids = [(found, index) for index, entry in log if isinstance(found := decision_in(entry), Void)]
+    return [range(void.index, index) for void, index in voids if void.index < index]
 
 
 def read_entries(journal: Journal, first: int, last: int) -> Iterator[Entry]:

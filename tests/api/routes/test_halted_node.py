@@ -16,7 +16,7 @@ COMMAND = "raftq cluster void --without n3"
 def halt(replica: Any) -> None:
     """Make the fake replica report a halt at entry 7, which n3 has not promised to skip."""
     own = Halt("n1", 7, "KeyError", "queues/leases.py:1 in lease", "queue private/jobs", promised=True)
-    summary = Obstacles(own, ["n1", "n2"], [], ["n3"], [], recent_voids=0, entries=2, leader="n1").summary()
+    summary = Obstacles(own, ["n1", "n2"], [], ["n3"], [], [], recent_voids=0, entries=2, leader="n1").summary()
     status = replace(replica.status(), ready=False, halts=[own], halt=summary)
     replica.status = lambda: status
 

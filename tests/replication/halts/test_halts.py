@@ -152,6 +152,7 @@ async def test_an_owner_whose_deliveries_keep_failing_is_quarantined(tmp_path: P
         await until(lambda: all(node._applier.machine.is_quarantined("jobs") for node in cluster.running.values()))
         await cluster.agree_on("first", BAD, BAD, BAD)
         assert not cluster.running["n1"]._applier.machine.is_quarantined("other")
+        assert not voided(cluster.running["n1"])
 
 
 async def test_failing_deliveries_quarantine_only_three_owners_in_an_hour(tmp_path: Path) -> None:
@@ -351,7 +352,9 @@ async def test_a_recovered_node_keeps_its_promise_and_needs_a_decision_about_the
             environment.append({}, [(term, CONFIGURATION + alone.encode()), (term, incarnation)])
         node = await cluster.start("n1", node_uuid="recovered")
         await until(lambda: any(halt.since and halt.promised for halt in node.status().halts))
-        assert (await cluster.halted("n1")).missing == ["n2", "n3"]
+        summary = await cluster.halted("n1")
+        assert summary.missing == ["n2", "n3"]
+        assert summary.advice.startswith("n2, n3 left the cluster")
         await node.void(index, ["n2", "n3"])
         await cluster.agree_on("first", "incarnate")
 
@@ -456,6 +459,18 @@ async def test_below_the_version_of_void_a_node_halts_without_a_promise(tmp_path
         cluster.fix()
         await cluster.restart("n1")
         await cluster.agree_on("first", BAD)
+
+
+async def test_a_halted_node_knows_that_a_leader_of_an_older_release_has_passed(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path, machine_version=12) as cluster:
+        cluster.plant("n2")
+        cluster.running["n1"]._applier.halts._send_report = lambda: None  # type: ignore[method-assign]
+        await cluster.running["n1"].propose(Put("jobs", BAD))
+        await until(lambda: cluster.running["n2"].status().halt is not None)
+        summary = cluster.running["n2"].status().halt
+        assert summary is not None
+        assert "n1" in summary.passed
+        assert "Keep n1" in summary.advice
 
 
 @pytest.mark.parametrize("error", [EnvironmentDamaged, MemoryError, UnknownCommand])
