@@ -43,7 +43,6 @@ from raftq.replication.state_machine import (
 
 #: Commands that can release messages with a delay.
 _MAY_DELAY: Final = (ReleaseLater, Transact)
-_MAY_ACK: Final = (Ack, Transact)
 
 
 class QueueMachine(Machine, StateMachine[View]):
@@ -79,19 +78,27 @@ class QueueMachine(Machine, StateMachine[View]):
         self._recorder = None if archive is None else Recorder.attach(self._state, archive)
 
     def apply(self, meta: Meta, command: Command, *, asked: bool) -> Any:
-        if isinstance(command, _MAY_DELAY) or (
-            isinstance(command, Ack) and command.queue_number in self._streaks.by_number
-        ):
+        timings, run_times = self._timings, None
+        if meta.wall_ms >= timings.minute_end_ms:
+            timings.start_minute(meta.wall_ms)
+        if isinstance(command, Ack):
+            if command.queue_number in self._streaks.by_number:
+                self._streaks.before_command(meta, command)
+            if weight := next(timings.ack_weights[command.queue_number]):
+                run_times = timings.before_ack(meta, command, weight)
+        elif isinstance(command, _MAY_DELAY):
             self._streaks.before_command(meta, command)
-        run_times = self._timings.before_ack(meta, command) if isinstance(command, _MAY_ACK) else None
+            if isinstance(command, Transact):
+                run_times = timings.before_transaction(meta, command)
         reply, effects = self.run(meta, command)
         if effects:
             self._effects += effects
         if run_times and reply.has_effect():
-            self._timings.after_ack(run_times)
+            timings.after_ack(run_times)
         if type(reply) is not Leased:
             return reply
-        self._timings.after_lease(meta, reply)
+        if reply.ranges and not reply.repeated and (weight := next(timings.lease_weights[reply.queue_number])):
+            timings.after_lease(meta, reply, weight)
         if asked:
             deliveries = self.deliveries(reply)
             return DetailedReply(

@@ -12,7 +12,8 @@ applied, where an exception would stop every node. So it catches `OBSERVER_BUGS`
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, repeat
 from typing import Final, NamedTuple, TypeVar
 
 import structlog
@@ -38,7 +39,7 @@ _MINUTE_MS: Final = 60_000
 BINS_MAX: Final = 100_000
 _QUEUE_BINS: Final = 10
 #: Maximum number of queues whose commands are counted for sampling. The counts then start again.
-_COUNTED_QUEUES_MAX: Final = 10_000
+_COUNTED_QUEUES_MAX: Final = 20_000
 #: Maximum number of message ranges of one lease, and of leases of one ack, that are measured.
 _ITEMS_MAX: Final = 8
 #: Sampling: the first 64 leases and the first 64 acks of a queue in each minute are all measured. After them, one
@@ -101,17 +102,37 @@ class _Minute:
             histogram[bin_ms] = histogram.get(bin_ms, 0) + messages
 
 
+def _weight_of(count: int) -> int:
+    """Return the weight of a queue's command after `count` others in the minute, or 0 if it is not measured."""
+    weight = _WEIGHTS[count >> 6] if count >> 6 < len(_WEIGHTS) else _BUSY_WEIGHT
+    return weight if (count * _GOLDEN_RATIO & 0xFFFF) * weight <= 0xFFFF else 0
+
+
+_FIRST_WEIGHTS: Final = bytes(map(_weight_of, range(1024)))
+#: These weights are repeated. Their number is a prime, so that it is no multiple of the number of workers.
+_LATER_WEIGHTS: Final = bytes(map(_weight_of, range(1024, 1024 + 1597)))
+
+
+class _Weights(dict[int, Iterator[int]]):
+    """Queue number -> the weights of its next commands. So a command that is not measured calls no Python function."""
+
+    def __missing__(self, number: int) -> Iterator[int]:
+        if len(self) >= _COUNTED_QUEUES_MAX:
+            self.clear()
+        weights = self[number] = chain(_FIRST_WEIGHTS, chain.from_iterable(repeat(_LATER_WEIGHTS)))
+        return weights
+
+
 class JobTimings:
     """Samples the leases and acks that `QueueMachine` applies."""
 
     def __init__(self, state: State) -> None:
         self._state = state
-        #: The latest minutes that had leases or acks, the oldest first. `_current` is the last of them.
+        #: The latest minutes in which commands were applied, the oldest first. `_current` is the last of them.
         self._current = _Minute(0)
         self.minutes = deque([self._current], maxlen=WINDOW_MINUTES + 1)
-        #: Queue number -> number of its leases, and of its acks, in the current minute.
-        self._leases: dict[int, int] = {}
-        self._acks: dict[int, int] = {}
+        self.minute_end_ms = self._current.end_ms
+        self.lease_weights, self.ack_weights = _Weights(), _Weights()
         self._has_logged_bug = False
 
     def _on_bug(self, error: Exception) -> None:
@@ -119,29 +140,20 @@ class JobTimings:
             self._has_logged_bug = True
             _log.error("a job was not timed because of an internal error: please report it", exc_info=error)
 
-    def _start_minute(self, now_ms: int) -> None:
-        self._current, self._leases, self._acks = _Minute(now_ms), {}, {}
+    def start_minute(self, now_ms: int) -> None:
+        """Call this when `minute_end_ms` has come."""
+        self._current = _Minute(now_ms)
+        self.minute_end_ms = self._current.end_ms
         self.minutes.append(self._current)
+        self.lease_weights.clear()
+        self.ack_weights.clear()
 
-    # `after_lease` and `before_ack` each contain the sampling decision, because a shared function would cost every
-    # message two more calls.
-
-    def after_lease(self, meta: Meta, leased: Leased) -> None:
+    def after_lease(self, meta: Meta, leased: Leased, weight: int) -> None:
         """Measure the wait time of the messages that the latest command has leased for the first time."""
-        if not leased.ranges or leased.repeated:
-            return
-        if meta.wall_ms >= self._current.end_ms:
-            self._start_minute(meta.wall_ms)
-        count = self._leases.get(leased.queue_number, 0)
-        if not count and len(self._leases) >= _COUNTED_QUEUES_MAX:
-            self._leases.clear()
-        self._leases[leased.queue_number] = count + 1
-        weight = _WEIGHTS[count >> 6] if count < 1024 else _BUSY_WEIGHT
-        if (count * _GOLDEN_RATIO & 0xFFFF) * weight <= 0xFFFF:
-            try:
-                self._current.add(_WAIT, self._wait_times(meta, leased.queue_number, weight))
-            except OBSERVER_BUGS as error:
-                self._on_bug(error)
+        try:
+            self._current.add(_WAIT, self._wait_times(meta, leased.queue_number, weight))
+        except OBSERVER_BUGS as error:
+            self._on_bug(error)
 
     def _wait_times(self, meta: Meta, queue_number: int, weight: int) -> list[Sample]:
         state, last = self._state, self._state.last_lease
@@ -161,24 +173,23 @@ class JobTimings:
             samples.append((queue.ids_number, meta.wall_ms - start_ms, message_range.count * step * weight))
         return samples
 
-    def before_ack(self, meta: Meta, command: Ack | Transact) -> list[Sample] | None:
+    def before_ack(self, meta: Meta, ack: Ack, weight: int) -> list[Sample]:
         """Return run times of the messages that the command is about to ack. Pass them to `after_ack` if it does."""
-        if isinstance(command, Transact):
-            acks, step = _spread([item for item in command.operations if isinstance(item, Ack)], meta)
-            return [(queue, ms, n * step) for ack in acks for queue, ms, n in self.before_ack(meta, ack) or ()]
-        if meta.wall_ms >= self._current.end_ms:
-            self._start_minute(meta.wall_ms)
-        count = self._acks.get(command.queue_number, 0)
-        if not count and len(self._acks) >= _COUNTED_QUEUES_MAX:
-            self._acks.clear()
-        self._acks[command.queue_number] = count + 1
-        weight = _WEIGHTS[count >> 6] if count < 1024 else _BUSY_WEIGHT
-        if (count * _GOLDEN_RATIO & 0xFFFF) * weight <= 0xFFFF:
-            try:
-                return self._run_times(meta, command, weight)
-            except OBSERVER_BUGS as error:
-                self._on_bug(error)
-        return None
+        try:
+            return self._run_times(meta, ack, weight)
+        except OBSERVER_BUGS as error:
+            self._on_bug(error)
+            return []
+
+    def before_transaction(self, meta: Meta, command: Transact) -> list[Sample]:
+        """Like `before_ack`, for the acks of a transaction."""
+        acks, step = _spread([item for item in command.operations if isinstance(item, Ack)], meta)
+        return [
+            sample
+            for ack in acks
+            if (weight := next(self.ack_weights[ack.queue_number]))
+            for sample in self.before_ack(meta, ack, weight * step)
+        ]
 
     def _run_times(self, meta: Meta, ack: Ack, weight: int) -> list[Sample]:
         queue = self._state.queues.peek_number(ack.queue_number) if 0 < ack.queue_number < 1 << 63 else None
