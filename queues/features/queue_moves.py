@@ -31,6 +31,7 @@ from raftq.queues.command_base import (
 )
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.features import partition_routing, purges, queue_options
+from raftq.queues.features.archive_options import ArchiveOptions
 from raftq.queues.features.message_ttl import MessageTtls
 from raftq.queues.features.metadata import QueueMetadata, exists
 from raftq.queues.features.queue_export import CopyReads, MessageCopy
@@ -59,7 +60,7 @@ UNREADABLE_MAX: Final = 20
 class MoveMessages(QueueCommand, tag=121):
     """Move the next messages of a queue, in any state, to the end of another queue.
 
-    A missing target is created with the settings, partitions and metadata of the queue.
+    A missing target is created with the settings, partitions, metadata and archive mode of the queue.
     """
 
     since = 13
@@ -175,6 +176,9 @@ def _create_target(state: State, meta: Meta, command: MoveMessages, queue: Queue
         return reply
     if values := metadata.get(command.queue):
         metadata.put(command.target, dict(values))
+    archive = state.component(ArchiveOptions)
+    if (record := archive.modes.get(state.whole_queue_key(command.queue))) is not None:
+        archive.set_mode(command.target, record.mode, meta.wall_ms)
     return None
 
 

@@ -32,6 +32,8 @@ def move_messages(model: ModelState, meta: Meta, command: MoveMessages) -> Reply
         if isinstance(defined := model.dispatch(meta, define), Refused):
             return defined
         model.metadata[command.target] = dict(model.metadata.get(command.queue, {}))
+        if mode := model.archive_modes.get(model.owner_of_queue(command.queue).removeprefix("queue ")):
+            model.archive_modes[command.target] = mode
         targets = _queues(model, command.target)
     for index, queue in enumerate(queues):
         if queue.messages:
