@@ -52,6 +52,8 @@ _STATS_CACHE_MAX = 4096
 
 
 _BLOCK_HEADER = struct.Struct("<QI")
+#: The header of a block with one message, and that message's end offset.
+_SINGLE_HEADER = struct.Struct("<QII")
 
 
 #: Offset of the packed messages in a stored block, after the enqueue time.
@@ -117,6 +119,16 @@ class Block:
             found.append(value[begin : first + end])
             begin = first + end
         return found
+
+    def part(self, start: int, count: int) -> bytes:
+        """Return the value of a block with only `count` messages, starting at index `start` of this block."""
+        end_offsets, first = self._end_offsets or self._decode_end_offsets(), BLOB_OFFSET + 4 + 4 * self.count
+        begin = end_offsets[start - 1] if start else 0
+        data = self.value[first + begin : first + end_offsets[start + count - 1]]
+        if count == 1:
+            return _SINGLE_HEADER.pack(self.enqueued_at_ms, 1, len(data)) + data
+        ends = [end - begin for end in end_offsets[start : start + count]]
+        return struct.pack(f"<QI{count}I", self.enqueued_at_ms, count, *ends) + data
 
     def group(self, offset: int) -> bytes:
         """Return the group key of the message at index `offset` of the block."""

@@ -16,6 +16,7 @@ from raftq.storage.database import DATA, LOCK
 from raftq.storage.fsync import create_folder, sync_folder
 
 FOLDER_NAME: Final = "before-reseed"
+ARCHIVE_FOLDER: Final = "archive"
 _TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 #: The replicated data besides the log, and the files that describe it. Other files, such as the activity log, stay.
 _PATTERNS: Final = (DATA, LOCK, "incoming*", "snapshots", "member.json", damage_record.FILE_NAME)
@@ -46,6 +47,9 @@ def move_aside(folder: Path, moved_ms: int) -> None:
     logs = [path for path in folder.glob("log.*") if log_location.number_of(path) is not None]
     for path in sorted(logs) + [path for pattern in _PATTERNS for path in sorted(folder.glob(pattern))]:
         path.rename(target / path.name)
+    # A damaged node may have archived other messages than the rest of the cluster, and a replay must not read those.
+    with suppress(FileNotFoundError):
+        shutil.rmtree(folder / ARCHIVE_FOLDER)
     sync_folder(target)
     sync_folder(folder)
 

@@ -9,7 +9,6 @@ produces the later records again. A checkpoint waits for the archive only briefl
 from __future__ import annotations
 
 import asyncio
-import shutil
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor, wait
@@ -33,7 +32,7 @@ from raftq.storage.writer_thread import Done, Writer
 
 _log = structlog.get_logger("raftq.archive")
 
-FOLDER: Final = "archive"
+FOLDER: Final = damaged_files.ARCHIVE_FOLDER
 #: Buffered records go to the writer at this size, and are dropped while the writer is behind by `_BACKLOG_BYTES_MAX`.
 _BATCH_BYTES: Final = 2 << 20
 _BACKLOG_BYTES_MAX: Final = 64 << 20
@@ -52,16 +51,15 @@ class Archive:
     def __init__(
         self, data: Path, budget: Budget, free_bytes: Callable[[], int], wall: Callable[[], float] = time.time
     ) -> None:
-        """Read the summaries of the files in the data folder. If the archive is off, delete the files instead."""
+        """Read the summaries of the files in the data folder."""
         self._data, self._budget = data, budget
         self.enabled = budget.seconds > 0
         self.keep_seconds = budget.seconds
         self.purge_bytes_max = int(budget.purged_bytes * _PURGE_SHARE)
         self.options: ArchiveOptions | None = None
-        if not self.enabled and (data / FOLDER).exists():
-            _log.warning("archive_seconds is 0, so the archive of this node is deleted")
-            shutil.rmtree(data / FOLDER, ignore_errors=True)
         self._store = Store(data / FOLDER, budget, free_bytes, wall)
+        if not self.enabled and self._is_in_use():
+            _log.warning("archive_seconds is 0: this node archives nothing more, and deletes its files as they expire")
         self.scanner = Scanner(self._store)
         self._writer = ThreadPoolExecutor(1, "raftq-archive")
         self._reader = ThreadPoolExecutor(1, "raftq-archive-reader")
@@ -75,11 +73,15 @@ class Archive:
         #: Bytes handed to the writer and bytes that it has finished. Each is changed by one thread only.
         self._submitted_bytes = self._finished_bytes = 0
         self._last_task: Future[None] | None = None
+        self._checkpoint_task: Future[None] | None = None
         #: The forgotten queues as of the last erasure.
         self._erased: Mapping[str, Forgotten] = {}
         self._has_unsynced_data = self._is_closed = False
         self._warned_at = float("-inf")
         self.lost_entries = 0
+
+    def _is_in_use(self) -> bool:
+        return self.enabled or any(self._store.segments.values())
 
     def _load_purges(self) -> dict[int, tuple[str, Cleared] | None]:
         """Return the recorded purges, because the node may have stopped before it had removed their leftovers."""
@@ -129,7 +131,7 @@ class Archive:
                 self._warn("the disk is too slow")
                 return None
         needs_erasure = forgotten is not self._erased and bool(forgotten)
-        if not self._is_closed and (batch is not None or needs_erasure or (sync and self.enabled)):
+        if not self._is_closed and (batch is not None or needs_erasure or (sync and self._is_in_use())):
             size += 1024  # so that a writer that hangs cannot collect empty tasks without bound
             self._submitted_bytes += size
             self._last_task = self._writer.submit(self._write, batch, size, forgotten, sync)
@@ -147,7 +149,7 @@ class Archive:
             self._has_unsynced_data = True
         if forgotten is not self._erased and self._attempt(self._erase, forgotten):
             self._erased = forgotten
-        if self.enabled:
+        if self._is_in_use():
             self._attempt(self._store.make_room)
         if sync and self._has_unsynced_data:
             self._has_unsynced_data = not self._attempt(self._store.sync)
@@ -185,8 +187,11 @@ class Archive:
     def before_checkpoint(self) -> Future[None] | None:
         """Start to sync the records so far. Return the task to wait for, or None if the writer is too far behind."""
         is_behind = self._submitted_bytes - self._finished_bytes > _BACKLOG_BYTES_MAX // 2
-        task = self.flush(sync=True)
-        return None if is_behind else task
+        if self._checkpoint_task is not None and not self._checkpoint_task.done():
+            self.flush(sync=True)
+            return None  # the previous checkpoint has waited in vain
+        self._checkpoint_task = self.flush(sync=True)
+        return None if is_behind else self._checkpoint_task
 
     async def maintain(self) -> None:
         """Remove old files, also while no entries are applied. Runs until it is cancelled."""
@@ -196,6 +201,8 @@ class Archive:
                 self.flush(sync=True)
 
     async def close(self) -> None:
+        if self._is_closed:
+            return
         self.flush(sync=True)
         self._is_closed = True
         tasks = [self._writer.submit(self._attempt, self._store.close, stream) for stream in (FINISHED, PURGED)]

@@ -34,6 +34,8 @@ HEADER_BYTES: Final = _HEADER.size + _CHECKSUM_BYTES
 #: Kind, length of the queue key, and the fields of `Chunk` from `size` on. The queue key and a checksum follow.
 _CHUNK: Final = struct.Struct("<BH2I9Q")
 _CHUNK_HEAD_BYTES_MAX: Final = 1024
+#: The number of buffers that one system call may write (IOV_MAX).
+_PARTS_MAX: Final = 1024
 #: Stored as the kind of a chunk whose records were overwritten with zeros.
 _ERASED: Final = 0xFF
 
@@ -96,6 +98,16 @@ def _write_all(file: int, data: bytes, offset: int) -> None:
     while view:
         written = os.pwrite(file, view, offset)
         view, offset = view[written:], offset + written
+
+
+def _write_parts(file: int, parts: list[bytes], offset: int) -> None:
+    """Write the parts one after the other. Joining them first would copy every body once more."""
+    for start in range(0, len(parts), _PARTS_MAX):
+        group = parts[start : start + _PARTS_MAX]
+        written, size = os.pwritev(file, group, offset), sum(map(len, group))
+        if written < size:
+            _write_all(file, b"".join(group)[written:], offset + written)
+        offset += size
 
 
 class Segment:
@@ -191,7 +203,7 @@ class Segment:
             parts += _chunk_head(*series, chunk), payload
             placed.append((series, chunk))
             offset += len(parts[-2]) + len(payload)
-        _write_all(self.file, b"".join(parts), self.size)
+        _write_parts(self.file, parts, self.size)
         self.size = offset
         for series, chunk in placed:
             self._index(series, chunk)

@@ -7,6 +7,7 @@ Only the archive's writer thread calls the methods that change files.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
@@ -24,6 +25,8 @@ from raftq.storage import fsync
 _log = structlog.get_logger("raftq.archive")
 
 _STREAM_NAMES: Final = {FINISHED: "finished", PURGED: "purged"}
+#: The file that records the value of `Budget.seconds` with which the newest file was written.
+_SECONDS_FILE: Final = "keep-seconds"
 #: A file is full at this share of its stream's budget, in bytes or in time, and at the latest at the maximum size.
 _SEGMENTS_MIN: Final = 16
 _SEGMENT_BYTES_MAX: Final = 16 << 20
@@ -61,6 +64,10 @@ def stream_of(kind: int) -> int:
 
 class Store:
     def __init__(self, folder: Path, budget: Budget, free_bytes: Callable[[], int], wall: Callable[[], float]) -> None:
+        """With a lifetime of 0, the existing files are kept for the lifetime with which they were written."""
+        if not budget.seconds:
+            with suppress(OSError, ValueError):
+                budget = budget._replace(seconds=float((folder / _SECONDS_FILE).read_text()))
         self._folder, self._budget, self._free_bytes, self._wall = folder, budget, free_bytes, wall
         self._bytes_max = {FINISHED: budget.finished_bytes, PURGED: budget.purged_bytes}
         #: The files of each stream, the oldest first. A list is replaced and never modified, for the reading threads.
@@ -70,14 +77,16 @@ class Store:
         found = []
         for path in sorted(self._folder.glob(f"{name}-*{SUFFIX}")):
             try:
-                segment = Segment.load(path)
-                if segment is None:
-                    _log.warning("removed a damaged file of the archive", file=str(path))
-                    Segment(path, Span(0, 0, 0, 0)).delete()
-                else:
-                    found.append(segment)
+                segment, cause = Segment.load(path), "its header is damaged"
             except OSError as error:
-                _log.warning("a file of the archive cannot be read", file=str(path), error=str(error))
+                segment, cause = None, str(error)
+            if segment is not None:
+                found.append(segment)
+                continue
+            # A file that stayed would never expire, and `erase` would miss it.
+            _log.warning("removing a file of the archive that cannot be read", file=str(path), cause=cause)
+            with suppress(OSError):
+                Segment(path, Span(0, 0, 0, 0)).delete()
         return found
 
     def coverage(self, stream: int) -> list[Span]:
@@ -107,6 +116,7 @@ class Store:
         if not segments or segments[-1].span.last != span.after or self._is_full(stream, segments[-1], span):
             self.close(stream)
             fsync.create_folder(self._folder)
+            (self._folder / _SECONDS_FILE).write_text(str(self._budget.seconds))
             path = self._folder / f"{_STREAM_NAMES[stream]}-{span.after:020}{SUFFIX}"
             segments = self.segments[stream] = [*segments, Segment.create(path, span.after, span.after_ms)]
             fsync.sync_folder(self._folder)

@@ -29,7 +29,7 @@ from raftq.queues.archive.records import (
     Record,
     Series,
 )
-from raftq.queues.blocks import BLOB_OFFSET, Block, encode_block
+from raftq.queues.blocks import Block, encode_block
 from raftq.queues.expiry import RETENTION
 from raftq.queues.features.archive_options import ArchiveOptions
 from raftq.queues.features.batches.batches import BATCH, PARTS, BatchRecord, decode_batch, decode_parts
@@ -42,7 +42,7 @@ from raftq.queues.features.queue_export import CopyReads
 from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.features.results import OUTCOME
 from raftq.queues.hooks import Feature
-from raftq.queues.invariants import OBSERVER_BUGS
+from raftq.queues.invariants import OBSERVER_BUGS, InvariantBroken
 from raftq.queues.records import MessageRange, QueueRecord, WorkerLeaseRecord
 from raftq.queues.state import State
 from raftq.queues.typing_compat import override
@@ -61,6 +61,10 @@ _REMOVALS: Final[dict[str, ArchiveOutcome]] = {
     "replaced": "replaced",
     RETENTION: "expired",
 }
+#: The recorder reads blocks that an ack does not read. A missing block must not stop only the nodes with an archive.
+_BUGS: Final = (*OBSERVER_BUGS, InvariantBroken)
+#: A log entry that finishes more bytes than this makes a gap, because reading them would stall the node.
+_ENTRY_BYTES_MAX: Final = 64 << 20
 _CACHED_MAX: Final = 10_000
 #: A deletion of 100,000 queues has at most this many queue numbers whose leftovers are still being removed.
 PURGES_MAX: Final = 200_000
@@ -108,6 +112,7 @@ class Recorder(Feature):
         #: The records of the current entry, and the kinds of records that it lacks.
         self._found: list[tuple[Series, Record]] = []
         self._lost: list[int] = []
+        self._finished_bytes = 0
         #: Cache: queue number -> (series of its finished messages, partition).
         self._series: dict[int, tuple[Series, int | None]] = {}
         #: Cache: lease id -> (worker, start time, reason), so that a lease with many single acks is decoded once.
@@ -120,12 +125,12 @@ class Recorder(Feature):
         cluster, found, after = self._state.cluster, self._found, self._last_entry
         if cluster.index == after[0]:
             return
-        self._found, self._last_entry = [], (cluster.index, cluster.wall_ms)
+        self._found, self._finished_bytes, self._last_entry = [], 0, (cluster.index, cluster.wall_ms)
         try:
             self._sink.add(after, self._last_entry, found)
             while self._lost:
                 self._sink.lose(self._lost.pop())
-        except OBSERVER_BUGS as error:
+        except _BUGS as error:
             self._on_bug(FINISHED, error)
             self._lost.append(PURGED)
 
@@ -151,7 +156,7 @@ class Recorder(Feature):
             worker, leased_at_ms, reason = self._leases.get(lease_id) or self._read_lease(meta, queue, lease_id)
             for message_range in ranges:
                 self._add(meta, queue, message_range, "acked", reason, worker, leased_at_ms)
-        except OBSERVER_BUGS as error:
+        except _BUGS as error:
             self._on_bug(FINISHED, error)
 
     def _read_lease(self, meta: Meta, queue: QueueRecord, lease_id: int) -> tuple[str | None, int | None, str]:
@@ -173,7 +178,7 @@ class Recorder(Feature):
         try:
             outcome = "dead" if is_dead_letter else _REMOVALS.get(reason, "dropped")
             self._add(meta, queue, message_range, outcome, "" if reason == outcome else reason, None, None)
-        except OBSERVER_BUGS as error:
+        except _BUGS as error:
             self._on_bug(FINISHED, error)
 
     def _add(
@@ -190,11 +195,13 @@ class Recorder(Feature):
         mode = self._modes[series.queue].mode if series.queue in self._modes else "on"
         if mode == "off":
             return
+        self._finished_bytes += messages.bytes
+        if self._finished_bytes > _ENTRY_BYTES_MAX:
+            self._lost.append(FINISHED)
+            return
         block = self._state.blocks.block_of(queue.number, messages)
-        value = block.value
-        if messages.count != block.count:
-            selected = block.messages(messages.first - messages.block, messages.count)
-            value = value[:BLOB_OFFSET] + message_format.pack(selected)
+        is_whole = messages.count == block.count
+        value = block.value if is_whole else block.part(messages.first - messages.block, messages.count)
         record = Messages(
             meta.index,
             meta.wall_ms,
@@ -226,7 +233,7 @@ class Recorder(Feature):
     def before_purge(self, queue: QueueRecord, *, deletes_queue: bool) -> None:
         try:
             self._begin_purge(queue, "queue-deleted" if deletes_queue else "purged")
-        except OBSERVER_BUGS as error:
+        except _BUGS as error:
             self._on_bug(PURGED, error)
 
     def _begin_purge(self, queue: QueueRecord, kind: PurgeKind) -> None:
@@ -282,7 +289,8 @@ class Recorder(Feature):
     @override
     def before_clear(self, queue: QueueRecord) -> None:
         """Ignore the leftovers of a queue that is emptied without a purge, because its messages live on elsewhere."""
-        if queue.number not in self._sink.purges:
+        purge = self._sink.purges.get(queue.number)
+        if purge is None or purge[1].index != self._state.cluster.index:  # an earlier purge of this number was voided
             self._track((queue.number,), None)
 
     @override
@@ -290,7 +298,7 @@ class Recorder(Feature):
         try:
             if key[:1] in self._tables:
                 self._add_leftover(key[:1], key)
-        except OBSERVER_BUGS as error:
+        except _BUGS as error:
             self._on_bug(PURGED, error)
 
     def _add_leftover(self, table: bytes, key: bytes) -> None:

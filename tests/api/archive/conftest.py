@@ -132,7 +132,9 @@ class Cluster:
 
 
 @pytest.fixture
-async def cluster(serve: Serve, tmp_path: Path) -> AsyncIterator[Cluster]:
+async def cluster(serve: Serve, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cluster]:
+    for name in ("_QUERY_WAIT_SECONDS", "_CLOSE_WAIT_SECONDS"):  # a slow disk must not look like a gap
+        monkeypatch.setattr(f"raftq.node.archive.archive.{name}", 120.0)
     cluster = Cluster(serve, tmp_path)
     yield cluster
     for member in cluster.members:

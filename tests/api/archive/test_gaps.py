@@ -7,12 +7,17 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from raftq.node.archive import archive, segment
 from raftq.node.archive.store import Store
+from raftq.queues.archive import recorder
 from raftq.queues.archive.recorder import Recorder
+from raftq.queues.blocks import BlockStore
+from raftq.queues.invariants import InvariantBroken
+from raftq.storage import damaged_files
 from tests.api.archive.conftest import BUDGET, Cluster
 
 ALL = list(range(6))[::-1]
@@ -175,3 +180,77 @@ async def test_a_writer_that_hangs_delays_no_ack_and_bounds_the_memory(
     member.archive._writer.submit(int).result()
     await cluster.run_jobs("after")
     assert (await cluster.bodies(), len((await cluster.page())["gaps"])) == (["after", 2, 1, 0], 1)
+
+
+async def test_a_node_that_starts_without_the_setting_keeps_its_files_until_they_expire(cluster: Cluster) -> None:
+    client = await cluster.start()
+    [member] = cluster.members
+    await cluster.run_jobs("before")
+    member.budget = BUDGET._replace(seconds=0)
+    await member.restart()
+    await cluster.run_jobs("missed")
+    member.budget = BUDGET
+    await member.restart()
+    await cluster.run_jobs("after")
+    assert (await cluster.bodies(), len((await cluster.page())["gaps"])) == (["after", "before"], 1)
+    member.budget = BUDGET._replace(seconds=0)
+    await member.restart()
+    client.replica.clock_ms += 86_401_000
+    await member.archive.close()
+    assert member.files() == []
+
+
+async def test_a_reseeded_node_does_not_serve_what_it_recorded_while_it_was_damaged(cluster: Cluster) -> None:
+    await cluster.start(2)
+    first, second = cluster.members
+    await cluster.run_jobs("done")
+    await second.archive.close()
+    damaged_files.move_aside(second.folder, 0)
+    await second.restart(first.copy_of_tables())
+    assert (second.content(), await cluster.bodies(node=1)) == (b"", ["done"])
+
+
+async def test_a_file_that_cannot_be_loaded_does_not_outlive_the_archive(cluster: Cluster) -> None:
+    await cluster.start()
+    [member] = cluster.members
+    await cluster.run_jobs("secret")
+    with patch.object(segment.Segment, "load", side_effect=OSError("input/output error")):
+        await member.restart()
+    assert b"secret" not in member.content()
+
+
+async def test_a_writer_that_hangs_holds_up_only_one_checkpoint(cluster: Cluster) -> None:
+    await cluster.start()
+    [member], released = cluster.members, threading.Event()
+    member.archive._writer.submit(released.wait)
+    try:
+        assert member.archive.before_checkpoint() is not None
+        assert member.archive.before_checkpoint() is None
+    finally:
+        released.set()
+    member.archive._writer.submit(int).result()
+    assert member.archive.before_checkpoint() is not None
+
+
+async def test_an_ack_of_too_many_bytes_makes_a_gap_instead_of_reading_them(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(recorder, "_ENTRY_BYTES_MAX", 100_000)
+    await cluster.start()
+    with patch.object(BlockStore, "block_of", autospec=True, side_effect=BlockStore.block_of) as read:
+        await cluster.client.enqueue(*["x" * 70_000] * 5)
+        leased = await cluster.client.lease(max=5)
+        read.reset_mock()
+        await cluster.settle("ack", leased)
+    await cluster.flush()
+    await cluster.run_jobs("after")
+    assert (read.call_count, await cluster.bodies(), len((await cluster.page())["gaps"])) == (1, ["after"], 1)
+
+
+async def test_a_block_that_the_recorder_cannot_find_fails_no_ack(cluster: Cluster) -> None:
+    await cluster.start()
+    await cluster.client.enqueue("lost")
+    leased = await cluster.client.lease()
+    with patch.object(BlockStore, "block_of", side_effect=InvariantBroken("no block")):
+        await cluster.settle("ack", leased)
+    assert len((await cluster.page())["gaps"]) == 1

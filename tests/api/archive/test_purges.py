@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from raftq.api.archive.reader import ArchiveReader
 from raftq.queues.archive.purged_queue import rebuild
-from raftq.queues.commands import Expire
+from raftq.queues.commands import Expire, MoveMessages, PurgeQueue
+from raftq.queues.features import queue_moves
 from raftq.queues.features.queue_export import QueueCopy
+from raftq.queues.replicated_machine import QueueMachine
+from raftq.replication.state_machine import Meta
 from tests.api.archive.conftest import BUDGET, Cluster
 
 JOBS, PATH = "default/jobs", "/v1/queues/jobs"
@@ -113,3 +117,41 @@ async def test_a_purge_over_the_budget_is_marked_and_evicts_no_other(cluster: Cl
         await client("POST", f"{PATH}/purge")
         cluster.expire()
     assert (await states(cluster), await cluster.bodies()) == (["too-large", "complete"], ["small"])
+
+
+async def test_a_message_acked_in_the_log_entry_of_a_purge_is_not_also_purged(cluster: Cluster) -> None:
+    client = await cluster.start()
+    [member] = cluster.members
+    await client.enqueue("acked", "purged")
+    leased = await client.lease()
+    before = member.copy_of_tables()
+    await cluster.flush()
+    await cluster.settle("ack", leased)
+    meta, ack = cluster.log[-1]
+    await member.restart(before)
+    for meta.position, command in enumerate((ack, PurgeQueue(JOBS), Expire())):
+        member.machine.apply(meta, command, asked=False)
+    member.machine.end_entry(meta)
+    assert await cluster.bodies("outcome=purged") == ["purged"]
+
+
+async def test_messages_that_are_moved_out_after_a_voided_purge_are_not_archived_as_purged(cluster: Cluster) -> None:
+    client = await cluster.start()
+    [member] = cluster.members
+    await client.enqueue("moved")
+    voided = QueueMachine(member.copy_of_tables(), archive=member.archive)
+    client.replica.index += 1
+    voided.apply(Meta(client.replica.index, 0, 1, *[client.replica.clock_ms] * 2), PurgeQueue(JOBS), asked=False)
+    with patch.object(queue_moves, "_is_quarantined", lambda _state, key: key == JOBS):
+        assert cluster.apply(MoveMessages(JOBS, "default/rescued")).reply.moved == 1
+    cluster.expire()
+    assert await cluster.bodies() == []
+
+
+async def test_a_queue_that_a_move_creates_keeps_no_more_than_its_source(cluster: Cluster) -> None:
+    client = await cluster.start()
+    await client.enqueue("secret")
+    await client("PUT", f"{PATH}/archive", {"mode": "no-bodies"})
+    cluster.apply(MoveMessages(JOBS, "default/rescued"))
+    await cluster.settle("ack", await client.lease("rescued"), "rescued")
+    assert await cluster.bodies(queue="rescued") == [None]

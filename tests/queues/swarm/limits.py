@@ -82,8 +82,9 @@ STEP_LIMITS: dict[str, tuple[int, ...]] = {
 
 #: Constants that split no work.
 FIXED: set[str] = {
-    # Above this, the archive has a gap
+    # Above these, the archive has a gap
     "archive.recorder.PURGES_MAX",
+    "archive.recorder._ENTRY_BYTES_MAX",
     # Formats
     "commands.VERSION_MAX",
     "ids_after_restore.SKIPPED_QUEUE_NUMBER_MAX",
