@@ -156,13 +156,13 @@ class Decisions:
         if not halt.voidable and raft.leader and raft.leader != raft.id and raft.leader not in halts.applied:
             # A leader of 0.4.0 or older reports nothing. It applies each committed entry, or exits.
             applied[raft.leader] = raft.commit_index
-        hour_ago_ms, removed = self._wall_ms() - HOUR_MS, self._former_members()
+        hour_ago_ms = self._wall_ms() - HOUR_MS
         return Obstacles(
             halt=halt,
             halted=[other.node for other in same],
             passed=[node for node in members if applied[node] >= index],
-            missing=sorted((members.keys() - promised) | removed),
-            removed=sorted(removed),
+            missing=sorted((members.keys() - promised) | self._former_members()),
+            removed=sorted(self._former_members()),
             maybe_applied=[other.node for other in same if other.maybe_applied],
             recent_voids=sum(
                 promise.voided_ms > hour_ago_ms for promise in halts.promises.values() if promise.voided_by
