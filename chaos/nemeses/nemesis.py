@@ -14,6 +14,7 @@ from raftq.chaos.alarms import Alarm
 from raftq.chaos.clients import Client
 from raftq.chaos.clusters.cluster import Capability, Cluster, NodeExit
 from raftq.chaos.probes import Probes
+from raftq.client.request_retries import Patience
 
 Target = Literal["one", "leader", "minority", "majority", "all"]
 TARGETS: Final[tuple[Target, ...]] = ("one", "leader", "minority", "majority", "all")
@@ -80,7 +81,7 @@ class NemesisContext(msgspec.Struct):
     #: Lock held by nemeses that destroy a node's data or change the membership.
     data_loss_lock: asyncio.Lock
     #: Returns a client with the given name, whose operations the history records.
-    new_client: Callable[[str], Client]
+    new_client: Callable[[str, Patience], Client]
     #: Number of faults that this nemesis has injected before in this run.
     number: int = 0
 

@@ -11,9 +11,12 @@ from raftq.chaos.checkers.workload import VICTIM, Op, unique_keys
 from raftq.chaos.clients import Client, drain_queue
 from raftq.chaos.nemeses.nemesis import NemesisContext
 from raftq.client.errors import NotApplied, OutcomeUnknown
+from raftq.client.request_retries import Patience
 
 #: Timeout for each step of a fault and of the recovery from it.
 STEP_SECONDS: Final = 180.0
+#: One attempt may take longer than the workload's, so that a fault also gets ahead on a slow machine.
+_PATIENCE: Final = Patience(timeout_seconds=5.0, attempt_seconds=5.0, look_seconds=0.5, max_delay_seconds=0.2)
 
 
 async def retry_until(what: str, done: Callable[[], Awaitable[object]]) -> None:
@@ -63,7 +66,7 @@ class VictimQueue:
 @asynccontextmanager
 async def victim_queue(context: NemesisContext, name: str) -> AsyncIterator[VictimQueue]:
     """Create a queue with 200 messages, and ack all its messages after the `with` block. Raises TimeoutError."""
-    client = context.new_client(VICTIM)
+    client = context.new_client(VICTIM, _PATIENCE)
     try:
         victim = VictimQueue(name, client)
         await retry_until(f"{name} has messages", lambda: victim.enqueue(200))

@@ -128,7 +128,7 @@ def context_of(cluster: LocalCluster) -> tuple[NemesisContext, list[list[str]]]:
         report_error=lambda _: None,
         target=None,
         data_loss_lock=lock,
-        new_client=lambda _: pytest.fail("these faults use no queue"),
+        new_client=lambda *_: pytest.fail("these faults use no queue"),
     ), told
 
 
