@@ -18,6 +18,7 @@ from raftq.queues.command_base import Effect, QueueCommand
 from raftq.queues.commands import VERSION_MAX, Command
 from raftq.queues.expiry import Expire
 from raftq.queues.features.quarantine import blame, refusals
+from raftq.queues.features.quarantine.failed_commands import FailedCommands
 from raftq.queues.features.quarantine.quarantines import QUARANTINE_VERSION
 from raftq.queues.features.results import CompletedRange
 from raftq.queues.features.schedules.tick_proposer import TickProposer
@@ -70,6 +71,7 @@ class QueueMachine(Machine, StateMachine[View]):
         self._needs_token, self._on_effects, self._on_ended = needs_token, on_effects, on_ended
         self._effects: list[Effect] = []
         self._muted = False
+        self._failed_commands = FailedCommands()
         self._due_commands = DueCommands(self)
         self._lease_backpressure = LeaseBackpressure(self.view)
         self._streaks = self._state.component(FailureStreaks)
@@ -123,6 +125,7 @@ class QueueMachine(Machine, StateMachine[View]):
             self._recorder.end_entry()
 
     def take_over_views(self, failed: QueueMachine) -> None:
+        self._failed_commands = failed._failed_commands
         self._view = failed._view
         View.__init__(self._view, self._state)
 
@@ -134,7 +137,9 @@ class QueueMachine(Machine, StateMachine[View]):
         return self.version >= QUARANTINE_VERSION
 
     def owner_of_failure(self, command: Command | None) -> str | None:
-        return blame.owner_of_failure(self._state, command, sys.exception())
+        owner = blame.owner_of_failure(self._state, command, sys.exception())
+        self._failed_commands.record(owner, command, self._entry)
+        return owner
 
     def is_quarantined(self, owner: str) -> bool:
         return owner in self._quarantined
@@ -156,7 +161,8 @@ class QueueMachine(Machine, StateMachine[View]):
 
     def _check_quarantine(self, command: QueueCommand) -> None:
         """Raise Quarantined if an owner of the command is, unless this is a retry that may get a cached reply."""
-        owner = refusals.blocking_owner(self._state, command)
+        state = self._state
+        owner = refusals.blocking_owner(state, command) or self._failed_commands.blocking_owner(state, command)
         if owner is not None and not (getattr(command, "request", None) and self.view().has_cached_reply(command)):
             raise Quarantined(owner)
 

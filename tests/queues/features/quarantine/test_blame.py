@@ -18,6 +18,7 @@ from raftq.queues.features.schedules.schedules import SCHEDULE
 from raftq.queues.features.topics.topics import TOPIC
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.replication.commands import SetVersion, Void
+from raftq.replication.replica import Quarantined
 from raftq.replication.state_machine import Meta
 from tests.queues.conftest import blob
 
@@ -165,3 +166,22 @@ def test_the_loops_over_timers_have_the_variables_that_are_read(node: Node) -> N
     for name, variable in blame.TIMER_LOOPS.items():
         function = getattr(expiry, name, None) or getattr(node.machine._state.blocks, name)
         assert variable in function.__code__.co_varnames
+
+
+@pytest.mark.parametrize(
+    ("failing", "other"), [(c.PurgeQueue(BAD), c.DeleteQueue(BAD)), (c.DeleteQueue(BAD), c.PurgeQueue(BAD))]
+)
+def test_the_retry_of_a_failed_purge_or_deletion_is_refused_until_the_lift(
+    node: Node, failing: Any, other: Any
+) -> None:
+    owner = f"queue {BAD}"
+    node.apply(c.Enqueue(BAD, [PART]))
+    node.txn.is_defective = in_table(keys.DELETED)
+    assert node.apply(failing) == owner
+    node.apply(Void(node.index, owner, "KeyError", "purges.py:7", "0.5.0"))
+    with pytest.raises(Quarantined):
+        node.machine.admit(failing, None, None)
+    node.machine.admit(other, None, None)
+    node.apply(c.LiftQuarantine(owner))
+    node.apply(Void(node.index, owner, "KeyError", "leases.py:7", "0.5.0"))
+    node.machine.admit(failing, None, None)
