@@ -125,6 +125,9 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     "open-batch": {"batch": "import-7", "parts": "41 parts", "length": "25 min"},
     "failed-batch": {"batch": "import-7", "length": "1 h"},
     "silent-node": {"stopped": ""},
+    "damaged-node": {
+        "advice": "If it does not, start it with an empty folder and `--join`, then `raftq cluster replace n2 n2`."
+    },
     "differing-nodes": {"nodes": "`n1` and `n2`"},
     "unverified": {"length": "2 days"},
     "no-majority": {"others": ", and does not reach `n1` and `n3`"},

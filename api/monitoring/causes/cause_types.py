@@ -308,8 +308,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "stuck",
         "`{node}` has left the cluster, because its data is damaged.",
         "",
-        "Its log says what is damaged, and whether it repairs itself. If it does not, start it with an empty folder "
-        "and `--join`, then `raftq cluster replace {node} {node}`. Check its disk and memory.",
+        "Its log says what is damaged, and whether it repairs itself. {advice} Check its disk and memory.",
         "a node has found a wrong checksum, or that its data differs from a majority's",
     ),
     "differing-nodes": CauseTemplate(

@@ -35,12 +35,14 @@ def find(status: Status, now_ms: int) -> Iterator[Finding]:
     """Yield the causes that concern nodes or the whole cluster. `now_ms` is the cluster's wall time."""
     yield from (reseed_rules.finding(reseed, now_ms) for reseed in status.reseeds)
     # A node that waits with an empty folder sees no leader, even if the cluster has one.
-    if status.leaderless_seconds > LEADERLESS_SECONDS and not any(own.node == status.node_id for own in status.reseeds):
+    is_waiting = any(own.node == status.node_id for own in status.reseeds)
+    is_leaderless = status.leaderless_seconds > LEADERLESS_SECONDS and not is_waiting
+    if is_leaderless:
         yield _no_majority_cause(status, now_ms)
     if status.halt is not None:
         yield _halt_cause(status.halt, status.leader)
     repairing = {reseed.node for reseed in status.reseeds if reseed.state in ("waiting", "copying")}
-    yield from verification_rules.find(status.verification, now_ms, repairing)
+    yield from verification_rules.find(status.verification, now_ms, repairing, is_leaderless=is_leaderless)
     if status.leader is None:
         return
     # A node that asks for a re-seed runs, although it does not respond as a member.

@@ -39,6 +39,12 @@ def _quarantined(info: QuarantineInfo) -> Finding:
     facts: dict[str, Any] = {"wait": ""} if info.kind == "task" else {"wait": "", info.kind: info.name}
     if info.kind == "queue":
         advice = f"Move the messages to a new queue with `raftq move {info.name} --to NEW`. Or run {lift}"
+        if not info.messages and not info.held_messages:
+            advice = (
+                f"There is nothing to move. Point its programs at another queue, and run `raftq queues delete "
+                f"{info.name}`. Or run `raftq quarantine lift {info.name}`: if the defect recurs, a new "
+                "quarantine begins."
+            )
         held = f", and {info.held_messages:,} more in `{info.holding_queue}`" if info.held_messages else ""
         facts["wait"] = f" {format_count(info.messages, 'message waits', 'messages wait')}{held}."
         facts["waiting"] = info.messages + info.held_messages

@@ -91,3 +91,12 @@ async def test_a_namespace_sees_its_own_quarantines_and_those_of_tasks(client: C
     assert len(await causes(client, "/v1/causes")) == 2
     for item in listed:
         assert (await client("DELETE", f"/v1/quarantines/{item['kind']}/{item['name']}")).status == 200
+
+
+async def test_nobody_is_told_to_move_the_messages_of_an_empty_queue(client: Client) -> None:
+    await client("PUT", "/v1/queues/jobs", {})
+    quarantine(client)
+    [cause] = await causes(client)
+    assert "raftq move" not in cause["help"]
+    assert "`raftq queues delete jobs`" in cause["help"]
+    assert "`raftq quarantine lift jobs`" in cause["help"]

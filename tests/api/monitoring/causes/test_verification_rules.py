@@ -24,3 +24,12 @@ DAY_MS = 86_400_000
 )
 def test_damage_and_overdue_verifications_are_reported(status: VerificationStatus, types: list[str]) -> None:
     assert [finding.cause.type for finding in verification_rules.find(status, 3 * DAY_MS)] == types
+
+
+def test_without_a_leader_nobody_is_told_to_empty_the_folder_of_a_damaged_node() -> None:
+    status = VerificationStatus(damaged={"n3": 1})
+    [with_leader] = verification_rules.find(status, DAY_MS)
+    assert "`raftq cluster replace n3 n3`" in with_leader.cause.help
+    [leaderless] = verification_rules.find(status, DAY_MS, is_leaderless=True)
+    assert "empty folder" not in leaderless.cause.help
+    assert "`raftq backup FILE --data FOLDER`" in leaderless.cause.help
