@@ -40,4 +40,10 @@ def void(without: Sequence[str], yes: bool) -> None:
     confirm(f"Void log entry {halt.index}? {halt.risk}", yes)
     index = call_cluster(lambda client: client.void_entry(halt.index, without=without))
     removed = f", and removed {', '.join(halt.missing)}" if halt.missing else ""
-    print_result({"index": index}, f"voided the log entries {halt.index} to {index - 1}{removed}: now run `raftq why`")
+    entries = f"entry {halt.index}" if index - 1 == halt.index else f"entries {halt.index} to {index - 1}"
+    lines = [f"voided the log {entries}{removed}: now run `raftq why`"]
+    lines += [
+        f"The cluster has lost a voter. Add {node} again, with an empty folder: raftq cluster add {node}"
+        for node in halt.missing
+    ]
+    print_result({"index": index}, "\n".join(lines))

@@ -207,9 +207,12 @@ class _LocalCluster:
         old = None if replaces is None else before.node(replaces)
         if replaces == node:
             self._check_quorum_without(node)
-        new_node = self._add_to_file(node, replaces)
+        listed = before.find(node)
+        # `raftq cluster void --without` removes a member, but leaves it in `cluster.json`.
+        has_old_folder = listed is not None and (replaces == node or not (listed.joins or self._is_member(node)))
+        new_node = self._add_to_file(node, replaces, has_old_folder)
         try:
-            old_pid = old.pid if old is not None and replaces == node else None
+            old_pid = listed.pid if listed is not None and has_old_folder else None
             wait_or_fail(
                 lambda: self._is_running(node, old_pid), f"raftq up to start {node}; its log is {new_node.log}"
             )
@@ -254,14 +257,19 @@ class _LocalCluster:
             line = f"without {node} only {len(reachable)} voters are reachable, and writes need {needed}: {hint}"
             raise Fatal(Exit.REFUSED, line)
 
-    def _add_to_file(self, node: str, replaces: str | None) -> LocalNode:
+    def _is_member(self, node: str) -> bool:
+        url = self._other_urls(node)
+        members = call_cluster(lambda client: client.cluster(of_leader=True), hints=_HINTS, url=url).nodes
+        return any(member.id == node for member in members)
+
+    def _add_to_file(self, node: str, replaces: str | None, has_old_folder: bool) -> LocalNode:
         """Add the new node to `cluster.json`, so that `raftq up` starts it.
 
         An interrupted run may have added it already.
         """
         with self._file.change() as state:
             existing = state.find(node)
-            if existing is not None and replaces != node:
+            if existing is not None and not has_old_folder:
                 if not existing.joins:
                     raise Fatal(Exit.USAGE, f"{node} is already in {self._file.path}: choose another name")
                 new_node = existing

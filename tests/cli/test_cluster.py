@@ -144,6 +144,25 @@ async def test_an_interrupted_replacement_is_undone_unless_the_cluster_may_have_
     assert (ended.code, Path(state.node("n1").data).name) == (130, folder), ended
 
 
+async def test_a_local_node_that_is_no_member_any_more_is_added_with_a_new_folder(
+    raftq: Raftq, node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data = raftq.folder / "data"
+    lock = FolderLock(data)
+    (data / "n3").mkdir()
+    file = ClusterFile(data)
+    file.create(new_state(data, 3, 7701))
+    node.replica.members.append(voter("n2"))
+    monkeypatch.setattr("raftq.cli.cluster_members.wait_or_fail", lambda _condition, _what: None)
+    member = await raftq("cluster", "add", "n2", "--data", "data", "--url", node.url, "--no-wait")
+    removed = await raftq("cluster", "add", "n3", "--data", "data", "--url", node.url, "--no-wait")
+    lock.unlock()
+    state = file.read()
+    assert state is not None
+    assert "choose another name" in member.error
+    assert (removed.code, Path(state.node("n3").data).name) == (0, "n3-2"), removed
+
+
 async def test_a_replaced_node_keeps_its_address_by_default(raftq: Raftq, node: Node) -> None:
     node.replica.members.append(voter("n2"))
     assert (await raftq("cluster", "replace", "n2", "n2", "--no-wait")).code == 0

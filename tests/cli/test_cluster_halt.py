@@ -25,3 +25,4 @@ async def test_voiding_needs_a_halt_the_missing_nodes_and_a_confirmation(raftq: 
     ended = await raftq("cluster", "void", "--without", "n3", "--yes")
     assert (ended.code, replica.asked) == (0, [("void", 7, ["n3"])])
     assert ended.out.startswith("voided the log entries 7 to 8, and removed n3")
+    assert "with an empty folder: raftq cluster add n3" in ended.out
