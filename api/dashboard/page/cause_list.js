@@ -1,6 +1,6 @@
 // Renders the causes of stuck work as a list, each with the button that helps to resolve it.
 
-import { causeTitle, remedyButton, secondaryLink } from "./cause_types.js";
+import { alwaysShowsAdvice, causeTitle, remedyButton, secondaryLink } from "./cause_types.js";
 import { h, render } from "./dom.js";
 import { age, count, inLocalTime } from "./format.js";
 import { queueLink } from "./links.js";
@@ -71,7 +71,7 @@ export const causeList = ({ onQueuePage = false } = {}) => {
         { class: "why" },
         causeTitle(cause),
         h("small", {}, ended ? endedText(cause, isMuted) : formatSentence(cause.text)),
-        onQueuePage && !ended && h("small", {}, formatSentence(cause.help)),
+        (onQueuePage || alwaysShowsAdvice(cause)) && !ended && h("small", {}, formatSentence(cause.help)),
       ),
       h("div", { class: "number" }, h("span", { class: cause.waiting ? null : "zero" }, cause.waiting !== undefined && count(cause.waiting)), h("small", {}, cause.since_ms && age(cause.since_ms))),
       !onQueuePage && (cause.queue ? sparklines.cell(cause.queue) : h("span")),

@@ -59,6 +59,12 @@ const CAUSE_TYPES = {
 /** Return the title of a cause. Falls back to the type's name, because a newer cluster may report unknown types. */
 export const causeTitle = ({ type }) => CAUSE_TYPES[type]?.title ?? type.replaceAll("-", " ");
 
+/** Cause types that only a command resolves. Most of them belong to no queue, so no queue's page would show that command. */
+const NEED_A_COMMAND = new Set(["quarantined", "halted", "damaged-node", "differing-nodes", "reseed"]);
+
+/** Return whether every list shows the advice of a cause, and not only the list on its queue's page. */
+export const alwaysShowsAdvice = ({ type }) => NEED_A_COMMAND.has(type);
+
 const defaultLink = (cause) => {
   if (cause.queue) return ["Open queue", urlOf("queues", cause.queue)];
   if (cause.batch) return ["Show batch", batchUrl(cause.batch)];
