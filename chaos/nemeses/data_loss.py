@@ -54,8 +54,14 @@ async def _reserve_and_replace(context: NemesisContext) -> AsyncIterator[tuple[s
 async def _replace(context: NemesisContext, node: str) -> None:
     """Start a dead node with an empty data folder, and wait until it is a voter. Raises TimeoutError."""
     address = await context.cluster.start_empty(node)
+    was_asked = False
 
     async def add(client: AsyncClient) -> bool:
+        nonlocal was_asked
+        # An earlier request with an unknown outcome may have added the node. Another one would fence its new folder.
+        if was_asked and await _has_joined(context, client, node):
+            return True
+        was_asked = True
         await client.add_node(node, address, replaces=node if node in await _members(client) else None)
         return True
 
@@ -65,6 +71,13 @@ async def _replace(context: NemesisContext, node: str) -> None:
     async with _client(context, node) as client:
         await _retry_until(f"{node} is asked in", client, add)
         await _retry_until(f"{node} votes again", client, votes)
+
+
+async def _has_joined(context: NemesisContext, client: AsyncClient, node: str) -> bool:
+    """Return whether the cluster has accepted the node's new folder: the node is a learner, or is ready."""
+    members = (await client.cluster(of_leader=True)).nodes
+    is_learner = any(member.id == node and not member.voter for member in members)
+    return is_learner or await context.probes.get(node, "/readyz") is not None
 
 
 async def _members(client: AsyncClient) -> list[str]:
