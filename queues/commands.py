@@ -41,6 +41,7 @@ from raftq.queues.features.quarantine.quarantines import LiftQuarantine
 from raftq.queues.features.queue_moves import MoveMessages
 from raftq.queues.features.queue_options import DefineQueueWithInitialOptions, DefineQueueWithOptions
 from raftq.queues.features.redrives import CancelRedrive, Redrive
+from raftq.queues.features.replay_states import SaveReplayState
 from raftq.queues.features.results import NO_ROOM, AckWithResults, CancelMessage, ExtendAndReport
 from raftq.queues.features.schedules.pauses import PauseSchedule, ResumeSchedule
 from raftq.queues.features.schedules.schedules import (

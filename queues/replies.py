@@ -19,6 +19,7 @@ from raftq.queues.features.quarantine.quarantines import QuarantineLifted, Voide
 from raftq.queues.features.queue_moves import MessagesMoved
 from raftq.queues.features.queue_options import QueueDefinedWithOptions
 from raftq.queues.features.redrives import RedriveProgress
+from raftq.queues.features.replay_states import ReplayStateSaved
 from raftq.queues.features.results import Cancelled, Extended
 from raftq.queues.features.schedules.schedules import (
     ScheduleChanged,

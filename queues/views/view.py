@@ -16,6 +16,7 @@ from raftq.queues.features.quarantine.quarantine_reads import QuarantineInfo, Qu
 from raftq.queues.features.queue_export import CopyReads
 from raftq.queues.features.queue_options import OptionReads
 from raftq.queues.features.redrives import RedriveReads
+from raftq.queues.features.replay_states import ReplayReads
 from raftq.queues.features.results import MessageOutcome, ResultReads
 from raftq.queues.features.schedules.schedules import ScheduleReads
 from raftq.queues.features.tokens import TokenReads
@@ -67,6 +68,7 @@ class View(
     PauseReads,
     QuarantineReads,
     RedriveReads,
+    ReplayReads,
     ResultReads,
     ScheduleReads,
     HistoryReads,

@@ -1,4 +1,4 @@
-"""A rule about the archive settings of queues."""
+"""Rules about the archive settings of queues, and the progress of replays."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule
 
-from raftq.queues.commands import ForgetArchive, SetArchiveMode
+from raftq.queues.commands import ForgetArchive, RequestKey, SaveReplayState, SetArchiveMode
 from raftq.replication.commands import SetVersion
 from tests.queues.model.strategies import QUEUES
 
@@ -21,3 +21,8 @@ class ArchiveRules(RuleBasedStateMachine):
     def archive_is_changed(self: Any, version: int, queue: str, mode: Any) -> None:
         self.do(SetVersion(version))
         self.do(ForgetArchive(queue) if mode is None else SetArchiveMode(queue, mode))
+
+    @rule(version=VERSIONS, keep_ms=st.sampled_from([50, 700_000]), value=st.sampled_from([b"a", b"b"]))
+    def replay_state_is_saved(self: Any, version: int, keep_ms: int, value: bytes) -> None:
+        self.do(SetVersion(version))
+        self.do(SaveReplayState(RequestKey("replay-1", keep_ms), value))

@@ -143,6 +143,12 @@ def change_archive(load: Workload, kind: Any) -> Any:
     return kind(load.queue(), load.pick("on", "no-bodies", "off")) if kind is c.SetArchiveMode else kind(load.queue())
 
 
+@generates(c.SaveReplayState, weight=0.1)
+def save_replay_state(load: Workload, kind: Any) -> Any:
+    request = load.request()
+    return None if request is None else kind(request, load.pick(b"a", b"b"))
+
+
 @generates(c.PauseQueue, c.PauseQueueBy, weight=0.3)
 def pause(load: Workload, kind: Any) -> Any:
     fields = {"by": "ops", "duration_ms": load.pick(None, 1, 50, 2_000)} if kind is c.PauseQueueBy else {}

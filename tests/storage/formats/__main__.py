@@ -89,6 +89,7 @@ from raftq.queues.commands import (
     RequestKey,
     ResumeSchedule,
     RevokeToken,
+    SaveReplayState,
     Schedule,
     SetArchiveMode,
     SkipIds,
@@ -611,11 +612,12 @@ class Story:
         await self._pass(1)
 
     async def _archived(self) -> None:
-        """A queue whose archive was off for a while, and the erased archive of a queue that does not exist."""
+        """A queue whose archive was off for a while, the erased archive of a deleted queue, and a replay."""
         await self._do(DefineQueue("default/cards", QueueSettings()))
         await self._do(SetArchiveMode("default/cards", "off"))
         await self._do(SetArchiveMode("default/cards", "no-bodies"))
         await self._do(ForgetArchive("default/old-cards"))
+        await self._do(SaveReplayState.numbered("cards", 1, b"progress"))
 
     async def _extended_late(self) -> None:
         """A lease that has expired and continues, for one of its messages."""

@@ -127,7 +127,9 @@ class Model(ModelState):
         cached = (self._reply_cache_for(command) or {}).get((kind, request_id))
         if cached is not None and cached.expires_ms > meta.wall_ms:
             repeated = msgspec.structs.replace(cached.reply)
-            if isinstance(repeated, Enqueued | Leased | replies.Transacted | replies.Published):
+            if isinstance(
+                repeated, Enqueued | Leased | replies.Transacted | replies.Published | replies.ReplayStateSaved
+            ):
                 repeated.repeated = True
             return repeated
         reply = apply_with_quarantines(self, meta, command)
@@ -144,7 +146,7 @@ class Model(ModelState):
 
     def _reply_cache_for(self, command: Any) -> queue_state.ReplyCache | None:
         """Return the reply cache of the command's queue, topic or cluster. None: the queue or topic does not exist."""
-        if isinstance(command, commands.Transact):
+        if isinstance(command, commands.Transact | commands.SaveReplayState):
             return self.requests
         if isinstance(command, commands.Publish):
             topic = self.topics.get(command.topic)
@@ -201,6 +203,8 @@ class Model(ModelState):
                 return define_with_metadata(self, meta, command)
             case commands.SetArchiveMode() | commands.ForgetArchive():
                 return change_archive(self, meta, command)
+            case commands.SaveReplayState():
+                return TOO_EARLY if self.version < command.since else replies.ReplayStateSaved(command.value)
             case commands.PauseQueue():
                 return pause_by_operator(self, meta, command)
             case commands.DefineQueueWithOptions():
