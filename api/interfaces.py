@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from pathlib import Path
 from typing import Literal, NamedTuple, Protocol
@@ -12,6 +12,8 @@ import msgspec
 from aiohttp.web_request import BaseRequest
 
 from raftq.queues.archive.queries import Query, Result, Span
+from raftq.queues.archive.records import Cleared, Leftover, Messages
+from raftq.queues.features.queue_export import QueueCopy
 from raftq.queues.views.view import View
 from raftq.replication.replica import Replica
 
@@ -116,6 +118,9 @@ class Archive(Protocol):
     async def query(self, query: Query) -> Result:
         """Answer a query about log entries that this node covers. The work is bounded, and runs in a thread."""
         ...
+
+    def rebuild(self, key: str, events: Sequence[Cleared], remains: Iterable[Messages | Leftover]) -> QueueCopy:
+        """Return a queue as it was at the time of its purge. This blocks, so call it in a thread."""
 
     async def usage(self) -> ArchiveUsage: ...
 

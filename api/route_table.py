@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
 
+from raftq.api.archive import replay, run_schemas, undo
 from raftq.api.archive import routes as archive
 from raftq.api.archive import schemas as archived
 from raftq.api.dashboard import dashboard_page
@@ -257,6 +258,10 @@ ROUTES: tuple[Route, ...] = (
     post(
         "archive", ARCHIVE + "/forget", archive.forget, ADMIN, req.EMPTY, archived.ArchiveForgotten, "archive forgotten"
     ),
+    post(
+        "archive", ARCHIVE + "/replay", replay.replay, ADMIN, run_schemas.REPLAY, run_schemas.ReplayProgress, "replayed"
+    ),
+    post("archive", ARCHIVE + "/undo", undo.undo, ADMIN, run_schemas.UNDO, run_schemas.UndoProgress, "undid a purge"),
     post("leases", QUEUE + "/lease", leases.lease, CONSUME, req.LEASE, resp.LeaseResponse),
     post("settlements", QUEUE + "/ack", settlements.ack, CONSUME, req.ACK, resp.SettleResponse, large_body=True),
     post("settlements", QUEUE + "/nack", settlements.nack, CONSUME, req.NACK, resp.SettleResponse),

@@ -43,7 +43,7 @@ COMMANDS = {
     "reasons": CommandEntry("raftq.cli.failure_reasons", "Show why messages of a queue failed, with counts."),
     "queues": CommandEntry("raftq.cli.queues", "List, create and change queues."),
     "messages": CommandEntry("raftq.cli.messages", "Enqueue, lease, settle and show messages."),
-    "archive": CommandEntry("raftq.cli.archive.commands", "See the messages that have left a queue."),
+    "archive": CommandEntry("raftq.cli.archive.commands", "See the messages that have left a queue, and replay them."),
     "leases": CommandEntry("raftq.cli.leases", "Take messages from workers that hang."),
     "topics": CommandEntry("raftq.cli.topics", "Publish a message to many queues at once."),
     "schedules": CommandEntry("raftq.cli.schedules", "Enqueue messages at set times."),

@@ -94,18 +94,26 @@ class PastTime(click.DateTime):
 
     name = "time"
 
+    def __init__(self, *, keeps_duration: bool = False) -> None:
+        """With `keeps_duration`, a duration becomes a timedelta, which is the same each time that a command runs."""
+        super().__init__()
+        self._keeps_duration = keeps_duration
+
     def get_metavar(self, param: click.Parameter, ctx: click.Context) -> str:  # noqa: ARG002
         return "TIME|DURATION"
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> datetime:
-        if isinstance(value, datetime):
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if isinstance(value, datetime | timedelta):
             return value
         now = datetime.now(UTC)
         try:
             if _TIME_OF_DAY.fullmatch(value):
                 timestamp = parse_date_time(f"today {value}", now) or now
                 return timestamp if timestamp <= now else timestamp - timedelta(days=1)
-            return parse_date_time(value, now) or now - timedelta(seconds=units.seconds(value.removesuffix(" ago")))
+            if (named := parse_date_time(value, now)) is not None:
+                return named
+            timestamp = now - timedelta(seconds=units.seconds(value.removesuffix(" ago")))
+            return now - timestamp if self._keeps_duration else timestamp
         except (ValueError, OverflowError) as error:
             self.fail(f"{error}; or a time, as 14:00, {TIME_FORMS}", param, ctx)
 

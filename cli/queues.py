@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
+from raftq.cli.archive.replays import confirm_purge, undelete
 from raftq.cli.command_group import CommandGroup
-from raftq.cli.confirmation import confirm, yes_option
+from raftq.cli.confirmation import yes_option
 from raftq.cli.connection import (
     ErrorHints,
     call_cluster,
@@ -51,6 +52,7 @@ _archive_option = click.option(
         "raftq queues pause jobs --for 30m",
         "raftq queues redrive dead",
         "raftq queues purge jobs --yes",
+        "raftq queues undelete jobs",
     ),
 )
 def queues() -> None:
@@ -242,6 +244,7 @@ def resume(queue: str) -> None:
 
 
 queues.add_command(redrive)
+queues.add_command(undelete)
 
 
 @queues.command()
@@ -250,7 +253,7 @@ queues.add_command(redrive)
 @queue_options
 def purge(queue: str, yes: bool) -> None:
     """Delete all messages of a queue, including leased and delayed ones."""
-    confirm(f"Permanently delete all messages of {queue}?", yes)
+    confirm_purge(queue, f"Delete all messages of {queue}?", yes)
     count = call_cluster(lambda client: client.purge_queue(queue), hints=ErrorHints(unknown="check with raftq stats"))
     print_result({"messages": count}, f"deleted {count:,} messages of {queue}")
 
@@ -261,7 +264,7 @@ def purge(queue: str, yes: bool) -> None:
 @queue_options
 def delete(queue: str, yes: bool) -> None:
     """Delete a queue with its messages."""
-    confirm(f"Permanently delete {queue} and all of its messages?", yes)
+    confirm_purge(queue, f"Delete {queue} and all of its messages?", yes)
     call_cluster(lambda client: client.delete_queue(queue), hints=ErrorHints(unknown="check with raftq queues list"))
     print_result({"name": queue}, f"deleted {queue}")
 

@@ -12,10 +12,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from raftq.api.queue_copy import CopyReport
 from raftq.cli.backup_age import backup_time_ms, backup_warning
 from raftq.cli.connection import call_cluster, print_result
 from raftq.cli.interruption import reporting_interruption
-from raftq.cli.queue_copy import CopyReport, QueueCopier
+from raftq.cli.left_out import left_out_lines
+from raftq.cli.queue_copy import QueueCopier
 from raftq.client.errors import NotFound
 from raftq.node import data_folders, restore
 from raftq.node.exit_codes import Exit, Fatal
@@ -27,9 +29,6 @@ from raftq.storage.write_overlay import Overlay
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
-
-#: Maximum number of detail lines printed for each kind of omitted data. --json prints all of them.
-_DETAILS_MAX = 20
 
 
 def restore_queue(file: Path, queue: str, target: str, *, adds: bool) -> None:
@@ -47,24 +46,13 @@ def restore_queue(file: Path, queue: str, target: str, *, adds: bool) -> None:
     if report.restored_before:
         lines.append(f"{report.restored_before:,} messages were restored by an earlier run, and were not added again")
     lines += [f"subscribed {target} to the topic {topic}" for topic in report.subscribed]
-    lines += [warning, *_left_out_lines(left_out)]
+    lines += [warning, *left_out_lines(left_out)]
     result = {"queue": target, "messages": report.messages, "index": head.index, "backup_ms": backup_time_ms(head)}
     result["restored_before"] = report.restored_before
     print_result(result | {"warning": warning, "subscribed": report.subscribed, "left_out": left_out}, "\n".join(lines))
     if "refused" in left_out:
         line = f"the cluster refused {left_out['refused']['count']:,} of the messages, and the queue has all others"
         raise Fatal(Exit.REFUSED, f"{line}. To read them, restore the backup as a new cluster: leave out --queue")
-
-
-def _left_out_lines(left_out: dict[str, dict[str, Any]]) -> Iterator[str]:
-    if left_out:
-        yield "Left out:"
-    for entry in left_out.values():
-        details = entry["details"]
-        yield f"  {entry['text']}:" + ("" if details else f" {entry['count']:,}")
-        yield from (f"    {detail}" for detail in details[:_DETAILS_MAX])
-        if len(details) > _DETAILS_MAX:
-            yield f"    and {len(details) - _DETAILS_MAX:,} more"
 
 
 @contextmanager

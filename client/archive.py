@@ -144,8 +144,8 @@ class ArchiveOperations(Operations):
         A page may be empty although more pages follow: pass `ArchivePage.cursor` until it is None.
         """
         query = {
-            "since_ms": _to_ms(since),
-            "until_ms": _to_ms(until),
+            "since_ms": to_ms(since),
+            "until_ms": to_ms(until),
             "outcome": outcomes if isinstance(outcomes, str) else ",".join(outcomes),
             "worker": worker,
             "text": text,
@@ -155,11 +155,11 @@ class ArchiveOperations(Operations):
             "cursor": cursor,
             "until_index": until_index,
         }
-        return await self._get(_path(queue, "/messages"), ArchivePage, consistency, **query)
+        return await self._get(archive_path(queue, "/messages"), ArchivePage, consistency, **query)
 
     async def archived_purges(self, queue: str, *, limit: int = 50) -> ArchivedPurges:
         """Return the latest purges and deletions of a queue. It needs the scopes `admin` and `read`."""
-        return await self._get(_path(queue, "/purges"), ArchivedPurges, limit=limit)
+        return await self._get(archive_path(queue, "/purges"), ArchivedPurges, limit=limit)
 
     async def archive_overview(self) -> ArchiveOverview:
         """Return the size of the archive, how far back it is complete, and which queues take most of it."""
@@ -167,20 +167,20 @@ class ArchiveOperations(Operations):
 
     async def archive_settings(self, queue: str) -> ArchiveSettings:
         """Return what the archive keeps of a queue. Raises NotFound."""
-        return await self._get(_path(queue), ArchiveSettings)
+        return await self._get(archive_path(queue), ArchiveSettings)
 
     async def set_archive_mode(self, queue: str, mode: ArchiveMode) -> ArchiveSettings:
         """Choose what the archive keeps of a queue from now on. `define_queue` never resets it. Raises NotFound."""
-        return await self._put(_path(queue), {"mode": mode}, ArchiveSettings)
+        return await self._put(archive_path(queue), {"mode": mode}, ArchiveSettings)
 
     async def forget_archive(self, queue: str) -> ArchiveForgotten:
         """Erase everything that is archived of a queue, on every node. The queue need not exist any more."""
-        return await self._post(_path(queue, "/forget"), {}, ArchiveForgotten)
+        return await self._post(archive_path(queue, "/forget"), {}, ArchiveForgotten)
 
 
-def _path(queue: str, rest: str = "") -> str:
+def archive_path(queue: str, rest: str = "") -> str:
     return f"/v1/queues/{queue_name(queue)}/archive{rest}"
 
 
-def _to_ms(timestamp: datetime | None) -> int | None:
+def to_ms(timestamp: datetime | None) -> int | None:
     return None if timestamp is None else max(round(timestamp.timestamp() * 1000), 0)

@@ -15,7 +15,6 @@ from typing import Any, Literal, Unpack
 import msgspec
 
 from raftq.client import environment
-from raftq.client.archive import ArchiveOperations
 from raftq.client.batches import Batch
 from raftq.client.body_encoding import encode, prepare_messages
 from raftq.client.codec import Codec, PayloadCodec
@@ -38,6 +37,7 @@ from raftq.client.models import (
 )
 from raftq.client.operations import FRESH, Consistency, RequestId, reply_cache_seconds, request_fields
 from raftq.client.producer import Batching, Producer
+from raftq.client.replays import ReplayOperations
 from raftq.client.request_retries import ApiRequest, Patience, RequestSender
 from raftq.client.settings import Filter, QueueChanges, QueueSettings, QueueState
 from raftq.client.stats import Stats
@@ -49,7 +49,7 @@ from raftq.requests import DedupUntil
 from raftq.urls import node_urls
 
 
-class AsyncClient(ArchiveOperations):
+class AsyncClient(ReplayOperations):
     """A client of one cluster.
 
     urls: one or more nodes, as a list or a comma-separated string. The client discovers the other nodes and the leader.

@@ -7,9 +7,9 @@ Written by `make docs`: change the asynchronous classes instead. `client/sync_ba
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import Path
 from types import TracebackType
 from typing import Any, BinaryIO, Literal, Unpack
@@ -60,6 +60,7 @@ from raftq.client.models import (
 from raftq.client.operations import FRESH, Consistency, RequestId, RequestOptions, T
 from raftq.client.pauses import PauseLength
 from raftq.client.producer import Batching
+from raftq.client.replays import ReplayProgress, UndoProgress
 from raftq.client.request_retries import Patience
 from raftq.client.settings import (
     Filter,
@@ -160,6 +161,88 @@ class Client(SyncClient[AsyncClient]):
         """
         with self._loop.entered(self._wrapped.stream()) as entered:
             yield SyncStream(entered, self._loop)
+
+    def replay_archived(
+        self,
+        queue: str,
+        *,
+        since: datetime | timedelta | None = None,
+        until: datetime | timedelta | None = None,
+        outcomes: Sequence[ArchiveOutcome] = (),
+        worker: str | None = None,
+        text: str | None = None,
+        message_id: str | None = None,
+        messages_per_second: float | None = None,
+        again: bool = False,
+        partial: bool = False,
+        dry_run: bool = False,
+        counted: ReplayProgress | None = None,
+        on_progress: Callable[[ReplayProgress], object] | None = None,
+    ) -> ReplayProgress:
+        """Enqueue archived messages again, as new messages. It needs the scopes `admin`, `read` and `produce`.
+
+        A call with the same selection continues an interrupted replay, and does nothing after a finished one. Raises
+        OutcomeUnknown for an error after some messages were enqueued.
+
+        since, until: when the messages left the queue. Give a time before now as a timedelta: a datetime that is
+        computed anew for each call is another selection.
+        outcomes: the default is only "acked".
+        again: replay the messages of a finished replay once more.
+        partial: go on although the archive has a gap.
+        dry_run: only count the messages, as `left`. Pass the result as `counted` to replay exactly these.
+        on_progress: is called after each step, and must not block.
+        """
+        return self._loop.run(
+            self._wrapped.replay_archived(
+                queue,
+                since=since,
+                until=until,
+                outcomes=outcomes,
+                worker=worker,
+                text=text,
+                message_id=message_id,
+                messages_per_second=messages_per_second,
+                again=again,
+                partial=partial,
+                dry_run=dry_run,
+                counted=counted,
+                on_progress=on_progress,
+            )
+        )
+
+    def undelete_queue(
+        self,
+        queue: str,
+        *,
+        at: datetime | None = None,
+        purge_id: int | None = None,
+        with_parts: bool = False,
+        messages_per_second: float | None = None,
+        again: bool = False,
+        partial: bool = False,
+        dry_run: bool = False,
+        on_progress: Callable[[UndoProgress], object] | None = None,
+    ) -> UndoProgress:
+        """Undo the last purge or deletion of a queue. It needs `admin`, `read`, and the rights of each enqueue.
+
+        It can be repeated like `replay_archived`, which also explains the other arguments.
+
+        at, purge_id: choose another purge, by its minute or second, or by its id from `archived_purges`.
+        with_parts: also enqueue parts of batches, and steps whose failure message was sent, as plain messages.
+        """
+        return self._loop.run(
+            self._wrapped.undelete_queue(
+                queue,
+                at=at,
+                purge_id=purge_id,
+                with_parts=with_parts,
+                messages_per_second=messages_per_second,
+                again=again,
+                partial=partial,
+                dry_run=dry_run,
+                on_progress=on_progress,
+            )
+        )
 
     def archived(
         self,

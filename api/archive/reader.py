@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from raftq.api.interfaces import Archive, Node
 from raftq.queues.archive.queries import AFTER_ENTRY, Item, Position, Query, Result, Span, missing, without
 from raftq.queues.archive.records import EVENTS, PURGED, REMAINS, Cleared, Leftover, Messages
+from raftq.queues.features.queue_export import QueueCopy
 from raftq.queues.views.view import View
 from raftq.replication.replica import ChangeRefused, ReplicaError
 
@@ -167,16 +168,23 @@ class ArchiveReader:
     def _purge(self, events: list[Cleared], ended: dict[int, int]) -> Purge:
         is_ended = all(event.queue_number in ended for event in events)
         last_index = max(ended[event.queue_number] for event in events) if is_ended else None
-        first, last = events[0].index, last_index or self.whole.last
         state: PurgeState = "complete" if is_ended else "recording"
         if events[0].keeps != "all":
             state = "no-bodies" if events[0].keeps == "no-bodies" else "too-large"
-        elif any(gap.after < last and gap.last >= first for gap in self.gaps([PURGED])):
+        elif self.has_gap(events[0].index, last_index):
             state = "incomplete"
         return Purge(events, last_index, state)
 
+    def has_gap(self, first: int, last: int | None) -> bool:
+        """Return whether records of purges are missing from these log entries. `last` is None for the latest entry."""
+        return any(gap.after < (last or self.whole.last) and gap.last >= first for gap in self.gaps([PURGED]))
+
+    def rebuild(self, purge: Purge, remains: list[Messages | Leftover]) -> QueueCopy:
+        """Return the queue as it was at the time of the purge. This blocks, so call it in a thread."""
+        return self._archive.rebuild(self._queue, purge.events, remains)
+
     async def remains(self, purge: Purge) -> list[Messages | Leftover]:
-        """Return the records from which `queues.archive.purged_queue.rebuild` restores a purged queue.
+        """Return the records from which `rebuild` restores a purged queue.
 
         Reading may find damage, so get the purge's state again afterwards. Also compare the number of rebuilt messages
         with `Purge.messages`: a node with a smaller budget for purges supplies none.

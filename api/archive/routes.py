@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any, Final, cast, get_args
 
 from raftq.api.archive import schemas
-from raftq.api.archive.reader import ArchiveReader, decode_messages
+from raftq.api.archive.reader import ArchiveReader, Purge, decode_messages
 from raftq.api.archive.schemas import ArchivedAttempt, ArchivedMessage, ArchivedPurge, ArchivedQueue, ArchiveGap
 from raftq.api.http import identifiers, problems, request_schemas
 from raftq.api.http.responses import Response
@@ -43,7 +43,7 @@ async def list_messages(ctx: RequestContext) -> Response:
     """
     auth.require(ctx, "read", ctx.parameters[0])
     view, archive = await requested_view(ctx), ctx.shared.archive
-    key, partition = _archived_name(view, ctx.queue)
+    key, partition = archived_name(view, ctx.queue)
     query, mode = _query(ctx, key, partition), view.archive_mode(key)
     index = min(view.index, _number(ctx, "until_index", _NUMBER_MAX))
     items: list[Item] = []
@@ -65,7 +65,7 @@ async def list_messages(ctx: RequestContext) -> Response:
     return ctx.respond(page)
 
 
-def _archived_name(view: View, key: str) -> tuple[str, int | None]:
+def archived_name(view: View, key: str) -> tuple[str, int | None]:
     """Return the key under which a queue or partition is archived, and the number of the partition."""
     whole = view.names(key)[-1]
     number = key.rpartition(".")[2]
@@ -186,7 +186,7 @@ async def list_purges(ctx: RequestContext) -> Response:
     auth.require(ctx, "read", ctx.parameters[0])
     limit = int_parameter(ctx, "limit", 50, minimum=1, maximum=PAGE_MAX)
     view, archive = await requested_view(ctx), ctx.shared.archive
-    key, partition = _archived_name(view, ctx.queue)
+    key, partition = archived_name(view, ctx.queue)
     if partition is not None:
         auth.require(ctx, "admin", identifiers.queue_name(key))
         auth.require(ctx, "read", identifiers.queue_name(key))
@@ -194,11 +194,14 @@ async def list_purges(ctx: RequestContext) -> Response:
     if archive is not None and archive.enabled:
         reader = ArchiveReader(ctx.node, archive, view, key)
         with ctx.shared.scanner.permit(ctx):
-            for purge in await reader.purges(limit):
-                first, size = purge.events[0], sum(event.queue.bytes for event in purge.events if event.queue)
-                found.append(ArchivedPurge(first.purge_id, first.kind, first.at_ms, purge.messages, size, purge.state))
+            found = list(map(describe_purge, await reader.purges(limit)))
         gaps = _gaps_of(reader, [PURGED])
     return ctx.respond(schemas.ArchivedPurges(purges=found, mode=mode.mode, **_completeness(ctx, gaps, mode)))
+
+
+def describe_purge(purge: Purge) -> ArchivedPurge:
+    first, size = purge.events[0], sum(event.queue.bytes for event in purge.events if event.queue)
+    return ArchivedPurge(first.purge_id, first.kind, first.at_ms, purge.messages, size, purge.state)
 
 
 async def overview(ctx: RequestContext) -> Response:
@@ -243,7 +246,7 @@ async def read_settings(ctx: RequestContext) -> Response:
     """GET /v1/queues/{queue}/archive: Read what the archive keeps of a queue."""
     view = await requested_view(ctx)
     require_queue(view, ctx.queue)
-    return _settings_response(ctx, view.archive_mode(_archived_name(view, ctx.queue)[0]).mode)
+    return _settings_response(ctx, view.archive_mode(archived_name(view, ctx.queue)[0]).mode)
 
 
 async def change_settings(ctx: RequestContext) -> Response:

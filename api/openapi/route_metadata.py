@@ -224,6 +224,8 @@ PROBLEMS: Final[dict[str, tuple[str, ...]]] = {
     "GET /v1/archive": ("overloaded",),
     "GET /v1/queues/{queue}/archive/messages": ("overloaded",),
     "GET /v1/queues/{queue}/archive/purges": ("overloaded",),
+    "POST /v1/queues/{queue}/archive/replay": ("queue-full", "disk-reserve"),
+    "POST /v1/queues/{queue}/archive/undo": ("queue-full", "disk-reserve"),
     "GET /v1/messages": ("overloaded",),
     "GET /v1/queues/{queue}/reasons": ("conflict", "overloaded"),
     "GET /v1/queues/{queue}/groups": ("conflict",),

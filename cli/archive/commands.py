@@ -10,6 +10,7 @@ import click
 from click.core import ParameterSource
 
 from raftq.cli.archive import output
+from raftq.cli.archive.replays import replay
 from raftq.cli.command_group import CommandGroup
 from raftq.cli.confirmation import confirm, yes_option
 from raftq.cli.connection import ErrorHints, call_cluster, print_if_json, print_result, queue_options
@@ -34,12 +35,13 @@ _QUEUES_SHOWN = 20
         "raftq archive",
         "raftq archive list mails --since 14:00 --text ada@example.org",
         "raftq archive list mails --outcome dead --since '2h ago' --all",
+        "raftq archive replay mails --since 14:00 --until 15:30",
         "raftq archive forget cards",
     ),
 )
 @queue_options
 def archive() -> None:
-    """See the messages that have left a queue.
+    """See the messages that have left a queue, and replay them.
 
     Without a command, show the size of the archive, and the queues that take most of it.
     """
@@ -132,6 +134,9 @@ def _row(message: ArchivedMessage) -> tuple[str, ...]:
 
 
 _COLUMNS = Columns(("id", "finished", "outcome", "worker", "waited", "ran", "body"), _row)
+
+
+archive.add_command(replay)
 
 
 @archive.command()

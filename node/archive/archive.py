@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from pathlib import Path
@@ -22,9 +22,11 @@ import structlog
 from raftq.api.interfaces import ArchiveUsage
 from raftq.node.archive.scan import Scanner
 from raftq.node.archive.store import RECORD_BYTES, Batch, Budget, Store, stream_of
+from raftq.queues.archive import purged_queue
 from raftq.queues.archive.queries import Query, Result, Span
 from raftq.queues.archive.records import EVENTS, FINISHED, PURGED, Cleared, Leftover, Messages, Record, Series
 from raftq.queues.features.archive_options import ArchiveOptions, Forgotten
+from raftq.queues.features.queue_export import QueueCopy
 from raftq.storage import checkpoint, damaged_files
 from raftq.storage.checkpoint import Checkpoint
 from raftq.storage.environment import Environment
@@ -220,6 +222,9 @@ class Archive:
 
     async def query(self, query: Query) -> Result:
         return await asyncio.get_running_loop().run_in_executor(self._reader, self.scanner.run, query)
+
+    def rebuild(self, key: str, events: Sequence[Cleared], remains: Iterable[Messages | Leftover]) -> QueueCopy:
+        return purged_queue.rebuild(key, events, remains, events[0].at_ms)
 
     async def usage(self) -> ArchiveUsage:
         return await asyncio.get_running_loop().run_in_executor(self._reader, self._usage)

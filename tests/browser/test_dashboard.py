@@ -175,7 +175,7 @@ def test_a_queue_is_paused_purged_and_deleted(page: Any, url: str, client: Clien
     choose(page, "Delete")
     page.get_by_label("Type old to go on").fill("old")
     press(page, "Delete the queue")
-    page.get_by_role("heading", name="Queues").wait_for()
+    see(page, "The deletion at")
     assert "old" not in [queue["name"] for queue in client.queues()]
 
 

@@ -59,3 +59,18 @@ async def test_a_queue_keeps_less_and_is_forgotten_after_a_confirmation(raftq: R
 async def test_without_an_archive_the_commands_say_how_to_turn_it_on(raftq: Raftq) -> None:
     assert "RAFTQ_ARCHIVE_SECONDS" in (await raftq("archive")).out
     assert "RAFTQ_ARCHIVE_SECONDS" in (await raftq("archive", "list", "mails")).error
+    await raftq("queues", "create", "mails")
+    assert "cannot be undone, because the archive is off" in (await raftq("queues", "purge", "mails")).error
+    assert "archive is off" in (await raftq("queues", "undelete", "mails")).error
+
+
+@pytest.mark.usefixtures("archived")
+async def test_a_replay_asks_first_and_a_relative_time_is_the_same_replay(raftq: Raftq) -> None:
+    command = ("archive", "replay", "mails", "--since", "2h ago")
+    assert "Enqueue 2 acked messages that left mails from" in (await raftq(*command)).error
+    assert (await raftq(*command, "--yes")).out == "replayed 2 messages of mails\n"
+    assert "add --again" in (await raftq(*command, "--yes")).out
+    assert (await raftq("stats", "mails", "--json")).json["ready"] == 2
+    assert "undelete can undo this" in (await raftq("queues", "purge", "mails")).error
+    await raftq("queues", "set", "mails", "--archive", "no-bodies")
+    assert "cannot be undone" in (await raftq("queues", "delete", "mails")).error

@@ -11,8 +11,9 @@ from typing import Any
 
 import pytest
 
+from raftq.api import queue_copy
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
-from raftq.cli import queue_copy, restore_queue
+from raftq.cli import restore_queue
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Forbidden, Refused
 from raftq.client.models import NewMessage, NextMessage
@@ -50,7 +51,7 @@ BACKUP = str(MADE[-1] / "backup.raftq")
 
 # What becomes of each table and field: RESTORED, a kind of `queue_copy.LEFT_OUT`, or INTERNAL for what follows from the
 # others or belongs to no queue. Before you add a name here, add it to `queues/features/queue_export.py` and
-# `cli/queue_copy.py`, and to a test below.
+# `api/queue_copy.py`, and to a test below.
 RESTORED, INTERNAL = "restored", "internal"
 TABLES = {
     RESTORED: [*b"qbcupNOvGQiokBP\x92\xbc"],
@@ -373,11 +374,11 @@ async def test_a_continued_restore_counts_only_the_messages_that_it_adds(
     await scene.enqueue(*[NewMessage(body=at) for at in range(5)])
     await scene.lose()
     await scene.client.define_queue("jobs", {"partitions": partitions})
-    monkeypatch.setattr(queue_copy, "_PAGE_MESSAGES", 2)
-    pages = queue_copy._paginate
+    monkeypatch.setattr(queue_copy, "PAGE_MESSAGES", 2)
+    pages = queue_copy.paginate
 
     async def refuse(*_arguments: Any, **_options: Any) -> None:
-        raise Forbidden.__new__(Forbidden)
+        raise Forbidden(403, {})
 
     def interrupted(messages: Any) -> Any:
         yield next(iter(pages(messages)))
@@ -386,7 +387,7 @@ async def test_a_continued_restore_counts_only_the_messages_that_it_adds(
     if not may_read:
         monkeypatch.setattr(AsyncClient, "peek", refuse)
     with monkeypatch.context() as patch:
-        patch.setattr(queue_copy, "_paginate", interrupted)
+        patch.setattr("raftq.cli.queue_copy.paginate", interrupted)
         ended = await scene.run("--add")
     assert (ended.code, "is incomplete" in ended.error, "--add" in ended.error) == (128 + signal.SIGINT, True, True)
     result = (await scene.run("--add", "--json")).json

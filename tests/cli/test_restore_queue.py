@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
+from raftq.api import queue_copy
 from raftq.api.routes.queues import queue_response
-from raftq.cli import queue_copy, restore_queue
+from raftq.cli import restore_queue
 from raftq.cli.table_output import format_utc
 from raftq.node.exit_codes import Exit
 from raftq.queues import message_format
@@ -35,7 +36,7 @@ def content(found: Sequence[PeekedMessage]) -> list[Any]:
 async def test_a_queue_has_its_settings_and_messages_again(
     raftq: Raftq, monkeypatch: pytest.MonkeyPatch, queue: str
 ) -> None:
-    monkeypatch.setattr(queue_copy, "_PAGE_MESSAGES", 3)
+    monkeypatch.setattr(queue_copy, "PAGE_MESSAGES", 3)
     raftq.node.replica.apply(SetVersion(VERSION_MAX))
     namespace = ["--namespace", "other"] if queue == "orders" else []
     key = f"{namespace[-1] if namespace else 'default'}/{queue}"

@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from raftq import Delivery, Queue
+from raftq.api.archive import run_schemas
 from raftq.api.archive import schemas as archived
 from raftq.api.http import request_schemas
 from raftq.api.http import response_schemas as shown
@@ -27,7 +28,7 @@ from raftq.api.monitoring import (
 )
 from raftq.api.monitoring.causes import cause_types
 from raftq.api.routes import quarantines
-from raftq.client import archive, models, settings, stats, transactions
+from raftq.client import archive, models, replays, settings, stats, transactions
 from raftq.client.worker.handler_function import Options
 
 #: Fields that only a message in its queue has.
@@ -58,6 +59,10 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
             "ArchiveSettings",
             "ArchiveForgotten",
         )
+    ],
+    *[
+        (getattr(replays, name), getattr(run_schemas, name), set())
+        for name in ("LeftOut", "ReplayProgress", "UndoProgress")
     ],
     (models.DeadLetter, shown.DeadLetter, set()),
     (models.Page, shown.MessagePage, set()),

@@ -4,6 +4,7 @@ import { causeTitle } from "./cause_types.js";
 import { h, render } from "./dom.js";
 import { clock, count, inLocalTime, pluralize, time } from "./format.js";
 import { get } from "./http.js";
+import { undoButton } from "./replays.js";
 import { storeFilter, urlIn, urlOf, withFilter } from "./routing.js";
 import { Table } from "./table.js";
 
@@ -45,7 +46,8 @@ const describeChanges = (action) => (isCause(action) ? describeCause(action.chan
 /** Return the content of the Changes column. The messages that an action names are links to their history. */
 export const changesCell = (action) => {
   const { ids, messages } = action.changes;
-  if (!Array.isArray(ids)) return h("span", { title: describeChanges(action) }, describeChanges(action));
+  const undo = undoButton(action);
+  if (!Array.isArray(ids)) return h("span", { title: describeChanges(action) }, describeChanges(action), undo && [" ", undo]);
   const isGone = ["messages cancelled", "messages deleted"].includes(action.did);
   const url = (id) => (isGone ? withFilter(urlIn(action.namespace, "queues", action.name, "finished"), { job: id }) : urlIn(action.namespace, "messages", id));
   const link = (id, index) => [index > 0 && ", ", h("a", { href: url(id) }, id)];

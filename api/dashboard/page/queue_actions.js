@@ -5,6 +5,7 @@ import { pluralize } from "./format.js";
 import { path } from "./http.js";
 import { live } from "./live_state.js";
 import { messageFields, readMessage } from "./message_form.js";
+import { undoOutlook } from "./replays.js";
 import { urlOf } from "./routing.js";
 
 const NUMERIC_SETTINGS = {
@@ -90,7 +91,7 @@ export const togglePause = (name, paused) =>
 export const purgeQueue = async (name) => {
   const response = await requestDialog({
     title: `Purge ${name}?`,
-    text: "This deletes all of its messages, also those that are leased or delayed. It cannot be undone.",
+    text: `This deletes all of its messages, also those that are leased or delayed. ${(await undoOutlook(name)).text}`,
     button: "Delete all messages",
     name,
     buildRequest: () => ({ method: "POST", path: path`v1/queues/${name}/purge`, body: {} }),
@@ -99,14 +100,15 @@ export const purgeQueue = async (name) => {
 };
 
 export const deleteQueue = async (name) => {
+  const outlook = await undoOutlook(name);
   const response = await requestDialog({
     title: `Delete ${name}?`,
-    text: "This deletes the queue, its settings and all of its messages. It cannot be undone.",
+    text: `This deletes the queue, its settings and all of its messages. ${outlook.text}`,
     button: "Delete the queue",
     name,
     buildRequest: () => ({ method: "DELETE", path: path`v1/queues/${name}` }),
   });
-  if (response) location.hash = urlOf("queues");
+  if (response && !outlook.canUndo) location.hash = urlOf("queues"); // otherwise the queue's page offers "Undo"
 };
 
 export const enqueue = async (name) => {

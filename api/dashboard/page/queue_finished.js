@@ -8,6 +8,7 @@ import { inUse } from "./freeze_rows_on_hover.js";
 import { onKey } from "./keyboard_shortcuts.js";
 import { isMessageId } from "./message_search.js";
 import { isPermanent } from "./polling.js";
+import { mayReplay, replay } from "./replays.js";
 import { storeFilter, urlOf, withFilter } from "./routing.js";
 
 const POLL_MS = 2000;
@@ -63,7 +64,8 @@ export const finished = (queue, initial) => {
   const notes = h("div");
   const list = h("div");
   const more = h("button", { hidden: true, click: () => load(page.cursor) }, "Show more");
-  const actions = h("div", { class: "buttons" }, h("button", { click: () => load() }, "Refresh"));
+  const replayButton = mayReplay(queue) && h("button", { click: () => replay(queue, selection(fields.read())) }, "Replay");
+  const actions = h("div", { class: "buttons" }, h("button", { click: () => load() }, "Refresh"), replayButton);
   const panel = h("div", { class: "beside", hidden: true });
 
   const isFiltered = () => Object.values(filter).some(Boolean);

@@ -13,6 +13,7 @@ import { may } from "./permissions.js";
 import { deleteQueue, enqueue, purgeQueue, redriveAll, togglePause } from "./queue_actions.js";
 import { TABS } from "./queue_tabs.js";
 import { redriveProgress } from "./redrive_progress.js";
+import { undoOffer } from "./replays.js";
 import { urlOf } from "./routing.js";
 
 const POLL_MS = 3000;
@@ -76,6 +77,7 @@ export const queue = (name, { parts, filter }) => {
   const mutedView = h("div");
   const problem = h("p", { class: "problem", role: "alert" });
   const redrive = redriveProgress(name);
+  const undo = undoOffer(name);
   const bar = h("nav", { class: "tabs", "aria-label": "Tabs" });
   const content = h("div");
 
@@ -98,6 +100,7 @@ export const queue = (name, { parts, filter }) => {
   const act = (action) => async () => {
     await action();
     charts.load();
+    undo.load();
     await load();
     tab.load?.();
   };
@@ -106,7 +109,7 @@ export const queue = (name, { parts, filter }) => {
   const menuItems = [
     h("button", { click: act(() => redriveAll(name)) }, "Redrive"),
     h("button", { class: "danger", click: act(() => purgeQueue(name)) }, "Purge"),
-    h("button", { class: "danger", click: () => deleteQueue(name) }, "Delete"),
+    h("button", { class: "danger", click: () => deleteQueue(name).then(undo.load) }, "Delete"),
   ];
 
   /** Open the tab that the URL names. If that tab is already open, only apply the new filter. */
@@ -142,7 +145,7 @@ export const queue = (name, { parts, filter }) => {
       may("produce", name) && h("button", { class: "main", click: act(() => enqueue(name)) }, "Enqueue a message"),
       may("admin", name) && menu("More", "…", ...menuItems),
     ],
-    element: h("div", {}, problem, causeView.element, mutedView, h("div", { class: "figures" }, numbers, timings), redrive.element, chartsSection, bar, content),
+    element: h("div", {}, problem, undo.element, causeView.element, mutedView, h("div", { class: "figures" }, numbers, timings), redrive.element, chartsSection, bar, content),
     navigate,
     update() {
       charts.update();
@@ -167,6 +170,7 @@ export const queue = (name, { parts, filter }) => {
       clearInterval(timer);
       charts.close();
       redrive.close();
+      undo.close();
       tab.close?.();
     },
   };

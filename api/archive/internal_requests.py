@@ -1,0 +1,66 @@
+"""Passes the requests of a replay or an undo to the ordinary route handlers, with the token of the operator's request.
+
+So these requests need the same rights, and pass the same checks, as if the operator had sent them.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from raftq.api.archive import routes as archive
+from raftq.api.http.responses import MSGPACK
+from raftq.api.request import auth
+from raftq.api.request.context import RequestContext
+from raftq.api.request.reads import up_to_date_view
+from raftq.api.request.routing import Handler
+from raftq.api.routes import queues, topics
+from raftq.api.routes.messages import enqueue
+from raftq.api.sqs import queue_metadata
+from raftq.queues.commands import Scope
+from raftq.requests import ArchiveMode
+
+
+class InternalRequests:
+    """Implements `queue_copy.Requests`. The methods raise Problem and ReplicaError."""
+
+    def __init__(self, ctx: RequestContext) -> None:
+        self._ctx = ctx
+
+    async def _call(self, handler: Handler, scope: Scope | None, parameters: list[str], body: Any = None) -> Any:
+        """`scope` is what the handler's line in the route table requires on the first path parameter."""
+        await up_to_date_view(self._ctx)
+        auth.require(self._ctx, scope, parameters[0])
+        inner = copy.copy(self._ctx)
+        inner.parameters, inner.query, inner.content_type, inner.response_type = parameters, {}, MSGPACK, MSGPACK
+        inner.body = b"" if body is None else msgspec.msgpack.encode(body)
+        return msgspec.msgpack.decode((await handler(inner)).body)
+
+    async def enqueue(self, queue: str, messages: Sequence[Any], request_id: str, seconds: float) -> list[bool]:
+        """Return for each message whether it is a duplicate."""
+        body = {"messages": messages, "request_id": request_id, "request_seconds": seconds, "auto_create": False}
+        return [item["duplicate"] for item in (await self._call(enqueue.enqueue, "produce", [queue], body))["messages"]]
+
+    async def define_queue(self, queue: str, settings: Mapping[str, Any], /) -> None:
+        await self._call(queues.define, "admin", [queue], settings)
+
+    async def change_queue(self, queue: str, settings: Mapping[str, Any], /) -> None:
+        await self._call(queues.change, "admin", [queue], settings)
+
+    async def set_archive_mode(self, queue: str, mode: ArchiveMode, /) -> None:
+        await self._call(archive.change_settings, "admin", [queue], {"mode": mode})
+
+    async def pause(self, queue: str, /, *, seconds: float | None = None) -> None:
+        await self._call(queues.pause, "admin", [queue], {} if seconds is None else {"seconds": seconds})
+
+    async def initialize_notes(self, queue: str, notes: Mapping[str, str], /) -> Mapping[str, str]:
+        return dict((await self._call(queue_metadata.initialize, "admin", [queue], {"notes": dict(notes)}))["notes"])
+
+    async def subscriptions(self, topic: str, /) -> Sequence[Mapping[str, Any]]:
+        return list((await self._call(topics.subscriptions, None, [topic]))["subscriptions"])
+
+    async def subscribe(self, topic: str, queue: str, conditions: Any, /) -> None:
+        await self._call(topics.subscribe, "admin", [topic, queue], {"filter": conditions})

@@ -1,0 +1,103 @@
+"""The request and response bodies of a replay and of an undo."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+from raftq.api.archive.schemas import ArchivedPurge
+from raftq.api.http.request_schemas import NUMBER_MAX, MessageId, Schema
+from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
+from raftq.requests import RETENTION_SECONDS_MAX, ArchiveOutcome
+
+_Number = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
+_Ago = Annotated[float, Meta(ge=0, le=RETENTION_SECONDS_MAX)]
+_Token = Annotated[str, Meta(pattern=r"^[0-9]{1,18}-[0-9]{1,16}$")]
+
+
+class RunRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False, kw_only=True):
+    #: Only report what is left to do, and change nothing.
+    dry_run: bool = False
+    #: Go on although the archive lacks some of the messages.
+    partial: bool = False
+    messages_per_second: Annotated[float, Meta(ge=0.01, le=1_000_000)] | None = None
+    #: To enqueue the messages again after a run is done, give its number plus 1.
+    run: Annotated[int, Meta(ge=1, le=1_000_000_000)] = 1
+
+
+class ReplayRequest(RunRequest, kw_only=True):
+    """The archived messages to enqueue again. Requests with the same selection belong to the same replay."""
+
+    #: When the messages left the queue: as wall times, or as durations before the start of the replay.
+    since_ms: _Number | None = None
+    until_ms: _Number | None = None
+    since_seconds_ago: _Ago | None = None
+    until_seconds_ago: _Ago | None = None
+    #: The default is only `acked`.
+    outcomes: Annotated[list[ArchiveOutcome], Meta(max_length=20)] = []
+    worker: Annotated[str, Meta(max_length=128)] | None = None
+    text: str | None = None
+    id: MessageId | None = None
+    #: The `as_of` of a dry run, so that the replay takes exactly the messages that were counted.
+    as_of: _Token | None = None
+    #: Continues the count of a dry run.
+    cursor: _Token | None = None
+
+
+class UndoRequest(RunRequest, kw_only=True):
+    """The purge or deletion to undo. The default is the latest."""
+
+    #: Its id. Give it in all requests after the first, so that a newer purge is not taken for it.
+    purge: _Number | None = None
+    #: Or its wall time: a whole minute stands for that minute, and any other time for one second.
+    at_ms: _Number | None = None
+    #: Also enqueue parts of batches, and steps whose failure message was sent, as plain messages.
+    with_parts: bool = False
+
+
+REPLAY, UNDO = Schema(ReplayRequest), Schema(UndoRequest)
+
+
+class LeftOut(ResponseStruct):
+    """Messages that were skipped, or something that the new messages or their queue do not have."""
+
+    text: str
+    count: Count
+    details: list[str]
+
+
+class _Progress(ResponseStruct, kw_only=True):
+    run: Count
+    #: If false, repeat the request after `wait_seconds`.
+    done: bool
+    wait_seconds: float
+    #: Numbers of messages since the run began, whoever sent its requests.
+    enqueued: Count
+    skipped: Count
+    left_out: dict[str, LeftOut]
+
+
+class ReplayProgress(_Progress, kw_only=True):
+    """How far a replay is. A dry run adds the skipped messages that it finds to `skipped` and `left_out`."""
+
+    #: The range of the replay, which its first step fixes.
+    since_ms: Milliseconds
+    until_ms: Milliseconds
+    as_of: str
+    #: Only in a dry run: the messages to enqueue that this request found. Continue with `cursor` until it is null.
+    left: Count
+    cursor: str | None
+
+
+class UndoProgress(_Progress, kw_only=True):
+    """How far an undo is."""
+
+    purge: ArchivedPurge
+    #: Number of the purge's messages that are not enqueued or skipped yet.
+    left: Count
+    #: true if the undo gives the queue its old settings.
+    defines_queue: bool
+    #: The topics to which the queue was subscribed again.
+    subscribed: list[str]

@@ -1,0 +1,184 @@
+"""What a replay and an undo share: a run that enqueues archived messages page by page, one page for each request.
+
+The state of a run is replicated, so any node can take the next step, and the client needs to remember nothing. A step
+first saves the bounds of its page, then enqueues the page with a request id made of that state's number, and then saves
+the result. Invariant: of two steps that save the same state number, the second continues with the state of the first.
+So a page never changes its bounds, and repeating its enqueue has no effect.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import re
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
+from typing import Any, Final, Generic, NamedTuple, TypeVar
+
+import msgspec
+
+from raftq.api import queue_copy
+from raftq.api.archive.internal_requests import InternalRequests
+from raftq.api.archive.run_schemas import LeftOut, RunRequest
+from raftq.api.http import identifiers, problems
+from raftq.api.http.problems import Problem
+from raftq.api.interfaces import Archive
+from raftq.api.queue_copy import CopyReport
+from raftq.api.request import auth
+from raftq.api.request.context import RequestContext
+from raftq.api.request.proposals import check_version, propose
+from raftq.api.request.reads import require_queue
+from raftq.queues import commands, replies
+from raftq.queues.features.replay_states import KEEP_MS
+from raftq.queues.views.view import View
+
+#: The kinds of `queue_copy.LEFT_OUT` that count whole messages.
+_SKIPPED: Final = ("refused", "cancelled", "replaced", "expired", "part", "body", "duplicate")
+#: A saved state has at most this many details of each kind, of at most this length.
+_DETAILS_MAX, _DETAIL_CHARACTERS_MAX = 20, 300
+
+
+class Run(msgspec.Struct, kw_only=True):
+    """The saved state of a run. It is stored and read by other nodes, so a new field needs a default."""
+
+    number: int
+    #: A log index from the start of the run, which makes its request ids unique.
+    start_index: int
+    #: Everything up to this position is enqueued or skipped.
+    cursor: tuple[int, int]
+    #: The last position of the page that may or may not be enqueued. None between two pages.
+    page_end: tuple[int, int] | None = None
+    is_done: bool = False
+    report: CopyReport = msgspec.field(default_factory=CopyReport)
+
+    def progress(self, wait_seconds: float) -> dict[str, Any]:
+        """Return the fields that the responses of replay and undo share."""
+        return {
+            "run": self.number,
+            "done": self.is_done,
+            "wait_seconds": 0.0 if self.is_done else wait_seconds,
+            "enqueued": self.report.messages,
+            "skipped": sum(self.report.counts.get(kind, 0) for kind in _SKIPPED),
+            "left_out": {kind: LeftOut(**fields) for kind, fields in self.report.left_out().items()},
+        }
+
+
+R = TypeVar("R", bound=Run)
+
+
+class Outgoing(NamedTuple):
+    """A message to enqueue."""
+
+    #: Its old id, its size as it was stored, and the name of the queue or partition that gets it.
+    id: str
+    size: int
+    queue: str
+    fields: dict[str, Any]
+
+
+class RunStore(Generic[R]):
+    """Loads and saves the states of the runs that have one `identity`, and enqueues their pages."""
+
+    def __init__(self, ctx: RequestContext, view: View, kind: type[R], identity: object) -> None:
+        self._ctx, self._kind = ctx, kind
+        self._name = hashlib.sha256(msgspec.json.encode([kind.__name__, identity])).hexdigest()[:32]
+        self._number, value = view.replay_state(self._name)
+        self.latest: R | None = None if value is None else msgspec.msgpack.decode(value, type=kind)
+
+    async def save(self, run: R) -> bool:
+        """Save the next state. Return False if another request was first: `latest` is then that request's state."""
+        for details in run.report.details.values():
+            details[:] = [detail[:_DETAIL_CHARACTERS_MAX] for detail in details[:_DETAILS_MAX]]
+        self._number += 1
+        command = commands.SaveReplayState.numbered(self._name, self._number, msgspec.msgpack.encode(run))
+        changed = self._ctx.changed
+        reply, _ = await propose(self._ctx, command, replies.ReplayStateSaved, self._ctx.queue)
+        self._ctx.changed = changed  # a saved state alone changes no queue
+        self.latest = msgspec.msgpack.decode(reply.value, type=self._kind)
+        return not reply.repeated
+
+    async def enqueue(self, run: R, page: Sequence[Outgoing]) -> dict[str, bool]:
+        """Enqueue the page of the latest state. Return for each accepted message's id whether it is a duplicate.
+
+        A message whose content the cluster refuses is reported and skipped.
+        """
+        duplicates: dict[str, bool] = {}
+        request_id = f"archive-{self._name}-{run.start_index}-{self._number}"
+        for queue in dict.fromkeys(item.queue for item in page):
+            messages = [item for item in page if item.queue == queue]
+            while messages:
+                try:
+                    fields = [item.fields for item in messages]
+                    results = await InternalRequests(self._ctx).enqueue(queue, fields, request_id, KEEP_MS / 1000)
+                except Problem as problem:
+                    named = re.match(r"messages\[(\d+)\]", str(problem.fields.get("field")))
+                    if problem.status not in queue_copy.BAD_CONTENT or not (named or len(messages) == 1):
+                        raise
+                    refused = messages.pop(int(named[1]) if named else 0)
+                    run.report.leave_out("refused", detail=f"{refused.id}: {problem.detail}")
+                    continue
+                self._ctx.changed = True
+                run.report.messages += results.count(False)
+                duplicates.update(zip([item.id for item in messages], results, strict=False))
+                break
+        return duplicates
+
+
+def check_preconditions(ctx: RequestContext, view: View) -> Archive:
+    """Check the rights, and that a run is possible now. Return the node's archive. Raises Problem 403 or 409."""
+    name, archive = ctx.parameters[0], ctx.shared.archive
+    auth.require(ctx, "read", name)
+    auth.require(ctx, "produce", name)
+    if archive is None or not archive.enabled:
+        detail = "The archive is off, so no message was kept: restore a backup. To keep them, set archive_seconds."
+        raise Problem("conflict", detail, reason="archive-off")
+    check_version(ctx, commands.SaveReplayState.since, commands.SaveReplayState.feature_name)
+    # The usual refusal of a quarantined queue is temporary, and would make the client wait.
+    if view.queue_quarantine(ctx.queue) is not None:
+        detail = f"{name} is quarantined, and takes no messages: lift the quarantine or delete the queue first."
+        raise Problem("conflict", detail, reason="quarantined")
+    return archive
+
+
+def page_messages_max(ctx: RequestContext, request: RunRequest) -> int:
+    return min(queue_copy.PAGE_MESSAGES, ctx.node.limits.batch_messages, math.ceil(request.messages_per_second or 1e9))
+
+
+def pause_seconds(request: RunRequest, enqueued: int) -> float:
+    return 0.0 if request.messages_per_second is None else enqueued / request.messages_per_second
+
+
+def count_fitting(ctx: RequestContext, page: Iterable[Outgoing | None]) -> int:
+    """Return how many of the first messages fit into the limits of their queues. None is a skipped message.
+
+    Raises Problem 429 if the first does not fit, and 404 if the queue does not exist.
+    """
+    view, count = ctx.node.replica.stale(), 0
+    messages, sizes = Counter[str](), Counter[str]()
+    for item in page:
+        if item is not None:
+            key = identifiers.queue_key(item.queue)
+            if key not in messages:
+                info = require_queue(view, key)
+                settings = info.settings
+                messages[key] = (settings.max_messages or 1 << 62) - info.ready - info.leased - info.delayed
+                sizes[key] = (settings.max_bytes or 1 << 62) - info.bytes
+            messages[key] -= 1
+            sizes[key] -= item.size + (0 if ctx.token is None else len(ctx.token.name.encode()) + 16)
+            if min(messages[key], sizes[key]) < 0:
+                if count:
+                    break
+                limit = "max_messages" if messages[key] < 0 else "max_bytes"
+                raise problems.from_refusal("full", f"the next message would exceed {limit}", key)
+        count += 1
+    return count
+
+
+def time_text(wall_ms: int) -> str:
+    return f"{datetime.fromtimestamp(wall_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def incomplete(detail: str) -> Problem:
+    advice = "Start the nodes that are down, or go on without these messages: --partial (in the API, `partial`)."
+    return Problem("conflict", f"{detail}. {advice}", reason="archive-gap")

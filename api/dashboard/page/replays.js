@@ -1,0 +1,182 @@
+// Dialogs that replay finished jobs and undo a purge, and the "Undo" notice of a queue. The node does the work, one step for each request.
+
+import { field, notice, requestDialog } from "./dialog.js";
+import { h, render } from "./dom.js";
+import { mayReadArchive } from "./finished_job_list.js";
+import { count, duration, pluralize, time } from "./format.js";
+import { get, namespace, path, request } from "./http.js";
+import { may } from "./permissions.js";
+import { isPermanent } from "./polling.js";
+
+const POLL_MS = 5000;
+/** A step is repeated this often, a second apart, after an error that may pass, such as a change of the leader. */
+const RETRIES_MAX = 30;
+/** The page of a queue offers to undo a purge for this long. The activity offers it for as long as the archive has it. */
+const OFFER_MS = 3_600_000;
+
+export const mayReplay = (queue) => mayReadArchive(queue) && may("produce", queue);
+
+const sleep = (seconds) => new Promise((resolve) => setTimeout(resolve, seconds * 1000));
+const archivePath = (queue, rest = "") => `${path`v1/queues/${queue}/archive`}${rest}`;
+const checkbox = (label, name) => h("label", { class: "field" }, h("span", {}, h("input", { type: "checkbox", name }), ` ${label}`));
+const rateField = () => field("Messages a second", "rate", { type: "number", min: 0.01, step: "any", placeholder: "no limit" });
+const rateOf = (values) => values.rate && { messages_per_second: Number(values.rate) };
+
+/** Return the result of a dry run. If the run has finished before, return the dry run of the next one, with `isRepeat`. A gap sets `hasGap`. */
+const dryRun = async (target, body) => {
+  try {
+    const plan = await request("POST", target, { ...body, dry_run: true });
+    return plan.done ? { ...(await request("POST", target, { ...body, dry_run: true, run: plan.run + 1 })), isRepeat: true } : plan;
+  } catch (error) {
+    if (body.partial || error.fields?.reason !== "archive-gap") throw error;
+    return { ...(await dryRun(target, { ...body, partial: true })), hasGap: true };
+  }
+};
+
+/** Repeat the request until the run is done, and return the last response. */
+const takeSteps = async ({ path: target, body }, progress, total) => {
+  let failures = 0;
+  while (!progress.stopped) {
+    try {
+      const step = await request("POST", target, body);
+      if (step.done) return step;
+      failures = 0;
+      progress.onProgress(`${count(step.enqueued)} of ${count(total)} enqueued. Keep this page open.`);
+      for (let left = step.wait_seconds; left > 0 && !progress.stopped; left -= 1) await sleep(Math.min(left, 1));
+    } catch (error) {
+      failures += 1;
+      if (isPermanent(error) || failures > RETRIES_MAX) throw error;
+      progress.onProgress(`Waiting: ${error.message}`);
+      await sleep(1);
+    }
+  }
+  throw new Error("Stopped. Start it again to continue: no message is enqueued twice.");
+};
+
+/** Show the result, with everything that was left out. */
+const showResult = (title, { left_out: leftOut }) => {
+  if (!Object.keys(leftOut).length) return notice(`${title}.`);
+  const item = ({ text, count: number, details }) => h("li", {}, `${text}: ${details.length ? details.join("; ") : count(number)}`);
+  const close = h("div", { class: "buttons" }, h("button", { class: "main" }, "Close"));
+  const form = h("form", { method: "dialog" }, h("h2", {}, title), h("p", {}, "Left out:"), h("ul", {}, Object.values(leftOut).map(item)), h("footer", {}, close));
+  const dialog = h("dialog", { "aria-label": title, close: () => dialog.remove(), cancel: () => dialog.remove() }, form);
+  document.body.append(dialog);
+  dialog.showModal();
+};
+
+const warnings = (plan) =>
+  [
+    plan.isRepeat && "This was done before, so these messages would be enqueued a second time.",
+    plan.enqueued > 0 && `An earlier run has enqueued ${count(plan.enqueued)}, and this one continues it.`,
+    plan.hasGap && "The archive has a gap, so some messages may be missing.",
+    plan.skipped > 0 && `${pluralize(plan.skipped, "other message")} cannot be enqueued.`,
+  ]
+    .filter(Boolean)
+    .map((text) => h("p", { class: "level look" }, text));
+
+/** Count the jobs of a selection, ask, and enqueue them again. `selection` has the parameters of the list of finished jobs. */
+export const replay = async (queue, { outcome, ...selection }) => {
+  const target = archivePath(queue, "/replay");
+  const body = { ...Object.fromEntries(Object.entries(selection).filter(([, value]) => value)), outcomes: [outcome || "acked"] };
+  const notes = h("div");
+  let plan = null;
+  const result = await requestDialog({
+    title: "Counting the jobs …",
+    text: "They become new messages at the end of the queue. Only acked jobs are taken, unless the filter names another outcome.",
+    button: "Replay",
+    fields: [notes, rateField()],
+    async prepare(progress) {
+      plan = await dryRun(target, body);
+      Object.assign(body, { run: plan.run, as_of: plan.as_of }, plan.hasGap && { partial: true });
+      while (plan.cursor && !progress.stopped) {
+        progress.onProgress(`${count(plan.left)} found …`);
+        const page = await request("POST", target, { ...body, dry_run: true, cursor: plan.cursor });
+        Object.assign(plan, { left: plan.left + page.left, skipped: plan.skipped + page.skipped, cursor: page.cursor });
+      }
+      if (!plan.left && !plan.enqueued) throw new Error(plan.skipped ? "The archive has no bodies of these jobs." : "No job matches.");
+      render(notes, h("p", {}, `They finished ${plan.since_ms ? `from ${time(plan.since_ms)} ` : ""}until ${time(plan.until_ms)}.`), warnings(plan));
+      return `Replay ${pluralize(plan.left, "job")} of ${queue}?`;
+    },
+    buildRequest: (values) => ({ method: "POST", path: target, body: { ...body, ...rateOf(values) } }),
+    send: (built, progress) => takeSteps(built, progress, plan.enqueued + plan.left),
+  });
+  if (result) showResult(`Replayed ${pluralize(result.enqueued, "job")}`, result);
+};
+
+const nounOf = (purge) => (purge.kind === "purged" ? "purge" : "deletion");
+
+/** Ask, and undo a purge or deletion. `findId` returns its id. */
+const undo = async (queue, findId) => {
+  const target = archivePath(queue, "/undo");
+  const body = {};
+  const notes = h("div");
+  let plan = null;
+  const result = await requestDialog({
+    title: "Looking in the archive …",
+    text: "The messages get new ids, and follow those that were enqueued since. Messages that were leased may run twice.",
+    button: "Undo",
+    fields: [notes, checkbox("Also parts of batches and failed chains, as plain messages", "parts"), rateField()],
+    async prepare() {
+      body.purge = await findId();
+      plan = await dryRun(target, body);
+      Object.assign(body, { run: plan.run }, plan.hasGap && { partial: true });
+      render(notes, h("p", {}, `It removed ${pluralize(plan.purge.messages, "message")} at ${time(plan.purge.at_ms)}.`), warnings(plan));
+      return `Undo the ${nounOf(plan.purge)} of ${queue}?`;
+    },
+    buildRequest: (values) => ({ method: "POST", path: target, body: { ...body, ...(values.parts && { with_parts: true }), ...rateOf(values) } }),
+    send: (built, progress) => takeSteps(built, progress, plan.purge.messages),
+  });
+  if (result) showResult(`${pluralize(result.enqueued, "message is", "messages are")} back`, result);
+};
+
+/** Return the "Undo" button for a row of the activity, or false if the row is no purge or deletion that this tab can undo. */
+export const undoButton = (action) => {
+  const kind = action.kind === "queue" && { purged: "purged", deleted: "queue-deleted" }[action.did];
+  if (!kind || action.namespace !== (namespace() || "default") || !mayReplay(action.name)) return false;
+  const findId = async () => {
+    // The action is recorded a moment after its purge, by the clock of the node that took the request.
+    const distance = (purge) => Math.abs(purge.at_ms - action.at_ms);
+    const { purges } = await get(archivePath(action.name, "/purges?limit=500"));
+    const [found] = purges.filter((purge) => purge.kind === kind && distance(purge) < 10_000).sort((a, b) => distance(a) - distance(b));
+    if (!found) throw new Error("The archive does not have these messages. A backup may have them.");
+    return found.id;
+  };
+  return h("button", { "data-key": `undo ${action.name} ${action.at_ms}`, click: () => undo(action.name, findId) }, "Undo");
+};
+
+/** Return `{element, load, close}`: a notice with an "Undo" button, while the queue's latest purge is recent and not undone. */
+export const undoOffer = (queue) => {
+  const element = h("div", { role: "status" });
+  let isOff = !mayReplay(queue);
+  const latest = async () => {
+    const { enabled, purges } = await get(archivePath(queue, "/purges?limit=1"));
+    const [purge] = purges;
+    isOff = !enabled;
+    if (!purge || Date.now() - purge.at_ms > OFFER_MS || ["no-bodies", "too-large"].includes(purge.state)) return null;
+    const { done } = await request("POST", archivePath(queue, "/undo"), { purge: purge.id, dry_run: true, partial: true });
+    return done ? null : purge;
+  };
+  const load = async () => {
+    const purge = isOff ? null : await latest().catch(() => null);
+    if (!purge) return render(element);
+    const text = `The ${nounOf(purge)} at ${time(purge.at_ms)} removed ${pluralize(purge.messages, "message")}.`;
+    render(element, h("div", { class: "bar" }, text, h("button", { "data-key": purge.id, click: () => undo(queue, () => purge.id).then(load) }, "Undo")));
+  };
+  const timer = setInterval(load, POLL_MS);
+  load();
+  return { element, load, close: () => clearInterval(timer) };
+};
+
+/** Return `{canUndo, text}`: whether a purge or deletion of the queue could be undone now, and a sentence that says so. */
+export const undoOutlook = async (queue) => {
+  const cannot = (why) => ({ canUndo: false, text: `It cannot be undone${why}.` });
+  try {
+    const [settings, stats] = await Promise.all([get(archivePath(queue)), get(path`v1/queues/${queue}/stats`)]);
+    if (!settings.enabled) return cannot(", because the archive is off");
+    if (settings.mode !== "on") return cannot(`, because the archive of this queue is set to ${settings.mode}`);
+    if (stats.bytes > settings.purge_bytes_max) return cannot(", because the queue is too large for the archive");
+    return { canUndo: true, text: `It can be undone for ${duration(settings.keep_seconds)}.` };
+  } catch {
+    return { canUndo: false, text: "It may not be possible to undo it." };
+  }
+};

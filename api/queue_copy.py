@@ -1,0 +1,328 @@
+"""What `raftq restore --queue` and the undo of a purge share: how an exported queue (a `QueueCopy`) becomes ordinary
+API requests, and the report of what these requests cannot recreate.
+
+The restore sends the requests with the client library. The undo runs on a node, and passes them to the route handlers.
+Invariant: everything in the source is either copied or listed in the `CopyReport`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from http import HTTPStatus
+from typing import Any, Final, Protocol
+
+import msgspec
+
+from raftq.api.http import identifiers
+from raftq.api.routes.queues import queue_response
+from raftq.queues import message_format
+from raftq.queues.commands import FollowUp, InBatch
+from raftq.queues.features import message_options
+from raftq.queues.features.batches.follow_ups import SendCondition
+from raftq.queues.features.message_ttl import Expires
+from raftq.queues.features.queue_export import MessageCopy, QueueCopy, SubscriptionCopy
+from raftq.requests import DELAY_SECONDS_MAX, ID_BYTES_MAX, NAME_CHARACTERS_MAX, ArchiveMode
+
+#: Maximum number of messages in one request, including chained (`then`) messages, and their maximum total size.
+PAGE_MESSAGES: Final = 500
+PAGE_BYTES: Final = 256 * 1024
+#: Upper bound of the bytes that a copied message gains because it records a different sender name.
+SENDER_BYTES: Final = NAME_CHARACTERS_MAX + 16
+#: HTTP statuses with which the cluster refuses the content of a message.
+BAD_CONTENT: Final = (HTTPStatus.REQUEST_ENTITY_TOO_LARGE, HTTPStatus.UNPROCESSABLE_ENTITY)
+
+#: The kinds of data that a copy can omit, each with its label in the report. A count or details follow the label.
+LEFT_OUT: Final = {
+    "refused": "messages that the cluster refuses",
+    "cancelled": "messages that were cancelled",
+    "replaced": "messages that a newer one had replaced",
+    "expired": "messages whose expires_seconds have passed",
+    "part": "parts of batches, and steps whose failure message was sent (--with-parts enqueues them)",
+    "body": "messages whose body the archive has not kept",
+    "gap": "messages in gaps of the archive",
+    "duplicate": "messages whose dedup id another message of the queue has",
+    "identity": "ids and enqueue times of messages (they get new ones, and retention starts again)",
+    "lease": "leases (their messages are ready)",
+    "attempts": "deliveries, failures, nack reasons and stories of messages that were tried",
+    "retry_delay": "retry delays of messages that block their group (they are ready, to keep its order)",
+    "progress": "progress of messages",
+    "origin": "origins of dead letters (to redrive them, name a target)",
+    "chain": "chains of dead letters (an ack of the copy would count as a success of the failed step)",
+    "sender": "senders of messages",
+    "batch": "memberships in batches (their messages no longer count for the batch)",
+    "dedup_id": "dedup ids of messages (the queue may remember them from before, and would drop the messages)",
+    "replace_key": "replace keys (the messages would replace newer ones in the queue)",
+    "finished_dedup_id": "dedup ids of finished messages",
+    "result": "outcomes and results of finished messages",
+    "counters": "counters of the queue (they start again)",
+    "redrive": "redrives that were running (start them again)",
+    "pause_end": "the end of a timed pause (it needs version 0.5.0 on the nodes: resume the queue yourself)",
+    "setting": "settings that differ in the existing queue, which keeps its own",
+    "note": "SQS attributes, tags and muted causes",
+    "subscription": "subscriptions to topics",
+}
+
+
+class CopyReport(msgspec.Struct):
+    messages: int = 0
+    #: Number of messages that an earlier run of the same copy enqueued. They are not counted in `messages`.
+    restored_before: int = 0
+    #: Names of the topics to which this copy subscribed the queue.
+    subscribed: list[str] = []
+    counts: dict[str, int] = {}
+    details: dict[str, list[str]] = {}
+
+    def leave_out(self, kind: str, count: int = 1, *, detail: str = "") -> None:
+        assert kind in LEFT_OUT, kind
+        if count:
+            self.counts[kind] = self.counts.get(kind, 0) + count
+        if detail:
+            self.details.setdefault(kind, []).append(detail)
+
+    def add_enqueued(self, copy: MessageCopy, sent: Mapping[str, Any], *, is_duplicate: bool) -> None:
+        """Count what a message has lost. `sent` is its result of `message_fields`."""
+        self.leave_out("duplicate" if is_duplicate else "identity")
+        for kind, count in _losses(copy, sent).items():
+            self.leave_out(kind, count)
+
+    def left_out(self) -> dict[str, dict[str, Any]]:
+        """Return `text`, `count` and `details` for each kind of `LEFT_OUT` that occurred."""
+        return {
+            kind: {"text": text, "count": self.counts[kind], "details": self.details.get(kind, [])}
+            for kind, text in LEFT_OUT.items()
+            if kind in self.counts
+        }
+
+
+class Requests(Protocol):
+    """The methods of the client library that define a queue."""
+
+    async def define_queue(self, queue: str, settings: Mapping[str, Any], /) -> object: ...
+    async def change_queue(self, queue: str, settings: Mapping[str, Any], /) -> object: ...
+    async def set_archive_mode(self, queue: str, mode: ArchiveMode, /) -> object: ...
+    async def pause(self, queue: str, /, *, seconds: float | None = None) -> object: ...
+    async def initialize_notes(self, queue: str, notes: Mapping[str, str], /) -> Mapping[str, str]: ...
+    async def subscriptions(self, topic: str, /) -> Sequence[Mapping[str, Any]]: ...
+    async def subscribe(self, topic: str, queue: str, conditions: Any, /) -> object: ...
+
+
+class DefinitionCopier:
+    """Copies everything of a queue but its messages to the queue `target`. Each method can be repeated.
+
+    `refusal` is the exception that `requests` raises for a refused request. It has a `status` and a `detail`.
+    """
+
+    def __init__(
+        self, requests: Requests, refusal: type[Any], source: QueueCopy, target: str, report: CopyReport
+    ) -> None:
+        self._requests, self._refusal, self._source, self._target = requests, refusal, source, target
+        self._report = report
+
+    def settings(self) -> dict[str, Any]:
+        info = self._source.info
+        settings: dict[str, Any] = msgspec.to_builtins(queue_response("", info.settings, info.options, info.partitions))
+        del settings["name"]
+        if self._source.pause is not None and self._source.pause.until_ms is not None:
+            settings["paused"] = False  # a timed pause is not a setting
+        # only the SQS API can set a lease of 0 seconds
+        return settings | {"lease_seconds": max(settings["lease_seconds"], 0.001)}
+
+    def _deferred_limits(self) -> dict[str, int]:
+        """Return the limits that are set after the copy, because the messages exceed them.
+
+        A queue can hold more than its limits allow: dead letters ignore the limits, and they may have been lowered.
+        """
+        info, settings = self._source.info, self.settings()
+        count = info.ready + info.delayed + info.leased
+        needed = {"max_messages": count, "max_bytes": info.bytes + count * SENDER_BYTES}
+        return {name: settings[name] for name, need in needed.items() if (settings[name] or need) < need}
+
+    async def create(self, now_ms: float) -> None:
+        """Define the target like the source. Call `set_deferred_limits` after the messages are copied."""
+        deferred = self._deferred_limits()
+        # Unset settings are left out, because older nodes refuse the names that they do not know.
+        initial = {name: value for name, value in self.settings().items() if value is not None and name not in deferred}
+        await self._requests.define_queue(self._target, initial)
+        if self._source.archive_mode != "on":
+            await self._requests.set_archive_mode(self._target, self._source.archive_mode)
+        await self._copy_pause(now_ms)
+
+    async def set_deferred_limits(self) -> None:
+        if limits := self._deferred_limits():
+            await self._requests.change_queue(self._target, limits)
+
+    def report_differences(self, existing: Mapping[str, Any], archive_mode: str) -> None:
+        """Report the settings that differ in an existing target, which keeps its own."""
+        for name, value in self.settings().items():
+            if existing.get(name) != value:
+                self._report.leave_out("setting", detail=f"{name} was {msgspec.json.encode(value).decode()}")
+        if self._source.archive_mode not in ("on", archive_mode):
+            self._report.leave_out("setting", detail=f"archive was {self._source.archive_mode}")
+
+    async def _copy_pause(self, now_ms: float) -> None:
+        """Pause the target as an operator. A timed pause keeps its end time, and is dropped if that has passed."""
+        pause = self._source.pause
+        if pause is None:
+            return
+        if pause.until_ms is None:
+            await self._requests.pause(self._target)
+        elif (seconds := (pause.until_ms - now_ms) / 1000) >= 1:
+            try:
+                await self._requests.pause(self._target, seconds=min(seconds, DELAY_SECONDS_MAX))
+            except self._refusal as error:
+                if error.status not in (HTTPStatus.CONFLICT, HTTPStatus.UNPROCESSABLE_ENTITY):
+                    raise
+                await self._requests.pause(self._target)
+                self._report.leave_out("pause_end")
+
+    async def copy_metadata(self) -> None:
+        metadata = self._source.metadata
+        if not metadata:
+            return
+        try:
+            stored = await self._requests.initialize_notes(self._target, metadata)
+        except self._refusal as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+            self._report.leave_out("note", len(metadata), detail="they need version 0.5.0 on the nodes")
+            return
+        for name, text in metadata.items():
+            if stored.get(name) != text:
+                self._report.leave_out("note", detail=f"{name} was {text}, the existing queue keeps its own")
+
+    async def copy_subscriptions(self) -> None:
+        """Call this after the messages are copied, so that newly published messages come after them."""
+        for subscription in self._source.subscriptions:
+            await self._subscribe(subscription)
+
+    def report_history(self) -> None:
+        """Report what the source knew of its finished messages and its redrives."""
+        source, report = self._source, self._report
+        report.leave_out("finished_dedup_id", source.finished_dedup_ids)
+        report.leave_out("result", source.results)
+        report.leave_out("redrive", source.is_redriving)
+        if source.info.enqueued:
+            report.leave_out("counters", detail=f"enqueued was {source.info.enqueued:,}, acked {source.info.acked:,}")
+
+    async def _subscribe(self, subscription: SubscriptionCopy) -> None:
+        topic, queue = identifiers.queue_name(subscription.topic), identifiers.queue_name(subscription.queue)
+        reason = ""
+        try:
+            if self._target != identifiers.queue_name(self._source.info.key):
+                reason = f"a queue with another name is not subscribed. Its filter was {subscription.filter.decode()}"
+            elif any(item["queue"] == queue for item in await self._requests.subscriptions(topic)):
+                return
+            elif subscription.metadata:
+                reason = "subscribe the queue again with an SNS client"
+            else:
+                await self._requests.subscribe(topic, queue, msgspec.json.decode(subscription.filter))
+        except self._refusal as error:
+            if error.status not in (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):
+                raise
+            reason = "the topic does not exist" if error.status == HTTPStatus.NOT_FOUND else error.detail
+        if reason:
+            self._report.leave_out("subscription", detail=f"{topic}: {reason}")
+        else:
+            self._report.subscribed.append(topic)
+
+
+def message_fields(
+    copy: MessageCopy, now_ms: float, *, keeps_dedup_id: bool, keeps_replace_key: bool
+) -> dict[str, Any]:
+    """Return the fields of the new message, as an enqueue request has them."""
+    due_ms = None if copy.blocks_group else copy.message.due_ms
+    # A dedup id with `dedup_until` is safe to keep: it is not remembered after its message is gone. An id that is
+    # longer than clients may send was generated by a node.
+    keeps_id = keeps_dedup_id or copy.dedup_until is not None
+    keeps_id = keeps_id and len((copy.dedup_id or "").encode()) <= ID_BYTES_MAX
+    # The copy of a dead letter is an ordinary message, so an ack would continue its chain. Drop the chain.
+    then = [] if is_dead_letter(copy) else copy.then
+    return content_fields(copy.message.data) | {
+        "priority": copy.message.priority,
+        "delay_seconds": min(max((due_ms - now_ms) / 1000, 0.0), DELAY_SECONDS_MAX) if due_ms else 0.0,
+        "dedup_id": copy.dedup_id if keeps_id else None,
+        "dedup_until": copy.dedup_until,
+        "replace_key": copy.replace_key if keeps_replace_key else None,
+        "expires_seconds": None if copy.expires_ms is None else max((copy.expires_ms - now_ms) / 1000, 0.001),
+        "then": [_follow_up_fields(follow_up) for follow_up in then],
+    }
+
+
+def is_dead_letter(copy: MessageCopy) -> bool:
+    return message_format.extension_of(copy.message.data).dead is not None
+
+
+def content_fields(data: bytes) -> dict[str, Any]:
+    """Unpack a stored message into the body, encoding, attributes and group fields of a new message."""
+    content = message_format.unpack_message(data)
+    is_text = content.kind != message_format.BINARY
+    return {
+        "body": content.body.decode() if is_text else content.body,
+        "encoding": "json" if is_text else None,
+        "attributes": msgspec.json.decode(content.attributes or b"{}"),
+        "group": content.group or None,
+    }
+
+
+def _follow_up_fields(follow_up: FollowUp) -> dict[str, Any]:
+    part = follow_up.part
+    fields = content_fields(message_format.unpack(part.blob)[0])
+    if follow_up.takes_result:
+        del fields["body"], fields["encoding"]
+    for option in map(message_options.decode, follow_up.options):
+        if isinstance(option, InBatch):
+            fields["then"] = [_follow_up_fields(item) for item in option.then]
+        elif isinstance(option, Expires):
+            fields["expires_seconds"] = option.after_ms / 1000
+        elif isinstance(option, SendCondition):
+            fields["when"] = option.when
+    return fields | {
+        "queue": identifiers.queue_name(follow_up.queue),
+        "priority": part.priority,
+        "delay_seconds": None if part.delay_ms is None else part.delay_ms / 1000,
+        "takes_result": follow_up.takes_result,
+    }
+
+
+def _chain_options(then: Sequence[FollowUp]) -> Iterator[InBatch]:
+    """Yield the `InBatch` option of each chained message, at any depth, that has a batch or a `then` of its own."""
+    for option in [message_options.decode(raw) for follow_up in then for raw in follow_up.options]:
+        if isinstance(option, InBatch):
+            yield option
+            yield from _chain_options(option.then)
+
+
+def _losses(copy: MessageCopy, sent: Mapping[str, Any]) -> dict[str, int]:
+    """Count what the copy of one message has lost, for each kind in `LEFT_OUT`."""
+    message, extension = copy.message, message_format.extension_of(copy.message.data)
+    return {
+        "lease": message.state == "leased",
+        "attempts": bool(message.deliveries or message.nack_reason or extension.redriven or message.state == "leased"),
+        "retry_delay": copy.blocks_group,
+        "progress": bool(copy.progress),
+        "origin": extension.dead is not None,
+        "chain": bool(copy.then and not sent["then"]),
+        "sender": extension.sender is not None,
+        "batch": (copy.batch is not None) + sum([option.batch is not None for option in _chain_options(copy.then)]),
+        "dedup_id": sent["dedup_id"] != copy.dedup_id,
+        "replace_key": sent["replace_key"] != copy.replace_key,
+    }
+
+
+def paginate(messages: Iterable[MessageCopy]) -> Iterator[list[MessageCopy]]:
+    """Split the messages into pages of one request and one partition each.
+
+    The split is deterministic: it does not depend on the time or the target.
+    """
+    page: list[MessageCopy] = []
+    count = size = 0
+    for item in messages:
+        added = 1 + len(item.then) + sum([len(option.then) for option in _chain_options(item.then)])
+        if page and (count + added > PAGE_MESSAGES or size >= PAGE_BYTES or item.partition != page[0].partition):
+            yield page
+            page, count, size = [], 0, 0
+        page.append(item)
+        count += added
+        size += len(item.message.data) + (len(msgspec.msgpack.encode(item.then)) if item.then else 0)
+    if page:
+        yield page

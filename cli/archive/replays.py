@@ -1,0 +1,184 @@
+"""The commands `raftq archive replay` and `raftq queues undelete`, and the prompt of a purge, which mentions the undo.
+
+The cluster remembers how far a replay or an undo is, so these commands keep no state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime, time, timedelta
+from typing import TYPE_CHECKING, Any, TypeVar, get_args
+
+import click
+
+from raftq.cli.confirmation import confirm, yes_option
+from raftq.cli.connection import ErrorHints, call_cluster, print_result, queue_options
+from raftq.cli.interruption import reporting_interruption
+from raftq.cli.left_out import left_out_lines
+from raftq.cli.name_arguments import queue_argument
+from raftq.cli.option_types import Number, PastTime, PeriodEnd, Rate, resolve_period_end
+from raftq.cli.progress import progress_bar
+from raftq.cli.table_output import format_duration, format_utc
+from raftq.client.errors import NotFound
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.requests import ArchiveOutcome
+
+if TYPE_CHECKING:
+    from raftq.client.client import AsyncClient
+    from raftq.client.replays import RunProgress
+
+P = TypeVar("P", bound="RunProgress")
+
+_REPEAT = "run the same command again, which enqueues no message twice"
+_HINTS = ErrorHints(unavailable=f"check that the cluster runs, and {_REPEAT}", unknown=_REPEAT)
+
+
+def _run_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    for option in (
+        queue_options,
+        yes_option,
+        click.option("--dry-run", is_flag=True, help="Only show how many messages it would enqueue."),
+        click.option("--partial", is_flag=True, help="Go on although the archive lacks some of the messages."),
+        click.option("--again", is_flag=True, help="Enqueue the messages once more, after the command has finished."),
+        click.option("--messages-per-second", type=Rate(0.01, 1_000_000), help="Enqueue at most this fast."),
+    ):
+        command = option(command)
+    return command
+
+
+@click.command()
+@queue_argument()
+@click.option(
+    "--since",
+    type=PastTime(keeps_duration=True),
+    help="Only messages that left from then on, such as 14:00 (UTC) or 2h ago.",
+)
+@click.option("--until", "end", type=PeriodEnd(keeps_duration=True), help="Only messages that left until then.")
+@click.option("--text", help="Only messages with this text in the body, an attribute, the group or a reason.")
+@click.option(
+    "--outcome",
+    "outcomes",
+    type=click.Choice(get_args(ArchiveOutcome)),
+    metavar="OUTCOME",
+    multiple=True,
+    help=f"Messages that ended so: {', '.join(get_args(ArchiveOutcome))}. May be repeated.  [acked]",
+)
+@click.option("--worker", help="Only messages whose last lease this worker had.")
+@click.option("--id", "message_id", help="Only the message with this id.")
+@_run_options
+def replay(
+    queue: str,
+    since: datetime | timedelta | None,
+    end: datetime | timedelta | time | None,
+    yes: bool,
+    dry_run: bool,
+    **options: Any,
+) -> None:
+    """Enqueue finished messages again, after showing their count.
+
+    They become new messages at the end of QUEUE. The first run fixes the range. The same command continues an
+    interrupted replay, also on another computer, and does nothing after a finished one. The token needs admin, read and
+    produce.
+    """
+    now = datetime.now(UTC)
+    start = now - since if isinstance(since, timedelta) else since
+    until = resolve_period_end(end, start, now) if isinstance(end, time) else end
+    if start is not None and until is not None and (now - until if isinstance(until, timedelta) else until) < start:
+        raise click.UsageError("--until is before --since: swap them, or add the dates")
+    options |= {"since": since, "until": until}
+    plan = call_cluster(lambda client: client.replay_archived(queue, dry_run=True, **options))
+    period = (f"from {format_utc(plan.since_ms)} " if plan.since_ms else "") + f"until {format_utc(plan.until_ms)}"
+    found = f"{plan.left:,} {' or '.join(options['outcomes'] or ['acked'])} messages that left {queue} {period}"
+    if plan.done:
+        _report(
+            plan,
+            f"this replay has finished before, with {plan.enqueued:,} messages {period}: to repeat it, add --again",
+        )
+    elif dry_run or not plan.left + plan.enqueued:
+        _report(plan, f"there are {found} to replay")
+    else:
+        earlier = f"An earlier run has enqueued {plan.enqueued:,}. " if plan.enqueued else ""
+        skipped = f" {plan.skipped:,} others cannot be replayed." if plan.skipped else ""
+        confirm(f"{earlier}Enqueue {found} again?{skipped}", yes)
+        result = _run(
+            f"the replay of {queue}",
+            plan,
+            lambda client, show: client.replay_archived(queue, counted=plan, on_progress=show, **options),
+        )
+        _report(result, f"replayed {result.enqueued:,} messages of {queue}{_earlier_part(plan)}")
+
+
+@click.command()
+@queue_argument()
+@click.option("--at", type=PastTime(), help="Undo the purge of this minute or second, such as 14:03 (UTC).")
+@click.option("--purge", "purge_id", type=Number(0), help="Undo the purge with this id.")
+@click.option("--with-parts", is_flag=True, help="Also enqueue parts of batches and failed chains, as plain messages.")
+@_run_options
+def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
+    """Undo the last purge or deletion of a queue, from the archive.
+
+    A deleted queue gets its settings and subscriptions back. The messages get new ids, and follow those that were
+    enqueued since. The same command continues an interrupted undo, also on another computer. The token needs admin,
+    read, and the rights of each enqueue.
+    """
+    plan = call_cluster(lambda client: client.undelete_queue(queue, dry_run=True, **options))
+    purge = plan.purge
+    event = f"the {'purge' if purge.kind == 'purged' else 'deletion'} of {queue} at {format_utc(purge.at_ms)}"
+    if plan.done:
+        _report(plan, f"{event} was undone before, with {plan.enqueued:,} messages: to repeat it, add --again")
+        return
+    earlier = f" An earlier run has enqueued {plan.enqueued:,}." if plan.enqueued else ""
+    if dry_run:
+        _report(plan, f"{event} removed {purge.messages:,} messages, and can be undone.{earlier}")
+        return
+    confirm(f"Undo {event}, which removed {purge.messages:,} messages?{earlier}", yes)
+    options |= {"purge_id": purge.id}
+    result = _run(
+        f"the undo of {queue}", plan, lambda client, show: client.undelete_queue(queue, on_progress=show, **options)
+    )
+    lines = [f"undid {event}: {result.enqueued:,} messages are back{_earlier_part(plan)}"]
+    lines += [f"{queue} has its old settings"] if result.defines_queue else []
+    _report(result, "\n".join(lines + [f"subscribed {queue} to the topic {topic}" for topic in result.subscribed]))
+
+
+def _run(name: str, plan: P, call: Callable[[AsyncClient, Callable[[RunProgress], None]], Awaitable[P]]) -> P:
+    with (
+        reporting_interruption(f"{name} is incomplete. To continue it, {_REPEAT}"),
+        progress_bar(name, plan.enqueued + plan.left) as show,
+    ):
+
+        def show_progress(progress: RunProgress) -> None:
+            show(max(plan.enqueued + plan.left - progress.left, 0))
+
+        return call_cluster(lambda client: call(client, show_progress), hints=_HINTS)
+
+
+def _earlier_part(plan: RunProgress) -> str:
+    return f", {plan.enqueued:,} of them by an earlier run" if plan.enqueued else ""
+
+
+def _report(progress: RunProgress, text: str) -> None:
+    left_out = {kind: dict(entry) for kind, entry in progress.left_out.items()}
+    print_result(progress, "\n".join([text, *left_out_lines(left_out)]))
+    if "refused" in left_out:
+        raise Fatal(Exit.REFUSED, f"the cluster refused {left_out['refused']['count']:,} of the messages")
+
+
+def confirm_purge(queue: str, question: str, yes: bool) -> None:
+    """Ask before a purge or deletion, and say whether it can be undone. Raises Fatal."""
+    if not yes:
+        confirm(f"{call_cluster(lambda client: _undo_sentence(client, queue))} {question}", yes)
+
+
+async def _undo_sentence(client: AsyncClient, queue: str) -> str:
+    try:
+        settings, size = await client.archive_settings(queue), (await client.stats(queue))["bytes"]
+    except NotFound:  # there is no such queue, or the nodes are older than the archive
+        return "This cannot be undone."
+    if not settings.enabled:
+        return "This cannot be undone, because the archive is off."
+    if settings.mode != "on":
+        return f"This cannot be undone, because the archive of {queue} is set to {settings.mode}."
+    if size > settings.purge_bytes_max:
+        return "This cannot be undone, because the queue is too large for the archive."
+    return f"For {format_duration(settings.keep_seconds)}, raftq queues undelete can undo this."

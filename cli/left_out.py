@@ -1,0 +1,20 @@
+"""Prints what a restore, a replay or an undo has left out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+#: Maximum number of detail lines printed for each kind of omitted data. --json prints all of them.
+_DETAILS_MAX = 20
+
+
+def left_out_lines(left_out: dict[str, dict[str, Any]]) -> Iterator[str]:
+    if left_out:
+        yield "Left out:"
+    for entry in left_out.values():
+        details = entry["details"]
+        yield f"  {entry['text']}:" + ("" if details else f" {entry['count']:,}")
+        yield from (f"    {detail}" for detail in details[:_DETAILS_MAX])
+        if len(details) > _DETAILS_MAX:
+            yield f"    and {len(details) - _DETAILS_MAX:,} more"

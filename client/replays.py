@@ -1,0 +1,177 @@
+"""The client's methods that replay archived messages and undo a purge. The nodes do the work, one step per request."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from datetime import datetime, timedelta
+from typing import Any, TypeVar
+
+from raftq.client.archive import ArchivedPurge, ArchiveOperations, archive_path, to_ms
+from raftq.client.errors import NotApplied, OutcomeUnknown
+from raftq.client.models import Model
+from raftq.client.request_retries import ApiRequest
+from raftq.requests import ArchiveOutcome
+
+
+class LeftOut(Model, kw_only=True):
+    """Messages that were skipped, or something that the new messages or their queue do not have."""
+
+    text: str
+    count: int
+    details: list[str]
+
+
+class RunProgress(Model, kw_only=True):
+    #: 1, and one more for each `again`.
+    run: int
+    done: bool
+    wait_seconds: float
+    #: Numbers of messages since the run began, including earlier calls that were interrupted.
+    enqueued: int
+    skipped: int
+    #: Number of messages that are still to do.
+    left: int
+    left_out: dict[str, LeftOut]
+
+
+class ReplayProgress(RunProgress, kw_only=True):
+    #: The range of the replay, which its first step fixes.
+    since_ms: int
+    until_ms: int
+    as_of: str
+    cursor: str | None = None
+
+
+class UndoProgress(RunProgress, kw_only=True):
+    purge: ArchivedPurge
+    #: True if the undo gives the queue its old settings.
+    defines_queue: bool
+    #: The topics to which the queue was subscribed again.
+    subscribed: list[str]
+
+
+P = TypeVar("P", bound=RunProgress)
+
+
+class ReplayOperations(ArchiveOperations):
+    async def replay_archived(
+        self,
+        queue: str,
+        *,
+        since: datetime | timedelta | None = None,
+        until: datetime | timedelta | None = None,
+        outcomes: Sequence[ArchiveOutcome] = (),
+        worker: str | None = None,
+        text: str | None = None,
+        message_id: str | None = None,
+        messages_per_second: float | None = None,
+        again: bool = False,
+        partial: bool = False,
+        dry_run: bool = False,
+        counted: ReplayProgress | None = None,
+        on_progress: Callable[[ReplayProgress], object] | None = None,
+    ) -> ReplayProgress:
+        """Enqueue archived messages again, as new messages. It needs the scopes `admin`, `read` and `produce`.
+
+        A call with the same selection continues an interrupted replay, and does nothing after a finished one. Raises
+        OutcomeUnknown for an error after some messages were enqueued.
+
+        since, until: when the messages left the queue. Give a time before now as a timedelta: a datetime that is
+        computed anew for each call is another selection.
+        outcomes: the default is only "acked".
+        again: replay the messages of a finished replay once more.
+        partial: go on although the archive has a gap.
+        dry_run: only count the messages, as `left`. Pass the result as `counted` to replay exactly these.
+        on_progress: is called after each step, and must not block.
+        """
+        path = archive_path(queue, "/replay")
+        body = _end_of_range("since", since) | _end_of_range("until", until)
+        body |= {
+            "outcomes": [outcomes] if isinstance(outcomes, str) else list(outcomes),
+            "worker": worker,
+            "text": text,
+        }
+        body |= {"id": message_id, "messages_per_second": messages_per_second, "partial": partial}
+        plan = counted or await self._count_replay(path, body, again=again)
+        if dry_run or plan.done:
+            return plan
+
+        def report(progress: ReplayProgress) -> None:
+            progress.left = 0 if progress.done else max(plan.enqueued + plan.left - progress.enqueued, 0)
+            if on_progress is not None:
+                on_progress(progress)
+
+        return await self._take_steps(path, body | {"as_of": plan.as_of}, plan, report)
+
+    async def undelete_queue(
+        self,
+        queue: str,
+        *,
+        at: datetime | None = None,
+        purge_id: int | None = None,
+        with_parts: bool = False,
+        messages_per_second: float | None = None,
+        again: bool = False,
+        partial: bool = False,
+        dry_run: bool = False,
+        on_progress: Callable[[UndoProgress], object] | None = None,
+    ) -> UndoProgress:
+        """Undo the last purge or deletion of a queue. It needs `admin`, `read`, and the rights of each enqueue.
+
+        It can be repeated like `replay_archived`, which also explains the other arguments.
+
+        at, purge_id: choose another purge, by its minute or second, or by its id from `archived_purges`.
+        with_parts: also enqueue parts of batches, and steps whose failure message was sent, as plain messages.
+        """
+        path = archive_path(queue, "/undo")
+        body = {"at_ms": to_ms(at), "purge": purge_id, "with_parts": with_parts, "partial": partial}
+        plan = await self._plan(path, body, UndoProgress, again=again)
+        if dry_run or plan.done:
+            return plan
+        fixed = {"purge": plan.purge.id, "messages_per_second": messages_per_second}
+        return await self._take_steps(path, body | fixed, plan, on_progress)
+
+    async def _step(self, path: str, body: dict[str, Any], kind: type[P]) -> P:
+        return await self._exchange(ApiRequest("POST", path, idempotent=True), kind, body)
+
+    async def _plan(self, path: str, body: dict[str, Any], kind: type[P], *, again: bool) -> P:
+        plan = await self._step(path, body | {"dry_run": True}, kind)
+        if again and plan.done:
+            return await self._step(path, body | {"dry_run": True, "run": plan.run + 1}, kind)
+        return plan
+
+    async def _count_replay(self, path: str, body: dict[str, Any], *, again: bool) -> ReplayProgress:
+        total = await self._plan(path, body, ReplayProgress, again=again)
+        while total.cursor is not None:
+            fixed = {"dry_run": True, "run": total.run, "as_of": total.as_of, "cursor": total.cursor}
+            page = await self._step(path, body | fixed, ReplayProgress)
+            if page.done:  # another program has finished the replay
+                return page
+            total.left, total.skipped, total.cursor = total.left + page.left, total.skipped + page.skipped, page.cursor
+            if (bodiless := page.left_out.get("body")) is not None:
+                total.left_out.setdefault(
+                    "body", LeftOut(text=bodiless.text, count=0, details=[])
+                ).count += bodiless.count
+        return total
+
+    async def _take_steps(self, path: str, body: dict[str, Any], plan: P, report: Callable[[P], object] | None) -> P:
+        progress = plan
+        while True:
+            try:
+                progress = await self._step(path, body | {"run": plan.run}, type(plan))
+            except NotApplied as error:
+                if progress.enqueued == plan.enqueued:
+                    raise
+                raise OutcomeUnknown(f"{progress.enqueued:,} messages are enqueued, and then: {error}") from error
+            if report is not None:
+                report(progress)
+            if progress.done:
+                return progress
+            await asyncio.sleep(progress.wait_seconds)
+
+
+def _end_of_range(name: str, value: datetime | timedelta | None) -> dict[str, Any]:
+    return (
+        {f"{name}_seconds_ago": value.total_seconds()} if isinstance(value, timedelta) else {f"{name}_ms": to_ms(value)}
+    )

@@ -1,0 +1,43 @@
+"""People replay finished jobs and undo a purge, on a real cluster."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftq.client.models import NewMessage
+from raftq.client.sync import Client
+from tests.browser.steps import choose, open_queue, see
+
+pytestmark = pytest.mark.browser
+
+
+def test_a_filter_is_replayed_and_a_purge_and_a_deletion_are_undone(page: Any, url: str, client: Client) -> None:
+    def confirm(title: str, button: str) -> None:
+        page.get_by_role("dialog", name=title).get_by_role("button", name=button).click()
+
+    client.enqueue("letters", [NewMessage(body=body) for body in ("ada", "ada again", "bob")])
+    client.ack("letters", [message.receipt for message in client.lease("letters", max=3)])
+    page.goto(f"{url}/#/queues/letters/finished?text=ada")
+    page.get_by_role("button", name="Replay").click()
+    confirm("Replay 2 jobs of letters?", "Replay")
+    see(page, "Replayed 2 jobs")
+
+    open_queue(page, url, "letters")
+    choose(page, "Purge")
+    see(page, "It can be undone for")
+    page.get_by_label("Type letters to go on").fill("letters")
+    confirm("Purge letters?", "Delete all messages")
+    page.get_by_role("button", name="Undo").click()
+    confirm("Undo the purge of letters?", "Undo")
+    confirm("2 messages are back", "Close")
+
+    client.delete_queue("letters")
+    page.goto(f"{url}/#/activity?text=letters")
+    see(page, "undid a purge")
+    see(page, "replayed")
+    page.get_by_role("row").filter(has_text="deleted").get_by_role("button", name="Undo").click()
+    confirm("Undo the deletion of letters?", "Undo")
+    confirm("2 messages are back", "Close")
+    assert [message.body for message in client.lease("letters", max=5)] == ["ada", "ada again"]
