@@ -269,19 +269,36 @@ def show(queue: str, message_id: tuple[str, ...], wait: float) -> None:
     """Show one message with all of its fields, its outcome, and its history.
 
     For several messages, it shows a line for each. A queue keeps outcomes only if it has --result-seconds. Otherwise
-    a single finished message is shown from the archive, which needs the scopes admin and read."""
+    finished messages are shown from the archive, which needs the scopes admin and read."""
     if len(message_id) > 1:
-        _print_jobs(call_cluster(lambda client: client.jobs(queue, message_id, wait_seconds=wait)))
+        _print_jobs(call_cluster(lambda client: _find_jobs(client, queue, message_id, wait)))
     else:
         _show_message(queue, message_id[0], wait)
 
 
-def _print_jobs(jobs: Sequence[Job]) -> None:
-    as_json = [_outcome_json(job) if job.has_ended else {"id": job.id, "state": job.state} for job in jobs]
-    if print_if_json({"jobs": as_json}):
+async def _find_jobs(client: AsyncClient, queue: str, ids: Sequence[str], wait: float) -> list[dict[str, Any]]:
+    """Return the states of these jobs as JSON. The archive has the outcomes, but no results, of older jobs."""
+    jobs = await client.jobs(queue, ids, wait_seconds=wait)
+    found = [_outcome_json(job) if job.has_ended else {"id": job.id, "state": job.state} for job in jobs]
+    unknown = [job for job in found if job["state"] == "unknown"]
+    if unknown and await archive_output.archived_queues(client):
+        for job in unknown:
+            if (archived := await archive_output.find_by_id(client, queue, job["id"])) is not None:
+                job |= {"state": "acked", "ended_at_ms": archived.finished_at_ms}
+                if archived.outcome != "acked":
+                    job |= {"state": "dead", "reason": archived.reason or archived.outcome}
+    return found
+
+
+def _print_jobs(jobs: Sequence[dict[str, Any]]) -> None:
+    if print_if_json({"jobs": jobs}):
         return
     rows = [
-        (job.id, job.state, message_output.one_line(job.result) if job.state == "acked" else job.reason or "-")
+        (
+            job["id"],
+            job["state"],
+            message_output.one_line(job["result"]) if "result" in job else job.get("reason") or "-",
+        )
         for job in jobs
     ]
     print_table([("id", "state", "result or reason"), *rows], head=True)
