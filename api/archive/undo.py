@@ -218,8 +218,12 @@ class _Step:
         if self._skip_reason(run, copy) is not None:
             return None
         view, now_ms = self._ctx.node.replica.stale(), self._ctx.node.replica.wall_ms()
+        # A producer may have sent a newer message with this replace key since the undo began.
+        keeps_key = run.keeps_replace_keys and not (
+            copy.replace_key is not None and view.has_replace_key(self._ctx.queue, copy.replace_key)
+        )
         fields = queue_copy.message_fields(
-            copy, now_ms, keeps_dedup_id=run.keeps_dedup_ids, keeps_replace_key=run.keeps_replace_keys
+            copy, now_ms, keeps_dedup_id=run.keeps_dedup_ids, keeps_replace_key=keeps_key
         )
         if _is_part(copy):
             fields["then"] = []

@@ -14,6 +14,7 @@ import msgspec
 from raftq.queues import keys
 from raftq.queues.command_base import Effect, QueueCommand, Reply, RequestKey, handles
 from raftq.queues.features.archive_options import ARCHIVE_VERSION
+from raftq.queues.features.replace_keys import ReplaceKeys
 from raftq.queues.reads import Reads
 from raftq.queues.reply_cache import decode_cached_reply
 from raftq.queues.state import State
@@ -64,6 +65,11 @@ class ReplayReads(Reads):
     """Queries about the progress of replays and undos."""
 
     __slots__ = ()
+
+    def has_replace_key(self, key: str, replace_key: str) -> bool:
+        """Return whether a message with this replace key would replace one in the queue, or in any partition of it."""
+        replace_keys = self._state.component(ReplaceKeys)
+        return any(replace_keys.has_key(queue, replace_key) for queue in self._queue_records(key))
 
     def replay_state(self, replay: str) -> tuple[int, bytes | None]:
         """Return the number and the value of a replay's latest state. The value is None if there is none."""
