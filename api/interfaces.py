@@ -108,8 +108,10 @@ class Archive(Protocol):
 
     enabled: bool
     keep_seconds: float
-    #: A queue with more bytes than this is not recorded when it is purged.
-    purge_bytes_max: int
+
+    def purge_room(self) -> int:
+        """Return the size of the largest queue whose purge fits into the budget, and onto the disk as it is now."""
+        ...
 
     async def coverage(self) -> dict[int, list[Span]]:
         """Wait briefly until all applied entries are written, and return the log entries that each stream covers."""

@@ -212,7 +212,7 @@ class Config(Struct, frozen=True, kw_only=True):
     ] = ByteCount(256 << 20)
     archive_seconds: Annotated[
         LongSeconds,
-        about("How long the node keeps the messages that have left a queue. 0: no archive, and its files are deleted."),
+        about("How long the node keeps the messages that have left a queue. 0: it archives nothing more."),
     ] = 0.0
     archive_bytes: Annotated[Size, about("Maximum size of the archive's files with finished messages.")] = ByteCount(
         1 << 30

@@ -27,7 +27,8 @@ class ArchiveSettings(ResponseStruct):
     #: false if the node's setting `archive_seconds` is 0. Then nothing is kept, whatever the mode.
     enabled: bool
     keep_seconds: float
-    #: The purge or deletion of a queue with more bytes than this is not recorded, and cannot be undone.
+    #: The purge or deletion of a queue with more bytes than this is not recorded, and cannot be undone. It is
+    #: lower while the disk is nearly full.
     purge_bytes_max: Count
 
 

@@ -180,5 +180,5 @@ async def _undo_sentence(client: AsyncClient, queue: str) -> str:
     if settings.mode != "on":
         return f"This cannot be undone, because the archive of {queue} is set to {settings.mode}."
     if size > settings.purge_bytes_max:
-        return "This cannot be undone, because the queue is too large for the archive."
+        return "This cannot be undone, because the queue is too large for the archive or for the free disk space."
     return f"For {format_duration(settings.keep_seconds)}, raftq queues undelete can undo this."

@@ -54,7 +54,7 @@ class Archive:
         self, data: Path, budget: Budget, free_bytes: Callable[[], int], wall: Callable[[], float] = time.time
     ) -> None:
         """Read the summaries of the files in the data folder."""
-        self._data, self._budget = data, budget
+        self._data, self._budget, self._free_bytes = data, budget, free_bytes
         self.enabled = budget.seconds > 0
         self.keep_seconds = budget.seconds
         self.purge_bytes_max = int(budget.purged_bytes * _PURGE_SHARE)
@@ -237,6 +237,10 @@ class Archive:
                 queues[queue] = messages + summary.messages, size + summary.size
         budget = self._budget
         return ArchiveUsage(self.size(FINISHED), budget.finished_bytes, self.size(PURGED), budget.purged_bytes, queues)
+
+    def purge_room(self) -> int:
+        spare = self._free_bytes() - self._budget.free_bytes_min + self.size(FINISHED) + self.size(PURGED)
+        return min(self.purge_bytes_max, max(int(spare * _PURGE_SHARE), 0))
 
     def size(self, stream: int) -> int:
         return self._store.size(stream)

@@ -40,6 +40,8 @@ async def test_finished_messages_are_listed_shown_and_found(raftq: Raftq, archiv
     assert ("bob" in listed.out, listed.error) == (False, "the archive is complete since the cluster was created\n")
     assert "add --all" in (await raftq("archive", "list", "mails", "--limit", "1")).error
     assert (await raftq("messages", "show", "mails", archived[1])).out.endswith("\nbob@example.org\n")
+    several = await raftq("messages", "show", "mails", *archived, "9-0-9", "--json")
+    assert [job["state"] for job in several.json["jobs"]] == ["acked", "acked", "unknown"]
     for text in ("bob@", archived[1]):
         [hit] = (await raftq("messages", "find", text, "--json")).json["messages"]
         assert (hit["queue"], hit["id"], hit["state"]) == ("mails", archived[1], "acked")

@@ -252,3 +252,22 @@ async def test_a_quarantined_queue_is_refused_at_once(cluster: Cluster, library:
     cluster.apply(Void(1, "queue default/jobs", "KeyError", ""))
     with pytest.raises(Refused, match="lift the quarantine"):
         await library.replay_archived("jobs")
+
+
+async def test_an_undo_does_not_replace_a_message_that_was_sent_after_it_began(
+    cluster: Cluster, library: AsyncClient
+) -> None:
+    await library.enqueue("jobs", [NewMessage(body="old", replace_key="k"), NewMessage(body="other", replace_key="o")])
+    await purge(cluster)
+    assert not (await cluster.client("POST", UNDO, {})).json["enqueued"]
+    await library.enqueue("jobs", [NewMessage(body="new", replace_key="k")])
+    await library.undelete_queue("jobs")
+    assert bodies(cluster) == ["new", "old", "other"]
+    assert [copy.replace_key for copy in live(cluster)] == ["k", None, "o"]
+
+
+async def test_a_purge_is_not_called_undoable_while_the_disk_is_full(cluster: Cluster, library: AsyncClient) -> None:
+    await library.define_queue("jobs", {})
+    assert (await library.archive_settings("jobs")).purge_bytes_max > 0
+    cluster.members[0].free_bytes = 0
+    assert (await library.archive_settings("jobs")).purge_bytes_max == 0
