@@ -43,6 +43,9 @@ RETENTION = "retention"
 #: because such messages are dead-lettered one at a time.
 OVERDUE_COST = 16
 
+#: Table: queue -> lease id. If a lease of the queue with this or a lower id expires, that counts as a release.
+EXCUSED_LEASES = keys.table(b"\xbf", cleanup_order=191)
+
 
 class Expire(QueueCommand, tag=7):
     """Process the timers that are due, up to a limit. The work of one such command is called a step.
@@ -183,6 +186,20 @@ def next_due(state: State) -> tuple[int | None, int | None]:
     return lease_ms, wall_ms if cleanup_ms is None or (wall_ms is not None and wall_ms < cleanup_ms) else cleanup_ms
 
 
+def excuse_open_leases(state: State, queue: QueueRecord) -> None:
+    """Count no failure if one of the queue's current leases expires, because its worker could not ack or extend it.
+
+    This includes leases whose deadline is still ahead: their workers may not try again in time.
+    """
+    if queue.leased:
+        state.txn.put(keys.queue_prefix(EXCUSED_LEASES, queue.number), records.encode(state.cluster.last_lease))
+
+
+def _is_excused(state: State, queue: QueueRecord, lease_id: int) -> bool:
+    value = state.txn.get(keys.queue_prefix(EXCUSED_LEASES, queue.number))
+    return value is not None and lease_id <= records.decode_int(value)
+
+
 def _expire_leases(step: ExpiryStep) -> None:
     state = step.state
     for ms, key in state.deadlines.due(step.meta.lease_ms):
@@ -203,7 +220,7 @@ def _expire_leases(step: ExpiryStep) -> None:
 
 
 def _expire_lease(step: ExpiryStep, queue: QueueRecord, key: bytes, lease: LeaseRecord) -> None:
-    """Requeue the messages of a lease whose deadline has passed, and count a failure for each.
+    """Requeue the messages of a lease whose deadline has passed, and count a failure for each unless it is excused.
 
     They are processed in their order in the lease, until the work budget of the `Expire` command is used up.
     """
@@ -219,8 +236,12 @@ def _expire_lease(step: ExpiryStep, queue: QueueRecord, key: bytes, lease: Lease
     if slots:
         lease_id = keys.lease_of(key)
         ranges = leases.end_slots(state, queue, lease_id, lease, slots)
-        _requeue_expired(step, queue, leases.run_requeue_hooks(state, meta, queue, ranges, lease_id, "expired"))
-        queue.expired += count
+        if _is_excused(state, queue, lease_id):
+            _requeue_released(step, queue, leases.run_requeue_hooks(state, meta, queue, ranges, lease_id, "released"))
+            queue.released += count
+        else:
+            _requeue_expired(step, queue, leases.run_requeue_hooks(state, meta, queue, ranges, lease_id, "expired"))
+            queue.expired += count
         step.result.leases += count
     if expired_slots & ~records.decode_bits(lease.settled):
         state.txn.put(key, records.encode(lease))
@@ -234,6 +255,12 @@ def _expire_lease(step: ExpiryStep, queue: QueueRecord, key: bytes, lease: Lease
     else:
         state.deadlines.remove(lease.deadlines[0][0], key)
         state.txn.delete(key)
+
+
+def _requeue_released(step: ExpiryStep, queue: QueueRecord, ranges: list[MessageRange]) -> None:
+    step.before_change(queue)
+    for message_range in ranges:
+        step.state.waiting.requeue(queue, message_range)
 
 
 def _requeue_expired(step: ExpiryStep, queue: QueueRecord, ranges: list[MessageRange]) -> None:

@@ -55,7 +55,7 @@ BACKUP = str(MADE[-1] / "backup.raftq")
 RESTORED, INTERNAL = "restored", "internal"
 TABLES = {
     RESTORED: [*b"qbcupNOvGQiokBP\x92\xbc"],
-    "lease": [*b"lLJ"],
+    "lease": [*b"lLJ\xbf"],
     "identity": [*b"\x90\x91"],
     "attempts": [*b"RSX6"],
     "progress": [*b"W"],

@@ -304,6 +304,8 @@ class Queue:
     #: If true, the current command wakes long polls as if all ready messages of the queue were new.
     announce_all: bool = False
     is_quarantined: bool = False
+    #: The ids of the leases that were open when a quarantine was last lifted. Their expiry counts as a release.
+    excused_leases: set[int] = field(default_factory=set)
     next_number: int = 1
     messages: list[Message] = field(default_factory=list)
     leases: dict[int, list[Slot]] = field(default_factory=dict)

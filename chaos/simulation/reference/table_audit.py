@@ -30,6 +30,7 @@ from raftq.queues import keys, records
 from raftq.queues.blocks import COMPACTION_VERSION, Block, sparseness
 from raftq.queues.counters import COUNTS, TOTALS
 from raftq.queues.dedup import decode_dedup
+from raftq.queues.expiry import EXCUSED_LEASES
 from raftq.queues.features import tokens
 from raftq.queues.features.archive_options import ARCHIVE_MODE
 from raftq.queues.features.groups import tables
@@ -138,6 +139,8 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     _expect_equal(
         "archive modes without a queue", with_mode - {one.key for one in queues.values()} - {*partitioned}, set()
     )
+    if any(records.decode_int(value) > cluster.last_lease for _, value in _table(txn, EXCUSED_LEASES)):
+        raise_invariant_broken("a lease that has not begun is excused from failing")
     _check_tokens(txn)
     _expect_equal("deadlines", _read_timers(txn, keys.DEADLINE), _expected_lease_timers(txn))
     _expect_equal("timers by wall time", _read_timers(txn, keys.WALL_TIMER), _expected_wall_timers(txn))

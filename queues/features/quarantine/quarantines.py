@@ -6,6 +6,7 @@ No rule of the state machine runs on a quarantined owner, except a purge, a dele
 - Messages that would reach a quarantined queue indirectly go to its *holding queue* instead: dead letters, follow-ups,
   the copies of a publish, and the ticks of schedules. So their sources continue, and nothing is added to tables that
   may be corrupt. The holding queue is an ordinary queue, which the first such message creates.
+- Its leases cannot be acked or extended. So a lease that was open at the lift counts as released if it expires.
 - A purge does not end the quarantine, because the defect need not be in the messages.
 
 Owns the table QUARANTINE and caches all of it in memory.
@@ -20,7 +21,7 @@ import msgspec
 
 from raftq.queues import records
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, ready_effects
-from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, ExpiryStep
+from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, ExpiryStep, excuse_open_leases
 from raftq.queues.features import queue_moves
 from raftq.queues.features.quarantine import owners
 from raftq.queues.features.quarantine.parked_timers import RESTORE, ParkedTimers
@@ -151,11 +152,14 @@ def lift(state: State, _meta: Meta, command: LiftQuarantine) -> tuple[Quarantine
     quarantine = quarantines.by_owner.get(command.owner)
     if quarantine is None:
         return Refused("unknown_quarantine", command.owner), []
-    if (refusal := queue_moves.refuse_lift(state, quarantines.queues_of(command.owner))) is not None:
+    queues = quarantines.queues_of(command.owner)
+    if (refusal := queue_moves.refuse_lift(state, queues)) is not None:
         return refusal, []
-    queue_moves.forget(state, quarantines.queues_of(command.owner))
+    queue_moves.forget(state, queues)
+    for queue in queues:
+        excuse_open_leases(state, queue)
     quarantines.end(command.owner)
-    effects = [effect for queue in quarantines.queues_of(command.owner) for effect in ready_effects(state, queue, 0)]
+    effects = [effect for queue in queues for effect in ready_effects(state, queue, 0)]
     return QuarantineLifted(quarantine), effects
 
 

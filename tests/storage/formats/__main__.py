@@ -597,7 +597,11 @@ class Story:
         await self._pass(1)
 
     async def _quarantined(self) -> None:
-        """A quarantined queue with a parked timer and a holding queue, and a queue whose quarantine was lifted."""
+        """A quarantined queue with a parked timer and a holding queue, and a queue whose quarantine was lifted after
+        a lease had expired.
+        """
+        await self._do(Enqueue("default/mended", [_part("interrupted")]))
+        await self._lease("default/mended", 1, 5_000)
         await self._do(DefineQueue("default/feeder", QueueSettings(dead_letter_queue="default/broken")))
         await self._do(Enqueue("default/feeder", [_part("diverted")]))
         for name in ("broken", "mended"):

@@ -134,6 +134,11 @@ def _expire_lease(model: ModelState, meta: Meta, queue: Queue, lease_id: int, li
     held = [slot for slot in passed if slot.state == "held"]
     for slot in held[:limit]:
         slot.state = "gone"
+        if lease_id in queue.excused_leases:
+            record_attempt(model, meta, queue, slot.message, lease_id, "released")
+            queue.counts["released"] += 1
+            requeue(meta, queue, slot.message, requeue_delay_ms(model, queue, slot.message, 0))
+            continue
         record_attempt(model, meta, queue, slot.message, lease_id, "expired")
         last = is_last_failure(queue, slot.message)
         slot.message.failures += 1

@@ -75,4 +75,5 @@ def _lift(model: ModelState, command: commands.LiftQuarantine) -> Reply:
     for key, queue in model.queues.items():
         if model.owner_of_queue(key) == command.owner:
             queue.is_quarantined, queue.announce_all = False, True
+            queue.excused_leases = set(queue.leases)
     return replies.QuarantineLifted(model.quarantines.pop(command.owner))

@@ -139,6 +139,39 @@ def test_timers_wait_until_the_quarantine_is_lifted(driver: Driver, monkeypatch:
     assert driver.do(c.LiftQuarantine(OWNER)).reason == "unknown_quarantine"
 
 
+@pytest.mark.parametrize("dead_letter_queue", [None, OTHER])
+@pytest.mark.parametrize("quarantine_ms", [99, 1_000], ids=["expires just after the lift", "expires before the lift"])
+def test_a_lease_that_a_quarantine_interrupted_ends_without_a_failure(
+    driver: Driver, dead_letter_queue: str | None, quarantine_ms: int
+) -> None:
+    driver.do(c.DefineQueue(QUEUE, c.QueueSettings(max_failures=1, dead_letter_queue=dead_letter_queue)))
+    driver.enqueue(b"1", b"2")
+    driver.lease(2, 100)
+    quarantine(driver)
+    wait(driver, quarantine_ms)
+    driver.do(c.LiftQuarantine(OWNER))
+    driver.restart()
+    driver.lease_ms += 1
+    assert driver.do(c.Expire()).dead == 0
+    assert driver.effects == [QueueReady(QUEUE, 2)]
+    assert [(found.count, found.failures) for found in driver.lease(2, 100).ranges] == [(2, 0)]
+    driver.lease_ms += 100
+    assert driver.do(c.Expire()).dead == 2, "a lease that began after the lift fails as usual"
+
+
+def test_a_lift_excuses_the_leases_of_all_partitions_and_of_no_other_queue(driver: Driver) -> None:
+    driver.do(c.DefineQueue(QUEUE, c.QueueSettings(max_failures=1)))
+    driver.do(c.DefineQueue(OTHER, c.QueueSettings(max_failures=1), partitions=2))
+    keys = [QUEUE, f"{OTHER}.0", f"{OTHER}.1"]
+    for key in keys:
+        driver.do(c.Enqueue(key, parts()))
+        assert driver.do(c.Lease(key, 1)).ranges
+    quarantine(driver, f"queue {OTHER}")
+    driver.do(c.LiftQuarantine(f"queue {OTHER}"))
+    wait(driver, 3_600_000)
+    assert [driver.info(key).ready for key in keys] == [0, 1, 1]
+
+
 @pytest.mark.parametrize(("command", "stays"), [(c.PurgeQueue(QUEUE), True), (c.DeleteQueue(QUEUE), False)])
 def test_a_purge_keeps_the_quarantine_and_a_deletion_ends_it(driver: Driver, command: Any, stays: bool) -> None:
     driver.enqueue(b"1", delay_ms=100)
