@@ -13,7 +13,7 @@ from raftq.replication.state_machine import Meta
 def change_archive(model: ModelState, meta: Meta, command: SetArchiveMode | ForgetArchive) -> Reply:
     key = command.queue
     if model.version < command.since:
-        return TOO_EARLY
+        return TOO_EARLY if key in model.queues else UNKNOWN_QUEUE
     if is_partition(model, key):
         return Refused("partition")
     if isinstance(command, ForgetArchive):
