@@ -9,7 +9,7 @@ import { live, rateOf } from "./live_state.js";
 const IDLE_AFTER_MS = 10000;
 
 /** Describe whether the cluster still has a quorum while nodes are down. Return false if all voters are reachable. */
-const quorumText = () => {
+const quorumText = (causes) => {
   const voters = live.nodes.filter((node) => node.voter);
   const run = voters.filter((node) => node.reachable).length;
   const needed = Math.floor(voters.length / 2) + 1;
@@ -17,6 +17,7 @@ const quorumText = () => {
   const nodes = `${run} of ${voters.length} nodes ${run === 1 ? "runs" : "run"}`;
   if (run >= needed && !live.leader) return `${nodes}, and elect a leader. `;
   if (run < needed) return `${nodes}. Nothing is enqueued, leased or acked until ${needed} run. You can still look at queues and messages. `;
+  if (causes.some((cause) => cause.type === "halted")) return `${nodes}. `;
   return `${nodes}: everything works, ${run > needed ? `and ${run - needed} more may fail` : "but no other may fail"}. `;
 };
 
@@ -62,7 +63,7 @@ export const statusHeadline = (causes) => {
     h(
       "p",
       { class: "quiet" },
-      quorumText(),
+      quorumText(causes),
       warnings > 0 && `${pluralize(warnings, "deserves", "deserve")} a look. `,
       waiting > 0 && [`${pluralize(waiting, "message waits", "messages wait")} in `, where, " for a worker. "],
       `${speed("enqueued")} in, ${speed("acked")} done, ${compactCount(sum((item) => item.leased))} leased`,
