@@ -138,7 +138,7 @@ class QueueMachine(Machine, StateMachine[View]):
 
     def owner_of_failure(self, command: Command | None) -> str | None:
         owner = blame.owner_of_failure(self._state, command, sys.exception())
-        self._failed_commands.record(owner, command, self._entry)
+        self._failed_commands.record(owner, command, self._state.cluster.index)
         return owner
 
     def is_quarantined(self, owner: str) -> bool:
