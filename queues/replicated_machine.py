@@ -72,12 +72,12 @@ class QueueMachine(Machine, StateMachine[View]):
         self._effects: list[Effect] = []
         self._muted = False
         self._failed_commands = FailedCommands()
-        self._due_commands = DueCommands(self)
         self._lease_backpressure = LeaseBackpressure(self.view)
         self._streaks = self._state.component(FailureStreaks)
         self._hooks.features += (self._streaks,)
         self._timings = self._state.component(JobTimings)
         self._recorder = None if archive is None else Recorder.attach(self._state, archive)
+        self._due_commands = DueCommands(self, self._recorder)
 
     def apply(self, meta: Meta, command: Command, *, asked: bool) -> Any:
         timings, run_times = self._timings, None
@@ -185,11 +185,13 @@ class QueueMachine(Machine, StateMachine[View]):
 #: Minimum interval between two `Expire` commands, because each needs a log entry. It does not apply if the previous
 #: `Expire` reached its limit and left due timers unprocessed.
 EXPIRE_INTERVAL_MS: Final = 20
+#: The work budget of an `Expire` while the archive lags behind a purge. The minimum interval then always applies.
+_SLOW_EXPIRE_UNITS: Final = 100
 
 
 class DueCommands:
-    def __init__(self, machine: Machine) -> None:
-        self._machine = machine
+    def __init__(self, machine: Machine, recorder: Recorder | None) -> None:
+        self._machine, self._recorder = machine, recorder
         self._schedules = TickProposer()
         #: The cluster time at which the last `Expire` was proposed. If a timer was due then and is still due, that
         #: command reached its limit before it got to the timer.
@@ -204,8 +206,9 @@ class DueCommands:
             has_leftover = _is_past(lease_due, self._last_expire.lease_ms) or _is_past(
                 wall_due, self._last_expire.wall_ms
             )
-            if has_leftover or clocks.lease_ms >= from_ms:
-                found.append(Expire())
+            is_slow = self._recorder is not None and self._recorder.needs_slower_cleanup(clocks)
+            if (has_leftover and not is_slow) or clocks.lease_ms >= from_ms:
+                found.append(Expire(_SLOW_EXPIRE_UNITS) if is_slow else Expire())
                 self._last_expire = clocks
             else:
                 lease_due, wall_due = from_ms, None

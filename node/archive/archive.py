@@ -118,6 +118,9 @@ class Archive:
                 else:
                     self._bytes += RECORD_BYTES + (len(record.value) if type(record) is Leftover else 0)
 
+    def is_lagging(self) -> bool:
+        return self._submitted_bytes - self._finished_bytes > _BACKLOG_BYTES_MAX // 8
+
     def lose(self, kind: int) -> None:
         self._lost.add(stream_of(kind))
 

@@ -46,6 +46,7 @@ from raftq.queues.invariants import OBSERVER_BUGS, InvariantBroken
 from raftq.queues.records import MessageRange, QueueRecord, WorkerLeaseRecord
 from raftq.queues.state import State
 from raftq.queues.typing_compat import override
+from raftq.replication.entries import Clocks
 from raftq.replication.state_machine import Meta
 from raftq.requests import ArchiveOutcome
 
@@ -65,6 +66,8 @@ _REMOVALS: Final[dict[str, ArchiveOutcome]] = {
 _BUGS: Final = (*OBSERVER_BUGS, InvariantBroken)
 #: A log entry that finishes more bytes than this makes a gap, because reading them would stall the node.
 _ENTRY_BYTES_MAX: Final = 64 << 20
+#: How far timers may fall behind while the cleanup of a purge is slowed down.
+_TIMER_DELAY_MS: Final = 100
 _CACHED_MAX: Final = 10_000
 #: A deletion of 100,000 queues has at most this many queue numbers whose leftovers are still being removed.
 PURGES_MAX: Final = 200_000
@@ -85,6 +88,9 @@ class Sink(Protocol):
 
     def add(self, after: tuple[int, int], entry: tuple[int, int], found: list[tuple[Series, Record]]) -> None:
         """Take the records of a log entry. `entry` is its (index, wall time), and `after` is the entry before it."""
+
+    def is_lagging(self) -> bool:
+        """Return whether records arrive faster than they are written."""
 
     def lose(self, kind: int) -> None:
         """Note that the entry that was just added lacks records of this kind."""
@@ -228,6 +234,17 @@ class Recorder(Feature):
         self._found.append((series, record))
 
     # Purges and deletions
+
+    def needs_slower_cleanup(self, clocks: Clocks) -> bool:
+        """Return whether the leader should remove leftovers slowly, because their records would outrun its disk.
+
+        The timers of leases and delays share the `Expire` command, and come first.
+        """
+        state = self._state
+        if not self._sink.is_lagging() or state.queues.pending_cleanup.get() is None:
+            return False
+        timers = (state.deadlines.earliest(), clocks.lease_ms), (state.wall_timers.earliest(), clocks.wall_ms)
+        return all(due_ms is None or now_ms - due_ms < _TIMER_DELAY_MS for due_ms, now_ms in timers)
 
     @override
     def before_purge(self, queue: QueueRecord, *, deletes_queue: bool) -> None:

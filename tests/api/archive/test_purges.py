@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from typing import Any
 from unittest.mock import patch
 
@@ -13,6 +14,7 @@ from raftq.queues.commands import Expire, MoveMessages, PurgeQueue
 from raftq.queues.features import queue_moves
 from raftq.queues.features.queue_export import QueueCopy
 from raftq.queues.replicated_machine import QueueMachine
+from raftq.replication.entries import Clocks
 from raftq.replication.state_machine import Meta
 from tests.api.archive.conftest import BUDGET, Cluster
 
@@ -155,3 +157,28 @@ async def test_a_queue_that_a_move_creates_keeps_no_more_than_its_source(cluster
     cluster.apply(MoveMessages(JOBS, "default/rescued"))
     await cluster.settle("ack", await client.lease("rescued"), "rescued")
     assert await cluster.bodies(queue="rescued") == [None]
+
+
+async def test_the_cleanup_of_a_purge_slows_down_for_the_archive_unless_timers_are_late(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftq.node.archive.archive._BACKLOG_BYTES_MAX", 8000)
+    client = await cluster.start()
+    [member], released = cluster.members, threading.Event()
+    await client.enqueue("leased", queue="other")
+    await client.lease("other", lease_seconds=1)
+    await client.enqueue("purged")
+    await client("POST", f"{PATH}/purge")
+
+    def limits(after_ms: int) -> list[int]:
+        now_ms = client.replica.clock_ms + after_ms
+        commands, *_ = member.machine.due(Clocks(now_ms, now_ms), has_room=True)
+        return [command.limit for command in commands]
+
+    assert [limits(0), limits(1)] == [[1000], [1000]]
+    member.archive._writer.submit(released.wait)
+    try:
+        member.archive.flush()
+        assert [limits(2), limits(21), limits(2000)] == [[], [100], [1000]]
+    finally:
+        released.set()
