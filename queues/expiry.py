@@ -44,6 +44,7 @@ RETENTION = "retention"
 OVERDUE_COST = 16
 
 #: Table: queue -> lease id. If a lease of the queue with this or a lower id expires, that counts as a release.
+#: The record stays until the queue is purged or deleted, so that acks need not look for it.
 EXCUSED_LEASES = keys.table(b"\xbf", cleanup_order=191)
 
 

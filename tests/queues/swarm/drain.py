@@ -6,6 +6,7 @@ from collections import Counter
 
 from raftq.queues import commands as c
 from raftq.queues import keys
+from raftq.queues.expiry import EXCUSED_LEASES
 from raftq.queues.features.archive_options import FORGOTTEN
 from raftq.queues.features.batches.batches import BATCH_COUNTERS
 from raftq.queues.features.groups.fair_rotation import ROTATION, TURNS
@@ -17,7 +18,7 @@ from raftq.queues.views.view import QueueInfo
 from tests.queues.swarm.replicas import Replicas
 
 #: Tables that may have records of a queue without messages.
-_OF_EMPTY_QUEUES = {keys.DEDUP_FLOOR, REDRIVE, REDRIVE_HISTORY}
+_OF_EMPTY_QUEUES = {keys.DEDUP_FLOOR, EXCUSED_LEASES, REDRIVE, REDRIVE_HISTORY}
 #: Keys that stay when everything was deleted.
 _PERMANENT = {keys.CLUSTER, BATCH_COUNTERS, ID_SKIP, TOKENS}
 _YEAR_MS = 365 * 86_400_000
