@@ -16,10 +16,11 @@ from raftq import text_files, units
 TIME_FORMS = "tomorrow, 'tomorrow 9:00' or '2026-12-24 18:00' (UTC)"
 
 _DATE_TIME = re.compile(
-    r"(today|tomorrow|\d{4}-\d\d-\d\d)(?:(?: +|T)(\d?\d:\d\d(?::\d\d)?)(?: *(Z|UTC|[+-]\d\d:?\d\d))?)?",
+    r"(yesterday|today|tomorrow|\d{4}-\d\d-\d\d)(?:(?: +|T)(\d?\d:\d\d(?::\d\d)?)(?: *(Z|UTC|[+-]\d\d:?\d\d))?)?",
     re.IGNORECASE | re.ASCII,
 )
-_TIME_OF_DAY = re.compile(r"\s*\d{1,2}:\d\d(:\d\d)?\s*")
+_TIME_OF_DAY = re.compile(r"\s*\d{1,2}:\d\d(:\d\d)?\s*(Z|UTC|[+-]\d\d:?\d\d)?\s*", re.IGNORECASE)
+_DAYS_FROM_TODAY = {"yesterday": -1, "today": 0, "tomorrow": 1}
 
 
 class Number(click.IntRange):
@@ -90,12 +91,12 @@ class DurationOrTime(Duration):
 
 
 class PastTime(click.DateTime):
-    """Click type for a time in the past: 14:00, today 14:00, 2026-12-24 18:00, or a duration before now."""
+    """Click type for a time in the past: 14:00, 14:00+01:00, yesterday 14:00, 2026-12-24, now, or a duration."""
 
     name = "time"
 
     def __init__(self, *, keeps_duration: bool = False) -> None:
-        """With `keeps_duration`, a duration becomes a timedelta, which is the same each time that a command runs."""
+        """With `keeps_duration`, a duration needs a unit, and becomes a timedelta, which is the same in each run."""
         super().__init__()
         self._keeps_duration = keeps_duration
 
@@ -109,13 +110,18 @@ class PastTime(click.DateTime):
         try:
             if _TIME_OF_DAY.fullmatch(value):
                 timestamp = parse_date_time(f"today {value}", now) or now
-                return timestamp if timestamp <= now else timestamp - timedelta(days=1)
+                return now - (now - timestamp) % timedelta(days=1)
             if (named := parse_date_time(value, now)) is not None:
                 return named
-            timestamp = now - timedelta(seconds=units.seconds(value.removesuffix(" ago")))
+            if self._keeps_duration and value.strip().isdecimal():
+                raise ValueError(f"{value!r} could be a time or a duration: add a unit, as in 90s or 2h")
+            seconds = 0 if value.strip().lower() == "now" else units.seconds(value.removesuffix(" ago"))
+            timestamp = now - timedelta(seconds=seconds)
             return now - timestamp if self._keeps_duration else timestamp
         except (ValueError, OverflowError) as error:
-            self.fail(f"{error}; or a time, as 14:00, {TIME_FORMS}", param, ctx)
+            self.fail(
+                f"{error}; or a time, as 14:00 (UTC), 14:00+01:00, 'yesterday 9:00' or '2026-12-24 18:00'", param, ctx
+            )
 
 
 class PeriodEnd(PastTime):
@@ -154,8 +160,8 @@ def parse_date_time(text: str, now: datetime) -> datetime | None:
     if matched is None:
         return None
     day, clock, zone = matched[1].lower(), matched[2] or "0:00", (matched[3] or "Z").upper()
-    if day in ("today", "tomorrow"):
-        day = f"{now.astimezone(UTC) + timedelta(days=day == 'tomorrow'):%Y-%m-%d}"
+    if day in _DAYS_FROM_TODAY:
+        day = f"{now.astimezone(UTC) + timedelta(days=_DAYS_FROM_TODAY[day]):%Y-%m-%d}"
     hours, _, rest = clock.partition(":")
     try:
         return datetime.fromisoformat(f"{day}T{hours:0>2}:{rest}{zone.replace('UTC', 'Z')}")

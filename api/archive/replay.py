@@ -134,7 +134,9 @@ class _Step:
             if end_ms >= run.since_ms and start_ms <= run.until_ms:
                 text = (f"from {runs.time_text(start_ms)} to " if start_ms else "before ") + runs.time_text(end_ms)
                 if not self._request.partial:
-                    raise runs.incomplete(f"The archive may lack messages that left the queue {text}")
+                    raise runs.incomplete(
+                        f"The archive may lack messages that left the queue {text}. Another range may be complete"
+                    )
                 if text not in run.report.details.get("gap", ()):
                     run.report.leave_out("gap", detail=text)
 

@@ -180,5 +180,5 @@ def time_text(wall_ms: int) -> str:
 
 
 def incomplete(detail: str) -> Problem:
-    advice = "Start the nodes that are down, or go on without these messages: --partial (in the API, `partial`)."
+    advice = "If nodes are down, start them. To go on without these messages, add --partial (in the API, `partial`)."
     return Problem("conflict", f"{detail}. {advice}", reason="archive-gap")

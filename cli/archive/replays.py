@@ -40,7 +40,9 @@ def _run_options(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option("--dry-run", is_flag=True, help="Only show how many messages it would enqueue."),
         click.option("--partial", is_flag=True, help="Go on although the archive lacks some of the messages."),
         click.option("--again", is_flag=True, help="Enqueue the messages once more, after the command has finished."),
-        click.option("--messages-per-second", type=Rate(0.01, 1_000_000), help="Enqueue at most this fast."),
+        click.option(
+            "--messages-per-second", type=Rate(0.01, 1_000_000), metavar="NUMBER", help="Enqueue at most this fast."
+        ),
     ):
         command = option(command)
     return command
@@ -80,14 +82,21 @@ def replay(
     interrupted replay, also on another computer, and does nothing after a finished one. The token needs admin, read and
     produce.
     """
+    for name in ("text", "worker"):
+        if options[name] == "":  # often a shell variable that is not set
+            raise click.UsageError(f"--{name} is empty, which would match every message: give a value, or leave it out")
     now = datetime.now(UTC)
     start = now - since if isinstance(since, timedelta) else since
+    if start is not None and start > now:
+        raise click.UsageError(f"--since is in the future: it is {now:%Y-%m-%d %H:%M} UTC")
     until = resolve_period_end(end, start, now) if isinstance(end, time) else end
     if start is not None and until is not None and (now - until if isinstance(until, timedelta) else until) < start:
         raise click.UsageError("--until is before --since: swap them, or add the dates")
     options |= {"since": since, "until": until}
     plan = call_cluster(lambda client: client.replay_archived(queue, dry_run=True, **options))
     period = (f"from {format_utc(plan.since_ms)} " if plan.since_ms else "") + f"until {format_utc(plan.until_ms)}"
+    if plan.since_ms:  # the length reveals a local time that was read as yesterday's time in UTC
+        period += f" ({format_duration((plan.until_ms - plan.since_ms) / 1000)})"
     found = f"{plan.left:,} {' or '.join(options['outcomes'] or ['acked'])} messages that left {queue} {period}"
     if plan.done:
         _report(
@@ -105,7 +114,7 @@ def replay(
             plan,
             lambda client, show: client.replay_archived(queue, counted=plan, on_progress=show, **options),
         )
-        _report(result, f"replayed {result.enqueued:,} messages of {queue}{_earlier_part(plan)}")
+        _report(result, f"replayed {result.enqueued:,} messages of {queue}{_earlier_part(plan)}\nthey left it {period}")
 
 
 @click.command()
@@ -124,6 +133,8 @@ def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
     plan = call_cluster(lambda client: client.undelete_queue(queue, dry_run=True, **options))
     purge = plan.purge
     event = f"the {'purge' if purge.kind == 'purged' else 'deletion'} of {queue} at {format_utc(purge.at_ms)}"
+    if plan.done or not purge.messages:  # the operator probably looks for other messages
+        _name_previous_purge(queue, purge.id)
     if plan.done:
         _report(plan, f"{event} was undone before, with {plan.enqueued:,} messages: to repeat it, add --again")
         return
@@ -139,6 +150,14 @@ def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
     lines = [f"undid {event}: {result.enqueued:,} messages are back{_earlier_part(plan)}"]
     lines += [f"{queue} has its old settings"] if result.defines_queue else []
     _report(result, "\n".join(lines + [f"subscribed {queue} to the topic {topic}" for topic in result.subscribed]))
+
+
+def _name_previous_purge(queue: str, purge_id: int) -> None:
+    purges = call_cluster(lambda client: client.archived_purges(queue)).purges
+    previous = next((purge for purge in purges if purge.id < purge_id and purge.messages), None)
+    if previous is not None:
+        removed = f"{previous.messages:,} messages of {queue} were removed earlier, at {format_utc(previous.at_ms)}"
+        click.echo(f"{removed}: --purge {previous.id} chooses them", err=True)
 
 
 def _run(name: str, plan: P, call: Callable[[AsyncClient, Callable[[RunProgress], None]], Awaitable[P]]) -> P:

@@ -70,9 +70,37 @@ async def test_without_an_archive_the_commands_say_how_to_turn_it_on(raftq: Raft
 async def test_a_replay_asks_first_and_a_relative_time_is_the_same_replay(raftq: Raftq) -> None:
     command = ("archive", "replay", "mails", "--since", "2h ago")
     assert "Enqueue 2 acked messages that left mails from" in (await raftq(*command)).error
-    assert (await raftq(*command, "--yes")).out == "replayed 2 messages of mails\n"
+    assert (await raftq(*command, "--yes")).out.startswith("replayed 2 messages of mails\nthey left it from ")
     assert "add --again" in (await raftq(*command, "--yes")).out
     assert (await raftq("stats", "mails", "--json")).json["ready"] == 2
     assert "undelete can undo this" in (await raftq("queues", "purge", "mails")).error
     await raftq("queues", "set", "mails", "--archive", "no-bodies")
     assert "cannot be undone" in (await raftq("queues", "delete", "mails")).error
+
+
+@pytest.mark.usefixtures("archived")
+async def test_a_replay_refuses_a_selection_that_is_probably_a_mistake(raftq: Raftq) -> None:
+    for option, value, error in (
+        ("--text", "", "would match every message"),
+        ("--worker", "", "would match every message"),
+        ("--since", "1400", "add a unit"),
+        ("--since", "tomorrow 23:00", "in the future"),
+    ):
+        assert error in (await raftq("archive", "replay", "mails", option, value, "--yes")).error
+    assert (await raftq("stats", "mails", "--json")).json["ready"] == 0
+
+
+@pytest.mark.usefixtures("archived")
+async def test_a_replay_until_now_shows_its_length_and_runs_once(raftq: Raftq) -> None:
+    command = ("archive", "replay", "mails", "--since", "23h ago", "--until", "now", "--yes")
+    assert (await raftq(*command)).out.endswith(" (23 h)\n")
+    assert "add --again" in (await raftq(*command)).out
+
+
+@pytest.mark.usefixtures("archived")
+async def test_the_undo_of_an_empty_deletion_names_the_purge_before_it(raftq: Raftq) -> None:
+    await raftq("enqueue", "mails", "a", "b")
+    await raftq("queues", "purge", "mails", "--yes")
+    await raftq("queues", "delete", "mails", "--yes")
+    undo = await raftq("queues", "undelete", "mails", "--dry-run")
+    assert "2 messages of mails were removed earlier" in undo.error

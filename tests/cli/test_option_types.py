@@ -91,9 +91,18 @@ def test_a_time_is_in_utc_unless_it_names_its_offset(text: str, at: str) -> None
     assert parse_date_time(text, now) == datetime.fromisoformat(at)
 
 
-@pytest.mark.parametrize("text", ["14:00", "today 0:00", "2026-01-01", "2h", "90 min ago"])
+@pytest.mark.parametrize("text", ["14:00", "today 0:00", "2026-01-01", "2h", "90 min ago", "yesterday 23:59", "now"])
 def test_a_time_that_has_passed(text: str) -> None:
     assert datetime.now(UTC) - timedelta(days=1000) < PastTime().convert(text, None, None) <= datetime.now(UTC)
+
+
+@pytest.mark.parametrize(
+    ("text", "utc"), [("7:00Z", "07:00"), ("07:00 UTC", "07:00"), ("0:30+14:00", "10:30"), ("23:30-12:00", "11:30")]
+)
+def test_a_time_of_day_with_an_offset_is_in_the_last_24_hours(text: str, utc: str) -> None:
+    before = datetime.now(UTC)
+    assert before - timedelta(days=1) < PastTime().convert(text, None, None) <= datetime.now(UTC)
+    assert f"{PeriodEnd().convert(text, None, None):%H:%M %Z}" == f"{utc} UTC"
 
 
 def test_a_duration_may_be_given_by_the_time_when_it_ends() -> None:
