@@ -12,8 +12,10 @@ import asyncio
 import gc
 import http.client
 import socket
+import tempfile
 import threading
 from collections.abc import Callable, Coroutine, Iterator
+from pathlib import Path
 from time import thread_time
 from typing import Any, NamedTuple, TypeVar, cast
 
@@ -27,12 +29,15 @@ from raftq.api.monitoring import diagnosis_routes, metrics
 from raftq.api.request.routing import Route
 from raftq.api.route_table import ROUTES
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
+from raftq.node.archive.archive import Archive
+from raftq.node.archive.store import Budget
 from raftq.queues import commands
 from raftq.queues.commands import VERSION_MAX, Enqueue, EnqueuePart, Grant, QueueSettings
 from raftq.queues.machine import Machine
 from raftq.queues.message_format import pack, pack_message
+from raftq.queues.replicated_machine import QueueMachine
 from raftq.replication import state_machine
-from raftq.replication.commands import SetVersion
+from raftq.replication.commands import SetVersion, Void
 from raftq.storage.database import Database
 from raftq.storage.write_overlay import Overlay
 from tests.api.fake_node import LocalNode, LocalReplica
@@ -101,12 +106,13 @@ class Tables(NamedTuple):
 
 class Held(NamedTuple):
     """Content of the requests: ids of ready messages of the queue `jobs`, receipts of leased ones, the body of new
-    messages, and their number in one request."""
+    messages, their number in one request, and the wall time."""
 
     ids: list[str]
     receipts: list[str]
     body: msgspec.Raw
     batch: int
+    now_ms: int
 
 
 @pytest.fixture(scope="module")
@@ -212,6 +218,7 @@ def large(apart: Apart, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ta
 QUERIES = {
     "/v1/queues": "limit=500&stats=true",
     "/v1/queues/{queue}/messages": "limit=500&state=any&text=" + TEXT,
+    "/v1/queues/{queue}/archive/messages": "limit=500&text=" + TEXT,
     "/v1/messages": "limit=500&text=" + TEXT,
     "/v1/queues/{queue}/groups": "limit=500",
     "/v1/queues/{queue}/history": "range=86400",
@@ -238,6 +245,16 @@ def body_of(route: Route, held: Held) -> dict[str, Any]:
             return {"receipts": held.receipts}
         case _, "/leases/end":
             return {"worker": "w0"}
+        case _, "/move":
+            return {"to": "q00000"}
+        case _, "/archive":
+            return {"mode": "off"}
+        case _, "/archive/replay":
+            return {"outcomes": ["purged"], "partial": True}
+        case _, "/archive/undo":
+            return {"at_ms": held.now_ms, "partial": True}
+        case _, "/cluster/void":
+            return {"index": 1}
         case _, "/lease":
             return {"max": 20}
         case _, "/transactions":
@@ -266,6 +283,8 @@ def _path(route: Route, held: Held) -> str:
         "schedule": "s001",
         "batch": "b000",
         "node": "n1",
+        "kind": "queue",
+        "name": "jobs",
         "id": f"{0:012x}" if "tokens" in path else held.ids[0],
         "receipt": held.receipts[0],
         "asset": asset,
@@ -294,22 +313,49 @@ async def _held(node: LocalNode, body: bytes) -> Held:
     ids = [identifiers.message_id(number, one.priority, one.number) for one in found]
     leased = replica.apply(commands.LeaseBy("default/jobs", len(ids) // 2, 3_600_000, worker="w0")).reply
     receipts = [f"{identifiers.receipt_prefix(leased, commands.VERSION_MAX)}.{slot}" for slot in range(len(ids) // 2)]
-    return Held(ids[len(ids) // 2 :], receipts, msgspec.Raw(body), 1 if is_large else 20)
+    return Held(ids[len(ids) // 2 :], receipts, msgspec.Raw(body), 1 if is_large else 20, replica.clock_ms)
+
+
+async def _prepare(node: LocalNode, route: Route, folder: Path) -> Archive | None:
+    """Quarantine the queue `jobs`, or purge it into an archive, if the route needs that. Return the archive."""
+    replica = node.replica
+    if route.pattern.endswith("/move") or "/quarantines" in route.pattern:
+        replica.apply(Void(1, "queue default/jobs", "KeyError", "leases.py:1"))
+    if "/archive/" not in route.pattern:
+        return None
+    budget = Budget(86_400, 1 << 30, 1 << 30, 1 << 20)
+    archive = node.api.shared.archive = Archive(folder, budget, lambda: 1 << 40, lambda: replica.clock_ms / 1000)
+    replica.machine = QueueMachine(replica.machine._state.txn, archive=archive)
+    replica.apply(commands.PurgeQueue("default/jobs"))
+    while replica.apply(commands.Expire()).reply.more:
+        if (written := archive.flush()) is not None:
+            await asyncio.wrap_future(written)
+    await archive.coverage()
+    return archive
 
 
 def _longest(apart: Apart, tables: Tables, route: Route, body: bytes) -> float:
     """Return the CPU time in milliseconds of the longest loop iteration while a new node serves the request."""
-    node = apart.run(_started(tables))
+    node, folder, archive = apart.run(_started(tables)), tempfile.TemporaryDirectory(), None
     try:
         held = apart.run(_held(node, body))
+        archive = apart.run(_prepare(node, route, Path(folder.name)))
         given = None if route.request_schema is None else msgspec.json.encode(body_of(route, held))
         headers = {"Content-Type": "application/json"} if given else {}
         status, told = _ask(apart, node, route.method, _path(route, held), given, headers)
         # that route is refused on a node that requires no tokens
         assert status < 400 or route.pattern == "/v1/token/aws", told
-        return apart.loop.longest_ms
+        longest_ms = apart.loop.longest_ms
+        while route.pattern.endswith("/undo") and not msgspec.json.decode(told)["enqueued"]:  # the first steps prepare
+            status, told = _ask(apart, node, route.method, _path(route, held), given, headers)
+            assert (status, b'"done":true' in told and b'"enqueued":0' in told) == (200, False), told
+            longest_ms = max(longest_ms, apart.loop.longest_ms)
+        return longest_ms
     finally:
         apart.run(node.api.stop())
+        if archive is not None:
+            apart.run(archive.close())
+        folder.cleanup()
 
 
 def _ask(

@@ -429,7 +429,7 @@ async def test_a_silent_worker_blocks_the_group_of_its_message(client: Client) -
 @pytest.mark.parametrize(
     ("away_seconds", "found"),
     [
-        (None, ["silent-worker stuck", "no-consumer stuck"]),
+        (None, ["no-consumer stuck", "silent-worker stuck"]),
         (10.0, []),
         (300.0, ["silent-worker stuck"]),
     ],

@@ -27,6 +27,7 @@ each_route = pytest.mark.parametrize("route", ROUTES, ids=lambda route: f"{route
 BODIES: dict[str, Any] = {
     "PUT /v1/schedules/{schedule}": {"queue": "jobs", "interval_seconds": 5, "message": {"body": 1}},
     "POST /v1/queues/{queue}/messages": {"body": 1},
+    "POST /v1/queues/{queue}/move": {"to": "target"},
     "POST /v1/topics/{topic}/messages": {"body": 1},
     "POST /v1/transactions": {"operations": [{"enqueue": {"queue": "jobs", "messages": [{"body": 1}]}}]},
     "POST /v1/tokens": {"name": "t", "grants": [{"scope": "admin", "names": "*"}]},
@@ -36,6 +37,11 @@ BESIDE = {
     "PUT /v1/topics/{topic}/subscriptions/{queue}": ["produce:jobs"],
     "PUT /v1/schedules/{schedule}": ["produce:jobs"],
     "POST /v1/transactions": ["produce:jobs"],
+    "GET /v1/queues/{queue}/archive/messages": ["read:jobs"],
+    "GET /v1/queues/{queue}/archive/purges": ["read:jobs"],
+    "POST /v1/queues/{queue}/archive/replay": ["read:jobs", "produce:jobs"],
+    "POST /v1/queues/{queue}/archive/undo": ["read:jobs", "produce:jobs"],
+    "POST /v1/queues/{queue}/move": ["admin:target", "produce:target"],
 }
 #: Permission -> (grants that are sufficient, their namespace), for the name `jobs`.
 ENOUGH: dict[Permission, tuple[tuple[str, ...], str]] = {

@@ -7,9 +7,10 @@ from typing import Any, NoReturn
 import pytest
 
 from raftq.api.route_table import ROUTES
-from raftq.queues.commands import VERSION_MAX
+from raftq.queues.commands import VERSION_MAX, SaveReplayState
 from raftq.replication.commands import SetVersion, Void
 from raftq.replication.replica import NotLeader, Overloaded, ReplicaError, Stopping
+from tests.api.archive.conftest import Cluster, cluster  # noqa: F401 - a fixture
 from tests.api.conftest import Client
 
 QUEUE = "/v1/queues/{queue}"
@@ -32,6 +33,9 @@ BODIES: dict[str, Any] = {
     f"DELETE {QUEUE}/redrive": None,
     f"POST {QUEUE}/move": {"to": "other"},
     f"POST {QUEUE}/purge": {},
+    f"PUT {QUEUE}/archive": {"mode": "off"},
+    f"POST {QUEUE}/archive/forget": {},
+    "DELETE /v1/quarantines/{kind}/{name}": None,
     f"POST {QUEUE}/pause": {},
     f"POST {QUEUE}/resume": {},
     f"POST {QUEUE}/lease": {"max": 9},
@@ -62,12 +66,28 @@ BODIES: dict[str, Any] = {
     "POST /q/{queue}/take": None,
     "POST /q/{queue}/ack/{receipt}": None,
 }
-#: Routes that change the members or the leader, by other means than commands.
-OF_MEMBERS = {"POST /v1/cluster/leader", "POST /v1/cluster/nodes", "DELETE /v1/cluster/nodes/{node}"}
+#: Routes that commit several commands in one request, and have a test of their own.
+FROM_ARCHIVE = (f"POST {QUEUE}/archive/replay", f"POST {QUEUE}/archive/undo")
+#: Routes that act on the cluster itself, by other means than commands of the state machine.
+OF_CLUSTER = {
+    "POST /v1/cluster/leader",
+    "POST /v1/cluster/nodes",
+    "DELETE /v1/cluster/nodes/{node}",
+    "POST /v1/cluster/verify",
+    "POST /v1/cluster/void",
+}
+EACH_ERROR = pytest.mark.parametrize(
+    "error", [NotLeader(None), Stopping(), Overloaded()], ids=lambda error: type(error).__name__
+)
 
 
-def fail_after_commit(client: Client, monkeypatch: pytest.MonkeyPatch, error: ReplicaError) -> None:
-    """Once a command is committed, make every call of the replica raise `error`, as on a node that is shutting down."""
+def fail_after_commit(
+    client: Client, monkeypatch: pytest.MonkeyPatch, error: ReplicaError, ignored: tuple[type, ...] = ()
+) -> None:
+    """Once a command is committed, make every call of the replica raise `error`, as on a node that is shutting down.
+
+    Commands of the `ignored` types do not count.
+    """
     replica = client.replica
     apply = replica.apply
 
@@ -76,8 +96,9 @@ def fail_after_commit(client: Client, monkeypatch: pytest.MonkeyPatch, error: Re
 
     def apply_last(command: Any) -> Any:
         committed = apply(command)
-        for name in ("propose", "read", "stale"):
-            monkeypatch.setattr(replica, name, fail)
+        if not isinstance(command, ignored):
+            for name in ("propose", "read", "stale"):
+                monkeypatch.setattr(replica, name, fail)
         return committed
 
     monkeypatch.setattr(replica, "apply", apply_last)
@@ -94,10 +115,10 @@ def filled(given: Any, values: dict[str, str]) -> Any:
 
 def test_all_routes_that_commit_commands_are_tested() -> None:
     changing = {f"{route.method} {route.pattern}" for route in ROUTES if route.method not in ("GET", "HEAD")}
-    assert changing - OF_MEMBERS - {"POST /dashboard/arrival"} == BODIES.keys()
+    assert changing - OF_CLUSTER - {"POST /dashboard/arrival"} == {*BODIES, *FROM_ARCHIVE}
 
 
-@pytest.mark.parametrize("error", [NotLeader(None), Stopping(), Overloaded()], ids=lambda error: type(error).__name__)
+@EACH_ERROR
 @pytest.mark.parametrize("route", BODIES)
 async def test_an_error_after_a_commit_never_says_that_nothing_was_applied(
     client: Client, monkeypatch: pytest.MonkeyPatch, route: str, error: ReplicaError
@@ -114,7 +135,8 @@ async def test_an_error_after_a_commit_never_says_that_nothing_was_applied(
         await client("PUT", "/v1/schedules/jobs", BODIES[f"PUT {SCHEDULE}"])
     if route == f"DELETE {QUEUE}/redrive":
         await client("POST", "/v1/queues/jobs/redrive", {"to": "other"})
-    if route.endswith("/move"):
+    if route.endswith("/move") or "/quarantines/" in route:
+        values |= {"{kind}": "queue", "{name}": "jobs"}
         client.replica.apply(Void(1, "queue default/jobs", "KeyError", "leases.py:1"))
     if route.endswith("/close"):
         await client("PUT", "/v1/batches/jobs")
@@ -128,6 +150,29 @@ async def test_an_error_after_a_commit_never_says_that_nothing_was_applied(
     fail_after_commit(client, monkeypatch, error)
     reply = await client(method, path, filled(BODIES[route], values))
     assert client.replica.index == before + 1, reply
+    assert reply.status < 300 or reply.json["applied"] == "unknown", reply
+
+
+@EACH_ERROR
+@pytest.mark.parametrize("route", FROM_ARCHIVE)
+async def test_an_error_after_archived_messages_were_enqueued_never_says_that_nothing_was_applied(
+    cluster: Cluster,  # noqa: F811 - a fixture
+    monkeypatch: pytest.MonkeyPatch,
+    route: str,
+    error: ReplicaError,
+) -> None:
+    client = await cluster.start()
+    await cluster.run_jobs("acked")
+    await client.enqueue("purged")
+    await client("POST", "/v1/queues/jobs/purge", {})
+    cluster.expire()
+    view = client.replica.stale
+    fail_after_commit(client, monkeypatch, error, ignored=(SaveReplayState,))
+    while True:
+        reply = await client("POST", route.split()[1].format(queue="jobs"), {})
+        if view().message_count("default/jobs"):
+            break
+        assert (reply.status, reply.json.get("done")) == (200, False), reply
     assert reply.status < 300 or reply.json["applied"] == "unknown", reply
 
 
