@@ -32,6 +32,8 @@ from raftq.requests import ArchiveMode, ArchiveOutcome
 OUTCOMES: Final = get_args(ArchiveOutcome)
 #: Upper bound of the times and log indexes in a query.
 _NUMBER_MAX: Final = 1 << 60
+#: The highest value that a request may give for each numeric parameter, as in the OpenAPI document.
+_PARAMETER_MAX: Final = {"since_ms": 10**13, "until_ms": 10**13, "until_index": 10**15}
 _OVERVIEW_QUEUES_MAX: Final = 10_000
 
 
@@ -114,8 +116,8 @@ def _is_number(text: str) -> bool:
 
 def _number(ctx: RequestContext, name: str, default: int) -> int:
     text = ctx.query.get(name)
-    if text is not None and not _is_number(text):
-        raise problems.invalid(f"query.{name}", "give a whole number of at most 18 digits")
+    if text is not None and not (_is_number(text) and int(text) <= _PARAMETER_MAX[name]):
+        raise problems.invalid(f"query.{name}", f"give a whole number from 0 to {_PARAMETER_MAX[name]:,}")
     return default if text is None else int(text)
 
 

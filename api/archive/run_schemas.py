@@ -10,6 +10,7 @@ from msgspec import Meta
 from raftq.api.archive.schemas import ArchivedPurge
 from raftq.api.http.request_schemas import NUMBER_MAX, MessageId, Schema
 from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
+from raftq.api.request.search_text import TEXT_CHARACTERS_MAX
 from raftq.requests import RETENTION_SECONDS_MAX, ArchiveOutcome
 
 _Number = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
@@ -38,7 +39,7 @@ class ReplayRequest(RunRequest, kw_only=True):
     #: The default is only `acked`.
     outcomes: Annotated[list[ArchiveOutcome], Meta(max_length=20)] = []
     worker: Annotated[str, Meta(max_length=128)] | None = None
-    text: str | None = None
+    text: Annotated[str, Meta(max_length=TEXT_CHARACTERS_MAX)] | None = None
     id: MessageId | None = None
     #: The `as_of` of a dry run, so that the replay takes exactly the messages that were counted.
     as_of: _Token | None = None

@@ -448,7 +448,7 @@ class VoidRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     #: The log entry at which the cluster has halted: `halt.index` of GET /v1/cluster.
     index: Annotated[int, msgspec.Meta(ge=1, le=1 << 53)]
     #: The nodes that have not promised to skip the entry. They are removed from the cluster.
-    without: Annotated[list[str], msgspec.Meta(max_length=100)] = []
+    without: Annotated[list[Name], msgspec.Meta(max_length=100)] = []
 
 
 class TransferRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):

@@ -21,6 +21,10 @@ BEYOND_SCHEMAS = (
     "dead_letter_queue: name another queue",
     "to: must be another queue",
     "to: there is no queue",
+    "to: partitions add up to",
+    "until_ms: is before ",
+    "give each end of the range as a time or as a duration",
+    "queue: is a partition",
     "query.queues: is true with prefix",
     "backoff.max_seconds: is at least initial_seconds",
     "bytes of text",  # ids are limited in bytes, lengths in schemas are characters

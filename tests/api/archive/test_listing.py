@@ -188,7 +188,8 @@ async def test_reading_needs_admin_and_read(cluster: Cluster, grants: list[str],
 
 async def test_bad_parameters_are_named(cluster: Cluster) -> None:
     client = await cluster.start()
-    for query in ("outcome=done", "order=up", "id=x", "cursor=1", "since_ms=-1", "until_ms=1&since_ms=2", "limit=0"):
+    numbers = "since_ms=-1", "until_ms=1&since_ms=2", "limit=0", f"until_ms={10**13 + 1}", f"until_index={10**15 + 1}"
+    for query in ("outcome=done", "order=up", "id=x", "cursor=1", *numbers):
         reply = await client("GET", f"{ARCHIVE}/messages?{query}")
         assert (reply.status, f"query.{query.partition('=')[0]}" in reply.data.decode()) == (422, True)
 

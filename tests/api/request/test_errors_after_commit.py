@@ -167,6 +167,7 @@ async def test_an_error_after_archived_messages_were_enqueued_never_says_that_no
     await client("POST", "/v1/queues/jobs/purge", {})
     cluster.expire()
     view = client.replica.stale
+    monkeypatch.setattr("raftq.api.request.leader_retries.LEADER_WAIT_SECONDS", 0.0)
     fail_after_commit(client, monkeypatch, error, ignored=(SaveReplayState,))
     while True:
         reply = await client("POST", route.split()[1].format(queue="jobs"), {})
