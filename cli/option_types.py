@@ -42,6 +42,9 @@ class Number(click.IntRange):
 class Rate(click.FloatRange):
     """Click type for a rate in messages per second, which may have decimals."""
 
+    def get_metavar(self, param: click.Parameter, ctx: click.Context) -> str:  # noqa: ARG002
+        return "NUMBER"
+
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         try:
             return float(super().convert(units.number(value), param, ctx))
