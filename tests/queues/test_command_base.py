@@ -72,5 +72,6 @@ def test_a_transaction_refuses_an_operation_of_a_later_version(driver: Driver, m
 
 
 def test_a_command_that_released_versions_do_not_have_says_from_which_version_on_it_exists() -> None:
-    """0.2.0 has machine version 6, and the tags up to 31."""
-    assert [kind for kind, tag in commands.TAGS.items() if tag > 31 and kind.since <= 6] == []
+    """0.2.0 has machine version 6, and the tags up to 31. The engine checks the version for its own commands."""
+    newer = [kind for kind, tag in commands.TAGS.items() if tag > 31 and issubclass(kind, QueueCommand)]
+    assert [kind for kind in newer if kind.since <= 6] == []

@@ -5,6 +5,7 @@ Calls do not depend on the speed of the machine. They differ from time by less t
 
 from __future__ import annotations
 
+import gc
 import sys
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -92,12 +93,14 @@ def work(driver: Driver, command: Command) -> int:
 
     meta = driver.next_meta()
     before = sys.getprofile()
+    gc.disable()  # a collection calls finalizers and callbacks, which would be counted
     sys.setprofile(called)
     try:
         reply, _ = driver.machine.run(meta, command)
         driver.machine.end_entry(meta)
     finally:
         sys.setprofile(before)
+        gc.enable()
     assert not isinstance(reply, Refused), reply
     return calls
 

@@ -669,16 +669,16 @@ async def test_the_acknowledged_index_of_a_node_is_known_after_a_restart(tmp_pat
 async def test_close_waits_for_a_running_digest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A thread that reads a closed memory map would end the process."""
     begun, ended = threading.Event(), threading.Event()
-    hashing = digest.TablesState.digest
+    hashing = digest.TablesState.step
 
-    def slowly(state: digest.TablesState) -> str:
+    def slowly(state: digest.TablesState, chunks: int) -> str | None:
         begun.set()
         time.sleep(0.05)
-        found = hashing(state)
+        found = hashing(state, chunks)
         ended.set()
         return found
 
-    monkeypatch.setattr(digest.TablesState, "digest", slowly)
+    monkeypatch.setattr(digest.TablesState, "step", slowly)
     async with replicas(tmp_path, size=1) as cluster:
         leader = await cluster.leader()
         asked = asyncio.create_task(leader.digest(within=0.0))
