@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -159,8 +160,7 @@ def test_a_command_replays_what_was_asked_for() -> None:
 def test_many_seeds_are_counted_with_the_branches_that_they_met() -> None:
     out = in_a_process("--seeds", "2", "--jobs", "2", "--coverage")
     assert "2 seeds in" in out
-    assert "did not run: " in out
-    assert "raft:" in out
+    assert re.search(r"did not run: \d+\n +\w+:\d+ \w+", out), out
 
 
 def test_an_interrupted_command_reports_the_runs_so_far() -> None:
