@@ -27,8 +27,9 @@ _INDEXES_MAX = 16
 #: Maximum number of open read transactions that wait to be hashed, one for each requested digest. If there are more,
 #: the oldest request is dropped.
 _WAITING_MAX = 4
-#: A throttled digest pauses this many times as long as its last step took, within the two limits.
-_PAUSE_FACTOR, _PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX = 3, 0.002, 0.01
+#: A throttled digest pauses this many times as long as its last step took, within the two limits. A step takes longer
+#: on a busy node, so the digest slows down there.
+_PAUSE_FACTOR, _PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX = 9, 0.002, 0.1
 #: Number of chunks in one step of a digest that is not throttled.
 _FAST_CHUNKS = 32
 #: The throttle ends when this much disk space was used up during a digest.
