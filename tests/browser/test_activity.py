@@ -28,7 +28,7 @@ def test_the_activity_says_who_deleted_a_queue(page: Any, url: str, client: Clie
         row.get_by_role("cell").all_inner_texts() for row in page.get_by_role("row").filter(has_text="127.0.0.1").all()
     ]
     assert [(who, did, changes) for _, who, did, _, changes in rows] == [
-        ("127.0.0.1", "deleted", "messages: 1"),
+        ("127.0.0.1", "deleted", "messages: 1 Undo"),
         ("127.0.0.1", "paused", "paused: true"),
     ]
     page.get_by_role("link", name="short-lived").click()
