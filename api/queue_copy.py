@@ -1,4 +1,4 @@
-"""What `raftq restore --queue` and the undo of a purge share: how an exported queue (a `QueueCopy`) becomes ordinary
+"""Shared code of `raftq restore --queue` and undo: the conversion of an exported queue (a `QueueCopy`) into ordinary
 API requests, and the report of what these requests cannot recreate.
 
 The restore sends the requests with the client library. The undo runs on a node, and passes them to the route handlers.

@@ -1,4 +1,4 @@
-"""What the archive costs a cluster in throughput, and how the time to list its latest page depends on its size."""
+"""Benchmarks of the archive: its cost in throughput, and the time to list its latest page at two sizes."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ MESSAGES: Final[dict[Alarm, tuple[str, ...]]] = {
     "damage": ("is damaged", "are damaged", "was found damaged"),
     "re-seed": ("re-seeding a node", "this node copies the data again"),
 }
-#: What damage on one node's disk may cause. It never causes a void, because the other nodes apply the entry.
+#: Alarms that damage on one node's disk may raise. It never causes a void, because the other nodes apply the entry.
 OF_DAMAGE: Final[tuple[Alarm, ...]] = ("exception", "halt", "reply mismatch", "digest mismatch", "damage", "re-seed")
 
 

@@ -1,4 +1,4 @@
-"""What a replay and an undo share: a run that enqueues archived messages page by page, one page for each request.
+"""Shared code of replay and undo: a run that enqueues archived messages page by page, one page for each request.
 
 The state of a run is replicated, so any node can take the next step, and the client needs to remember nothing. A step
 first saves the bounds of its page, then enqueues the page with a request id made of that state's number, and then saves
