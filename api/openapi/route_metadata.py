@@ -229,6 +229,7 @@ PROBLEMS: Final[dict[str, tuple[str, ...]]] = {
     "GET /v1/messages": ("overloaded",),
     "GET /v1/queues/{queue}/reasons": ("conflict", "overloaded"),
     "GET /v1/queues/{queue}/groups": ("conflict",),
+    "GET /v1/queues/{queue}/history": ("conflict",),
     "GET /v1/queues/{queue}/messages/{id}": ("overloaded", "conflict"),
     "GET /v1/queues/{queue}/redrive": ("unknown-redrive", "conflict"),
     "DELETE /v1/queues/{queue}/redrive": ("unknown-redrive",),
