@@ -9,7 +9,7 @@ from typing import Annotated, Final
 from raftq.bench import cluster, request_scripts
 from raftq.bench.cluster import Cluster, Measurement
 from raftq.bench.connection import BenchmarkError, Connection
-from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
+from raftq.bench.report import BenchmarkResult, Row, Table, describe_rounds, print_progress, with_range
 from raftq.bench.system_stats import median
 from raftq.bench.thresholds import at_least, at_most
 
@@ -43,12 +43,12 @@ def run_cost(
     rows: list[Row] = []
     thresholds = []
     for name in SCENARIOS:
-        without, with_archive = (median(item.load.rate for item in found[name, keep]) for keep in ("0", "1d"))
-        cpu_us = [median(item.cpu_us for item in found[name, keep]) for keep in ("0", "1d")]
-        rows.append((name, f"{without:,.0f}", f"{with_archive:,.0f}", *cpu_us))
-        thresholds.append(at_least(name, with_archive / without, 0.9, "of the rate without the archive"))
-    head = ("enqueue, lease, ack", "messages / s without", "with the archive", "CPU us / message without", "with it")
-    return BenchmarkResult((Table(head, rows), "Each value is the median of the rounds, for three nodes."), thresholds)
+        pairs = list(zip(found[name, "0"], found[name, "1d"], strict=True))
+        rates = [on.load.rate / off.load.rate for off, on in pairs]
+        rows.append((name, with_range(rates), with_range(on.cpu_us / off.cpu_us for off, on in pairs)))
+        thresholds.append(at_least(name, median(rates), 0.9, "of the rate without the archive"))
+    head = ("enqueue, lease and ack", "throughput with / without the archive", "CPU time with / without the archive")
+    return BenchmarkResult((Table(head, rows), describe_rounds(rounds)), thresholds)
 
 
 def run_listing(folder: Path, *, messages: Annotated[int, "in the larger archive"] = 4_000_000) -> BenchmarkResult:
@@ -71,7 +71,11 @@ def run_listing(folder: Path, *, messages: Annotated[int, "in the larger archive
         for column, name in ((1, "busy"), (2, "quiet"))
     ]
     table = Table(("archived messages", "busy queue, ms", "quiet queue, ms"), rows)
-    return BenchmarkResult((table, "Each value is the median time to get the latest 50 messages."), thresholds)
+    text = (
+        f"Each value is the median time of {_REQUESTS} requests for the latest 50 messages of a queue. The messages of "
+        "the quiet queue are the oldest in the archive."
+    )
+    return BenchmarkResult((table, text), thresholds)
 
 
 def _archived(nodes: Cluster) -> int:

@@ -15,14 +15,14 @@ import shutil
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
 from raftq.bench import cluster, system_stats
 from raftq.bench.connection import BenchmarkError
-from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
+from raftq.bench.report import BenchmarkResult, Row, Table, describe_rounds, print_progress, with_range
 from raftq.bench.thresholds import at_least
 from raftq.free_ports import free_port_range
 
@@ -69,7 +69,7 @@ SCENARIOS: Final = (
     Scenario("32 connections, 1 in flight each", ("-connections=32",), 1.25),
     Scenario("256 connections, 1 in flight each", ("-connections=256",), 1.25),
     Scenario("1 connection, 256 in flight", ("-kind=stream",), 2.5),
-    Scenario("8 connections, batches of 100", ("-kind=batch", "-connections=8"), 4.0),
+    Scenario("8 connections, 100 messages per request", ("-kind=batch", "-connections=8"), 4.0),
     Scenario("enqueue, deliver, ack, in bulk", ("-kind=cycle",), 6.0),
 )
 
@@ -267,42 +267,34 @@ def build_result(
     `versions` has the versions of RabbitMQ and NATS.
     """
 
-    def figures(name: str) -> list[Row]:
-        """Return one table row per scenario, with each system's median of the value `name`."""
-        return [
-            (scenario, *(system_stats.median(one[name] for one in by_system[system]) for system in SYSTEMS))
-            for scenario, by_system in results.items()
-        ]
+    def ratios(scenario: str, name: str) -> list[list[float]]:
+        """Return, for RabbitMQ and for NATS, raftq's value `name` divided by that system's value in each round."""
+        own, *others = (results[scenario][system] for system in SYSTEMS)
+        return [[ours[name] / theirs[name] for ours, theirs in zip(own, other, strict=True)] for other in others]
 
-    ratios = [
-        [
-            system_stats.median(
-                own["rate"] / one["rate"] for own, one in zip(by_system["raftq"], by_system[other], strict=True)
-            )
-            for other in SYSTEMS[1:]
-        ]
-        for by_system in results.values()
-    ]
-    rates = [
-        (*row, *(f"{one:.2f}" for one in row_ratios)) for row, row_ratios in zip(figures("rate"), ratios, strict=True)
-    ]
+    def table(title: str, name: str, scenarios: Iterable[str]) -> Table:
+        rows: list[Row] = [(scenario, *map(with_range, ratios(scenario, name))) for scenario in scenarios]
+        return Table((title, "raftq / RabbitMQ", "raftq / NATS"), rows)
+
     thresholds = [
-        at_least(f"{scenario.name}: to the faster one", min(row_ratios), scenario.ratio_min, "of its rate")
-        for scenario, row_ratios in zip(SCENARIOS, ratios, strict=True)
+        at_least(
+            f"{name}: to the faster one", min(map(system_stats.median, ratios(name, "rate"))), least, "of its rate"
+        )
+        for name, _, least in SCENARIOS
     ]
+    own_memory, rabbitmq_memory, nats_memory = (system_stats.median(idle[system]) for system in SYSTEMS)
     parts = (
-        Table(("messages a second", *SYSTEMS, *(f"raftq / {other}" for other in SYSTEMS[1:])), rates),
-        Table(("median latency, ms", *SYSTEMS), [row for row in figures("p50_ms") if "1 in flight" in str(row[0])]),
-        Table(("CPU seconds for 10,000 messages", *SYSTEMS), figures("cpu_seconds")),
-        Table(
-            ("memory of three nodes, MiB", *SYSTEMS),
-            [("idle", *(system_stats.median(idle[system]) / system_stats.MIB for system in SYSTEMS))],
-        ),
-        "Three nodes each, on one machine with the load; one system runs at a time. Medians of "
-        f"{rounds} rounds of {seconds:g} s; a ratio is the median of those of each round. Each answer is synced on a "
-        "majority of the nodes. raftq is asked over HTTP, and for many in flight and deliveries over its WebSocket. "
-        f"RabbitMQ {versions['rabbitmq']} has quorum queues, confirms and `raft.segment_max_entries = 32768`. NATS "
-        f"{versions['nats']} has a JetStream with three replicas, `sync_interval: always` and atomic batches. Other "
-        "settings are the defaults.",
+        table("throughput (higher is better)", "rate", results),
+        table("median latency (lower is better)", "p50_ms", [name for name in results if "1 in flight" in name]),
+        table("CPU time per message (lower is better)", "cpu_seconds", results),
+        f"An idle raftq cluster uses {own_memory / rabbitmq_memory:.2f} times the memory of RabbitMQ, and "
+        f"{own_memory / nats_memory:.1f} times the memory of NATS.",
+        "Each system has three nodes, and only one system runs at a time. A ratio compares two measurements of "
+        f"{seconds:g} s from the same round. {describe_rounds(rounds)}",
+        "All three systems sync each message to disk on a majority of the nodes before they respond. The load "
+        "generator uses raftq's WebSocket API for 256 messages in flight and for deliveries, and HTTP otherwise. "
+        f"RabbitMQ {versions['rabbitmq']} uses quorum queues, publisher confirms and `raft.segment_max_entries = "
+        f"32768`. NATS {versions['nats']} uses JetStream with three replicas, `sync_interval: always` and atomic batch "
+        "publishing. All other settings have their defaults.",
     )
-    return BenchmarkResult(parts, thresholds)
+    return BenchmarkResult(parts, thresholds, {"results": results, "idle_bytes": idle})

@@ -78,14 +78,14 @@ def run(
     with cluster.running(folder) as nodes:
         catchup = CatchupBenchmark(nodes, request_scripts.BODY_CHARACTERS, seconds)
         within = catchup.measure_restarted_follower(
-            "within the log", round(messages * WITHIN_LOG_SHARE), by_snapshot=False
+            "restarted, catches up from the log", round(messages * WITHIN_LOG_SHARE), by_snapshot=False
         )
-        below = catchup.measure_restarted_follower("below the log", messages, by_snapshot=True)
+        below = catchup.measure_restarted_follower("restarted, needs a snapshot", messages, by_snapshot=True)
         print_progress("waiting until the snapshot is deleted, so that the next node needs another")
         cluster.wait_until(
             catchup.is_snapshot_deleted, "the snapshot is deleted", timeout_seconds=SNAPSHOT_DELETE_SECONDS_MAX
         )
-        return build_result([within, below, catchup.measure_new_node("empty")], common_digest(nodes))
+        return build_result([within, below, catchup.measure_new_node("new and empty")], common_digest(nodes))
 
 
 class CatchupBenchmark:
@@ -223,14 +223,14 @@ def common_digest(nodes: cluster.Cluster) -> str:
 def build_result(results: Sequence[CatchupResult], digest: str) -> BenchmarkResult:
     head = (
         "node",
-        "lacked messages",
-        "caught up in s",
+        "messages behind",
+        "seconds to catch up",
         "snapshot MiB",
         "enqueue p99 ms before",
-        "meanwhile",
-        "afterwards",
-        "leader PSS MiB",
-        "node PSS MiB",
+        "during",
+        "after",
+        "leader's memory, MiB",
+        "node's memory, MiB",
     )
     rows = [
         (
@@ -247,9 +247,9 @@ def build_result(results: Sequence[CatchupResult], digest: str) -> BenchmarkResu
         for result in results
     ]
     text = (
-        f"{RATE:,} single enqueues per second go to the leader meanwhile. Time is from the command that starts the "
-        f"node until it votes and lacks at most {CAUGHT_UP_LAG_ENTRIES} entries. Memory is the peak, with mapped data "
-        "files. At the end all nodes have the same digest."
+        f"The leader receives {RATE:,} single enqueues per second throughout. The time runs from the command that "
+        f"starts the node until the node is a voter and at most {CAUGHT_UP_LAG_ENTRIES} entries behind. Memory is the "
+        "peak PSS, including mapped data files. At the end, all nodes have the same digest."
     )
     elections = sum(result.elections for result in results)
     thresholds = [at_most("elections while nodes catch up", elections, 0, "without a fault of the leader")]

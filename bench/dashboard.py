@@ -79,10 +79,10 @@ def run(
         at_most(f"CPU of the node for {pages} open pages", max(cores - before, 0.0), CORES_MAX, "cores"),
     ]
     text = (
-        f"With {queues:,} queues, a page shows the first ones after {format_number(paint)} ms. It sorts them in "
-        f"{format_number(sort)} ms, and filters them in {format_number(filter_ms)} ms. The node uses "
-        f"{format_number(before)} of a core, and {format_number(cores)} with {pages} open pages. Medians of {ROUNDS} "
-        "pages in Chromium, on the same machine as the nodes."
+        f"With {queues:,} queues, the dashboard shows the first rows after {format_number(paint)} ms. Sorting takes "
+        f"{format_number(sort)} ms, and filtering {format_number(filter_ms)} ms. These are medians of {ROUNDS} page "
+        f"loads in Chromium. The node uses {format_number(before)} cores without an open dashboard, and "
+        f"{format_number(cores)} cores with {pages} open dashboards."
     )
     return BenchmarkResult([text], thresholds)
 

@@ -94,8 +94,8 @@ def build_result(milliseconds: list[float]) -> BenchmarkResult:
         at_most(f"worst of {len(ordered)}", worst, 1500, "ms"),
     ]
     text = (
-        "Time from SIGKILL of the leader to the first acknowledged enqueue sent after it through another node, by one "
-        f"client that retries every {RETRY_SECONDS * 1e3:.0f} ms: {format_number(median)} ms (median), "
-        f"{format_number(p90)} ms (p90) and {format_number(worst)} ms at most."
+        f"After the leader is killed with SIGKILL, enqueues succeed again within {format_number(median)} ms (median of "
+        f"{len(ordered)} rounds). The p90 is {format_number(p90)} ms, and the maximum is {format_number(worst)} "
+        f"ms. One client sends enqueues to another node, and retries every {RETRY_SECONDS * 1e3:.0f} ms."
     )
     return BenchmarkResult([text], thresholds, {"milliseconds": milliseconds})

@@ -16,8 +16,8 @@ from typing import Annotated, Any
 from raftq.bench import cluster, request_scripts
 from raftq.bench.cluster import Cluster
 from raftq.bench.connection import Connection
-from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
-from raftq.bench.system_stats import medians
+from raftq.bench.report import BenchmarkResult, Row, Table, describe_rounds, print_progress, with_range
+from raftq.bench.system_stats import median
 from raftq.bench.thresholds import at_most
 
 #: Label in the result table -> settings of the queue.
@@ -52,11 +52,11 @@ def run(
         waits = [_measure_quiet_customer(nodes, setting, settings, messages) for setting, settings in QUEUES.items()]
         for queue, settings in (("plain", {}), ("fair", {"fair": True})):
             nodes.request("PUT", f"/v1/queues/{queue}", settings)
-        costs = []
+        costs: dict[tuple[int, int], Sequence[float]] = {}
         for waiting in WAITING:
             for queue in ("plain", "fair") if waiting else ():
                 _fill(nodes, queue, waiting)
-            costs += [(waiting, *_costs(nodes, size, rounds, seconds)) for size in SIZES]
+            costs |= {(waiting, size): _cpu_ratios(nodes, size, rounds, seconds) for size in SIZES}
     return build_result(messages, waits, costs)
 
 
@@ -97,10 +97,8 @@ def _fill(nodes: Cluster, queue: str, count: int) -> None:
         nodes.request("POST", f"/v1/queues/{queue}/messages", request_scripts.messages(1_000, groups=GROUPS))
 
 
-def _costs(nodes: Cluster, size: int, rounds: int, seconds: int) -> Sequence[float]:
-    """Return `size`, the CPU of all nodes per message in a plain queue and in a fair queue, and the
-    ratio of the two.
-    """
+def _cpu_ratios(nodes: Cluster, size: int, rounds: int, seconds: int) -> Sequence[float]:
+    """Return, for each round, the CPU of all nodes per message in a fair queue divided by that in a plain queue."""
     print_progress(f"CPU of messages in requests of {size}")
 
     def cpu_us(queue: str) -> float:
@@ -108,30 +106,35 @@ def _costs(nodes: Cluster, size: int, rounds: int, seconds: int) -> Sequence[flo
         return nodes.run_load(script, connections=CONNECTIONS, seconds=seconds).cpu_us
 
     pairs = [(cpu_us("plain"), cpu_us("fair")) for _ in range(rounds)]
-    return size, *medians((plain, fair, fair / plain) for plain, fair in pairs)
+    return [fair / plain for plain, fair in pairs]
 
 
-def build_result(count: int, waits: Sequence[Row], costs: Sequence[Sequence[float]]) -> BenchmarkResult:
-    text = (
-        f"{WORKERS} workers lease one message at a time and need {WORK_SECONDS * 1000:.0f} ms for it. The queue has "
-        f"{count:,} messages of one customer, then {QUIET} of another. CPU is that of all nodes for a message from "
-        f"enqueue to ack, on {CONNECTIONS} connections, with {GROUPS} groups."
+def build_result(count: int, waits: Sequence[Row], costs: Mapping[tuple[int, int], Sequence[float]]) -> BenchmarkResult:
+    """`costs` has the CPU ratio of each round, by the number of waiting messages and of messages per request."""
+    scenario = (
+        f"The queue contains {count:,} messages of one customer, followed by {QUIET} messages of a second customer. "
+        f"{WORKERS} workers lease one message at a time, and need {WORK_SECONDS * 1000:.0f} ms for each."
+    )
+    method = (
+        f"The CPU time is the sum of all nodes from enqueue to ack, with {CONNECTIONS} connections and {GROUPS} "
+        f"groups. {describe_rounds(len(next(iter(costs.values()))))}"
     )
     *_, (_, first, _) = waits
     assert isinstance(first, int)
     thresholds = [at_most("start of the quiet customer in a fair queue", first, WORKERS + 1, "th")]
     thresholds += [
-        at_most(f"CPU in requests of {size} while {waiting:,} wait", ratio, CPU_RATIO_MAX, "times plain")
-        for waiting, size, _, _, ratio in costs
+        at_most(f"CPU in requests of {size} while {waiting:,} wait", median(ratios), CPU_RATIO_MAX, "times plain")
+        for (waiting, size), ratios in costs.items()
     ]
     return BenchmarkResult(
         [
-            Table(("setting", "the quiet customer starts as number", "all done after s"), waits),
+            Table(("setting", "position at which the second customer starts", "seconds until all are done"), waits),
+            scenario,
             Table(
-                ("messages that wait", "messages in a request", "CPU µs in a plain queue", "in a fair one", "ratio"),
-                costs,
+                ("waiting messages", "messages per request", "CPU time of a fair queue / a plain queue"),
+                [(*key, with_range(ratios)) for key, ratios in costs.items()],
             ),
-            text,
+            method,
         ],
         thresholds,
     )

@@ -71,15 +71,17 @@ def run(
         phases, wakeups = [benchmark.measure_phase("alone", 0, 0)], []
         memory = benchmark.memory()
         with benchmark.open_connections(request_scripts.once(encode_request("GET", "/healthz")), connections) as idle:
-            phases.append(benchmark.measure_phase("beside the idle", connections, 0, idle, memory))
+            phases.append(benchmark.measure_phase("with idle connections", connections, 0, idle, memory))
             memory = benchmark.memory()
             with benchmark.open_connections(request_scripts.poll(many), polls) as waiting:
                 phases.append(
-                    benchmark.measure_phase("and polls of as many queues", connections, polls, waiting, memory)
+                    benchmark.measure_phase(
+                        "plus long polls, each on its own queue", connections, polls, waiting, memory
+                    )
                 )
                 wakeups.append(benchmark.wake_polls(many, waiting))
             with benchmark.open_connections(request_scripts.poll(["crowd"] * polls), polls) as waiting:
-                phases.append(benchmark.measure_phase("and polls of one queue", connections, polls, waiting))
+                phases.append(benchmark.measure_phase("plus long polls, all on one queue", connections, polls, waiting))
                 wakeups.append(benchmark.wake_polls(["crowd"] * polls, waiting))
     return build_result(phases, wakeups)
 
@@ -152,11 +154,12 @@ class IdleConnectionsBenchmark:
 
 
 def build_result(phases: Sequence[PhaseResult], wakeups: Sequence[WakeupResult]) -> BenchmarkResult:
-    head = ("single enqueues c=1", "connections", "p50 ms", "p99 ms", "leader idle, cores", "KiB each", "opened in s")
+    costs = ("idle leader's CPU, cores", "KiB per connection", "seconds to open")
+    head = ("single enqueues on one connection", "connections", "p50 ms", "p99 ms", *costs)
     text = (
-        "All connections are to the leader. KiB each is the leader's additional memory for each connection that the "
-        f"line adds, without mapped files. Each poll waits up to {request_scripts.POLL_SECONDS} s and leases one "
-        "message."
+        "All connections go to the leader. The memory per connection is the leader's additional memory, without mapped "
+        f"files, for the connections that the row adds. Each long poll waits up to {request_scripts.POLL_SECONDS} s "
+        "and leases one message."
     )
     before, idle, *_ = phases
     thresholds = [

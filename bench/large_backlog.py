@@ -160,7 +160,8 @@ def build_result(comparisons: Sequence[Comparison], space: BackupSizes) -> Bench
     costs: list[Row] = [
         (request, *(state.ms[request] for state in states.values())) for request in comparisons[0].full.ms
     ]
-    head = ("", "messages", "queues", "PSS MiB of a node, empty", "full", "of which data file", "disk bytes/message")
+    memory = ("node's memory when empty, MiB", "when full", "mapped data file in that memory")
+    head = ("", "messages", "queues", *memory, "disk bytes per message")
     footprints: list[Row] = []
     thresholds = []
     for name, messages, queues, empty, full in comparisons:
@@ -176,10 +177,10 @@ def build_result(comparisons: Sequence[Comparison], space: BackupSizes) -> Bench
         at_most("space of acked messages that is not free", left, 4 * (1 - FIRST_ACKED_SHARE), "of what they took")
     )
     text = (
+        f'"Empty" means one message in one queue, or {QUEUES_BEFORE} queues with {IN_EACH_QUEUE} messages each. '
         f"{space.messages:,} leased messages take {mib(space.leased, 1)} MiB. After {FIRST_ACKED_SHARE:.0%} of them "
-        f"are acked in random order, {mib(space.part_acked, 1)} MiB are left; after all are acked, "
-        f"{mib(space.acked, 1)}. One connection acks {space.rate:,.0f} per second. An empty cluster has one message, "
-        f"or {QUEUES_BEFORE} queues with {IN_EACH_QUEUE}."
+        f"are acked in random order, {mib(space.part_acked, 1)} MiB are left, and after all are acked, "
+        f"{mib(space.acked, 1)} MiB. In random order, one connection acks {space.rate:,.0f} messages per second."
     )
     return BenchmarkResult(
         [Table(("p50 ms of a request", *states), costs), Table(head, footprints), text], thresholds, {"space": space}

@@ -71,19 +71,20 @@ def run(folder: Path, *, minutes: Annotated[float, "of load"] = 10.0) -> Benchma
             try:
                 state = f"{nodes.term() - term} elections, leader {nodes.leader().id}"
             except (OSError, BenchmarkError) as error:
-                state = f"no answer: {error}"
+                state = f"no response: {error}"
             print_progress(f"{time.monotonic() - start:.0f} s: {state}")
         for ended in loads:
             ended.result()
         cores = (sum(map(system_stats.cpu_seconds, pids)) - before) / (time.monotonic() - start)
         elections, failures = nodes.term() - term, cycles.failures + singles.failures
     text = (
-        f"{CYCLE_CONNECTIONS} connections enqueue {BATCH} messages, lease up to {LEASE_MAX} and ack them: "
-        f"{format_number(cycles.rate)} messages a second. Meanwhile, {SINGLE_CONNECTIONS} connections enqueue "
-        f"{format_number(singles.rate)} single messages a second into the same queue. In the worst {PART_SECONDS} s, "
-        f"the p99 of these is {format_number(singles.worst_p99_ms)} ms, and that of the three requests together "
-        f"{format_number(cycles.worst_p99_ms)} ms. The nodes use {format_number(cores)} cores. There were {elections} "
-        f"elections and {len(failures)} failures."
+        f"Two loads share one queue for {minutes:g} minutes. In the bulk load, each of {CYCLE_CONNECTIONS} connections "
+        f"enqueues {BATCH} messages, leases up to {LEASE_MAX} and acks them. It reaches {format_number(cycles.rate)} "
+        f"messages per second. At the same time, {SINGLE_CONNECTIONS} connections send {format_number(singles.rate)} "
+        f"single enqueues per second. In the worst {PART_SECONDS} s, the p99 latency is "
+        f"{format_number(singles.worst_p99_ms)} ms for a single enqueue, and {format_number(cycles.worst_p99_ms)} ms "
+        f"for the three bulk requests together. The nodes use {format_number(cores)} cores. There were {elections} "
+        f"elections and {len(failures)} failed requests."
     )
     thresholds = [at_most(f"elections in {minutes:.1f} minutes", elections, 0, "without a fault")]
     return BenchmarkResult([text], thresholds, {"failures": failures})

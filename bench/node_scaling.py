@@ -14,7 +14,7 @@ from raftq.bench import cluster, load_generator, request_scripts
 from raftq.bench.cluster import Cluster, Node
 from raftq.bench.connection import encode_request
 from raftq.bench.cpu_limits import limit_cpu
-from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
+from raftq.bench.report import BenchmarkResult, Row, Table, describe_rounds, print_progress, with_range
 from raftq.bench.request_scripts import Script
 from raftq.bench.system_stats import cpu_seconds, medians
 from raftq.bench.thresholds import at_most
@@ -50,8 +50,8 @@ def run(
 ) -> BenchmarkResult:
     """Measure the leader's CPU for requests sent to followers, and the throughput with more nodes."""
     costs = {}
-    spreads: list[Row] = []
-    capacities: list[Row] = []
+    gains: dict[int, list[float]] = {}
+    capacities: dict[int, list[tuple[float, ...]]] = {}
     with cluster.running(folder) as nodes:
         leader, follower, *_ = _leader_first(nodes)
         for what, script in KINDS.items():
@@ -63,21 +63,21 @@ def run(
         with cluster.running(folder, size) as nodes:
             all_nodes = _leader_first(nodes)
             with limit_cpu([node.pid for node in all_nodes], cores):
-                capacities.append((size, *medians(_capacity(all_nodes, seconds, cores) for _ in range(rounds))))
+                capacities[size] = [_capacity(all_nodes, seconds, cores) for _ in range(rounds)]
                 for count in CONCURRENCIES if size == SIZES[0] else ():
                     pairs = [
                         [_rate(targets, count, seconds) for targets in (all_nodes[:1], all_nodes)]
                         for _ in range(rounds)
                     ]
-                    spreads.append((count, *medians(pairs)))
+                    gains[count] = [spread / alone for alone, spread in pairs]
     print_progress(f"{CLUSTERS[-1]} clusters")
     with ExitStack() as stack:
         clusters = [_leader_first(stack.enter_context(cluster.running(folder))) for _ in range(CLUSTERS[-1])]
         stack.enter_context(limit_cpu([node.pid for nodes in clusters for node in nodes], cores))
         leaders = [leader for leader, *_ in clusters]
         rates = [[_rate(leaders[:count], CONNECTIONS * count, seconds) for count in CLUSTERS] for _ in range(rounds)]
-    gains = medians([rate / each[0] for rate in each] for each in rates)
-    return build_result(cores, costs, capacities, spreads, list(zip(CLUSTERS, medians(rates), gains, strict=True)))
+    by_clusters = {count: [each[at] / each[0] for each in rates] for at, count in enumerate(CLUSTERS) if at}
+    return build_result(cores, costs, capacities, gains, by_clusters)
 
 
 def _leader_first(nodes: Cluster) -> list[Node]:
@@ -94,15 +94,15 @@ def _cpu_us(leader: Node, target: Node, script: Script, seconds: int) -> float:
 
 
 def _capacity(nodes: Sequence[Node], seconds: int, cores: float) -> tuple[float, ...]:
-    """Return five values: the rate with all clients on the leader; the rate with clients spread over the nodes, as the
-    Python client does it; the ratio of the two; and, with spread clients, the share of its CPU quota used by the leader
-    and by the busiest follower.
+    """Return three values: the rate with clients spread over the nodes, as the Python client does it, divided by the
+    rate with all clients on the leader; and, with spread clients, the share of its CPU quota used by the leader and by
+    the busiest follower.
     """
     alone, before = _rate(nodes[:1], CONNECTIONS, seconds), [cpu_seconds(node.pid) for node in nodes]
     spread = _rate(nodes[1:] if len(nodes) >= MANY_NODES else nodes, CONNECTIONS, seconds)
     allowed = cores * (load_generator.WARMUP_SECONDS + seconds)
     leader, *others = ((cpu_seconds(node.pid) - then) / allowed for node, then in zip(nodes, before, strict=True))
-    return alone, spread, spread / alone, leader, max(others)
+    return spread / alone, leader, max(others)
 
 
 def _rate(targets: Sequence[Node], connections: int, seconds: int) -> float:
@@ -119,27 +119,35 @@ def _rate(targets: Sequence[Node], connections: int, seconds: int) -> float:
 def build_result(
     cores: float,
     costs: Mapping[str, Sequence[float]],
-    capacities: Sequence[Row],
-    spreads: Sequence[Row],
-    cluster_rows: Sequence[Row],
+    capacities: Mapping[int, Sequence[Sequence[float]]],
+    gains: Mapping[int, Sequence[float]],
+    by_clusters: Mapping[int, Sequence[float]],
 ) -> BenchmarkResult:
     """Build the result tables. `costs` has, for each kind of request, the leader's CPU per message when it is sent
-    directly and through a follower, and their ratio. The remaining arguments are table rows.
+    directly and through a follower, and their ratio. The remaining arguments have the result of each round, by the
+    number of nodes, of concurrent requests, and of clusters.
     """
+    gain = "throughput at all nodes / at the leader only"
+    rows: list[Row] = [
+        (size, with_range(each[0] for each in rounds), *(f"{share:.0%}" for share in medians(rounds)[1:]))
+        for size, rounds in capacities.items()
+    ]
     parts = (
-        Table(
-            ("nodes", "clients at the leader", "spread", "ratio", "leader busy", "busiest other node"),
-            [(*rates, f"{leader:.0%}", f"{other:.0%}") for *rates, leader, other in capacities],
-        ),
-        f"Single enqueues a second on {CONNECTIONS} connections. Each node may use {cores:g} of a core. Spread clients "
-        f"ask all nodes, and from {MANY_NODES} nodes on all but the leader. It still orders every command, and every "
-        "node applies it.",
-        Table(("requests at a time, 3 nodes", "clients at the leader", "at all nodes"), spreads),
-        f"The Python client asks the leader alone with up to {LEADER_ONLY_REQUESTS_MAX} requests at a time, and "
-        "spreads more.",
+        Table(("nodes", gain, "leader's CPU", "busiest follower's CPU"), rows),
+        f"The load is single enqueues on {CONNECTIONS} connections. Each node is limited to {cores:g} of a core, so "
+        "that it behaves like a separate, slow machine. Clients spread their requests over all nodes, or, with "
+        f"{MANY_NODES} or more nodes, over all followers. The leader still orders every command, and every node "
+        "applies every command.",
+        Table(("concurrent requests, 3 nodes", gain), [(count, with_range(each)) for count, each in gains.items()]),
+        f"With up to {LEADER_ONLY_REQUESTS_MAX} concurrent requests, the Python client sends all of them to the "
+        "leader. Above that, it spreads requests over the nodes.",
         "### Clusters",
-        Table(("clusters", "single enqueues a second", "ratio"), cluster_rows),
-        "Clusters of three nodes side by side, each with clients at its leader.",
+        Table(
+            ("clusters", "throughput / one cluster's throughput"),
+            [(count, with_range(each)) for count, each in by_clusters.items()],
+        ),
+        "Independent clusters of three nodes run side by side, and clients send single enqueues to each leader. "
+        + describe_rounds(len(capacities[SIZES[0]])),
     )
     thresholds = [
         at_most(f"leader's CPU through a follower: {what}", share, SHARE_MAX, "of a direct one")

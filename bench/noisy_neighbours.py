@@ -88,12 +88,14 @@ class NoisyNeighbourBenchmark:
         rows = [
             self._measure_with("alone", _no_neighbour),
             self._measure_with(
-                f"single POSTs on {FLOOD:,} connections", self._load(request_scripts.enqueue("flood"), FLOOD)
+                f"single enqueues on {FLOOD:,} connections", self._load(request_scripts.enqueue("flood"), FLOOD)
             ),
             self._measure_with(
                 f"a stream with {DEPTH:,} enqueues in flight", self._load(request_scripts.stream("stream", DEPTH), 1)
             ),
-            self._measure_with(f"{HUGE} batches of 8 MiB at once", self._load(request_scripts.repeat(huge), HUGE)),
+            self._measure_with(
+                f"{HUGE} bulk enqueues of 8 MiB at once", self._load(request_scripts.repeat(huge), HUGE)
+            ),
         ]
         self._nodes.request_all([("PUT", f"/v1/queues/listed-{number}", {}) for number in range(LISTED_QUEUES)])
         lists = request_scripts.repeat(encode_request("GET", f"/v1/queues?limit={LISTED_QUEUES}&stats=true"))
@@ -157,7 +159,7 @@ class NoisyNeighbourBenchmark:
         time.sleep(seconds / 2)
         start = time.monotonic()
         self._nodes.request("POST", "/v1/queues/full/purge", {})
-        return f"answered after {format_number((time.monotonic() - start) * 1e3)} ms"
+        return f"response after {format_number((time.monotonic() - start) * 1e3)} ms"
 
 
 def _no_neighbour(_seconds: float) -> str:
@@ -180,11 +182,12 @@ def _handshakes(host: str, _connection_index: int) -> Conversation:
 
 
 def build_result(plain: Sequence[LatencyRow], secure: Sequence[LatencyRow]) -> BenchmarkResult:
-    head = ("a quiet client beside", "requests", "p50 ms", "p99 ms", "refusals", "elections", "what the neighbour got")
+    head = ("neighbour", "requests", "p50 ms", "p99 ms", "refusals", "elections", "neighbour's throughput")
     text = (
-        "The quiet client polls its own queue, enqueues one message and acks it. Each of the three requests is timed; "
-        "the poll from the enqueue on. All clients use the leader. A neighbour sends again once it is answered or "
-        "refused."
+        "Each row shows the requests of a quiet client, in one run next to a noisy neighbour. The quiet client starts "
+        "a long poll on its own queue, enqueues one message and acks it. All three requests are timed; the long poll "
+        "is timed from the enqueue. All clients connect to the leader. A neighbour sends its next request as soon as "
+        "it receives a response or a refusal."
     )
     rows = [*plain, *secure]
     thresholds = [

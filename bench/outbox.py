@@ -14,7 +14,7 @@ from uuid import uuid4
 
 from raftq import outbox
 from raftq.bench import cluster, temporary_postgres
-from raftq.bench.report import BenchmarkResult, Table, print_progress
+from raftq.bench.report import BenchmarkResult, Table, describe_rounds, print_progress, with_range
 from raftq.bench.system_stats import median, medians
 from raftq.bench.thresholds import at_least, at_most
 from raftq.client.sync import Client
@@ -137,16 +137,23 @@ def build_result(rates: dict[int, list[list[float]]], latencies_ms: Sequence[flo
     """
     rows, thresholds = [], [at_most("median from commit to delivery", median(latencies_ms), LATENCY_MS_MAX, "ms")]
     for delay_ms, rounds in rates.items():
-        ratios = medians([rate / each[0] for rate in each] for each in rounds)
-        for (name, (_, store)), rate, ratio in zip(VARIANTS.items(), medians(rounds), ratios, strict=True):
-            rows.append((name, delay_ms, rate, ratio))
+        by_variant = zip(*([rate / each[0] for rate in each] for each in rounds), strict=True)
+        for (name, (_, store)), rate, ratios in zip(VARIANTS.items(), medians(rounds), by_variant, strict=True):
+            rows.append((name, delay_ms, rate, with_range(ratios)))
             if store is _enqueue:
-                thresholds.append(at_least(f"{name}, {delay_ms} ms more", ratio, RATIO_MIN, "of a plain INSERT"))
+                thresholds.append(
+                    at_least(f"{name}, {delay_ms} ms more", median(ratios), RATIO_MIN, "of a plain INSERT")
+                )
     text = (
-        f"{CONNECTIONS} threads of one Python process commit to PostgreSQL. The added wait stands for a standby or a "
-        "slow disk. A ratio is the median of those of each round. Program, database, relay and three nodes share the "
-        f"machine. With an idle relay, a message is delivered {median(latencies_ms):.0f} ms after its commit (median; "
-        f"p95 {percentile(latencies_ms, 0.95):.0f} ms)."
+        f"{CONNECTIONS} threads of one Python process commit transactions to PostgreSQL. The added commit delay "
+        f"simulates a synchronous replica of the database, or a slow disk. {describe_rounds(len(rates[0]))} With an "
+        f"idle relay, a message is delivered {median(latencies_ms):.0f} ms after its commit (median), or "
+        f"{percentile(latencies_ms, 0.95):.0f} ms at the 95th percentile."
     )
-    head = ("an order commits with", "added wait of a commit, ms", "commits a second", "plain INSERT = 1")
+    head = (
+        "the transaction also contains",
+        "added commit delay, ms",
+        "commits per second",
+        "relative to a plain INSERT",
+    )
     return BenchmarkResult([Table(head, rows), text], thresholds)

@@ -21,7 +21,7 @@ BATCH = 100
 #: Request rate of each step, as a multiple of the capacity. The first step measures the baseline latency.
 LOAD_FACTORS = (0.1, 1.0, 2.0, 3.0)
 #: Kinds of requests: name, messages per request, and number of connections of the closed loop.
-KINDS = (("single POSTs", 1, 256), (f"batches of {BATCH}", BATCH, 32))
+KINDS = (("single enqueues", 1, 256), ("bulk enqueues", BATCH, 32))
 #: The load factor at which the thresholds are checked.
 OVERLOAD = 2.0
 P99_TIMES_MAX = 10
@@ -135,26 +135,30 @@ def _kind_thresholds(kind: RequestKind) -> Iterator[Threshold]:
 def build_result(kinds: Sequence[RequestKind], connections: int) -> BenchmarkResult:
     tables = [_table(kind) for kind in kinds]
     text = (
-        f"The closed loop ({KINDS[0][2]} connections) finds the capacity. An open loop on {connections:,} connections "
-        "sends at a fixed rate. Latency is from when a request was sent. Refused is 429 with Retry-After, which this "
-        "load ignores."
+        f"A closed loop on {KINDS[0][2]} connections first measures the capacity. Then an open loop on {connections:,} "
+        "connections sends single enqueues at a fixed rate, once for each row. Latency is measured from the time at "
+        "which a request was sent. A refused request gets status 429 with `Retry-After`, which this load ignores."
     )
     return BenchmarkResult([tables[0], text], build_thresholds(kinds), {"others": tables[1:]})
 
 
 def _table(kind: RequestKind) -> Table:
-    head = (kind.name, "offered/s", "accepted/s", "p50 ms", "p99 ms", "refused/s", "p99 ms", "errors", "memory MiB")
-    capacity = kind.capacity.load
-    rows: list[Row] = [
-        ("closed loop", None, capacity.rate, capacity.latency.p50_ms, capacity.latency.p99_ms, *[None] * 4)
-    ]
+    head = (
+        "accepted / capacity",
+        "p50 ms",
+        "p99 ms",
+        "refused per second",
+        "p99 ms of refusals",
+        "errors",
+        "memory, MiB",
+    )
+    rows: list[Row] = []
     for step in kind.steps:
         measured = step.seen.load
         rows.append(
             (
-                f"{step.times:g} times that",
-                step.rate,
-                measured.rate,
+                f"{step.times:.0%} of the capacity",
+                measured.rate / kind.capacity.load.rate,
                 measured.latency_since_sent.p50_ms,
                 measured.latency_since_sent.p99_ms,
                 measured.refused_rate,
@@ -163,4 +167,4 @@ def _table(kind: RequestKind) -> Table:
                 mib(step.seen.anonymous_bytes),
             )
         )
-    return Table(head, rows)
+    return Table((f"offered {kind.name}", *head), rows)

@@ -6,7 +6,7 @@ import datetime
 import math
 import re
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
@@ -34,7 +34,7 @@ class Table:
 class BenchmarkResult:
     """Result of a benchmark."""
 
-    #: Tables and paragraphs for the Markdown page. The last part must end with a sentence.
+    #: Tables and paragraphs for the Markdown page.
     parts: Sequence[Table | str]
     thresholds: Sequence[Threshold]
     #: Additional values for the JSON file, which the page does not show.
@@ -72,7 +72,7 @@ class Report:
 
         It leaves out the thresholds, which matter only to raftq's developers.
         """
-        return f"{self.outcome.body} Measured by `{self.command}` on {self.date}, commit {self.machine.commit}."
+        return f"{self.outcome.body}\n\nMeasured by `{self.command}` on {self.date}, commit {self.machine.commit}."
 
 
 def save(report: Report, results: Path, page: Path) -> Path:
@@ -117,6 +117,18 @@ def _cell(value: str | float | None) -> str:
     if isinstance(value, str):
         return value
     return "-" if value is None or math.isnan(value) else format_number(value)
+
+
+def with_range(values: Iterable[float]) -> str:
+    """Format the median of the rounds, followed by the lowest and the highest round: `1.06 (0.910 to 1.20)`."""
+    ordered = sorted(values)
+    median, lowest, highest = map(format_number, (system_stats.median(ordered), ordered[0], ordered[-1]))
+    return f"{median} ({lowest} to {highest})"
+
+
+def describe_rounds(rounds: int) -> str:
+    """Return the sentence that explains the values of `with_range`."""
+    return f"Each value is the median of {rounds} rounds. The lowest and the highest round are in parentheses."
 
 
 def mib(size: float, digits: int = 0) -> str:

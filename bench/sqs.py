@@ -17,7 +17,7 @@ from uuid import uuid4
 
 from raftq.bench import cluster, load_generator, request_scripts, system_stats
 from raftq.bench.connection import encode_request
-from raftq.bench.report import BenchmarkResult, Table, print_progress
+from raftq.bench.report import BenchmarkResult, Table, describe_rounds, print_progress, with_range
 from raftq.bench.system_stats import medians
 from raftq.bench.thresholds import at_most
 from raftq.free_ports import free_port
@@ -39,7 +39,7 @@ def run(
     results: dict[str, list[Sequence[float]]] = {"raftq, three nodes": [], "moto, one process": []}
     singles: dict[int, list[Sequence[float]]] = {connections: [] for connections in _CONNECTIONS}
     with cluster.running(folder) as nodes, cluster.running_process(moto, nodes.folder) as server:
-        cluster.wait_until(lambda: cluster.is_listening(port), "moto answers")
+        cluster.wait_until(lambda: cluster.is_listening(port), "moto listens")
         for round_index in range(rounds):
             print_progress(f"round {round_index + 1}")
             url, queue = nodes.leader().api_url, f"queue-{round_index}"
@@ -49,42 +49,33 @@ def run(
                 rows.append(_measure_workers(*target, queue, seconds))
             for connections, rows in singles.items():
                 rows.append(_single_sends(nodes, connections, seconds))
-    single_medians = {connections: medians(rows) for connections, rows in singles.items()}
     parts = (
         Table(
-            (f"{_WORKERS} boto3 workers", "messages / s", "p99 of a request, ms", "CPU us / message"),
-            [(name, *medians(rows)) for name, rows in results.items()],
+            (f"{_WORKERS} boto3 workers", "messages per second", "p99 of a request, ms", "CPU µs per message"),
+            [(name, with_range(row[0] for row in rows), *medians(rows)[1:]) for name, rows in results.items()],
         ),
+        f"Each worker sends, receives and deletes {_BATCH} messages at a time. The CPU time is the sum of all servers.",
         Table(
-            ("connections", "SQS: messages / s", "CPU us / message", "own API: messages / s", "CPU us / message"),
-            [(str(connections), *rows[:4]) for connections, rows in single_medians.items()],
+            ("connections, single sends", "throughput of SQS / native API", "CPU time of SQS / native API"),
+            [(str(count), *map(with_range, zip(*rows, strict=True))) for count, rows in singles.items()],
         ),
-        f"Medians of {rounds} rounds of {seconds} s. A worker sends, receives and deletes {_BATCH} messages at a time. "
-        "A single send has the head of boto3, or for raftq's own API, a `request_id`. The CPU is that of all servers. "
-        "Clients and servers share the machine.",
+        "A single send through SQS has the HTTP headers of boto3, and a native enqueue has a `request_id`. "
+        + describe_rounds(rounds),
     )
-    most = max(ratio for *_, ratio in single_medians.values())
+    most = max(medians(rows)[1] for rows in singles.values())
     return BenchmarkResult(
         parts, [at_most("CPU of a send through SQS", most, SINGLE_SENDS_MAX, "times that of raftq's own API")]
     )
 
 
-def _single_sends(nodes: cluster.Cluster, connections: int, seconds: int) -> tuple[float, float, float, float, float]:
-    """Return the rate and CPU per send through SQS, the same two values through raftq's own API, and the ratio of the
-    CPU times.
-    """
+def _single_sends(nodes: cluster.Cluster, connections: int, seconds: int) -> tuple[float, float]:
+    """Return the rate and the CPU time of sends through SQS, each divided by the value for raftq's own API."""
     _client(nodes.leader().api_url).create_queue(QueueName="single")
     sqs, own = (
         nodes.run_load(script, connections=connections, seconds=seconds)
         for script in (partial(_send, "single"), partial(_enqueue, "single"))
     )
-    return (
-        sqs.load.require_success().rate,
-        sqs.cpu_us,
-        own.load.require_success().rate,
-        own.cpu_us,
-        sqs.cpu_us / own.cpu_us,
-    )
+    return sqs.load.require_success().rate / own.load.require_success().rate, sqs.cpu_us / own.cpu_us
 
 
 def _send(queue: str, _connection_index: int) -> request_scripts.Conversation:

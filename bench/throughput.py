@@ -17,15 +17,15 @@ from typing import Annotated
 from raftq.bench import cluster, load_generator, request_scripts, system_stats
 from raftq.bench.cluster import Cluster
 from raftq.bench.connection import BenchmarkError, encode_request
-from raftq.bench.report import BenchmarkResult, Table, mib, print_progress
+from raftq.bench.report import BenchmarkResult, Table, describe_rounds, mib, print_progress, with_range
 from raftq.bench.request_scripts import Script
 from raftq.bench.system_stats import MIB
 from raftq.bench.thresholds import at_least, at_most
 from raftq.free_ports import free_port
 
 CONNECTIONS = (1, 32, 256)
-BATCH = 100
-BATCH_CONNECTIONS = (1, 32)
+BULK = 100
+BULK_CONNECTIONS = (1, 32)
 CYCLE_CONNECTIONS = 32
 WAITING = 200_000
 #: Warn if the single-threaded load generator uses more CPU than this, in cores: it may be the bottleneck.
@@ -69,15 +69,13 @@ class Footprint:
 
 
 def run(
-    folder: Path, *, seconds: Annotated[int, "per measurement"] = 5, rounds: Annotated[int, "of single requests"] = 3
+    folder: Path, *, seconds: Annotated[int, "per measurement"] = 5, rounds: Annotated[int, "of each scenario"] = 3
 ) -> BenchmarkResult:
     """Measure throughput, latency, memory and disk."""
     print_progress(f"memory and disk: {WAITING:,} messages waiting")
     with cluster.running(folder) as nodes:
         empty = _footprint(nodes)
-        nodes.request_all(
-            [("POST", "/v1/queues/waiting/messages", request_scripts.messages(BATCH))] * (WAITING // BATCH)
-        )
+        nodes.request_all([("POST", "/v1/queues/waiting/messages", request_scripts.messages(BULK))] * (WAITING // BULK))
         waiting = _footprint(nodes)
         if (ready := nodes.stats("waiting")["ready"]) != WAITING:
             raise BenchmarkError(f"{ready} messages wait, not {WAITING}")
@@ -113,15 +111,16 @@ class HttpBenchmark:
             for _ in range(rounds):
                 echo = self._echo(count)
                 single = self._measure(
-                    f"single POSTs c={count}", partial(request_scripts.enqueue, count=1), count, "enqueued"
+                    _name("single enqueues", count), partial(request_scripts.enqueue, count=1), count, "enqueued"
                 )
                 singles.append(replace(single, echo_rate=echo))
             results.append(median_round(singles))
-        name, cycle = f"enqueue, lease, ack in batches of {BATCH}", partial(request_scripts.cycle, count=BATCH)
-        results.append(self._measure(f"{name} c={CYCLE_CONNECTIONS}", cycle, CYCLE_CONNECTIONS, "acked"))
-        for count in BATCH_CONNECTIONS:
-            batches = partial(request_scripts.enqueue, count=BATCH)
-            results.append(self._measure(f"batches of {BATCH} c={count}", batches, count, "enqueued"))
+        cycle, enqueue = partial(request_scripts.cycle, count=BULK), partial(request_scripts.enqueue, count=BULK)
+        bulk = [("bulk enqueue, lease and ack", cycle, CYCLE_CONNECTIONS, "acked")]
+        bulk += [("bulk enqueues", enqueue, count, "enqueued") for count in BULK_CONNECTIONS]
+        for kind, script, count, total in bulk:
+            measure = partial(self._measure, _name(kind, count), script, count, total)
+            results.append(median_round([measure() for _ in range(rounds)]))
         return results
 
     def _echo(self, connections: int) -> float:
@@ -146,7 +145,7 @@ class HttpBenchmark:
         if measured.elections:
             raise BenchmarkError(f"{name}: the leader changed under load")
         if (stored := self.nodes.stats(queue)["totals"][total]) < load.messages:
-            raise BenchmarkError(f"{name}: {load.messages} messages were answered for, {stored} are there")
+            raise BenchmarkError(f"{name}: {load.messages} messages were acknowledged, but {stored} are stored")
         return ScenarioResult(
             name=name,
             rate=load.rate,
@@ -160,6 +159,10 @@ class HttpBenchmark:
         )
 
 
+def _name(kind: str, connections: int) -> str:
+    return f"{kind}, {connections} connection{'s' * (connections != 1)}"
+
+
 def median_round(results: Sequence[ScenarioResult]) -> ScenarioResult:
     """Return the round with the median rate, with the rates of all rounds and their median echo ratio added."""
     rates = [result.rate for result in results]
@@ -169,11 +172,11 @@ def median_round(results: Sequence[ScenarioResult]) -> ScenarioResult:
 
 
 def build_result(results: Sequence[ScenarioResult], empty: Footprint, waiting: Footprint) -> BenchmarkResult:
-    head = ("scenario", "messages / s", "p50 ms", "p99 ms", "fsyncs / message", "CPU us / message")
+    head = ("scenario", "messages per second", "p50 ms", "p99 ms", "fsyncs per message", "CPU µs per message")
     rows = [
         (
             result.name,
-            f"{result.rate:,.0f}",
+            with_range(result.rounds),
             result.p50_ms,
             result.p99_ms,
             result.fsyncs_per_message,
@@ -187,18 +190,19 @@ def build_result(results: Sequence[ScenarioResult], empty: Footprint, waiting: F
     ]
     parts = (
         Table(head, rows),
-        Table(("three nodes", "PSS MiB", "of which data file", "disk MiB"), footprints),
-        "A connection sends the next request when the last one is answered; c is the number of connections. Each line "
-        "is the round with the median rate.",
+        Table(("three nodes", "memory (PSS), MiB", "mapped data file in that memory, MiB", "disk, MiB"), footprints),
+        f"A bulk request contains {BULK} messages. Each connection sends its next request when it has received the "
+        f"previous response. {describe_rounds(len(results[0].rounds))} Latency, fsyncs and CPU time are from the "
+        "median round, and fsyncs and CPU time are the sum of all three nodes.",
     )
-    result, some, many, cycle, _, batches = results
+    result, some, many, cycle, _, bulk = results
     wanted = 500_000 * some.echo_rate / 30_000
     scaled = f"messages/s (500,000 where the echo does 30,000, here {some.echo_rate:,.0f})"
     disk_bytes = (waiting.disk_bytes - empty.disk_bytes) / WAITING
     thresholds = (
         at_least(many.name, many.echo_ratio, 0.6, "of the echo's rate"),
         at_most(f"{result.name}, p50", result.p50_ms, 0.6, "ms"),
-        at_least(batches.name, batches.rate, wanted, scaled),
+        at_least(bulk.name, bulk.rate, wanted, scaled),
         at_least("enqueue, lease, ack", cycle.rate, 100_000, "messages/s"),
         at_most(some.name, some.fsyncs_per_message, 0.35, "fsyncs/message"),
         at_most("three nodes idle", empty.memory.pss / MIB, 200, "MiB (PSS)"),

@@ -86,10 +86,13 @@ def _measure(nodes: cluster.Cluster, seconds: int) -> VerificationResult:
 
 
 def build_result(result: VerificationResult) -> BenchmarkResult:
-    head = ("data MiB", "verified in s", "enqueue p99 ms before", "meanwhile", "afterwards", "growth of 3 folders MiB")
+    head = ("data MiB", "seconds to verify", "enqueue p99 ms before", "during", "after", "extra disk, MiB")
     p99s = result.before.p99_ms, result.during.p99_ms, result.after.p99_ms
     row = (mib(result.stored_bytes), result.seconds, *p99s, mib(result.growth_bytes))
-    text = f"{RATE:,} single enqueues per second go to the leader, while all three nodes verify their data."
+    text = (
+        f"The leader receives {RATE:,} single enqueues per second while all three nodes verify their data. The extra "
+        "disk space is the growth of all three data folders together."
+    )
     ratio = result.during.p99_ms / ((result.before.p99_ms + result.after.p99_ms) / 2)
     threshold = at_most("enqueue p99 during a verification", ratio, 2, "times the mean of before and afterwards")
     return BenchmarkResult([Table(head, [row]), text], [threshold], {"figures": result})

@@ -17,7 +17,7 @@ from typing import Annotated, Final, NamedTuple
 
 from raftq.bench import cluster, system_stats
 from raftq.bench.cluster import Cluster
-from raftq.bench.report import BenchmarkResult, Table, print_progress
+from raftq.bench.report import BenchmarkResult, Table, describe_rounds, print_progress, with_range
 from raftq.bench.system_stats import medians
 from raftq.bench.thresholds import at_least
 from raftq.free_ports import free_port
@@ -75,7 +75,7 @@ def run(
         nodes = stack.enter_context(cluster.running(folder))
         redis = ["redis-server", "--port", str(port), "--save", "", "--appendonly", "no"]
         stack.enter_context(cluster.running_process(redis, nodes.folder))
-        cluster.wait_until(lambda: cluster.is_listening(port), "redis-server answers")
+        cluster.wait_until(lambda: cluster.is_listening(port), "redis-server listens")
         for round_index in range(rounds):
             print_progress(f"round {round_index + 1}")
             celery = _celery(nodes.folder, port, jobs)
@@ -84,13 +84,13 @@ def run(
                 measured.append((result.per_second / celery.per_second, *result))
     rows = {name: medians(some) for name, some in results.items()}
     text = (
-        f"Each worker has {jobs:,} jobs that do nothing. Celery's are in a Redis server that writes nothing to a disk. "
-        f"Medians of {rounds} rounds; a ratio is the median of those of each round. Workers and servers share the "
-        "machine."
+        f"Each worker runs {jobs:,} jobs that do nothing. Celery's broker is a Redis server that writes nothing to "
+        f"disk. A ratio compares two measurements from the same round. {describe_rounds(rounds)}"
     )
-    head = ("worker", "jobs a second, Celery = 1", "jobs a second", "CPU ms of the worker for a job")
+    head = ("worker", "throughput / Celery's throughput", "jobs per second", "worker's CPU ms per job")
+    table = Table(head, [(name, with_range(each[0] for each in results[name]), *row[1:]) for name, row in rows.items()])
     thresholds = [at_least(name, rows[name][0], least, "of Celery's rate") for name, least in RATIO_MIN.items()]
-    return BenchmarkResult([Table(head, [(name, *row) for name, row in rows.items()]), text], thresholds)
+    return BenchmarkResult([table, text], thresholds)
 
 
 def _celery(folder: Path, port: int, jobs: int) -> WorkerResult:

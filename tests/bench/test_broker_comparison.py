@@ -24,13 +24,13 @@ def test_the_faster_one_of_the_others_decides():
     assert not any(bar.passed for bar in bars)
 
 
-def test_the_tables_show_rates_and_latencies():
+def test_the_tables_show_the_ratios_of_rates_and_latencies():
     body = outcome().body
-    assert "| 1 connection, 1 in flight | 300 | 600 | 200 | 0.50 | 1.50 |" in body
-    assert "| median latency, ms | raftq | rabbitmq | nats |" in body
-    assert "| memory of three nodes, MiB |" in body
-    assert "RabbitMQ 4.3.6 has quorum queues" in body
-    assert "batches of 100" not in body.partition("median latency")[2].partition("CPU seconds")[0]
+    assert "| 1 connection, 1 in flight | 0.500 (0.500 to 0.500) | 1.50 (1.50 to 1.50) |" in body
+    assert "| 1 connection, 1 in flight | 2.00 (2.00 to 2.00) | 0.667 (0.667 to 0.667) |" in body
+    assert "1.00 times the memory of RabbitMQ" in body
+    assert "RabbitMQ 4.3.6 uses quorum queues" in body
+    assert "100 messages per request" not in body.partition("median latency")[2].partition("CPU time")[0]
 
 
 def test_what_is_missing_is_named(monkeypatch, tmp_path):

@@ -19,4 +19,4 @@ def test_a_small_crowd(tmp_path: Path) -> None:
     assert [wave.polls for wave in waves] == [100, 100]
     assert all(wave.woken_seconds > wave.sent_seconds > 0 for wave in waves)
     assert len(outcome.thresholds) == 6
-    assert "| and polls of one queue | 300 |" in outcome.body
+    assert "| plus long polls, all on one queue | 300 |" in outcome.body

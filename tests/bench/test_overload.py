@@ -17,18 +17,17 @@ from raftq.bench.overload import RequestKind, Step
 def test_a_small_overload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(overload, "LOAD_FACTORS", (0.1, 1.0, 2.0))
     outcome = overload.run(tmp_path, seconds=1, connections=300)
-    singles, _, batches = (outcome.parts[0], outcome.parts[1], *outcome.extra["others"])
-    assert [table.head[0] for table in (singles, batches)] == ["single POSTs", "batches of 100"]
-    for table in (singles, batches):
-        assert table.rows[0][2] > 0
-        assert [row[0] for row in table.rows[1:]] == [f"{times} times that" for times in (0.1, 1, 2)]
-        for row in table.rows[1:]:
-            assert row[2] > 0  # accepted
+    singles, _, bulk = (outcome.parts[0], outcome.parts[1], *outcome.extra["others"])
+    assert [table.head[0] for table in (singles, bulk)] == ["offered single enqueues", "offered bulk enqueues"]
+    for table in (singles, bulk):
+        assert [row[0] for row in table.rows] == [f"{share}% of the capacity" for share in (10, 100, 200)]
+        for row in table.rows:
+            assert row[1] > 0  # accepted
             assert int(row[-1]) > 0  # memory
     lost, unasked = outcome.thresholds[-3:-1]
     assert (lost.value, unasked.value) == (0, 0)
     assert len(outcome.thresholds) == 12
-    assert "| 2 times that |" in outcome.body
+    assert "| 200% of the capacity |" in outcome.body
 
 
 def test_lost_messages_and_high_latency_miss_their_bars() -> None:

@@ -26,7 +26,9 @@ MACHINE = system_stats.Machine(
 
 def figure(name: str, rate: float, **more: float) -> throughput.ScenarioResult:
     costs = {"cpu_us_per_message": 60.0, "fsyncs_per_message": 0.2, "commit_ms": 0.3, "load_cores": 0.3}
-    return throughput.ScenarioResult(name=name, rate=rate, **{"p50_ms": 0.5, "p99_ms": 1.0} | costs | more)  # type: ignore[arg-type]
+    return throughput.ScenarioResult(
+        name=name, rate=rate, rounds=[rate / 2, rate, rate * 2], **{"p50_ms": 0.5, "p99_ms": 1.0} | costs | more
+    )  # type: ignore[arg-type]
 
 
 def outcome() -> BenchmarkResult:
@@ -91,7 +93,7 @@ def test_a_section_may_hold_backslashes() -> None:
 def test_the_page_shows_figures_and_the_machine(tmp_path: Path) -> None:
     save(report(), tmp_path, path := tmp_path / "benchmarks.md")
     text = path.read_text()
-    assert "| single POSTs c=256 | 16,000 | 0.500 | 1.00 | 0.200 | 60.0 |" in text
+    assert "| single POSTs c=256 | 16,000 (8,000 to 32,000) | 0.500 | 1.00 | 0.200 | 60.0 |" in text
     assert text.count("2 cores (a processor)") == 1
 
 

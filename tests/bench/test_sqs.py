@@ -12,7 +12,7 @@ from raftq.bench import sqs
 @pytest.mark.cluster
 @pytest.mark.bench
 def test_single_sends_are_compared_with_those_of_the_own_api(tmp_path: Path) -> None:
-    workers, singles, _ = sqs.run(tmp_path, rounds=1, seconds=1).parts
-    assert all(messages > 0 for _, messages, *_ in workers.rows)
+    workers, _, singles, _ = sqs.run(tmp_path, rounds=1, seconds=1).parts
+    assert all(not messages.startswith("0 ") for _, messages, *_ in workers.rows)
     assert [connections for connections, *_ in singles.rows] == ["1", "8", "32"]
-    assert all(min(figures) > 0 for _, *figures in singles.rows)
+    assert all(float(ratio.split()[0]) > 0 for _, *ratios in singles.rows for ratio in ratios)
