@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import re
 from pathlib import Path
 
@@ -10,7 +9,7 @@ import click
 
 from raftq.cli.command_group import CommandGroup
 from raftq.cli.option_types import FOLDER
-from raftq.node import config_sources
+from raftq.node import addresses, config_sources
 from raftq.node.exit_codes import Exit, Fatal
 
 _HOST = re.compile(r"[A-Za-z0-9._-]{1,253}")
@@ -38,7 +37,7 @@ def dev(folder: Path, nodes: tuple[str, ...]) -> None:
 
     The private key of the CA stays in FOLDER unencrypted, and with it anyone can create a node.
     """
-    node_hosts = [_parse_node(text) for text in nodes]
+    node_hosts = [parse_node(text, "--node") for text in nodes]
     # imported lazily: the import takes 0.1 seconds
     from raftq.node.certificate_authority import NODE_DAYS, CertificateAuthority
 
@@ -56,21 +55,14 @@ def dev(folder: Path, nodes: tuple[str, ...]) -> None:
     click.echo(f"The keys are not encrypted. Certificates of nodes expire in {NODE_DAYS} days: run this again before.")
 
 
-def _parse_node(text: str) -> tuple[str, list[str]]:
+def parse_node(text: str, source: str) -> tuple[str, list[str]]:
+    """Parse NODE=HOST[,HOST] into the node's name and its hosts. `source` names the option in error messages."""
     name, equals, hosts = text.partition("=")
-    host_list = [host.strip("[]") for host in hosts.split(",") if host]
+    host_list = [host.strip().strip("[]") for host in hosts.split(",") if host.strip()]
     if not equals or not host_list:
-        raise click.UsageError(f"--node takes NODE=HOST, such as n1=10.0.0.1, not {text!r}")
-    if not all(_HOST.fullmatch(host) or _is_ip(host) for host in host_list):
-        raise click.UsageError(f"--node takes host names and IP addresses without a port, not {hosts!r}")
+        raise click.UsageError(f"{source} takes NODE=HOST, such as n1=10.0.0.1, not {text!r}")
+    if not all(_HOST.fullmatch(host) or addresses.is_ip(host) for host in host_list):
+        raise click.UsageError(f"{source} takes host names and IP addresses without a port, not {hosts!r}")
     if name.lower() == "ca":
         raise click.UsageError(f"{name}.crt and {name}.key are the files of the CA: give the node another name")
-    return config_sources.parse_setting("node_id", name, "--node"), host_list
-
-
-def _is_ip(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
+    return config_sources.parse_setting("node_id", name, source), host_list

@@ -17,6 +17,15 @@ def split(address: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
+def is_ip(host: str) -> bool:
+    """Return True for an IPv4 address, and for an IPv6 address without brackets."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
 def is_wildcard(address: str) -> bool:
     """Return True for 0.0.0.0 and [::]. A node can listen on these addresses, but no other node can dial them."""
     host = address.rpartition(":")[0].strip("[]") or address

@@ -1,14 +1,13 @@
-"""A minimal certificate authority (CA) stored in a folder, for tests and for clusters on one machine.
+"""A minimal certificate authority (CA) stored in a folder, for `raftq setup`, `raftq tls dev` and `raftq up --secure`.
 
-The files are `ca.crt`, `ca.key`, and `NODE.crt` and `NODE.key` for each node. The CA's key is stored next to the
-certificates, so anyone who can read the folder can impersonate a node. Do not use it for a production cluster.
+The files are `ca.crt`, `ca.key`, and `NODE.crt` and `NODE.key` for each node. The CA's key is not encrypted, so anyone
+who can read the folder can impersonate a node.
 Invariant: the files are never readable by anyone but their owner.
 """
 
 from __future__ import annotations
 
 import ipaddress
-import os
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -30,19 +29,22 @@ _LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
 
 
 class CertificateAuthority:
-    def __init__(self, folder: Path) -> None:
-        """Open the CA in `folder`, or create it if there is none.
+    def __init__(self, folder: Path, name: str = "raftq, an authority for tests") -> None:
+        """Open the CA in `folder`, or create one with this name if there is none.
 
         Raises OSError, and ValueError for files that cannot be parsed.
         """
         self.folder = folder
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         if not self.certificate.exists():
-            self._create()
+            self._create(name)
         key = load_pem_private_key((folder / "ca.key").read_bytes(), password=None)
-        assert isinstance(key, ec.EllipticCurvePrivateKey)
-        self._key = key
-        self._ca_certificate = x509.load_pem_x509_certificate(self.certificate.read_bytes())
+        # While a cluster changes its CA, the file contains two certificates.
+        certificates = x509.load_pem_x509_certificates(self.certificate.read_bytes())
+        own = next((certificate for certificate in certificates if certificate.public_key() == key.public_key()), None)
+        if own is None or not isinstance(key, ec.EllipticCurvePrivateKey):
+            raise ValueError(f"{self.certificate} and ca.key are not a CA that raftq created")
+        self._key, self._ca_certificate = key, own
 
     @property
     def certificate(self) -> Path:
@@ -56,6 +58,12 @@ class CertificateAuthority:
 
     def issue(self, node: str, hosts: Iterable[str], days: int = NODE_DAYS) -> None:
         """Issue a new key and certificate for `node`, valid for the names in `hosts`. Existing files are replaced."""
+        key, certificate = self.sign(node, hosts, days)
+        secret_file.replace(self.key_path(node), key)
+        secret_file.replace(self.certificate_path(node), certificate)
+
+    def sign(self, node: str, hosts: Iterable[str], days: int = NODE_DAYS) -> tuple[bytes, bytes]:
+        """Return a new key and certificate for `node` in PEM, valid for the names in `hosts`. No file is written."""
         key = ec.generate_private_key(ec.SECP256R1())
         # Nodes identify each other by this URI in the certificate, see `replication.network.security`.
         node_uri = x509.UniformResourceIdentifier(f"raftq://node/{node}")
@@ -65,8 +73,7 @@ class CertificateAuthority:
         builder = builder.add_extension(names, critical=False).add_extension(usage, critical=False)
         signed_by = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
         certificate = builder.add_extension(signed_by, critical=False).sign(self._key, SHA256())
-        _replace(self.key_path(node), _key_to_pem(key))
-        _replace(self.certificate_path(node), certificate.public_bytes(Encoding.PEM))
+        return _key_to_pem(key), certificate.public_bytes(Encoding.PEM)
 
     def ensure(self, node: str, hosts: Iterable[str]) -> None:
         """Issue a certificate, unless `node` has a usable one that does not expire within RENEW_BEFORE."""
@@ -89,14 +96,14 @@ class CertificateAuthority:
             return False
         return key.public_key() == certificate.public_key()
 
-    def _create(self) -> None:
+    def _create(self, name: str) -> None:
         key = ec.generate_private_key(ec.SECP256R1())
-        name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "raftq, an authority for tests")])
-        builder = _builder("raftq, an authority for tests", name, key, CA_DAYS, authority=True)
+        issuer = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name[:64])])
+        builder = _builder(name, issuer, key, CA_DAYS, authority=True)
         # Write the key first. `__init__` takes an existing certificate to mean that the CA is complete, so a crash must
         # not leave a certificate without its key.
-        _replace(self.folder / "ca.key", _key_to_pem(key))
-        _replace(self.certificate, builder.sign(key, SHA256()).public_bytes(Encoding.PEM))
+        secret_file.replace(self.folder / "ca.key", _key_to_pem(key))
+        secret_file.replace(self.certificate, builder.sign(key, SHA256()).public_bytes(Encoding.PEM))
 
 
 def _builder(
@@ -140,10 +147,3 @@ def _alternative_name(host: str) -> x509.GeneralName:
 
 def _key_to_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-
-
-def _replace(path: Path, data: bytes) -> None:
-    """Replace the file atomically. At no point can other users read it."""
-    temporary = path.with_name(f".{path.name}.{os.getpid()}.new")
-    secret_file.write(temporary, data)
-    temporary.replace(path)

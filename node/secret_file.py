@@ -9,6 +9,8 @@ from __future__ import annotations
 import os
 import secrets
 import stat
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from raftq import text_files
@@ -73,13 +75,28 @@ def write(path: Path, data: bytes) -> None:
 
     Raises OSError, also if the file exists.
     """
+    with _temporary_file(path, data) as temporary:
+        os.link(temporary, path)  # unlike rename, link fails if the target exists
+
+
+def replace(path: Path, data: bytes, owner: tuple[int, int] | None = None) -> None:
+    """Like `write`, but replace the file if it exists. `owner` is the user id and group id that the file gets."""
+    with _temporary_file(path, data, owner) as temporary:
+        temporary.replace(path)
+
+
+@contextmanager
+def _temporary_file(path: Path, data: bytes, owner: tuple[int, int] | None = None) -> Iterator[Path]:
+    """Yield a synced file with `data` in the folder of `path`, and delete it afterwards."""
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
         with open(descriptor, "wb") as file:  # noqa: PTH123 - a descriptor, so that it never had another mode
+            if owner is not None:
+                os.fchown(descriptor, *owner)
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
-        os.link(temporary, path)  # unlike rename, link fails if the target exists
+        yield temporary
     finally:
-        temporary.unlink()
+        temporary.unlink(missing_ok=True)
