@@ -103,7 +103,7 @@ async def _set_dead_letter_queue(client: AsyncClient, queue: str, dead: str, ret
         is_new = not (await client.stats(queue))["totals"]["delivered"]
         state = await client.change_queue(queue, wanted)
         level = logging.INFO if is_new else logging.WARNING
-        _log.log(level, "%s had no dead-letter queue: it is now %s", queue, dead)
+        _log.log(level, "%s had no dead-letter queue: its dead letters now go to the queue %s", queue, dead)
     return state
 
 

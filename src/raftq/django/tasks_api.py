@@ -2,7 +2,16 @@
 
 from __future__ import annotations
 
+from importlib.util import find_spec
+
 import django
+
+if django.VERSION < (6, 0) and find_spec("django_tasks") is None:
+    raise ModuleNotFoundError(
+        "before Django 6, raftq.django needs the package django-tasks: run `pip install django-tasks`, and add "
+        '"django_tasks" to INSTALLED_APPS',
+        name="django_tasks",
+    )
 
 if django.VERSION >= (6, 0):
     from django.tasks import TaskContext, TaskResult, TaskResultStatus, task, task_backends

@@ -53,7 +53,7 @@ def build_message(to: Any, body: Any, options: dict[str, Any]) -> AddressedMessa
     if options.get("batch") is not None:
         raise ValueError(
             "a message of the outbox cannot be part of a batch, which may end before the message is sent: "
-            "enqueue a job that adds the parts"
+            "put one message into the outbox, and let its handler create the batch and add the parts"
         )
     found: AddressedMessage = recipient.prepare_enqueue((body,), options)(_Capture())
     return found

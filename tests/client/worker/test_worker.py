@@ -260,8 +260,12 @@ async def test_a_queue_that_is_created_again_gets_the_dead_letter_queue_of_its_h
 @pytest.mark.parametrize(
     ("before", "after", "says"),
     [
-        ({}, ("dead", 20), "jobs had no dead-letter queue: it is now dead"),
-        ({"max_failures": 40}, ("dead", 40), "jobs had no dead-letter queue: it is now dead"),
+        ({}, ("dead", 20), "jobs had no dead-letter queue: its dead letters now go to the queue dead"),
+        (
+            {"max_failures": 40},
+            ("dead", 40),
+            "jobs had no dead-letter queue: its dead letters now go to the queue dead",
+        ),
         ({"dead_letter_queue": "dead"}, ("dead", 20), None),
         (
             {"dead_letter_queue": "others"},
@@ -303,7 +307,7 @@ async def test_a_dead_letter_queue_is_a_warning_only_for_a_queue_that_was_in_use
     await worker.run(signals=False, until_empty=True)
     await client.change_queue(QUEUE, {"dead_letter_queue": None})
     await worker.run(signals=False, until_empty=True)
-    line = "jobs had no dead-letter queue: it is now dead"
+    line = "jobs had no dead-letter queue: its dead letters now go to the queue dead"
     assert [(record.levelname, record.getMessage()) for record in caplog.records] == [("INFO", line), ("WARNING", line)]
 
 

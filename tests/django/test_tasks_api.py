@@ -1,0 +1,18 @@
+"""The import of Django's tasks API."""
+
+from __future__ import annotations
+
+import runpy
+import sys
+
+import django
+import pytest
+
+from raftq.django import tasks_api
+
+
+def test_without_the_backport_the_error_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(django, "VERSION", (5, 2, 0, "final", 0))
+    monkeypatch.setitem(sys.modules, "django_tasks", None)
+    with pytest.raises(ModuleNotFoundError, match="run `pip install django-tasks`"):
+        runpy.run_path(tasks_api.__file__)
