@@ -55,7 +55,7 @@ def project(raftq_server: Server, tmp_path: Path) -> Iterator[Project]:
 
 
 def test_the_page(project: Project, raftq_server: Server) -> None:
-    _, _, commands, program, charge, schedule = BLOCKS
+    _, _, commands, program, charge, schedule, *_ = BLOCKS
     migrate, work = commands.splitlines()
     project.run(migrate)
     worker = project.start(work)
@@ -77,6 +77,15 @@ def test_the_page(project: Project, raftq_server: Server) -> None:
         task = client.run_schedule("sum").id
         project.run("python manage.py raftq_worker --processes 1 --until-empty")
         assert client.job("default", task).result["value"] == 3
+
+
+def test_views_enqueue_for_the_handlers_of_a_worker(project: Project) -> None:
+    _, _, commands, _, _, _, jobs, view, entry_point, work = BLOCKS
+    for name, text in {"shop/jobs.py": jobs, "view.py": view, "mysite/worker.py": entry_point}.items():
+        (project.folder / name).write_text(text)
+    project.run(commands.splitlines()[0])
+    project.run("python manage.py shell < view.py")
+    assert project.run(f"{work.strip()} --until-empty") == "welcome, ada\n"
 
 
 def test_each_option_is_in_the_page() -> None:

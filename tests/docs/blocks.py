@@ -51,6 +51,8 @@ NOT_RUN = {
     "README.md: pip install 'raftq[server] @ g": "tests/release",
     "README.md: docker build -t raftq URL#main": "tests/docker/test_trial.py",
     "CONTRIBUTING.md: make check": "this test suite",
+    "docs/client.md: raftq worker tasks:worker": "tests/cli/test_worker.py",
+    "docs/client.md: raftq worker tasks:worker --he": "tests/cli/test_worker.py",
     "docs/machines.md: python3 -m venv /opt/raftq": "the image is built like this: tests/docker",
     "docs/machines.md: [Unit]": "needs systemd. See tests/release/test_systemd.py",
     "docs/machines.md: [Timer]": "needs systemd",
