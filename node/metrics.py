@@ -38,39 +38,39 @@ class Metric(NamedTuple):
 def _metrics() -> Iterator[Metric]:
     text = "Free disk space for the data folder."
     yield Metric("raftq_disk_free_bytes", "gauge", text, lambda node: node.environment.free_bytes())
-    text = "Disk space of removed messages, which new ones can use."
+    text = "Disk space that removed messages have freed, and that new messages can reuse."
     yield Metric("raftq_disk_reusable_bytes", "gauge", text, lambda node: node.environment.reusable_bytes)
-    text = "Size of the disk of the data folder."
+    text = "Size of the disk that contains the data folder."
     yield Metric("raftq_disk_size_bytes", "gauge", text, lambda node: node.environment.disk_bytes())
     text = "Disk space used by the data."
     yield Metric("raftq_disk_used_bytes", "gauge", text, lambda node: node.environment.used_bytes())
-    text = "Enqueues are refused while any node has less free and reusable disk space than this."
+    text = "The disk reserve. Enqueues are refused while the free plus reusable space of any node is below it."
     yield Metric("raftq_disk_reserve_bytes", "gauge", text, lambda node: node.config.disk_reserve_bytes)
     text = "Size of this node's archive of finished messages."
     yield Metric("raftq_archive_bytes", "gauge", text, lambda node: node.archive.size(FINISHED))
     text = "Size of this node's archive of purged and deleted queues."
     yield Metric("raftq_archive_purge_bytes", "gauge", text, lambda node: node.archive.size(PURGED))
-    text = "Known gaps within this node's archive. Other nodes may have what it lacks."
+    text = "Known gaps in this node's archive. Other nodes may have the missing messages."
     yield Metric("raftq_archive_gaps", "gauge", text, lambda node: node.archive.gap_count())
-    text = "Log entries that this node could not archive: its disk was full or slow, or an error occurred."
+    text = "Log entries that this node could not archive because its disk was full or slow, or an error occurred."
     yield Metric("raftq_archive_lost_entries_total", "counter", text, lambda node: node.archive.lost_entries)
     text = "Snapshots that replaced this node's data."
     yield Metric("raftq_snapshots_installed_total", "counter", text, lambda node: node.replica.snapshots_installed)
     text = "Bytes of snapshots sent to other nodes."
     yield Metric("raftq_snapshot_sent_bytes_total", "counter", text, lambda node: node.replica.snapshot_bytes_sent)
-    text = "Unix time at which this node last gave up damaged data to copy it again; 0 if it never did."
+    text = "Unix time at which this node was last re-seeded from the other nodes. 0 if it never was."
     yield Metric("raftq_reseeded_timestamp_seconds", "gauge", text, lambda node: node.reseed.reseeded_seconds)
-    text = "Disk space of the damaged files that are kept after a re-seed."
+    text = "Disk space used by the damaged files that are kept after a re-seed."
     yield Metric("raftq_reseed_kept_bytes", "gauge", text, lambda node: node.reseed.kept_bytes)
-    text = "How often this node has found a new leader."
+    text = "Number of times that this node has seen a new leader."
     yield Metric("raftq_leaders_met_total", "counter", text, lambda node: node.leaders_met)
-    text = "Unix time at which the first certificate of this node or of its authorities expires; +Inf without any."
+    text = "Earliest expiry of this node's certificates and CA certificates, as Unix time. +Inf if there are none."
     yield Metric("raftq_certificate_expires_timestamp_seconds", "gauge", text, _first_expiry)
-    text = "Time since the last verification of the data, whatever its result; +Inf if there was none."
+    text = "Time since the last data verification, regardless of its result. +Inf if there was none."
     yield Metric("raftq_verification_age_seconds", "gauge", text, _verification_age)
     text = "1 if the last verification found intact and equal data on all nodes."
     yield Metric("raftq_verification_passed", "gauge", text, lambda node: _has_result(node, "passed"))
-    text = "1 if the last verification found damage or a difference. An unfinished one has neither passed nor failed."
+    text = "1 if the last verification found damage or a difference. 0 if it passed or did not finish."
     yield Metric("raftq_verification_failed", "gauge", text, lambda node: _has_result(node, "failed"))
 
 

@@ -17,20 +17,20 @@ from raftq.node import config_table
 from raftq.node.exit_codes import Exit, needs_operator
 from raftq.node.metrics import METRICS
 
-#: Text of the column "start it again?" for exit codes that need neither a restart nor an operator.
-_NORMAL_EXITS = {Exit.STOPPED: "", Exit.NOT_ALL: "a loop of `raftq lease` ends like this"}
+#: Text of the column "Run it again?" for exit codes that need neither a restart nor an operator.
+_NORMAL_EXITS = {Exit.STOPPED: "", Exit.NOT_ALL: "this is the normal end of a `raftq lease` loop"}
 
 
 def exit_codes() -> str:
-    lines = ["| code | what happened | start it again? |", "|---|---|---|"]
+    lines = ["| Code | Meaning | Run it again? |", "|---|---|---|"]
     for code in Exit:
-        again = _NORMAL_EXITS.get(code, "a person must look first" if needs_operator(code) else "yes")
+        again = _NORMAL_EXITS.get(code, "not until an operator has checked" if needs_operator(code) else "yes")
         lines.append(f"| {code:d} | {code.meaning} | {again} |")
     return "\n".join(lines)
 
 
 def metrics() -> str:
-    lines = ["| metric | kind | labels | what |", "|---|---|---|---|"]
+    lines = ["| Metric | Type | Labels | Description |", "|---|---|---|---|"]
     for name, kind, description, _, labels in FAMILIES:
         # the page states this once for all metrics
         text = re.sub(r" All queues together(, including deleted ones)?\.", "", description)
@@ -153,13 +153,14 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
 
 
 def causes() -> str:
-    lines = ["| type | example | appears when | what helps |", "|---|---|---|---|"]
+    sections = []
     for name, row in TEMPLATES.items():
         facts = _Facts(_DEFAULT_FACTS | _FACTS_BY_TYPE.get(name, {}))
         facts["whole_queue"] = facts["queue"]
         text, advice = row.text.format_map(facts), row.help.format_map(facts)
-        lines.append(f"| `{name}`, {row.level} | {text} | {row.condition} | {advice} |")
-    return "\n".join(lines)
+        details = f"- **Level:** `{row.level}`\n- **Condition:** {row.condition}\n- **Advice:** {advice}"
+        sections.append(f"### `{name}`\n\n> {text}\n\n{details}\n")
+    return "\n".join(sections)
 
 
 #: The function that generates each table, by (file in docs/, name in the marker comments).

@@ -169,35 +169,35 @@ def _cluster_sum(name: str) -> Callable[[Scrape], Iterator[Sample]]:
 QUEUE_COUNTS = {
     "ready": (
         "raftq_queue_messages_ready",
-        "Messages that are ready, including those that wait for others of their group.",
+        "Ready messages, including messages that are blocked by their group's lease limit.",
     ),
     "leased": ("raftq_queue_messages_leased", "Messages that are leased."),
-    "delayed": ("raftq_queue_messages_delayed", "Messages that wait for their delay to end."),
-    "bytes": ("raftq_queue_messages_bytes", "Bytes of the messages and their attributes."),
+    "delayed": ("raftq_queue_messages_delayed", "Messages whose delay has not expired yet."),
+    "bytes": ("raftq_queue_messages_bytes", "Total size of the messages, including their attributes."),
 }
 QUEUE_TOTALS = {
     "enqueued": "Messages enqueued.",
-    "delivered": "Deliveries: leases of one message each.",
+    "delivered": "Deliveries. Each lease of a message counts as one.",
     "acked": "Messages acked.",
     "nacked": "Messages nacked.",
     "released": "Messages released.",
     "expired": "Messages whose lease expired.",
-    "duplicates": "Messages not enqueued, since their dedup id was known.",
+    "duplicates": "Messages dropped as duplicates because their dedup id was known.",
     "rejected": "Messages rejected.",
     "dead_lettered": "Messages moved to a dead-letter queue.",
-    "discarded": "Messages discarded, since the queue has no dead-letter queue.",
+    "discarded": "Messages discarded because the queue has no dead-letter queue.",
     "removed": "Messages purged, replaced, or deleted by id.",
     "redriven": "Messages moved by a redrive.",
 }
 OLDEST = (
     "raftq_queue_oldest_ready_age_seconds",
-    "Age of the oldest ready message, without its initial delay. 0 when no message is ready.",
+    "Age of the oldest ready message, excluding its initial delay. 0 if no message is ready.",
 )
 #: (metric name, help) of the percentiles, in the order of `timing_values`.
 TIMINGS = tuple(
     (
         f"raftq_queue_{kind}_{percentile}_seconds",
-        f"{title} of the time {span}, in the last 5 minutes. Absent without {events}.",
+        f"{title} of the time {span}, in the last 5 minutes. Absent if there were no {events}.",
     )
     for kind, span, events in (
         ("wait", "until a message's first lease", "leases"),
@@ -228,41 +228,45 @@ def _node_families() -> Iterator[Family]:
     yield Family(
         "raftq_build_info",
         "gauge",
-        "Always 1. The label is the version.",
+        "Always 1. The label contains the version of raftq.",
         lambda s: [((s.shared.node.version,), 1)],
         ("version",),
     )
     yield _gauge(
-        "raftq_ready", "1 when this node can serve writes, itself or through the leader.", lambda s: s.status.ready
+        "raftq_ready", "1 if this node can serve writes, either itself or through the leader.", lambda s: s.status.ready
     )
-    text = "1 when this node has halted. The labels then have the log entry, its exception, the nodes that have not "
-    text += "promised to skip it, and the command with which a person voids it."
+    text = "1 if this node has halted. The labels then show the failed log entry, its exception, the nodes that have "
+    text += "not promised to skip the entry, and the command that voids it."
     yield Family("raftq_halted", "gauge", text, _halted, ("entry", "error", "missing", "command"))
-    text = "Exceptions of the state machine on this node. apply: in a log entry. admit, weight_of: a request was "
-    text += "refused. due: timers are late."
+    text = "Exceptions raised by the state machine on this node. The method `apply` means that a log entry failed, "
+    text += "`admit` and `weight_of` that a request was refused, and `due` that timers run late."
     yield Family("raftq_machine_errors_total", "counter", text, _machine_errors, ("method",))
     yield Family(
         "raftq_role", "gauge", "1 for the current role of this node, 0 for the others.", _roles, ("node", "role")
     )
-    yield Family("raftq_requests_total", "counter", "Requests answered.", _requests, ("method", "route", "status"))
-    text = "Operations of streams refused because the token lacks the scope. For requests, see raftq_requests_total."
+    yield Family(
+        "raftq_requests_total", "counter", "Completed HTTP requests.", _requests, ("method", "route", "status")
+    )
+    text = "WebSocket operations refused because the token lacks the required scope. Refused HTTP requests are "
+    text += "counted in `raftq_requests_total`."
     yield Family("raftq_stream_forbidden_total", "counter", text, _unlabelled(lambda s: s.shared.counters.forbidden))
-    yield _gauge("raftq_requests_in_flight", "Requests being answered.", lambda s: s.shared.counters.in_flight)
-    yield _gauge("raftq_waiters", "Leases that wait for a message.", lambda s: s.shared.waiters.waiting())
-    yield _gauge("raftq_connections", "Open connections of clients.", lambda s: s.shared.counters.connections)
+    yield _gauge("raftq_requests_in_flight", "HTTP requests in progress.", lambda s: s.shared.counters.in_flight)
+    yield _gauge("raftq_waiters", "Long polls that are waiting for a message.", lambda s: s.shared.waiters.waiting())
+    yield _gauge("raftq_connections", "Open client connections.", lambda s: s.shared.counters.connections)
     text = "Maximum number of connections: `connections_max`, or less if the system allows fewer open files."
     yield _gauge("raftq_connections_limit", text, lambda s: s.shared.node.limits.connections)
     yield _gauge("raftq_streams", "Open WebSockets.", lambda s: len(s.shared.websockets))
-    text = "Commands and reads of this node's clients that wait for the leader."
+    text = "Writes and reads that this node has forwarded to the leader, and that are waiting for its response."
     yield _gauge("raftq_forwards", text, lambda s: s.shared.node.replica.forwards)
-    text = "Requests refused and connections closed by a limit, by its setting."
+    text = "Requests refused and connections closed because of a limit. The label names the setting."
     yield Family("raftq_limits_met_total", "counter", text, _limits_met, ("limit",))
-    text = "Time spent in each stage. parse: from the head of a request until its command is given to the replica. "
-    text += "wait: how long the first command of an entry waits for it (leader only). replicate: until a majority "
-    text += "has the entry (leader only). commit: a record of the log on this node's disk. apply: the entries of one "
-    text += "cycle."
+    text = "Time spent in each stage of a request. `turn`: the delay of a refusal under overload. `parse`: from "
+    text += "receiving the headers to proposing the command. `wait`: from proposing a command to creating its log "
+    text += "entry, for the first command of each entry (leader only). `replicate`: until a majority has the entry "
+    text += "(leader only). `commit`: writing a log record to this node's disk. `apply`: applying a group of "
+    text += "committed entries."
     yield Family("raftq_request_stage_seconds", "histogram", text, _stages, ("stage",))
-    text = "Time to write a record of the log to disk."
+    text = "Time to write one record of the Raft log to disk."
     yield Family(
         "raftq_commit_seconds", "histogram", text, _unlabelled(lambda s: s.shared.node.replica.stages.committed)
     )
@@ -270,34 +274,41 @@ def _node_families() -> Iterator[Family]:
     yield Family(
         "raftq_checkpoint_seconds", "histogram", text, _unlabelled(lambda s: s.shared.node.replica.stages.checkpointed)
     )
-    text = "Delay of a timer that is due every 10 ms: how busy the event loop is."
+    text = "Event loop lag, measured as the delay of a timer that is due every 10 ms."
     yield Family("raftq_loop_lag_seconds", "histogram", text, _unlabelled(lambda s: s.shared.node.replica.stages.lag))
     yield _gauge(
         "raftq_clock_offset_seconds",
         "Difference between this node's clock and the median of the cluster.",
         _clock_offset,
     )
-    text = "How far cluster time is ahead of the nodes' clocks, because these were ahead. Until they have caught up, "
-    text += "it runs at half speed."
+    text = "How far cluster time is ahead of the nodes' clocks after the clocks were set back. Cluster time runs at "
+    text += "half speed until the clocks catch up."
     yield _gauge("raftq_cluster_time_ahead_seconds", text, lambda s: s.shared.node.replica.ahead_ms() / 1000)
 
 
 def _raft_families() -> Iterator[Family]:
-    yield _gauge("raftq_raft_term", "Raft term.", lambda s: s.status.term)
-    text = "Last entry that a majority is known to have."
+    yield _gauge("raftq_raft_term", "Current Raft term.", lambda s: s.status.term)
+    text = "Index of the last log entry that is known to be committed."
     yield _gauge("raftq_raft_commit_index", text, lambda s: s.status.commit_index)
-    yield _gauge("raftq_raft_applied_index", "Last entry that this node has applied.", lambda s: s.status.applied_index)
-    yield _gauge("raftq_raft_last_index", "Last entry of the log.", lambda s: s.status.last_index)
-    yield _gauge("raftq_raft_first_index", "First entry that is still in the log.", lambda s: s.status.first_index)
-    yield _gauge("raftq_raft_log_bytes", "Approximate size of the log.", lambda s: s.status.log_bytes)
-    text = "Time from the first command of an entry until a majority has the entry on disk. Leader only."
+    yield _gauge(
+        "raftq_raft_applied_index",
+        "Index of the last entry that this node has applied.",
+        lambda s: s.status.applied_index,
+    )
+    yield _gauge("raftq_raft_last_index", "Index of the last entry in the log.", lambda s: s.status.last_index)
+    yield _gauge(
+        "raftq_raft_first_index", "Index of the oldest entry that is still in the log.", lambda s: s.status.first_index
+    )
+    yield _gauge("raftq_raft_log_bytes", "Approximate size of the Raft log.", lambda s: s.status.log_bytes)
+    text = "Time from proposing the first command of a log entry until a majority has the entry on disk. Leader "
+    text += "only."
     latency = _unlabelled(lambda s: s.shared.node.replica.stages.latency)
     yield Family("raftq_raft_commit_latency_seconds", "histogram", text, latency)
-    text = "Entries that the peer is not known to have. Leader only."
+    text = "Number of log entries that the peer has not confirmed yet. Leader only."
     yield Family("raftq_raft_peer_lag_entries", "gauge", text, _peer_lag_entries, ("peer",))
-    text = "Time until the peer confirms that it has an append on disk. Leader only."
+    text = "Time until the peer confirms that it has written new entries to disk. Leader only."
     yield Family("raftq_raft_peer_lag_seconds", "histogram", text, _peer_lag_seconds, ("peer",))
-    text = "1 when this node is connected to the peer, and heard of it within the last 3 seconds."
+    text = "1 if this node is connected to the peer, and has heard from it in the last 3 seconds."
     yield Family("raftq_raft_peer_reachable", "gauge", text, _reachable, ("peer",))
 
 
@@ -306,7 +317,7 @@ def _queue_families() -> Iterator[Family]:
     yield Family("raftq_queues", "gauge", "Number of queues.", _cluster_sum("queues"))
     for count, (name, text) in QUEUE_COUNTS.items():
         yield Family(name, "gauge", f"{text}{suffix}.", _cluster_sum(count))
-    text = f"{OLDEST[1]}{suffix}. With more than 100 queues, it may be out of date for a while."
+    text = f"{OLDEST[1]}{suffix}. With more than 100 queues, the value may be temporarily out of date."
     yield _gauge(OLDEST[0], text, lambda s: s.oldest_seconds)
     for index, (name, text) in enumerate(TIMINGS):
         yield _gauge(name, f"{text}{suffix}.", _timing(index))
@@ -328,7 +339,7 @@ def _quarantines(scrape: Scrape) -> Iterator[Sample]:
 
 
 #: Name and help of the causes metric, used by both `/metrics` and `/metrics/detailed`.
-CAUSES = ("raftq_causes", "Causes why work is stuck, or deserves a look: `raftq why` says them in words.")
+CAUSES = ("raftq_causes", "Number of problems that `raftq why` currently reports, by type and level.")
 
 #: The metrics of `/metrics`, except those that the node measures itself (such as disk space) and the process metrics.
 FAMILIES = (
@@ -339,7 +350,7 @@ FAMILIES = (
     Family(
         "raftq_quarantined",
         "gauge",
-        "1 for each queue, topic, batch, schedule or task that a defect has stopped, with the log entry that failed.",
+        "1 for each quarantined queue, topic, batch, schedule or task. The labels show the log entry that failed.",
         _quarantines,
         ("kind", "owner_namespace", "name", "entry", "error"),
     ),

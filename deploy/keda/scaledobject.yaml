@@ -2,7 +2,7 @@
 # figures: the first adds workers, the second keeps those that still hold leases.
 # Change: the names, the queue in both URLs, and how many messages one worker should have waiting, or hold at once.
 #
-# The token may only look; a cluster with nodes from before the scope `read` takes --grant produce:jobs instead:
+# Create a read-only token:
 #   raftq tokens create keda --grant read:jobs | tr -d '\n' |
 #     kubectl create secret generic raftq-keda --from-file=token=/dev/stdin
 # With HTTPS write https:// in both URLs, and mount the authority of the API's certificates into /custom/ca of KEDA's operator.

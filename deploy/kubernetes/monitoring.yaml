@@ -1,6 +1,6 @@
 # Scrape jobs for the Prometheus operator, for the alerts of deploy/prometheus. The label `cluster` is the namespace.
 #
-# The token may only look:
+# Create a read-only token:
 #   raftq tokens create prometheus --grant 'read:*' | tr -d '\n' |
 #     kubectl create secret generic raftq-prometheus --from-file=token=/dev/stdin
 # kube-prometheus-stack only reads objects with its own label: add `release: NAME` to the metadata.

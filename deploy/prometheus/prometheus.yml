@@ -1,6 +1,6 @@
 # Prometheus for a cluster with tokens and HTTPS. Copy the jobs into your own file, or start with this one.
 #
-# The token may only look; a cluster with nodes from before the scope `read` takes --grant 'produce:*' instead:
+# Create a read-only token:
 #   (umask 077; raftq tokens create prometheus --grant 'read:*' > raftq.token)
 # Put raftq.token and the authority of the API's certificates, raftq-ca.crt, next to this file. Give the token to the user of
 # Prometheus (chown): other users must not read it.

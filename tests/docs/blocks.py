@@ -46,6 +46,8 @@ RUN_BY = {
     "docs/sns.md": "tests/api/sqs/sns/test_subscriptions.py",
     "docs/sqs.md": "tests/cluster/test_sqs.py",
 }
+#: Pages whose commands need an incident, Docker or systemd. tests/docs/test_runbooks.py parses them instead.
+PARSED = ("docs/archive.md", "docs/disaster-recovery.md", "docs/operations.md", "docs/runbooks.md")
 #: Name of a block -> what runs the same, or why nothing does.
 NOT_RUN = {
     "README.md: pip install 'raftq[server] @ g": "tests/release",
@@ -59,9 +61,6 @@ NOT_RUN = {
     "docs/kubernetes.md: kubectl rollout status statefu": "needs Kubernetes",
     "docs/kubernetes.md: raftq cluster remove raftq-4 &": "needs Kubernetes. See tests/cluster/test_membership.py",
     "docs/kubernetes.md: kubectl delete pvc data-raftq-": "needs Kubernetes. See tests/cluster/test_membership.py",
-    "docs/operations.md: $ raftq cluster verify": "needs a damaged node. See tests/cli/test_cluster_verify.py",
-    "docs/operations.md: docker compose -f cluster.yml": "tests/docker/test_cluster_yml.py",
-    'docs/operations.md: peer_address = "10.0.0.4:8701"': "tests/cluster/test_membership.py",
     "docs/proof.md: export RAFTQ_TOKEN=$(cat admin": "needs machines; see tests/chaos/clusters/test_remote.py",
     "docs/security.md: limit_req_zone $binary_remote_": "tests/hostile/test_nginx.py",
     "docs/sqs.md: docker run -p 7701:7701 raftq": "tests/docker/test_trial.py",

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftq.api.http.problems import KINDS
-from tests.docs.blocks import NOT_RUN, PAGES, ROOT, RUN_BY, of
+from tests.docs.blocks import NOT_RUN, PAGES, PARSED, ROOT, RUN_BY, of
 
 TEXTS = {page: page.read_text(encoding="utf-8") for page in PAGES}
 _FENCED = re.compile(r"^ *```.*?^ *```", re.MULTILINE | re.DOTALL)
@@ -69,6 +69,7 @@ def test_tests_exist() -> None:
 
 def test_every_block_is_run_or_listed_with_the_reason() -> None:
     blocks = [block for page in PAGES for block in of(page) if block.language not in {"text", "mermaid"}]
+    blocks = [block for block in blocks if block.page not in PARSED]
     assert {block.name for block in blocks if block.page not in RUN_BY or block.name in NOT_RUN} == set(NOT_RUN)
     assert [test for test in RUN_BY.values() if not (ROOT / test).exists()] == []
 
@@ -101,7 +102,7 @@ def test_each_queue_is_used_by_the_programs_of_one_page() -> None:
     """A reader who tries two pages on one cluster would otherwise find messages of the first in the second."""
     pages: dict[str, set[str]] = {}
     for block in (block for page in PAGES for block in of(page) if block.language in {"python", "sh"}):
-        if block.page not in _NEW_CLUSTERS:
+        if block.page not in {*_NEW_CLUSTERS, *PARSED}:
             for names in _QUEUE.findall(block.text):
                 pages.setdefault(next(filter(None, names)), set()).add(block.page)
     assert len(pages) > 20

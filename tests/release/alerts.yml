@@ -16,6 +16,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: raftq, instance: n2}
             exp_annotations:
+              runbook_url: docs/runbooks.md#raftqnodedown
               summary: n2 is down, or Prometheus cannot scrape it.
               description: A cluster of three tolerates no further failure. The last line of the node's log says why it ended.
 
@@ -32,6 +33,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: raftq, instance: n1, entry: "7", error: KeyError, missing: n3, command: raftq cluster void --without n3}
             exp_annotations:
+              runbook_url: docs/runbooks.md#raftqhalted
               summary: "n1 has halted: log entry 7 raised KeyError."
               description: >-
                 No promise from n3. Run `raftq why`: it says what to do. The last resort is
@@ -41,6 +43,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: raftq, instance: n1, method: apply}
             exp_annotations:
+              runbook_url: docs/runbooks.md#raftqdefect
               summary: The state machine of n1 raised an exception in `apply`.
               description: This is a defect of raftq. Run `raftq why`, and report it with the errors in the node's log.
 
@@ -168,6 +171,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: raftq, type: no-consumer}
             exp_annotations:
+              runbook_url: docs/runbooks.md#raftqstuck
               summary: Work is stuck (no-consumer, 2 times).
               description: >-
                 `raftq why` says where and since when, and what helps. If a queue is meant to be like that:
@@ -188,6 +192,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: raftq}
             exp_annotations:
+              runbook_url: docs/runbooks.md#raftqalljobsfail
               summary: All jobs fail in 1 of the queues.
               description: >-
                 `raftq why` names the queue and the error. `raftq queues pause QUEUE --for 30m` saves the retries of its
@@ -199,6 +204,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: raftq}
             exp_annotations:
+              runbook_url: docs/runbooks.md#raftqworkerfails
               summary: All jobs fail on 2 of the workers, while the others succeed.
               description: "`raftq why` names the worker and the error. Stop that worker: it uses up the retries of good messages."
       - {eval_time: 9m, alertname: RaftqJobRunsLong, exp_alerts: []}
@@ -207,6 +213,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: raftq}
             exp_annotations:
+              runbook_url: docs/runbooks.md#raftqjobrunslong
               summary: A job runs far longer than the others of its queue, on 1 of the workers.
               description: "`raftq why` names the message and the worker. If that is normal for a queue: `raftq why QUEUE --mute long-lease`."
 
@@ -225,6 +232,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: raftq, kind: queue, owner_namespace: default, name: jobs, entry: "48", error: KeyError}
             exp_annotations:
+              runbook_url: docs/runbooks.md#raftqquarantine
               summary: The queue jobs is quarantined, after KeyError in log entry 48.
               description: >-
                 A defect of raftq has stopped it, and its data is kept. `raftq move jobs --to NEW` moves its messages to a new

@@ -147,8 +147,8 @@ def nodes(old: Installation, tmp_path: Path) -> Iterator[Nodes]:
 
 def printed_commands() -> list[str]:
     page = (ROOT / "docs" / "operations.md").read_text()
-    section = page.partition("### Restart and upgrade, node by node")[2].partition("\n#")[0]
-    return re.findall(r"`((?:until )?raftq [^`]+)`", section)
+    section = page.partition("## Rolling upgrade and restart")[2].partition("\n#")[0]
+    return re.findall(r"^ *((?:until )?raftq .+)", section, re.MULTILINE)
 
 
 def test_the_upgrade_of_the_manual_works_as_printed(old: Installation, nodes: Nodes, tmp_path: Path) -> None:

@@ -118,36 +118,39 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "stuck",
         "No consumer has asked for messages of `{queue}` {since}. {wait}.",
         "",
-        "Start a worker. `raftq queues consumers {queue}` lists those that have asked.",
-        "messages could be leased for 5 minutes, and no consumer asked. If workers come only now and then: for twice "
-        "the longest wait so far. Never for dead letters, and only if all nodes answered",
+        "Start a worker. `raftq queues consumers {queue}` lists the workers that have requested messages.",
+        "Messages have been available for 5 minutes, and no consumer has tried to lease them. If workers poll the "
+        "queue only occasionally, the threshold is twice the longest pause so far. This cause is not reported for "
+        "dead letters, or while a node does not respond.",
     ),
     "silent-worker": CauseTemplate(
         "stuck",
         "`{worker}` has leased {leased} of `{queue}` since {since}, and has not extended or asked since{seen}.",
         "",
-        "Restart that worker. `raftq leases end {queue} --worker {worker}` gives its messages to others. It may still "
-        "be running, so the work may be done twice.",
-        "for half of its lease, and at least 5 minutes, a worker neither extends the lease nor asks for messages",
+        "Restart that worker. `raftq leases end {queue} --worker {worker}` gives its messages to other workers. The "
+        "worker may still be running, so the work may be done twice.",
+        "A worker holds a lease, but has neither extended it nor requested messages for half of the lease duration, "
+        "and for at least 5 minutes.",
     ),
     "long-lease": CauseTemplate(
         "look",
         "`{worker}` has worked on {message} of `{queue}` since {since}. {usual}. {wait}.",
         "`{worker}` has worked on a message of `{queue}` since {since}. {usual}. {wait}.",
-        "Its handler may hang: look at the log of that worker, and restart it. `raftq leases end {queue} --worker "
-        "{worker}` gives its messages to others. It may still be running, so the work may be done twice.",
-        "a worker that is alive needs 10 times as long for a message as others of the queue, and "
-        "at least 5 minutes. If you ask about the queue, after 1 minute. It is stuck once other messages wait, and "
-        "all messages in work take so long",
+        "Its handler may hang: check the log of that worker, and restart it. `raftq leases end {queue} --worker "
+        "{worker}` gives its messages to other workers. The worker may still be running, so the work may be done "
+        "twice.",
+        "A live worker has spent ten times the queue's average on one message, and at least 5 minutes (1 minute with "
+        "`raftq why QUEUE`). The level becomes `stuck` when all running jobs take that long and other messages are "
+        "waiting.",
     ),
     "blocked-group": CauseTemplate(
         "stuck",
         "{message} blocks the group `{group}`: `{worker}` has leased it since {since}, {until}. {wait}.",
         "A message of `{queue}` blocks its group: `{worker}` has leased it since {since}, {until}. {wait}.",
-        "Restart that worker. `raftq leases end {queue} --group {group}` gives the message to others. It may still be "
-        "running, so the work may be done twice.",
-        "a silent worker, or one that takes long, as above, holds a message of a group that has reached "
-        "`max_leased_per_group`, and others of the group wait",
+        "Restart that worker. `raftq leases end {queue} --group {group}` gives the message to another worker. The "
+        "first worker may still be running, so the work may be done twice.",
+        "A silent or slow worker holds a message of a group that has reached `max_leased_per_group`, and other "
+        "messages of that group are waiting.",
     ),
     "failing-message": CauseTemplate(
         "look",
@@ -155,18 +158,20 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "A message of `{queue}` has failed {failures}. {next}.",
         "`raftq messages show {queue} {message}` shows it. Fix its worker, or delete the message. With `max_failures` "
         "and a dead-letter queue, such messages leave the queue by themselves.",
-        "a message has failed 10 times, or you ask about a queue that can give no other message until its next attempt",
+        "A message has failed 10 times. `raftq why QUEUE` reports it earlier if the queue cannot deliver any other "
+        "message before the next attempt.",
     ),
     "failing-queue": CauseTemplate(
         "stuck",
         "All {jobs} jobs of `{queue}` have {failed} {since}{workers}{last}.{how}",
         "All {jobs} jobs of `{queue}` have {failed} {since}{workers}.{how}",
-        "Check what the jobs depend on, and the last deployment. `raftq queues pause {queue} --for 30m` saves the "
-        "retries meanwhile. Python workers save them with `circuit_breaker_seconds`, or by raising `PauseQueue`. "
-        "Afterwards, redrive the dead letters.",
-        "5 messages that had never failed, and all other jobs for 10 seconds, are nacked, rejected, lose their lease "
-        "or are released by a circuit breaker. Delayed releases alone deserve a look after 50 of them and a minute. "
-        "The first ack ends it",
+        "Check what the jobs depend on, and the last deployment. Meanwhile, `raftq queues pause {queue} --for 30m` "
+        "keeps the messages from using up their retries. Python workers can also back off with "
+        "`circuit_breaker_seconds`, or by raising `PauseQueue`. Afterwards, redrive the dead letters.",
+        "Every job has failed for 10 seconds, including at least 5 messages that had never failed before. Nacks, "
+        "rejects, expired leases and releases by a circuit breaker all count as failures. If there are only delayed "
+        "releases, the cause is reported at the level `look`, after 50 releases and one minute. The first ack "
+        "resolves the cause.",
     ),
     "failing-worker": CauseTemplate(
         "look",
@@ -174,36 +179,37 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "{who} fails in `{queue}`, while the others succeed: all its {jobs} jobs have {failed} {since}.{how}",
         "Stop `{worker}`, then compare its version, settings and machine with the others. With "
         "`circuit_breaker_seconds`, such a Python worker does not use up the retries of good messages.",
-        "the same holds for the jobs of one worker, and the other workers succeed so often that bad messages cannot "
-        "explain it. Workers need different names: the header `Raftq-Worker`, or else their token or address",
+        "The jobs of one worker meet the condition of `failing-queue`, and the other workers succeed so often that "
+        "bad messages cannot be the reason. Workers are identified by the header `Raftq-Worker`, or else by their "
+        "token or address, so these must differ.",
     ),
     "all-delayed": CauseTemplate(
         "look",
         "{all} delayed. {next}.",
         "",
         "Wait, or make them ready now: `raftq messages ready {queue} ID...`",
-        "you ask about a queue in which no message is ready or leased",
+        "The queue has delayed messages, but none that are ready or leased. Only `raftq why QUEUE` reports this cause.",
     ),
     "paused": CauseTemplate(
         "look",
         "`{queue}` {paused}. {wait}.{operator}",
         "`{queue}` {paused}. {wait}.",
         "`raftq queues resume {whole_queue}` lets consumers lease again.",
-        "messages wait in a queue whose pause has no end",
+        "Messages are waiting in a queue that is paused indefinitely.",
     ),
     "timed-pause": CauseTemplate(
         "look",
         "{who} has paused `{queue}` until {until}, for another {left}. {wait}.",
         "`{queue}` is paused until {until}, for another {left}. {wait}.",
         "It resumes by itself. `raftq queues resume {whole_queue}` ends the pause now.",
-        "messages wait in a queue that an operator or a worker has paused for a time",
+        "Messages are waiting in a queue that an operator or a worker has paused for a limited time.",
     ),
     "full": CauseTemplate(
         "look",
         "`{queue}` is full: it has {has} of at most {most}, and refuses more.",
         "",
         "Start more workers, or raise the limit with `raftq queues set {whole_queue}`.",
-        "the queue has reached `max_messages` or `max_bytes`",
+        "The queue has reached `max_messages` or `max_bytes`.",
     ),
     "group-limit": CauseTemplate(
         "look",
@@ -211,66 +217,70 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "leased at once.{first}",
         "All {ready} ready messages of `{queue}` wait for others of their groups: at most {most} of a group can be "
         "leased at once.",
-        "Wait until those are done. More workers do not help; more group keys do.",
-        "you ask about a queue whose ready messages all have groups that have reached `max_leased_per_group`",
+        "Wait until the leased messages are done. More workers do not help; more group keys do.",
+        "Every ready message belongs to a group that has reached `max_leased_per_group`. Only `raftq why QUEUE` "
+        "reports this cause.",
     ),
     "large-group": CauseTemplate(
         "look",
         "`{group}` has {has} of the {ready} waiting messages. The {others} served in turn.",
         "A group has {has} of the {ready} waiting messages of `{queue}`. The {others} served in turn.",
         "Nothing: the other groups do not wait for it. More workers empty the queue earlier.",
-        "you ask about a fair queue with up to 500 groups, and one has more than half of its messages",
+        "In a fair queue with up to 500 groups, one group has more than half of the messages. Only `raftq why QUEUE` "
+        "reports this cause.",
     ),
     "rate-limit": CauseTemplate(
         "look",
         "`{queue}` is at its rate limit: at most {most} leased in {window}. {wait}.",
         "",
         "Wait. More workers do not help. `raftq queues set {whole_queue}` can raise the limit.",
-        "you ask about a queue whose rate limit lets no message be leased now",
+        "The rate limit of the queue currently allows no further lease. Only `raftq why QUEUE` reports this cause.",
     ),
     "lease-limit": CauseTemplate(
         "look",
         "`{queue}` is at its concurrency limit: `max_leased` allows {most} to be leased at once. {wait}.",
         "",
         "Wait. More workers do not help. `raftq queues set {whole_queue} --max-leased NUMBER` raises the limit.",
-        "a queue has reached `max_leased`, and you ask about it, its backlog grows, or one of its workers is reported",
+        "The queue has reached `max_leased`. `raftq why QUEUE` always reports this. Without a queue name, the cause "
+        "is reported only if the backlog is growing, or if a worker of the queue is also reported.",
     ),
     "dead-letters": CauseTemplate(
         "look",
         "`{queue}` has {letters}{reasons}.",
         "`{queue}` has {letters}.",
-        "Fix the reason, then `raftq queues redrive {queue}`, with `--to QUEUE` if their own queue was deleted. Or "
-        "purge the queue.",
-        "a queue holds dead letters",
+        "Fix the reason, then run `raftq queues redrive {queue}`. Add `--to QUEUE` if their original queue was "
+        "deleted. If you do not need them, purge the queue.",
+        "The queue contains dead letters.",
     ),
     "slow-consumers": CauseTemplate(
         "look",
         "{come} messages a second come in, {acked} are acked: `{queue}` grows by {growth} a minute.",
         "",
-        "Start more workers, or let each one take more at once.",
-        "in each of the last 5 minutes, more messages came than were acked, and the queue grew by 10 or more, and "
-        "still grows",
+        "Start more workers, or raise the concurrency of each worker.",
+        "In each of the last 5 minutes, more messages were enqueued than acked. The queue has grown by at least 10 "
+        "messages, and is still growing.",
     ),
     "quarantined": CauseTemplate(
         "stuck",
         "The {owner} is quarantined, because log entry {entry} failed in raftq {release} with {error}.{wait}",
         "",
         "{advice} Please report the defect, with the log of a node.",
-        "a defect of raftq has stopped a queue, topic, batch, schedule or background task",
+        "A bug in raftq has stopped a queue, topic, batch, schedule or background task.",
     ),
     "held-messages": CauseTemplate(
         "stuck",
         "{wait} in `{queue}`, which stood in for `{target}` during a quarantine.",
         "",
         "`raftq move {queue} --to {target}` delivers them.",
-        "a quarantine has ended, and its holding queue is not empty",
+        "A quarantine has been lifted, but the messages that arrived during it are still in the holding queue.",
     ),
     "failing-schedule": CauseTemplate(
         "stuck",
         "`{schedule}` has failed {failures}: {failure}.",
         "",
-        "Fix what it says, then the next tick enqueues its message. `raftq schedules run {schedule}` does so at once.",
-        "the last tick of a schedule was refused",
+        "Fix the error, and the next tick enqueues its message. To enqueue it now, run `raftq schedules run "
+        "{schedule}`.",
+        "The last message of a schedule was refused.",
     ),
     "waiting-batch": CauseTemplate(
         "stuck",
@@ -278,38 +288,38 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "Fix the reason, then `raftq queues redrive {dead_letter_queue}`. Or delete them there: the batch then counts "
         "them as lost.",
-        "a part of a batch is a dead letter. The batch is stuck once it is closed and its other parts have ended, and "
-        "deserves a look until then",
+        "A part of a batch has become a dead letter. The level is `look` until the batch is closed and all of its "
+        "other parts have finished.",
     ),
     "open-batch": CauseTemplate(
         "look",
         "`{batch}` has been open since {since}, with {parts}. It fails in {length} unless its program closes it.",
         "",
-        "Look at that program. If it has ended, run it again: the same definition continues the batch. Or, if no part "
-        "is missing, `raftq batches close {batch}`.",
-        "a batch was not closed in half of its `open_seconds`",
+        "Check the program that adds the parts. If it has exited, run it again: the same definition continues the "
+        "batch. If no part is missing, run `raftq batches close {batch}`.",
+        "A batch is still open after half of its `open_seconds`.",
     ),
     "failed-batch": CauseTemplate(
         "look",
         "`{batch}` failed at {since}: its program did not close it within {length}. What should follow was not sent.",
         "",
-        "Look at that program, and run it again with another name for the batch.",
-        "a batch was not closed within its `open_seconds`, in the last day",
+        "Check the program that adds the parts, and run it again with another name for the batch.",
+        "In the last 24 hours, a batch failed because it was not closed within its `open_seconds`.",
     ),
     "silent-node": CauseTemplate(
         "stuck",
         "`{node}` has not answered for {length}{stopped}.",
         "",
         "Start it again, or look at its machine. If it is lost, replace it: `raftq cluster replace {node} NEW`.",
-        "a node is down or hangs for 10 seconds; for 2 minutes if it was stopped in an orderly way, as for an upgrade, "
-        "or had yet to be upgraded",
+        "A node has been down or unresponsive for 10 seconds. The threshold is 2 minutes if the node was stopped "
+        "gracefully, or if it has yet to be upgraded.",
     ),
     "damaged-node": CauseTemplate(
         "stuck",
         "`{node}` has left the cluster, because its data is damaged.",
         "",
         "Its log says what is damaged, and whether it repairs itself. {advice} Check its disk and memory.",
-        "a node has found a wrong checksum, or that its data differs from a majority's",
+        "A node has found a wrong checksum, or its data differs from the data of a majority.",
     ),
     "differing-nodes": CauseTemplate(
         "stuck",
@@ -317,58 +327,61 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "Start the nodes that are down, then `raftq cluster verify`. If all run, save a backup from each, and replace "
         "the nodes that you do not trust.",
-        "the last verification found different digests in one release, and no majority for any of them",
+        "The last verification found different data on nodes that run the same release, and no majority agrees.",
     ),
     "unverified": CauseTemplate(
         "look",
         "No verification of the data has passed for {length}.",
         "",
         "`raftq cluster verify` runs one now, and names the nodes that do not finish. Their logs say why.",
-        "none has passed for twice `verify_interval_seconds`, and at least 2 hours",
+        "No verification has passed for twice `verify_interval_seconds`, and for at least 2 hours.",
     ),
     "no-majority": CauseTemplate(
         "stuck",
         "`{node}` has seen no leader for {length}{others}. Nothing is enqueued, leased or acked.",
         "",
         "Start the nodes that are down: more than half of them must reach each other. If they run, read their logs.",
-        "the node that you ask has seen no leader for 5 seconds",
+        "The node that handles your request has seen no leader for 5 seconds.",
     ),
     "halted": CauseTemplate(
         "stuck",
         "Log entry {entry} raised {error} at {place}, which has halted {nodes}. The halt lasts because {obstacle}.",
         "",
         "{advice}",
-        "a node has halted, because a log entry raised an exception twice",
+        "A node has halted because a log entry raised an exception twice.",
     ),
     "disk": CauseTemplate(
         "look",
         "`{node}` has {state}.",
         "",
         "Ack or delete messages, purge a queue, free other files there, or use a larger disk.",
-        "the free disk of a node has been near its reserve for 5 minutes; at once, and as stuck, when the "
-        "cluster refuses enqueues",
+        "The free disk space of a node has been close to the reserve for 5 minutes. When the cluster starts to refuse "
+        "enqueues, the cause is reported immediately, at the level `stuck`.",
     ),
     "lagging-node": CauseTemplate(
         "look",
         "`{node}` is {entries} behind the leader, and has not {did} for {length}.",
         "",
-        "Look at the load, the disk and the network of its machine. Restart it if it is well otherwise.",
-        "a node that answers is behind, and does not come nearer for a minute, or catch up within 5",
+        "Check the load, the disk and the network of its machine. If they are healthy, restart the node.",
+        "A reachable node is behind the leader. It has not reduced its lag for a minute, or has not caught up within "
+        "5 minutes.",
     ),
     "reseed": CauseTemplate(
         "look",
         "`{node}` {state}.",
         "",
         "{advice}",
-        "a node with damaged data or an empty folder waits to copy the data again, copies it, or did so in the last "
-        "hour. It is stuck after 90 seconds of waiting, and at once if only a person can decide",
+        "A node with damaged data or an empty folder is waiting to copy the data again, is copying it, or has copied "
+        "it in the last hour. The level becomes `stuck` after 90 seconds of waiting, or immediately if an operator "
+        "must decide.",
     ),
     "clock": CauseTemplate(
         "look",
         "{state}.",
         "",
         "{advice}",
-        "a clock has been more than a second off for 5 minutes, or cluster time more than a minute ahead",
+        "The clock of a node has been off by more than a second for 5 minutes, or cluster time has been more than a "
+        "minute ahead of the clocks.",
     ),
 }
 assert set(TEMPLATES) == set(get_args(CauseType))
