@@ -54,7 +54,7 @@ NOT_RUN = {
     "README.md: docker build -t raftq URL#main": "tests/docker/test_trial.py",
     "CONTRIBUTING.md: make check": "this test suite",
     "docs/client.md: raftq worker tasks:worker": "tests/cli/test_worker.py",
-    "docs/client.md: raftq worker tasks:worker --he": "tests/cli/test_worker.py",
+    "docs/client.md: raftq worker tasks:worker --he": "needs a fixed port. See tests/client/worker/test_worker.py",
     "docs/machines.md: python3 -m venv /opt/raftq": "the image is built like this: tests/docker",
     "docs/machines.md: [Unit]": "needs systemd. See tests/release/test_systemd.py",
     "docs/machines.md: [Timer]": "needs systemd",
