@@ -23,7 +23,7 @@ RUNBOOKS = dict(
     section.split("\n", 1) for section in (ROOT / "docs" / "runbooks.md").read_text(encoding="utf-8").split("\n## ")[1:]
 )
 #: A call of `raftq` in a line of shell code, up to the next operator or comment.
-_CALL = re.compile(r"(?:^ *|[|;] |\$ |until |sudo -u raftq )raftq ([a-z][^|;>#\n]*)", re.MULTILINE)
+_CALL = re.compile(r"(?:^ *|[|;&] |\$ |until |sudo -u raftq )raftq ([a-z][^|;&>#\n]*)", re.MULTILINE)
 
 
 def test_there_is_one_runbook_for_each_alert() -> None:
