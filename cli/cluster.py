@@ -42,6 +42,7 @@ if TYPE_CHECKING:
         "raftq cluster verify",
         "raftq cluster transfer n2",
         "raftq cluster add n4 --peer-address 10.0.0.4:8701",
+        "raftq cluster add dr1 --standby --peer-address 10.9.0.1:8701",
         "raftq cluster replace n1 n4 --peer-address 10.0.0.4:8701",
     ),
     invoke_without_command=True,
@@ -107,7 +108,14 @@ def can_restart(node: str) -> None:
     print_result(restart_checks[node], f"{node} can be restarted")
 
 
-for _command in (cluster_members.add, cluster_members.remove, cluster_members.replace, cluster_members.transfer):
+for _command in (
+    cluster_members.add,
+    cluster_members.remove,
+    cluster_members.replace,
+    cluster_members.promote,
+    cluster_members.demote,
+    cluster_members.transfer,
+):
     cluster.add_command(_command)
 cluster.add_command(cluster_verify.verify)
 cluster.add_command(cluster_halt.void)

@@ -1,4 +1,5 @@
-"""The commands that change membership and leadership: `raftq cluster add`, `remove`, `replace` and `transfer`.
+"""The commands that change membership and leadership: `raftq cluster add`, `remove`, `replace`, `promote`, `demote` and
+`transfer`.
 
 With --data they also start and stop nodes of the local cluster that `raftq up` runs, by editing its `cluster.json`.
 `raftq up` starts a node that is added to the file, and drops a leaving node once the cluster has removed it. If the
@@ -9,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -37,8 +38,11 @@ from raftq.node.local_cluster import new_joining_node
 POLL_SECONDS = 0.3
 #: Give up when the joining node has been unreachable, or not a member, for this long.
 STALL_TIMEOUT_SECONDS = 60.0
+#: A new standby has caught up when its lag is at most this.
+_CAUGHT_UP_SECONDS = 2.0
 
 _HINTS = ErrorHints(unknown="check with raftq cluster whether it happened")
+_RECOVER = "Only if the voters are lost for good, stop the standby and run there: raftq recover --data FOLDER"
 _NO_ADDRESS = "add --peer-address HOST:PORT, or --data of a cluster that raftq up runs"
 
 
@@ -52,24 +56,25 @@ def _member_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 def _joining_options(command: Callable[..., Any]) -> Callable[..., Any]:
     address = click.option("--peer-address", metavar="HOST:PORT", help="Address at which other nodes reach it.")
-    wait = click.option("--wait/--no-wait", default=True, help="Wait until the node votes.  [--wait]")
+    wait = click.option("--wait/--no-wait", default=True, help="Wait until the node has caught up.  [--wait]")
     return address(wait(_member_options(command)))
 
 
 @click.command()
 @click.argument("node")
+@click.option("--standby", is_flag=True, help="Add a standby: it stores all data, and does not vote.")
 @_joining_options
-def add(node: str, peer_address: str | None, wait: bool, data: Path | None) -> None:
+def add(node: str, standby: bool, peer_address: str | None, wait: bool, data: Path | None) -> None:
     """Add a node to the cluster.
 
     Start the node with an empty folder, before or after this command: raftq node --join. It votes once it has caught
-    up. With --data, this command creates and starts the node on this machine.
+    up, unless it is a standby. With --data, this command creates and starts the node on this machine.
     """
     config_sources.parse_setting("node_id", node, "NODE")
     if data is not None:
-        _LocalCluster(data).join(node, None, wait)
+        _LocalCluster(data).join(node, None, wait, standby=standby)
     elif peer_address is not None:
-        _join(node, peer_address, None, wait)
+        _join(node, peer_address, None, wait, standby=standby)
     else:
         raise click.UsageError(_NO_ADDRESS)
 
@@ -82,7 +87,8 @@ def replace(old: str, new: str, peer_address: str | None, wait: bool, data: Path
     """Replace a node by a new one. OLD may be down.
 
     Once NEW has caught up, it votes and OLD is removed. NEW may be the same name as OLD, if it starts with an empty
-    folder: stop OLD first, then start the new node with raftq node --join. With --data, this command does both.
+    folder: stop OLD first, then start the new node with raftq node --join. With --data, this command does both. A
+    node that replaces a standby is a standby.
     """
     config_sources.parse_setting("node_id", new, "NEW")
     if data is not None:
@@ -113,6 +119,42 @@ def remove(node: str, data: Path | None) -> None:
 
 
 @click.command()
+@click.argument("nodes", nargs=-1, required=True, metavar="NODE...")
+@connection_options
+def promote(nodes: tuple[str, ...]) -> None:
+    """Turn standbys into voters, for example to move the cluster to another site.
+
+    Each standby must have caught up, and the cluster must have a leader. If the voters are lost for good, use raftq
+    recover instead. You can repeat this command: it skips nodes that already vote.
+    """
+    try:
+        _change_roles(nodes, "voter", lambda client: client.promote_nodes(*nodes))
+    except Fatal as error:
+        if error.code != Exit.UNAVAILABLE:
+            raise
+        raise Fatal(error.code, f"{str(error).rstrip('.')}. {_RECOVER}") from error
+
+
+@click.command()
+@click.argument("nodes", nargs=-1, required=True, metavar="NODE...")
+@connection_options
+def demote(nodes: tuple[str, ...]) -> None:
+    """Turn voters into standbys, which keep all data but serve no clients.
+
+    If the leader is one of them, it transfers leadership first. At least one voter must remain. You can repeat this
+    command: it skips nodes that are already standbys.
+    """
+    _change_roles(nodes, "standby", lambda client: client.demote_nodes(*nodes))
+
+
+def _change_roles(nodes: tuple[str, ...], role: str, change: Callable[[AsyncClient], Awaitable[int]]) -> None:
+    for node in nodes:
+        config_sources.parse_setting("node_id", node, "NODE")
+    index = call_cluster(change, hints=ErrorHints(unknown="run this command again"))
+    print_result({"index": index}, "\n".join(f"{node} is a {role}" for node in dict.fromkeys(nodes)))
+
+
+@click.command()
 @click.argument("node", required=False)
 @connection_options
 def transfer(node: str | None) -> None:
@@ -121,10 +163,20 @@ def transfer(node: str | None) -> None:
     print_result({"leader": leader}, f"{leader} leads")
 
 
-def _join(node: str, address: str, replaces: str | None, wait: bool) -> None:
-    index = call_cluster(lambda client: client.add_node(node, address, replaces=replaces), hints=_HINTS)
-    _print_progress(f"{node} is now a learner (entry {index:,})")
+def _join(node: str, address: str, replaces: str | None, wait: bool, *, standby: bool = False) -> None:
+    role = _joining_role(replaces, standby)
+    index = call_cluster(
+        lambda client: client.add_node(node, address, replaces=replaces, standby=standby), hints=_HINTS
+    )
+    _print_progress(f"{node} is now a {role} (entry {index:,})")
     _wait_and_report(node, replaces, index, wait)
+
+
+def _joining_role(replaces: str | None, standby: bool, url: str | None = None) -> str:
+    if replaces is not None:
+        members = call_cluster(lambda client: client.cluster(), hints=_HINTS, url=url).nodes
+        standby = any(member.standby for member in members if member.id == replaces)
+    return "standby" if standby else "learner"
 
 
 def _wait_and_report(node: str, replaces: str | None, index: int | None, wait: bool, url: str | None = None) -> None:
@@ -142,7 +194,7 @@ def _print_progress(line: str) -> None:
 
 
 class _JoinProgress:
-    """Prints the progress of a joining learner until it is a voter and the node that it replaces is removed."""
+    """Prints the progress of a joining node until it has caught up and the node that it replaces is removed."""
 
     def __init__(self, node: str, replaces: str | None) -> None:
         self._node, self._replaces = node, replaces
@@ -163,8 +215,10 @@ class _JoinProgress:
         if member is None or leader is None:  # the responding node is behind, or there is currently no leader
             self._check_stall_timeout()
             return False
-        if member.voter and self._replaces not in members:
-            self._show(f"{self._node} votes" + (f", and {self._replaces} is removed" if self._replaces else ""))
+        has_caught_up = member.reachable and member.lag_seconds is not None and member.lag_seconds <= _CAUGHT_UP_SECONDS
+        if (member.voter or has_caught_up) and self._replaces not in members:
+            state = "votes" if member.voter else "has caught up"
+            self._show(f"{self._node} {state}" + (f", and {self._replaces} is removed" if self._replaces else ""))
             return True
         self._show(self._status_line(member, leader))
         if member.reachable:  # never time out a reachable node: loading a snapshot may take long
@@ -202,9 +256,10 @@ class _LocalCluster:
         self._file: ClusterFile = require_running_cluster(data)
         self._folder = data.absolute()
 
-    def join(self, node: str, replaces: str | None, wait: bool) -> None:
+    def join(self, node: str, replaces: str | None, wait: bool, *, standby: bool = False) -> None:
         before = self._state()
         old = None if replaces is None else before.node(replaces)
+        role = _joining_role(replaces, standby, self._other_urls(node))
         if replaces == node:
             self._check_quorum_without(node)
         listed = before.find(node)
@@ -220,12 +275,12 @@ class _LocalCluster:
             self._restore_file(node, before)
             raise
         try:
-            index = self._add_to_cluster(new_node, replaces)
+            index = self._add_to_cluster(new_node, replaces, standby)
         except Fatal as error:
             if error.code in (Exit.REFUSED, Exit.UNAVAILABLE):
                 self._restore_file(node, before)
             raise
-        _print_progress(f"{node} is now a learner: {new_node.api_url}, with its data in {new_node.data}")
+        _print_progress(f"{node} is now a {role}: {new_node.api_url}, with its data in {new_node.data}")
         _wait_and_report(node, replaces, index, wait, self._other_urls(node))
         if old is not None and replaces == node:
             _print_progress(f"the old data of {node} is still in {old.data}")
@@ -291,7 +346,7 @@ class _LocalCluster:
             and http_probe.cluster_status(current.api_url, credentials=resolve_credentials()) is not None
         )
 
-    def _add_to_cluster(self, new_node: LocalNode, replaces: str | None) -> int | None:
+    def _add_to_cluster(self, new_node: LocalNode, replaces: str | None, standby: bool) -> int | None:
         """Add the node as a member. Return the log index of the change, or None if an interrupted run
         already added it.
         """
@@ -301,7 +356,9 @@ class _LocalCluster:
             if any(member.id == node for member in members):
                 return None
         return call_cluster(
-            lambda client: client.add_node(node, new_node.peer_address, replaces=replaces), hints=_HINTS, url=url
+            lambda client: client.add_node(node, new_node.peer_address, replaces=replaces, standby=standby),
+            hints=_HINTS,
+            url=url,
         )
 
     def _restore_file(self, node: str, before: LocalClusterState) -> None:

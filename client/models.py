@@ -632,7 +632,7 @@ class ClusterNode(Model, kw_only=True):
     id: str
     api_url: str
     peer_address: str = ""
-    #: leader, follower, candidate, learner (catching up, without a vote), or unknown.
+    #: leader, follower, candidate, learner (catching up, without a vote), standby, or unknown.
     role: str = "unknown"
     voter: bool = True
     reachable: bool = False
@@ -646,6 +646,14 @@ class ClusterNode(Model, kw_only=True):
     stopping: bool | None = False
     #: Number of times that a node has started on this data folder.
     starts: int | None = None
+    #: True for a standby: it stores the whole log, and neither votes nor leads.
+    standby: bool = False
+    #: For a standby: the seconds of acknowledged work that it lacks. None if that is unknown, or it has no data yet.
+    lag_seconds: float | None = None
+    #: For a standby: the Unix time in milliseconds up to which it has everything that was acknowledged.
+    recovery_point_ms: int | None = None
+    #: For a standby: True if its free disk space is below its reserve.
+    disk_low: bool = False
 
 
 class Halt(Model, kw_only=True):

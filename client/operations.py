@@ -744,15 +744,38 @@ class Operations(SettleOperations):
         }
         return await self._get("/v1/activity", Activity, "linearizable", **query)
 
-    async def add_node(self, node: str, peer_address: str, *, replaces: str | None = None) -> int:
+    async def add_node(
+        self, node: str, peer_address: str, *, replaces: str | None = None, standby: bool = False
+    ) -> int:
         """Add a node as a learner, and return the log index of the change. Once the node has caught up, it becomes a
         voter, and the node `replaces` is removed. If both have the same name, the node starts again with an empty data
         folder.
 
+        With `standby`, the node stores the whole log, and does not vote unless you promote it. A node that replaces a
+        standby is always a standby.
+
         Raises OutcomeUnknown if the response was lost: check `cluster` before you retry.
         """
-        body = {"id": node, "peer_address": peer_address, "replaces": replaces}
+        body: dict[str, Any] = {"id": node, "peer_address": peer_address, "replaces": replaces}
+        if standby:  # older nodes refuse the field
+            body["standby"] = True
         return (await self._post("/v1/cluster/nodes", body, Changed)).index
+
+    async def promote_nodes(self, *nodes: str) -> int:
+        """Turn standbys into voters, and return the log index of the change. Nodes that already vote are skipped.
+
+        Raises Refused if a standby has not caught up, or if the cluster has no leader.
+        """
+        api_request = ApiRequest("POST", "/v1/cluster/promote", idempotent=True)
+        return (await self._exchange(api_request, Changed, {"nodes": nodes})).index
+
+    async def demote_nodes(self, *nodes: str) -> int:
+        """Turn voters into standbys, and return the log index of the change. Nodes that are standbys are skipped.
+
+        A leader transfers leadership first. Raises Refused if too few of the remaining voters respond.
+        """
+        api_request = ApiRequest("POST", "/v1/cluster/demote", idempotent=True)
+        return (await self._exchange(api_request, Changed, {"nodes": nodes})).index
 
     async def remove_node(self, node: str) -> int | None:
         """Remove a node, and return the log index of the change.

@@ -758,14 +758,31 @@ class Client(SyncClient[AsyncClient]):
             self._wrapped.activity(queue=queue, limit=limit, since=since, until=until, nodes=nodes, causes=causes)
         )
 
-    def add_node(self, node: str, peer_address: str, *, replaces: str | None = None) -> int:
+    def add_node(self, node: str, peer_address: str, *, replaces: str | None = None, standby: bool = False) -> int:
         """Add a node as a learner, and return the log index of the change. Once the node has caught up, it becomes a
         voter, and the node `replaces` is removed. If both have the same name, the node starts again with an empty data
         folder.
 
+        With `standby`, the node stores the whole log, and does not vote unless you promote it. A node that replaces a
+        standby is always a standby.
+
         Raises OutcomeUnknown if the response was lost: check `cluster` before you retry.
         """
-        return self._loop.run(self._wrapped.add_node(node, peer_address, replaces=replaces))
+        return self._loop.run(self._wrapped.add_node(node, peer_address, replaces=replaces, standby=standby))
+
+    def promote_nodes(self, *nodes: str) -> int:
+        """Turn standbys into voters, and return the log index of the change. Nodes that already vote are skipped.
+
+        Raises Refused if a standby has not caught up, or if the cluster has no leader.
+        """
+        return self._loop.run(self._wrapped.promote_nodes(*nodes))
+
+    def demote_nodes(self, *nodes: str) -> int:
+        """Turn voters into standbys, and return the log index of the change. Nodes that are standbys are skipped.
+
+        A leader transfers leadership first. Raises Refused if too few of the remaining voters respond.
+        """
+        return self._loop.run(self._wrapped.demote_nodes(*nodes))
 
     def remove_node(self, node: str) -> int | None:
         """Remove a node, and return the log index of the change.

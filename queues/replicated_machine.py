@@ -44,6 +44,8 @@ from raftq.replication.state_machine import (
 
 #: Commands that can release messages with a delay.
 _MAY_DELAY: Final = (ReleaseLater, Transact)
+#: Every release that supports this machine version knows standbys.
+STANDBY_VERSION: Final = 14
 
 
 class QueueMachine(Machine, StateMachine[View]):
@@ -135,6 +137,10 @@ class QueueMachine(Machine, StateMachine[View]):
     @property
     def supports_void(self) -> bool:
         return self.version >= QUARANTINE_VERSION
+
+    @property
+    def supports_standby(self) -> bool:
+        return self.version >= STANDBY_VERSION
 
     def owner_of_failure(self, command: Command | None) -> str | None:
         owner = blame.owner_of_failure(self._state, command, sys.exception())

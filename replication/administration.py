@@ -23,9 +23,13 @@ from raftq.replication.raft.membership import Configuration
 from raftq.replication.raft.raft import Raft
 from raftq.replication.raft.state import PeerMessage
 from raftq.replication.replica import NotLeader, Token
+from raftq.replication.standby.lag import Lags
+from raftq.replication.standby.role_changes import RoleChanges
 
 #: Time allowed for another node to respond to an RPC, on top of the time that the operation itself may take.
 RPC_TIMEOUT_SECONDS = 10.0
+#: The names of the RPCs that `Administration._dispatch` handles.
+_OPERATIONS = ("transfer", "add", "add_standby", "promote", "demote", "remove", "digest", "verify", "void")
 
 
 def _without(node: str, current: Configuration, live: list[str]) -> Configuration:
@@ -39,6 +43,7 @@ class Administration:
         raft: Raft,
         members: Members,
         leadership: LeadershipTransfer,
+        lags: Lags,
         schedule: Callable[[], None],
         on_call: Callable[[str, bytes], Awaitable[bytes]],
     ) -> None:
@@ -48,6 +53,7 @@ class Administration:
         """
         self._applier, self._raft, self._members, self._leadership = applier, raft, members, leadership
         self._schedule, self._on_call = schedule, on_call
+        self._lags, self._roles = lags, RoleChanges(applier, raft, lags, leadership, self.change_members)
         self.rpc = Rpc(members.peers, self._handle_call)
 
     async def transfer(self, target: str | None = None, within: float = 2.0, *, token: Token | None = None) -> str:
@@ -66,6 +72,34 @@ class Administration:
             lambda current, live: membership.add_member(current, node, peer_address, replaces, live)
         )
 
+    async def add_standby(
+        self, node: str, peer_address: str, *, replaces: str | None = None, token: Token | None = None
+    ) -> int:
+        if self._applier.can_forward():
+            return await self._call_leader_about_standbys("add_standby", [node, peer_address, replaces], token)
+        self._applier.check_leading()
+        self._roles.check_supported()
+        return await self.change_members(
+            lambda current, live: membership.add_member(current, node, peer_address, replaces, live, standby=True)
+        )
+
+    async def promote(self, nodes: Sequence[str], *, token: Token | None = None) -> int:
+        if self._applier.can_forward():
+            return await self._call_leader_about_standbys("promote", list(nodes), token)
+        return await self._roles.promote(nodes)
+
+    async def demote(self, nodes: Sequence[str], *, token: Token | None = None) -> int:
+        if self._applier.can_forward():
+            return await self._call_leader_about_standbys("demote", list(nodes), token)
+        return await self._roles.demote(nodes)
+
+    async def _call_leader_about_standbys(self, name: str, arguments: Any, token: Token | None) -> int:
+        """Forward an operation that an older leader would not know."""
+        if not self._applier.machine.supports_standby:
+            await self._applier.read()  # this node may only be behind
+            self._roles.check_supported()
+        return int(await self._call_leader(name, arguments, token))
+
     async def remove(self, node: str, *, token: Token | None = None) -> int:
         if self._applier.can_forward():
             return int(await self._call_leader("remove", node, token))
@@ -83,7 +117,9 @@ class Administration:
             index = await self.verify()
             digests.hurry(index)
             self._members.peers.send(self._raft.others, {"type": "digest_awaited", "index": index})
-        return index, await digests.gather(index, list(self._raft.configuration.members), within)
+        raft = self._raft
+        nodes = [node for node in raft.configuration.members if node not in raft.standbys or self._lags.keeps_up(node)]
+        return index, await digests.gather(index, nodes, within)
 
     async def verify(self, *, token: Token | None = None) -> int:
         if self._applier.can_forward():
@@ -146,7 +182,7 @@ class Administration:
     async def _handle_call(self, call: PeerMessage) -> bytes:
         """Handle an RPC from another node. Names other than the administrative operations go to `on_call`."""
         name, data = call["name"], call["data"]
-        if name not in ("transfer", "add", "remove", "digest", "verify", "void"):
+        if name not in _OPERATIONS:
             return await self._on_call(name, data)
         self._applier.check_leading(even_if_halted=name in ("void", "transfer"))
         if self._applier.halts.active is None:
@@ -162,7 +198,11 @@ class Administration:
             return await self.void(*arguments, token=token)
         if name == "verify":
             return await self.verify(token=token)
-        if name == "add":
+        if name in ("promote", "demote"):
+            return await (self.promote if name == "promote" else self.demote)(arguments, token=token)
+        if name in ("add", "add_standby"):
             node, peer_address, replaces = arguments
-            return await self.add(node, peer_address, replaces=replaces, token=token)
+            return await (self.add if name == "add" else self.add_standby)(
+                node, peer_address, replaces=replaces, token=token
+            )
         return await (self.remove(arguments, token=token) if name == "remove" else self.digest(token=token))

@@ -73,6 +73,7 @@ class Applier(Generic[View]):
         self.digests = Digests(environment, config.disk_reserve_bytes)
         self.reply_hashes = ReplyHashes()
         self.open()
+        members.required_version = lambda: self.machine.version
         self.proposals = Proposals(config, dependencies.monotonic, self.stages, schedule)
         self.leader_tasks = LeaderTasks(config, dependencies.monotonic, disks, self.proposals)
         self.halts = Halts(config, environment.log.named, raft, members.peers, schedule, self._on_halt_change)
@@ -276,7 +277,10 @@ class Applier(Generic[View]):
             self.forward_handler.admit(self.machine)
         if self._monotonic() >= self.leader_tasks.next_poll_at:
             self.leader_tasks.poll(self.machine, self._entry_clocks(), self._clock.ahead_ms(self._clocks))
-        if self.proposals.is_entry_due and (clocks := self._entry_clocks()) is not None:
+        if self.changes.is_draining:
+            if raft.applied_index == raft.journal.last_index:
+                self._schedule()
+        elif self.proposals.is_entry_due and (clocks := self._entry_clocks()) is not None:
             self._append_entry(clocks)
         if self.reads.waiting and raft.own_term_committed:
             # New reads must be confirmed by heartbeats that are sent after they arrived. A heartbeat round that started
@@ -309,6 +313,8 @@ class Applier(Generic[View]):
 
     def _send_read_index(self, node: str, number: int, index: int) -> None:
         message = {"type": "index", "term": self._raft.term, "number": number, "index": index}
+        if self._raft.is_held_back(node):
+            message["commit"] = 0
         self._members.peers.send([node], message)
 
     def step_down(self) -> None:
@@ -352,6 +358,8 @@ class Applier(Generic[View]):
             committed = raft.journal.durable_index
         if raft.applied_index >= committed:
             return
+        if not raft.is_settled_voter:
+            committed = halts.look_ahead(committed)
         budget = self._config.apply_bytes
         before_index, began = raft.applied_index, self._monotonic()
         until = began + self._config.apply_seconds

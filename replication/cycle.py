@@ -37,6 +37,8 @@ from raftq.replication.raft.state import Outbox, PeerMessage
 from raftq.replication.replica import ChangeRefused, Fenced, View
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.snapshots.snapshots import Snapshots
+from raftq.replication.standby.lag import Lags
+from raftq.replication.standby.recovery_point import RecoveryPoint
 from raftq.replication.state_machine import StateMachine, Tables
 from raftq.replication.verification import verifier
 from raftq.storage.environment import Environment
@@ -57,6 +59,8 @@ async def _refuse_unknown_call(name: str, _data: bytes) -> bytes:
 class Cycle(Generic[View]):
     #: (role, leader, term) as last reported to the `on_role` callback.
     _reported: tuple[str, str | None, int] = ("follower", None, 0)
+    #: Whether this node is a standby, as of the last call of `on_role`.
+    is_standby = False
     #: Messages to send when the running log write is synced.
     _after_sync: Outbox
     #: Start time of the running log write or snapshot installation. None if neither is running.
@@ -95,7 +99,7 @@ class Cycle(Generic[View]):
         cluster.
 
         - `state_machine` is called with the tables at startup, and again after each snapshot and rollback.
-        - `on_role` is called with (role, leader, term) when any of them changes.
+        - `on_role` is called with (role, leader, term) when any of them changes, or `is_standby` does.
         - `on_fatal` is called once, with the error that shuts the node down.
         - `on_notification` receives the messages that other nodes send with `notify`. It also receives `disconnected`
           when a node is gone, and `missed` when notifications may have been lost or a snapshot has skipped entries.
@@ -167,8 +171,12 @@ class Cycle(Generic[View]):
         )
         stored_results = environment.log.named.get(metadata_keys.VERIFICATION)
         self._verifier = verifier.Verifier(config, applier, raft, members, stored_results, self._monotonic, self.fail)
+        self._lags = Lags(raft, members, environment.log.named, applier.wall_ms)
+        self._recovery_point = RecoveryPoint(environment.log.named, self._monotonic)
+        raft.wall_ms, raft.on_standby_append = applier.wall_ms, self._recovery_point.on_append
+        self.is_standby = raft.is_standby
         self._administration = administration = Administration(
-            applier, raft, members, self._leadership, self._schedule, on_call
+            applier, raft, members, self._leadership, self._lags, self._schedule, on_call
         )
         # Bind the methods of `replica.Replica` directly. Wrapper methods would add a function call for every message.
         self.propose, self.read, self.stale = applier.propose, applier.read, applier.stale
@@ -179,7 +187,8 @@ class Cycle(Generic[View]):
             administration.verify,
             administration.call_peer,
         )
-        self.void = administration.void
+        self.void, self.add_standby = administration.void, administration.add_standby
+        self.promote, self.demote = administration.promote, administration.demote
         self.stages, self.machine_errors = applier.stages, applier.proposals.errors.counts
         #: Messages from peers, buffered for the next iteration of the replication loop, because Raft may not process
         #: messages while the log is being written.
@@ -213,7 +222,9 @@ class Cycle(Generic[View]):
                 # Apply first, so that new commands are checked against the newest state.
                 applier.apply(raft.commit_index)
                 applier.append_pending(round_before)
-            ready = raft.ready(write=self._roster.dirty or self._verifier.dirty or applier.halts.dirty)
+            ready = raft.ready(
+                write=self._roster.dirty or self._verifier.dirty or applier.halts.dirty or self._recovery_point.dirty
+            )
             self._send(ready.messages)
             if ready.record is not None:
                 self._write_record(ready.record, ready.after_sync)
@@ -326,7 +337,8 @@ class Cycle(Generic[View]):
                 applier.forwarder.on_read_index(message)
                 if applier.has_tables:
                     applier.forwarder.complete_reads(applier.machine.view)
-                commit_notice = {"type": "committed", "term": message["term"], "commit": message["index"]}
+                commit = message["commit"] if "commit" in message else message["index"]
+                commit_notice = {"type": "committed", "term": message["term"], "commit": commit}
                 self._inbox.append((node, commit_notice))
             case "disconnected":
                 applier.forward_handler.on_disconnected(node)
@@ -358,7 +370,7 @@ class Cycle(Generic[View]):
                 applier.halts.on_report(node, message)
             elif kind == "disconnected":
                 applier.halts.on_disconnected(node)
-                self._disks.on_disconnected(node)
+                self._disks.forget(node)
                 self._administration.rpc.on_connection_lost(node)
                 self._on_notification(node, message)
                 self._snapshots.disconnected(node)
@@ -374,6 +386,9 @@ class Cycle(Generic[View]):
             elif kind == "roster":
                 if node == raft.leader:
                     self._roster.merge(message["known"])
+            elif kind == "standby_lags":
+                if node == raft.leader:
+                    self._lags.on_report(message)
             elif kind in ("snapshot_offer", "snapshot_ask", "snapshot_chunk"):
                 self._snapshots.on_message(node, message)
             else:
@@ -390,7 +405,8 @@ class Cycle(Generic[View]):
         """React to a change of Raft's role, leader or term."""
         raft, applier = self._raft, self._applier
         current = (raft.role, raft.leader, raft.term)
-        if current == self._reported and raft.is_leader == (applier.leading_term is not None):
+        has_changed = current != self._reported or raft.is_standby != self.is_standby
+        if not has_changed and raft.is_leader == (applier.leading_term is not None):
             return
         self._check_deposed()
         if not raft.is_leader:
@@ -398,10 +414,10 @@ class Cycle(Generic[View]):
         elif applier.leading_term is None:
             self._slow_disk.on_elected(self._monotonic())
             applier.on_elected()
-        if current != self._reported:
+        if has_changed:
             if current[1:] != self._reported[1:]:
                 applier.forwarder.on_leader_change(raft.leader, raft.term)
-            self._reported = current
+            self._reported, self.is_standby = current, raft.is_standby
             self._on_role(*current)
 
     def _check_deposed(self) -> None:
@@ -425,6 +441,10 @@ class Cycle(Generic[View]):
             record.named[metadata_keys.VERIFICATION] = self._verifier.encode()
         if self._applier.halts.dirty:
             self._applier.halts.add_to(record)
+        if self._recovery_point.changed:
+            self._recovery_point.add_to(record)
+        if self._lags.changed:
+            self._lags.add_to(record)
         self._write_started_at = self._monotonic()
         self._slow_disk.on_write_start(self._write_started_at)
         self.writer.submit(record, self._on_writer_done)
@@ -504,9 +524,19 @@ class Cycle(Generic[View]):
         if self._raft.is_leader:
             self._applier.changes.advance(now, automatic=self._applier.halts.active is None)
             self._applier.forward_handler.outcomes.check_timeouts()
+        if self._raft.standbys:
+            self._exclude_standbys()
         if self._health.due():
             self._check_health()
         self._maintenance_at = now + (self.config.tick if self._snapshots.active else self.config.members_pause)
+
+    def _exclude_standbys(self) -> None:
+        """Forget the clocks and the disks of members that were demoted, so that they no longer affect the cluster."""
+        raft = self._raft
+        self._clock.exclude(raft.standbys, raft.majority())
+        for node in raft.standbys:
+            if node != raft.id:
+                self._disks.forget(node)
 
     def _check_health(self) -> None:
         """Check the disk space, the clock and the size of the log. Runs once a second.
@@ -524,6 +554,8 @@ class Cycle(Generic[View]):
         if raft.is_leader:
             if self._roster.needs_broadcast:
                 self._peers.send(raft.others, {"type": "roster", "known": self._roster.export()})
+            if raft.standbys:
+                self._lags.report()
         elif raft.caught_up and self._members.leader_is_older() and self._dependencies.rand() < _TAKE_OVER_PROBABILITY:
             raft.take_over()
         self._poll_disk()
@@ -591,6 +623,9 @@ class Cycle(Generic[View]):
             self.stages.peer_lags[node].observe(received_at - sent_at)
             if node in self._raft.voters:
                 self._clock.on_follower_time(node, message["wall"], sent_at, received_at)
-        self._disks.on_report(node, message)
+        if node in self._raft.standbys:
+            self._lags.on_response(node, message)
+        else:
+            self._disks.on_report(node, message)
         if "replies" in message and self._applier.reply_hashes.differs(node, message["replies"]):
             self._verifier.on_reply_mismatch(node)

@@ -132,7 +132,8 @@ class DiskSpace:
         else:
             self.almost_full.pop(node, None)
 
-    def on_disconnected(self, node: str) -> None:
+    def forget(self, node: str) -> None:
+        """Stop counting the disk of `node`, because it is disconnected or is a standby."""
         self.almost_full.pop(node, None)
         self.near_reserve.pop(node, None)
 

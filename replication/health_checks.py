@@ -50,8 +50,9 @@ class Health:
                 "at half speed until they have caught up. Delays, retries and schedules take up to twice as long"
             )
         if (own := self._config.node_id) in self._disks.low_nodes():
+            effect = "this standby will fall behind" if raft.is_standby else "the cluster refuses enqueues"
             warnings.append(
-                f"the cluster refuses enqueues: {self._disks.describe(own)}. Ack or delete messages, purge a queue, "
+                f"{effect}: {self._disks.describe(own)}. Ack or delete messages, purge a queue, "
                 "free other files there, or use a larger disk"
             )
         if log_bytes > self._config.long_log_bytes:

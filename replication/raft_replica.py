@@ -51,6 +51,7 @@ class RaftReplica(Cycle[View]):
             verification=self._verifier.status(),
             halts=applier.halts.members(),
             halt=applier.decisions.summary(),
+            upgrade_waits_for=self._members.standbys_delaying_upgrade() if raft.standbys else [],
         )
 
     def _peer_status(self, node: str) -> PeerStatus:
@@ -63,7 +64,10 @@ class RaftReplica(Cycle[View]):
         is_earlier_folder = is_self and self.config.join and member.uuid != self.config.node_uuid
         is_voter = member.voter and not is_earlier_folder
         role: Any = "unknown"
-        if not is_voter:
+        lag = self._lags.of(node) if member.standby else None
+        if member.standby:
+            role = "standby"
+        elif not is_voter:
             role = "learner"
         elif is_self:
             role = raft.role
@@ -82,6 +86,10 @@ class RaftReplica(Cycle[View]):
             silent_seconds=None if reachable else round(members.failure_detector.silent_seconds(node), 1),
             stopping=members.is_stopping(node),
             starts=hello.boot if hello else None,
+            standby=member.standby,
+            lag_seconds=None if lag is None or lag.lag_ms is None else lag.lag_ms / 1000,
+            recovery_point_ms=None if lag is None else lag.recovery_point_ms,
+            disk_low=member.standby and node in self._lags.low_disks,
         )
 
     def api_url(self, node: str) -> str | None:
@@ -136,10 +144,10 @@ class RaftReplica(Cycle[View]):
     async def _verify_data(self) -> Mapping[str, str]:
         return (await self._verifier.run()).nodes
 
-    def votes_with_own_folder(self) -> bool:
-        """Return whether the applied configuration has this node as a voter, with the uuid of this data folder."""
+    def has_rejoined(self) -> bool:
+        """Return whether the applied configuration has this data folder as a voter or a standby."""
         applied = self._raft.memberships.base
-        return self._members.self_fencing.is_named(applied) and self._raft.id in applied.voters
+        return self._members.self_fencing.is_named(applied) and not applied.members[self._raft.id].is_learner
 
     def reported_applied_index(self, node: str) -> int:
         """Return the applied index that another member has last reported during a halt, or 0."""

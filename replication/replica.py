@@ -124,7 +124,7 @@ class PeerStatus(msgspec.Struct):
     id: str
     api_url: str
     peer_address: str
-    role: Literal["leader", "follower", "candidate", "learner", "unknown"]
+    role: Literal["leader", "follower", "candidate", "learner", "standby", "unknown"]
     voter: bool
     #: True if this node is connected to the member, and the member was heard from within the last 3 seconds.
     reachable: bool
@@ -139,6 +139,14 @@ class PeerStatus(msgspec.Struct):
     stopping: bool | None = False
     #: How many times the member has started with its data folder. None if it has not connected yet.
     starts: int | None = None
+    #: True for a standby: it stores the whole log, and neither votes nor leads.
+    standby: bool = False
+    #: For a standby: the seconds of acknowledged work that it lacks. None if that is unknown, or it has no data yet.
+    lag_seconds: float | None = None
+    #: For a standby: the cluster time up to which it has everything that was acknowledged. None if unknown.
+    recovery_point_ms: int | None = None
+    #: For a standby: True if its free disk space is below its reserve. When the disk is full, it gets no more entries.
+    disk_low: bool = False
 
 
 ProblemKind = Literal["disk-low", "disk-near", "clock", "ahead", "lag", "behind"]
@@ -253,6 +261,8 @@ class Status(msgspec.Struct):
     halts: list[Halt] = []
     #: Describes the earliest of those halts, or is None if there is none.
     halt: HaltSummary | None = None
+    #: The standbys that a new machine version waits for, because they run an older release or have not connected.
+    upgrade_waits_for: list[str] = []
 
 
 def entries_behind(last: int, committed: int, match: int | None, applied: int | None) -> int:
@@ -273,6 +283,9 @@ class Token(Protocol):
 
 
 class Replica(Protocol[View]):
+    #: Whether this node is a standby. It can forward commands and reads, but applies entries later than the voters.
+    is_standby: bool
+
     def propose(self, command: Any, client: str = "", token: Token | None = None) -> asyncio.Future[Committed]:
         """Propose a command for the next log entry that has room for it. The command must not be modified afterwards.
 
@@ -361,6 +374,30 @@ class Replica(Protocol[View]):
         When the learner has caught up it is promoted to voter, and then `replaces` is removed. If `replaces` is the
         node's own name, it rejoins with a new, empty data folder. Raises NotLeader, Stopping, ChangeRefused (not
         applied), or OutcomeUnknown.
+        """
+        ...
+
+    async def add_standby(
+        self, node: str, peer_address: str, *, replaces: str | None = None, token: Token | None = None
+    ) -> int:
+        """Like `add`, but the node is a standby, which is never promoted automatically.
+
+        With either method, a node that replaces a standby is a standby.
+        """
+        ...
+
+    async def promote(self, nodes: Sequence[str], *, token: Token | None = None) -> int:
+        """Turn these standbys into voters, and return the log index of the committed configuration.
+
+        Each must have caught up. Nodes that already vote are skipped, so the request can be repeated. Errors are those
+        of `add`. After NotLeader or OutcomeUnknown, some of the nodes may have their new role.
+        """
+        ...
+
+    async def demote(self, nodes: Sequence[str], *, token: Token | None = None) -> int:
+        """Turn these voters into standbys. Otherwise like `promote`.
+
+        If this leader is one of them, it transfers leadership to a remaining voter and raises NotLeader.
         """
         ...
 

@@ -122,6 +122,11 @@ class StateMachine(Generic[View]):
         """The state machine version whose rules apply now, see `commands.SetVersion`."""
         return FIRST_VERSION
 
+    @property
+    def supports_standby(self) -> bool:
+        """Whether every release that can run the current version knows standbys. Older ones would promote them."""
+        return True
+
     # Called on every node
 
     def decode(self, data: bytes | memoryview) -> Any:

@@ -462,6 +462,13 @@ class AddNodeRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     peer_address: str
     #: Id of a node to remove once the new node votes. Give the node's own id if it returns with an empty data folder.
     replaces: str | None = None
+    #: Add the node as a standby, which never votes unless you promote it. A node that replaces a standby is one anyway.
+    standby: bool = False
+
+
+class RoleChangeRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    #: Ids of the nodes. Those that already have the role are skipped.
+    nodes: Annotated[list[Name], msgspec.Meta(min_length=1, max_length=100)]
 
 
 class GrantRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -522,6 +529,7 @@ TRANSACT = Schema(TransactionRequest)
 VOID = Schema(VoidRequest)
 TRANSFER = Schema(TransferRequest)
 NODE = Schema(AddNodeRequest)
+ROLES = Schema(RoleChangeRequest)
 TOKEN = Schema(CreateTokenRequest)
 
 

@@ -765,11 +765,11 @@ class TransferResponse(ResponseStruct):
 
 
 class Learner(ResponseStruct):
-    """A node that is catching up with the log. It becomes a voter when it has caught up."""
+    """A node that is catching up with the log. A learner becomes a voter when it has caught up."""
 
     id: str
     peer_address: str
-    role: Literal["learner"]
+    role: Literal["learner", "standby"]
     voter: bool
     replaces: str | None
 
@@ -779,6 +779,13 @@ class AddNodeResponse(ResponseStruct):
 
     index: Count
     node: Learner
+
+
+class RoleChangeResponse(ResponseStruct):
+    """All the nodes have their new role."""
+
+    #: Log index of the configuration in which they have it.
+    index: Count
 
 
 class RemoveNodeResponse(ResponseStruct):

@@ -250,6 +250,8 @@ PROBLEMS: Final[dict[str, tuple[str, ...]]] = {
     "POST /v1/cluster/leader": ("change-underway",),
     "POST /v1/cluster/void": ("change-underway",),
     "POST /v1/cluster/nodes": ("change-underway",),
+    "POST /v1/cluster/promote": ("change-underway",),
+    "POST /v1/cluster/demote": ("change-underway",),
     "GET /v1/cluster/nodes/{node}": ("unknown-node", "unreachable-node"),
     "DELETE /v1/cluster/nodes/{node}": ("change-underway",),
     "GET /v1/cluster/snapshot": ("conflict",),

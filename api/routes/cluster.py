@@ -30,6 +30,11 @@ _ADDRESS = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[^\s:\[\]/,=]+):(\d{1,5})")
 _WILDCARDS = frozenset(("0.0.0.0", "[::]"))  # noqa: S104 - refused
 #: Maximum attempts at the linearizable read before a backup. It is retried only while the node keeps applying entries.
 _CATCH_UP_ATTEMPTS = 8
+_LEADER_POLL_SECONDS = 0.05
+_NO_QUORUM = (
+    "A promotion needs a majority of the voters, and {node} reaches no leader. Start the voters, or repair the link. "
+    "Only if they are lost for good, stop the standby and make it a new cluster: raftq recover --data FOLDER"
+)
 
 _log = structlog.get_logger("raftq.api")
 
@@ -82,14 +87,56 @@ async def transfer(ctx: RequestContext) -> Response:
 
 
 async def add(ctx: RequestContext) -> Response:
-    """POST /v1/cluster/nodes: Add a node. It begins as a learner, and becomes a voter when it has caught up."""
+    """POST /v1/cluster/nodes: Add a node. It begins as a learner, and becomes a voter when it has caught up.
+
+    With `standby`, the node stores the whole log, and does not vote unless you promote it.
+    """
     payload = await ctx.decode(request_schemas.NODE)
     node, address = identifiers.checked_name("id", payload.id), _checked_address(payload.peer_address)
     replaces = None if payload.replaces is None else identifiers.checked_name("replaces", payload.replaces)
-    index = await _change_cluster(ctx, lambda: ctx.node.replica.add(node, address, replaces=replaces, token=ctx.token))
-    ctx.activity = RequestActivity(name=node, changes={} if replaces is None else {"replaces": replaces})
-    added = response_schemas.Learner(node, address, role="learner", voter=False, replaces=replaces)
+    replica = ctx.node.replica
+    is_standby = payload.standby or any(peer.standby for peer in replica.status().peers if peer.id == replaces)
+    add_node = replica.add_standby if payload.standby else replica.add
+    index = await _change_cluster(ctx, lambda: add_node(node, address, replaces=replaces, token=ctx.token))
+    changes = {"replaces": replaces, "standby": is_standby}
+    ctx.activity = RequestActivity(name=node, changes={name: value for name, value in changes.items() if value})
+    added = response_schemas.Learner(node, address, "standby" if is_standby else "learner", False, replaces)
     return ctx.respond(response_schemas.AddNodeResponse(index, added), 202)
+
+
+async def promote(ctx: RequestContext) -> Response:
+    """POST /v1/cluster/promote: Turn standbys into voters. Each must have caught up. The request can be repeated.
+
+    This needs a leader. If the voters are lost for good, `raftq recover` turns a standby into a new cluster.
+    """
+    nodes, replica = await _nodes_to_change(ctx), ctx.node.replica
+    deadline = asyncio.get_running_loop().time() + leader_retries.LEADER_WAIT_SECONDS
+    while not (status := replica.status()).ready and not status.halts and not ctx.node.stopping:
+        if (
+            status.leaderless_seconds > leader_retries.LEADER_WAIT_SECONDS
+            or asyncio.get_running_loop().time() > deadline
+        ):
+            raise Problem("conflict", _NO_QUORUM.format(node=status.node_id))
+        await asyncio.sleep(_LEADER_POLL_SECONDS)
+    index = await _change_cluster(ctx, lambda: replica.promote(nodes, token=ctx.token))
+    ctx.activity = RequestActivity(name=", ".join(nodes))
+    return ctx.respond(response_schemas.RoleChangeResponse(index))
+
+
+async def demote(ctx: RequestContext) -> Response:
+    """POST /v1/cluster/demote: Turn voters into standbys. The request can be repeated.
+
+    If the leader is one of them, it first transfers leadership to a voter that remains.
+    """
+    nodes = await _nodes_to_change(ctx)
+    index = await _change_cluster(ctx, lambda: ctx.node.replica.demote(nodes, token=ctx.token))
+    ctx.activity = RequestActivity(name=", ".join(nodes))
+    return ctx.respond(response_schemas.RoleChangeResponse(index))
+
+
+async def _nodes_to_change(ctx: RequestContext) -> list[str]:
+    payload = await ctx.decode(request_schemas.ROLES)
+    return list(dict.fromkeys(identifiers.checked_name("nodes", node) for node in payload.nodes))
 
 
 async def remove(ctx: RequestContext) -> Response:

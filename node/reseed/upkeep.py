@@ -95,13 +95,14 @@ class ReseedUpkeep:
 
     async def _complete(self, marker: reseed_marker.Marker, status: Status) -> None:
         # Without members on disk, a start without `join` would take them from the settings, as for a new cluster.
-        if not self._replica.votes_with_own_folder() or self._replica.environment.value(MEMBERSHIP) is None:
+        if not self._replica.has_rejoined() or self._replica.environment.value(MEMBERSHIP) is None:
             return
         done = msgspec.structs.replace(marker, step="done")
         await asyncio.to_thread(reseed_marker.write, self._folder, done)
         self._marker = done
         if marker.started_ms:
-            _log.info("re-seeded: this node has copied the data, and votes again", index=status.applied_index)
+            role = "is a standby" if self._replica.is_standby else "votes"
+            _log.info(f"re-seeded: this node has copied the data, and {role} again", index=status.applied_index)
             self._record("re-seeded", status.node_id, {"damage": marker.detail})
 
     async def _remove_due_files(self) -> None:

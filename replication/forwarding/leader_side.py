@@ -175,4 +175,5 @@ class ForwardHandler:
             waiting = [node for node, index in self._last_entry_index.items() if index > before]
             self._last_entry_index = {node: index for node, index in self._last_entry_index.items() if index > commit}
             if waiting and not appended:
+                waiting = [node for node in waiting if not self._raft.is_held_back(node)]
                 self._peers.send(waiting, {"type": "committed", "term": self._raft.term, "commit": commit})

@@ -148,7 +148,7 @@ class Decisions:
     def _obstacles(self, halt: Halt, since: int) -> Obstacles:
         """Return the obstacles to voiding the entry of `halt`. Only promises after the `Retry` at `since` count."""
         raft, halts, index = self._raft, self._halts, halt.index
-        members = raft.configuration.members
+        members = {node: member for node, member in raft.configuration.members.items() if self._must_promise(node)}
         same = [other for other in halts.members() if other.index == index]
         promised = {other.node for other in same if other.promised and other.since == since}
         applied = {node: max(halts.applied.get(node, 0), raft.applied_index_of(node) or 0) for node in members}
@@ -171,15 +171,22 @@ class Decisions:
             leader=raft.leader,
         )
 
+    def _must_promise(self, node: str) -> bool:
+        """Return whether `node` was a voter or a learner at some time after the applied index.
+
+        A standby applies only what a majority of the voters has applied, so it needs to promise nothing.
+        """
+        return any(node in each.members and not each.members[node].standby for each in self._raft.memberships.all())
+
     def _former_members(self) -> set[str]:
         """Return the nodes that were removed, or whose data folder was replaced, after the applied index."""
         gone = set()
         for before, after in pairwise(self._raft.memberships.all()):
             for node, member in before.members.items():
                 later = after.members.get(node)
-                if later is None or member.voter > later.voter or (member.uuid and member.uuid == later.void):
+                if later is None or later.starts_anew(member) or (member.uuid and member.uuid == later.void):
                     gone.add(node)
-        return gone
+        return set(filter(self._must_promise, gone))
 
     def summary(self) -> HaltSummary | None:
         """Describe the earliest halt that this node knows of. This works on any node."""

@@ -14,6 +14,7 @@ import structlog
 from msgspec.structs import replace
 
 from raftq.replication import entries
+from raftq.replication.commands import Void
 from raftq.replication.halts import promises
 from raftq.replication.halts.failures import EntryFailed, place_of
 from raftq.replication.halts.promises import DecisionSearch, Promise
@@ -61,6 +62,8 @@ class Halts:
         self.promises = {promise.index: promise for promise in promises.stored(named)}
         self._released: dict[int, _Released] = {}
         self._search = DecisionSearch(0)
+        #: The index up to which `look_ahead` has searched the committed log.
+        self._looked_ahead = 0
         #: This node's halt, or None.
         self.active: Halt | None = None
         #: Index of the next entry that may be applied only after `resume_at`, or 0.
@@ -79,10 +82,11 @@ class Halts:
         self._update_barrier()
 
     def members(self) -> list[Halt]:
-        """Return the halts of all members, including this node."""
-        members = self._raft.configuration.members
+        """Return the halts of all members, including this node: the earliest first, and those of standbys last."""
+        members, standbys = self._raft.configuration.members, self._raft.standbys
         halts = [halt for node, halt in self.reports.items() if node in members]
-        return sorted([*halts, self.active] if self.active else halts, key=lambda halt: (halt.index, halt.node))
+        halts += [self.active] if self.active else []
+        return sorted(halts, key=lambda halt: (halt.node in standbys, halt.index, halt.node))
 
     # Halting
 
@@ -101,7 +105,7 @@ class Halts:
         is_repeated, self._failed_at[owner] = owner in self._failed_at, now
         text = f"{place_of(error)} (seen in entry {failure.index} on {self._raft.id})"
         request = {"owner": owner, "error": type(error).__name__, "text": text, "release": self._release}
-        return request if is_repeated else None
+        return request if is_repeated and not self._raft.is_standby else None
 
     def halt(self, failure: EntryFailed, machine: StateMachine[Any]) -> None:
         """Halt before the failed entry, and promise not to apply it. `machine` has the state before the entry."""
@@ -134,6 +138,38 @@ class Halts:
         self.announce()
         self._on_change()
 
+    # Voided ranges that this node has made no promise about
+
+    def look_ahead(self, committed: int) -> int:
+        """Find the voided ranges in the committed log, and return up to which index entries may be applied.
+
+        A standby has not tried the failed entry, so only the `Void` tells it what to skip.
+        """
+        raft = self._raft
+        first = max(self._looked_ahead, raft.applied_index) + 1
+        for entry, index, _ in promises.read_entries(raft.journal, first, raft.commit_index):
+            if (void := self._unknown_void(entry, index)) is not None:
+                wall_ms = entries.clocks(entry, 1).wall_ms
+                self._store(
+                    Promise(void.index, 0, void.owner, void.error, void.text, void.release, False, index, wall_ms)
+                )
+                self.barrier = min(self.barrier or void.index, void.index)
+                raft.voided_index, raft.void_index = max(raft.voided_index, void.index), max(raft.void_index, index)
+                _log.warning("entries voided", first=void.index, last=index - 1, owner=void.owner)
+        self._looked_ahead = raft.commit_index
+        # If the entry of a `Void` fails too, the voters stop just before it, and so does the commit index of a standby.
+        for entry, index, _ in raft.journal.entries(raft.commit_index + 1, 0, 1):
+            if (void := self._unknown_void(entry, index)) is not None:
+                return min(committed, void.index - 1)
+        return committed
+
+    def _unknown_void(self, entry: bytes, index: int) -> Void | None:
+        """Return the `Void` in the entry at `index`, if this node has neither applied nor promised what it skips."""
+        void = promises.decision_in(entry)
+        if isinstance(void, Void) and self._raft.applied_index < void.index < index and void.index not in self.promises:
+            return void
+        return None
+
     # Resuming
 
     def resume_at(self, committed: int, machine: StateMachine[Any]) -> int | None:
@@ -141,7 +177,7 @@ class Halts:
         a `Void`. Return None if the log up to `committed` has neither, so that the node is halted.
         """
         index, journal = self.barrier, self._raft.journal
-        if (promise := self.promises.get(index)) is None:
+        if (promise := self.promises.get(index)) is None or promise.voided_by > committed:
             return None
         if self._search.index != index:
             self._search = DecisionSearch(index)

@@ -3,6 +3,9 @@
 Invariant: one change at a time, and each adds or removes at most one voter. No change makes the quorum depend on nodes
 that do not respond. The remaining steps (a learner to promote, a member to replace) are stored in the configuration
 itself, so the next leader continues them.
+
+A promotion or demotion is appended only when the leader has applied its whole log. Otherwise an earlier entry could
+still fail, and its `Void` would need the promise of a node that no longer tries the entry.
 """
 
 from __future__ import annotations
@@ -23,6 +26,11 @@ LAG_ENTRIES_MAX = 64
 Change = Callable[[Configuration, list[str]], Configuration]
 
 
+def _changes_role(before: Configuration, after: Configuration) -> bool:
+    """Return whether a member becomes a standby, or stops being one."""
+    return any(before.members.get(node, member).standby != member.standby for node, member in after.members.items())
+
+
 class MemberChanges:
     def __init__(self, raft: Raft, members: Members, pause: float) -> None:
         """`pause` is the number of seconds between checks for an automatic change, such as promoting a learner."""
@@ -30,6 +38,8 @@ class MemberChanges:
         self._next_step_at = 0.0
         #: Requested membership changes that are not in the log yet, with their callers' futures.
         self.requested: list[tuple[Change, asyncio.Future[int]]] = []
+        #: True while a promotion or demotion waits for the leader to apply its log. No commands are appended meanwhile.
+        self.is_draining = False
         #: (log index of a membership change, future that waits for its commit)
         self._waiting: list[tuple[int, asyncio.Future[int]]] = []
 
@@ -56,14 +66,19 @@ class MemberChanges:
     def _append_requested(self) -> bool:
         """Append the requested changes to the log. Return whether any was appended."""
         requested, self.requested = self.requested, []
-        appended = False
+        raft, appended, self.is_draining = self._raft, False, False
         for change, future in requested:
             if future.done():
                 continue
             try:
-                if self._raft.awaits_first_responses:
+                if raft.awaits_first_responses:
                     raise ChangeUnderway("this node has just begun to lead: try again in a moment")
-                index = self._raft.change(change(self._raft.configuration, self._raft.active_nodes()))
+                after = change(raft.configuration, raft.active_nodes())
+                if _changes_role(raft.configuration, after) and raft.applied_index < raft.journal.last_index:
+                    self.requested.append((change, future))
+                    self.is_draining = True
+                    continue
+                index = raft.change(after)
             except ChangeRefused as error:
                 future.set_exception(error)
             else:
@@ -91,12 +106,14 @@ class MemberChanges:
         return True
 
     def _caught_up(self, node: str) -> bool:
-        """Return whether a learner can be promoted.
+        """Return whether a learner can be promoted, or a standby can take the place of the one that it replaces.
 
         It must also have replicated the configuration that adds it, or it would not vote.
         """
-        match = self._raft.match_index(node) or 0
-        return match >= self._raft.memberships.index and match + LAG_ENTRIES_MAX >= self._raft.commit_index
+        raft, match = self._raft, self._raft.match_index(node) or 0
+        if node in raft.standbys:  # a distant standby always has many entries in flight
+            return match >= raft.memberships.index and raft.is_sent(node, raft.commit_index)
+        return match >= raft.memberships.index and match + LAG_ENTRIES_MAX >= raft.commit_index
 
     def _is_replaced(self) -> bool:
         """Return whether this leader is itself about to be replaced, and so must transfer leadership first."""
@@ -123,6 +140,7 @@ class MemberChanges:
 
     def refuse_pending(self, leader: str | None) -> None:
         """Refuse the requested changes that never reached the log."""
+        self.is_draining = False
         requested, self.requested = self.requested, []
         for _, future in requested:
             if not future.done():

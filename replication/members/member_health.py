@@ -54,9 +54,8 @@ class MemberHealth:
 
     def update(self, now: float, ahead_ms: int) -> None:
         """Recompute `problems`. Call this every second while this node is the leader."""
-        self._lags = {
-            node: self._lag(node, now) for node in self._raft.others if self._failure_detector.reachable(node)
-        }
+        followers = [node for node in self._raft.others if node not in self._raft.standbys]
+        self._lags = {node: self._lag(node, now) for node in followers if self._failure_detector.reachable(node)}
         findings = list(self._current_problems(ahead_ms))
         self._since = {(kind, node): self._since.get((kind, node), now) for kind, node, _, _ in findings}
         self.problems = [

@@ -60,6 +60,8 @@ class Members:
         self.reseed_request: Callable[[], ReseedRequest | None] = lambda: None
         self.on_refusal: Callable[[Refusal], None] = lambda _refusal: None
         self.decide_reseed: Callable[[Hello, ReseedRequest], ReseedDecision | None] = lambda _hello, _request: None
+        #: Returns the state machine version that this node has applied.
+        self.required_version: Callable[[], int] = lambda: 0
         self.failure_detector = FailureDetector(raft, connected=lambda node: self.peers.reachable(node))
         self.peers = dependencies.peers(
             self._hello,
@@ -146,6 +148,17 @@ class Members:
             versions.append(hello.machine_version)
         return min(versions)
 
+    def standbys_delaying_upgrade(self) -> list[str]:
+        """Return the standbys that keep the cluster from a machine version which all other members support."""
+        raft = self._raft
+        versions = {
+            node: hello.machine_version if (hello := self.hello_of(node)) else 0 for node in raft.configuration.members
+        }
+        wanted = min((version for node, version in versions.items() if node not in raft.standbys), default=0)
+        if wanted <= self.required_version():
+            return []
+        return [node for node in raft.standbys if versions[node] < wanted]
+
     def sync_configuration(self) -> None:
         """Update the connections after a configuration was appended, truncated from the log, or committed.
 
@@ -158,7 +171,7 @@ class Members:
         self._last_configuration = active = self._active_configuration()
         self.self_fencing.on_configuration(active.configuration)
         members, after, addresses = before.configuration.members, active.configuration.members, self._addresses()
-        gone = [n for n, member in members.items() if n not in after or member.voter > after[n].voter]
+        gone = [n for n, member in members.items() if n not in after or after[n].starts_anew(member)]
         gone += [n for n in addresses if n not in gone and self._is_inadmissible(n)]
         self.roster.forget(gone)
         # First leave out the removed nodes, to close their connections: such a node may come back with a new data
@@ -222,6 +235,11 @@ class Members:
         if hello.reseed is not None and not hello.node_uuid:
             reason = f"the data of node {hello.node_id} is damaged"
             return Refusal(reason, reseed=self.decide_reseed(hello, hello.reseed))
+        if self._raft.standbys and hello.machine_version < (required := self.required_version()):
+            # The node cannot apply the log. It may also predate standbys, and would promote them as the leader.
+            return Refusal(
+                f"node {hello.node_id} does not support the cluster's machine version {required}: upgrade it"
+            )
         refusal = self._admit(hello)
         if refusal is not None and hello.last_index == FIRST_INDEX and peer_admission.is_other_folder(refusal):
             request = hello.reseed or ReseedRequest("empty", automatic=False)

@@ -150,6 +150,9 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
         "durable": NotRequired[Number],
         # Member -> milliseconds for which the leader has not heard from it. Omitted if no member is silent.
         "silent": NotRequired[dict[str, Number]],
+        # Only to a standby, whose "commit" is lower: (the leader's commit index, a time before which no later entry was
+        # acknowledged, or 0).
+        "acknowledged": NotRequired[tuple[Number, _Wall]],
     },
     "append_answer": {
         "term": Number,
@@ -192,6 +195,8 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
     "quarantine_asked": {"owner": str, "error": str, "text": str, "release": str},
     # Sent while a member is halted. `halt` is the sender's encoded `replica.Halt`, or empty if it is not halted.
     "halt": {"applied": Number, "halt": bytes},
+    # From the leader: standby -> the fields of its `standby.lag.Lag`, and the standbys whose disk is low.
+    "standby_lags": {"lags": dict[str, tuple[str, _Wall, Number]], "low": list[str]},
     "roster": {"known": dict[str, tuple[str, Number, Number]]},
     # Command forwarding, described in `forwarding.follower_side`. Used only with nodes for which
     # `Members.supports_forwarding` is true.
@@ -210,7 +215,8 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
         "replies": list[tuple[Number, Number, Number, _Wall, bytes, bytes]],
     },
     "index_asked": {"number": Number},
-    "index": {"term": Number, "number": Number, "index": Number},
+    # "commit" is sent only to a standby, which must not take "index" as its commit index.
+    "index": {"term": Number, "number": Number, "index": Number, "commit": NotRequired[Number]},
     # RPC request and response, see `forwarding.rpc`.
     "call": {"number": Number, "name": str, "data": bytes, "token": str, "digest": bytes},
     "result": {"number": Number, "error": tuple[str, str] | None, "data": bytes},

@@ -12,7 +12,7 @@ it received from the previous leader.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from raftq.replication.entries import Clocks
 
@@ -94,6 +94,13 @@ class ClusterClock:
         # that interval.
         known = self._follower_offsets.get(node, (self._wall() - self._monotonic()) * 1000)
         self._follower_offsets[node] = min(max(known, wall_ms - received_at * 1000), wall_ms - sent_at * 1000)
+
+    def exclude(self, standbys: Iterable[str], quorum: int) -> None:
+        """Leader: stop counting the clocks of voters that were demoted. `quorum` is a majority of the other voters."""
+        for node in standbys:
+            self._follower_offsets.pop(node, None)
+        if self._quorum is not None:
+            self._quorum = min(self._quorum, quorum)
 
     def on_leader_time(self, wall_ms: int, lease_ms: int) -> None:
         """Follower: record the two timestamps in a leader's message, and update the skew of this node's wall clock.

@@ -55,6 +55,8 @@ class Follower(State):
         self._verified_index = max(self._verified_index, verified)
         self._leader_commit = max(self._leader_commit, message["commit"])
         self._advance_commit()
+        if "acknowledged" in message:
+            self.on_standby_append(message)
         self._send_append_response(node, message, ok=True, match=verified, hint=0)
 
     def _on_committed(self, node: str, message: PeerMessage) -> None:

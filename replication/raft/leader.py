@@ -53,7 +53,7 @@ class Leader(State):
             self._rounds.popleft()
         shared: dict[int, PeerMessage] = {}
         for node in self.others:
-            if node in self._connected:
+            if node in self._connected and (node not in self.standbys or self._is_standby_due(node, now)):
                 self._send_append(node, shared)
         if self._transfer is not None:
             self._try_transfer()
@@ -70,6 +70,8 @@ class Leader(State):
             message = self._append_message(next_index, self.flow.append_bytes)
             if shared is not None:
                 shared[next_index] = message
+        if node in self._recent_standbys and self.is_held_back(node):
+            message, progress.sent_at = self._for_standby(message), self.clock()
         self._send([node], message, after_sync=False)
         entries = message["entries"]
         if entries or not progress.in_flight:
@@ -93,7 +95,7 @@ class Leader(State):
 
     def _may_send_entries(self, progress: Progress) -> bool:
         full = progress.in_flight_bytes >= self.flow.bytes or len(progress.in_flight) >= self.flow.entries
-        return not (full or progress.needs_snapshot or (progress.probing and progress.in_flight))
+        return not (full or progress.needs_snapshot or progress.paused or (progress.probing and progress.in_flight))
 
     def _append_message(self, next_index: int, bytes_max: int) -> PeerMessage:
         journal = self.journal
@@ -177,6 +179,50 @@ class Leader(State):
         else:  # the older entries are compacted or voided, so a snapshot is needed. Heartbeats continue to probe.
             progress.needs_snapshot = True
 
+    # Standbys
+
+    def is_held_back(self, node: str) -> bool:
+        """Return whether `node` may be told no commit index above `settled_index`, because no `Void` waits for it.
+
+        The committed configuration decides, since an uncommitted promotion can still be undone.
+        """
+        if node not in self._recent_standbys:
+            return False
+        member = self.memberships.at(self.commit_index).members.get(node) or self.configuration.members.get(node)
+        return member is None or member.standby
+
+    def settled_index(self) -> int:
+        """Leader: return the index up to which a majority of the voters has applied or skipped the log."""
+        applied = [self.applied_index if node == self.id else self._progress[node].applied for node in self.voters]
+        return min(sorted(applied)[-self.majority()], self.commit_index)
+
+    def _for_standby(self, message: PeerMessage) -> PeerMessage:
+        """Return an AppendEntries whose commit index lets a standby apply only entries that will not be voided.
+
+        A standby skips a voided range when it finds the `Void` in its log, so it must not enter the range before that.
+        """
+        end = message["prev_index"] + len(message["entries"])
+        commit = min(self.settled_index(), end)
+        if commit < self.void_index:
+            commit = min(commit, self.voided_index - 1)
+        # A deposed leader does not know of its successor's entries. So it vouches only for the time until the last
+        # heartbeat round that a majority has confirmed.
+        confirmed_at = self._round_sent_at(self.confirmed_round()) if self.own_term_committed else None
+        wall_ms = 0 if confirmed_at is None else self.wall_ms() - int((self.clock() - confirmed_at) * 1000) - 1
+        return {**message, "commit": commit, "acknowledged": (self.commit_index, wall_ms)}
+
+    def _is_standby_due(self, node: str, now: float) -> bool:
+        """Return whether a standby takes part in this round. If it cannot take entries, heartbeats are enough."""
+        progress = self._progress[node]
+        return self._may_send_entries(progress) or now - progress.sent_at >= self.timing.heartbeat
+
+    def pause_replication(self, node: str, *, paused: bool) -> None:
+        """Leader: stop or resume sending entries to the standby `node`."""
+        self._progress[node].paused = paused
+
+    def is_paused(self, node: str) -> bool:
+        return self.is_leader and self._progress[node].paused
+
     # Commit
 
     def maybe_commit(self) -> None:
@@ -189,10 +235,13 @@ class Leader(State):
         matches = sorted([journal.durable_index if node == self.id else progress[node].match for node in self.voters])
         index = matches[-self.majority()]
         if index > self.commit_index and journal.term_at(index) == self.term:
-            self.commit_index = index
             if self.id not in self.voters and self.memberships.index <= index:
-                self._become_follower(self.term, None)  # this leader's own removal is committed (thesis, 4.2.2)
+                # This leader's own removal or demotion is committed (thesis, 4.2.2). As a standby, it must not apply
+                # the later entries yet.
+                self.commit_index = max(self.commit_index, self.memberships.index) if self.is_standby else index
+                self._become_follower(self.term, None)
                 return
+            self.commit_index = index
         if self._transfer is not None:
             self._try_transfer()
 
@@ -383,12 +432,20 @@ class Leader(State):
 
     @property
     def awaits_first_responses(self) -> bool:
-        """Whether this leader was elected very recently, and some member has not responded to it yet.
+        """Whether this leader was elected very recently, and a voter or learner has not responded to it yet.
 
         It is then too early to conclude that this member is down.
         """
+        return self._awaits_any([node for node in self._progress if node not in self.standbys])
+
+    @property
+    def is_newly_elected(self) -> bool:
+        """Like `awaits_first_responses`, but for all members, including standbys."""
+        return self._awaits_any(list(self._progress))
+
+    def _awaits_any(self, nodes: list[str]) -> bool:
         since = self.clock() - self.timing.check_quorum
-        return self._elected_at > since and any(progress.round == 0 for progress in self._progress.values())
+        return self._elected_at > since and any(self._progress[node].round == 0 for node in nodes)
 
     def active_nodes(self) -> list[str]:
         """Leader: return this node, and the connected nodes that responded within the check-quorum timeout."""

@@ -19,16 +19,28 @@ from raftq.replication.replica import ChangeRefused
 
 class Member(msgspec.Struct, frozen=True, omit_defaults=True):
     peer_address: str
-    #: False for a learner, which receives all entries, does not count towards the quorum, and is promoted when it has
-    #: caught up.
+    #: False for a learner or a standby. Both receive all entries, and do not count towards the quorum. The leader
+    #: promotes a learner when it has caught up.
     voter: bool = True
     #: Uuid of the member's data folder, recorded once the leader has met it. A node with another uuid is not this
     #: member.
     uuid: str | None = None
-    #: Id of the member to remove once this one is a voter.
+    #: Id of the member to remove once this one is a voter, or a standby that has caught up.
     replaces: str | None = None
     #: Uuid of this member's previous data folder, which is being replaced by a new one and is no longer valid.
     void: str | None = None
+    #: True for a standby, which only an operator promotes.
+    standby: bool = False
+
+    @property
+    def is_learner(self) -> bool:
+        return not self.voter and not self.standby
+
+    def starts_anew(self, before: Member) -> bool:
+        """Return whether the change from `before` to this member has given it a new, empty data folder."""
+        if self.standby:
+            return before.uuid is not None and self.uuid != before.uuid
+        return before.voter and not self.voter
 
 
 class Configuration(msgspec.Struct, frozen=True):
@@ -38,6 +50,10 @@ class Configuration(msgspec.Struct, frozen=True):
     @property
     def voters(self) -> tuple[str, ...]:
         return tuple(node for node, member in self.members.items() if member.voter)
+
+    @property
+    def standbys(self) -> tuple[str, ...]:
+        return tuple(node for node, member in self.members.items() if member.standby)
 
     def majority(self) -> int:
         return len(self.voters) // 2 + 1
@@ -80,6 +96,10 @@ class Memberships:
     def base(self) -> Configuration:
         return self._stack[0][1]
 
+    def at(self, index: int) -> Configuration:
+        """Return the configuration as of the log entry `index`, which is not below the applied index."""
+        return next((configuration for at, configuration in reversed(self._stack) if at <= index), self.base)
+
     def push(self, index: int, configuration: Configuration) -> None:
         self._stack.append((index, configuration))
         self.index, self.current = index, configuration
@@ -110,6 +130,9 @@ class Memberships:
 
         Its vote may be needed to commit that change.
         """
+        if node in self.current.standbys:
+            # A standby learns late what is committed, but only the newest configuration can be uncommitted.
+            return self.index > commit_index and node in self.before.voters
         for index, configuration in reversed(self._stack):
             if node in configuration.voters:
                 return True
@@ -138,19 +161,29 @@ def decode(data: bytes | memoryview) -> Configuration:
 
 
 def add_member(
-    current: Configuration, node: str, peer_address: str, replaces: str | None, live: Collection[str]
+    current: Configuration,
+    node: str,
+    peer_address: str,
+    replaces: str | None,
+    live: Collection[str],
+    *,
+    standby: bool = False,
 ) -> Configuration:
-    """Return the configuration with `node` added as a learner. If `replaces` is the node's own name, it rejoins with a
-    new data folder, and the old folder becomes invalid.
+    """Return the configuration with `node` added as a learner or a standby. If `replaces` is the node's own name, it
+    rejoins with a new data folder, and the old folder becomes invalid.
 
-    `live` has the leader and the nodes that respond to it.
+    A node that replaces a standby is a standby. `live` has the leader and the nodes that respond to it.
     """
     if replaces is not None and replaces not in current.members:
         raise ChangeRefused(
             f"{replaces} is not a member and cannot be replaced: the members are {', '.join(current.members)}"
         )
-    learner = next((other for other, member in current.members.items() if not member.voter and other != replaces), None)
-    if learner is not None and learner != node:
+    if replaces is not None:
+        if standby and not current.members[replaces].standby:
+            raise ChangeRefused(f"{replaces} is not a standby, so a standby cannot replace it: demote it first")
+        standby = current.members[replaces].standby
+    learner = next((name for name, member in current.members.items() if member.is_learner and name != replaces), None)
+    if learner is not None and learner != node and not standby:
         raise ChangeRefused(f"{learner} is still catching up: wait until it is a voter, or remove it")
     if node in current.members and replaces != node:
         raise ChangeRefused(f"{node} is a member already: choose another name, or replace it by its own name")
@@ -159,9 +192,9 @@ def add_member(
             raise ChangeRefused(f"{peer_address} is the peer address of {other}: give {node} its own")
     if replaces == node:
         before = current.members[node]
-        newcomer = Member(peer_address, voter=False, void=before.uuid, replaces=before.replaces)
+        newcomer = Member(peer_address, voter=False, void=before.uuid, replaces=before.replaces, standby=standby)
     else:
-        newcomer = Member(peer_address, voter=False, replaces=replaces)
+        newcomer = Member(peer_address, voter=False, replaces=replaces, standby=standby)
     after = current.with_member(node, newcomer)
     _check_quorum(current, after, set(live) - {node})
     return after
@@ -175,6 +208,42 @@ def remove_member(current: Configuration, node: str, live: Collection[str]) -> C
         raise ChangeRefused(f"{node} is the only voter: add another node first")
     _check_quorum(current, after, live)
     return after
+
+
+def promote(node: str, current: Configuration, live: Collection[str]) -> Configuration:
+    """Return the configuration in which the standby `node` is a voter. That is `current` if it is one already."""
+    member = _member_for_role_change(current, node)
+    if member.voter:
+        return current
+    if member.uuid is None or node not in live:
+        raise ChangeRefused(f"{node} does not respond, so it cannot become a voter: start it, or check its link")
+    after = current.with_member(node, msgspec.structs.replace(member, voter=True, standby=False))
+    _check_quorum(current, after, live)
+    return after
+
+
+def demote(node: str, current: Configuration, live: Collection[str]) -> Configuration:
+    """Return the configuration in which the voter `node` is a standby. That is `current` if it is one already."""
+    member = _member_for_role_change(current, node)
+    if member.standby:
+        return current
+    after = current.with_member(node, msgspec.structs.replace(member, voter=False, standby=True))
+    if not after.voters:
+        raise ChangeRefused(f"{node} is the only voter: promote a standby first")
+    _check_quorum(current, after, live)
+    return after
+
+
+def _member_for_role_change(current: Configuration, node: str) -> Member:
+    member = current.members.get(node)
+    if member is None:
+        raise ChangeRefused(f"{node} is not a member: the members are {', '.join(current.members)}")
+    if member.is_learner:
+        raise ChangeRefused(f"{node} is still catching up, and then becomes a voter by itself: wait for that")
+    for name, other in current.members.items():
+        if other.replaces is not None and node in (name, other.replaces):
+            raise ChangeRefused(f"{name} is replacing {other.replaces}: wait until {other.replaces} is removed")
+    return member
 
 
 def _check_quorum(current: Configuration, after: Configuration, live: Collection[str]) -> None:
@@ -210,11 +279,11 @@ def next_step(
     if identified:
         return Configuration(current.members | identified)
     for node, member in current.members.items():
-        if not member.voter:
+        if member.is_learner:
             promoted = current.with_member(node, msgspec.structs.replace(member, voter=True))
             if member.uuid is not None and node in live and caught_up(node) and _has_live_quorum(promoted, live):
                 return promoted
-        elif member.replaces is not None:
+        elif member.replaces is not None and (member.voter or (node in live and caught_up(node))):
             done = current.with_member(node, msgspec.structs.replace(member, replaces=None))
             after = done.without(member.replaces)
             if member.replaces not in current.members or _has_live_quorum(after, live):

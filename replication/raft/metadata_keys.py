@@ -17,6 +17,10 @@ ROSTER: Final = "roster"
 PROMISES: Final = "promises"
 #: Key of the last verification of the data, encoded by `verifier.Verifier.encode`.
 VERIFICATION: Final = "verification"
+#: Key of a standby's recovery point, see `standby.recovery_point`.
+RECOVERY_POINT: Final = "recovery_point"
+#: Key of the leader's last report on the lag of the standbys, see `standby.lag`.
+STANDBY_LAGS: Final = "standby_lags"
 #: Format of the two timestamps of the last applied entry (`entries.Clocks`).
 CLOCKS: Final = struct.Struct(">QQ")
 

@@ -43,10 +43,12 @@ class Progress:
         "match",
         "needs_snapshot",
         "next",
+        "paused",
         "probe_prev",
         "probing",
         "responded_at",
         "round",
+        "sent_at",
     )  # fmt: skip
 
     def __init__(self, now: float, next_index: int) -> None:
@@ -66,6 +68,8 @@ class Progress:
         self.applied = 0
         #: True if the follower needs entries that were compacted.
         self.needs_snapshot = False
+        #: Only for a standby: True while its disk has no room for entries, and when it was last sent an AppendEntries.
+        self.paused, self.sent_at = False, float("-inf")
 
     def reset(self) -> None:
         self.probing = True

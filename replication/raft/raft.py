@@ -93,7 +93,9 @@ class Raft(Elections, Leader, Follower):
         if not self.applied_index < index <= self.commit_index:
             raise InvariantBroken(f"applied {index} after {self.applied_index}, commit {self.commit_index}")
         self.applied_index = index
-        return self.memberships.advance_base(index)
+        if (replaced := self.memberships.advance_base(index)) is not None:
+            self._update_recent_roles()
+        return replaced
 
     def on_snapshot_installed(self, journal: Journal, applied: int, base: tuple[int, Configuration]) -> None:
         """Switch to the new journal after a snapshot has replaced the tables and the log.
@@ -147,8 +149,9 @@ class Raft(Elections, Leader, Follower):
         if self.is_leader:
             if (progress := self._progress.get(node)) is not None:
                 progress.reset()  # keeps the next index: a rejected probe tells how far to go back
-                if node not in self.voters:
-                    progress.match = 0  # a learner may come back with another data folder
+                member = self.configuration.members[node]
+                if member.is_learner or (member.standby and member.uuid is None):
+                    progress.match = 0  # the node may come back with another data folder
         elif self.leader == node:
             self.leader = None
             self._leader_contact_at = float("-inf")

@@ -155,7 +155,7 @@ class Digests:
         self._changed.append(event)
         try:
             async with asyncio.timeout(within):
-                while len(self._results.get(index, {})) < len(nodes):
+                while not self._results.get(index, {}).keys() >= set(nodes):
                     event.clear()
                     await event.wait()
         except TimeoutError:

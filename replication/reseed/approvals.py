@@ -155,7 +155,7 @@ class ReseedApprovals:
     def _replacement(
         self, case: _Case, results: Mapping[str, str], current: Configuration, live: list[str]
     ) -> Configuration:
-        """Return the configuration in which the applicant is a learner without a folder. Raises ChangeRefused."""
+        """Return the configuration in which the applicant has no folder and no vote. Raises ChangeRefused."""
         node = case.applicant.node
         if self._raft.clock() - case.asked_at > WITHDRAWN_SECONDS:
             raise ChangeRefused(f"{node} stopped asking")
@@ -182,7 +182,8 @@ class ReseedApprovals:
             return Reseed(node, "waiting", *facts, case.reason, request.automatic)
         if member.uuid == case.old_uuid:
             return None
-        if not member.voter:
+        has_copied = member.standby and (self._raft.applied_index_of(node) or 0) >= self._raft.memberships.index
+        if not member.voter and not has_copied:
             return Reseed(node, "copying", *facts)
         is_recent = now - case.asked_at <= REPORTED_SECONDS
         return Reseed(node, "done", *facts) if is_recent and request.automatic else None

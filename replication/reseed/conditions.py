@@ -118,9 +118,9 @@ def _cause_obstacle(applicant: Applicant, facts: ClusterFacts) -> str:
 
 def _cluster_obstacle(applicant: Applicant, facts: ClusterFacts) -> str:
     configuration = facts.configuration
-    if learners := [node for node, member in configuration.members.items() if not member.voter]:
+    if learners := [node for node, member in configuration.members.items() if member.is_learner]:
         return f"{learners[0]} is a learner, and does not vote yet"
-    if len(configuration.voters) < VOTERS_MIN:
+    if len(configuration.voters) < VOTERS_MIN and applicant.node not in configuration.standbys:
         return f"the cluster has fewer than {VOTERS_MIN} voters, so no two others can confirm the data"
     others = [voter for voter in configuration.voters if voter != applicant.node]
     if silent := [voter for voter in others if voter not in facts.live]:
@@ -161,13 +161,15 @@ def is_halted_alone(status: Status) -> bool:
 
     The leader must have applied the entry. All other members, at least two, must be reachable voters that run the same
     release and are not halted. The state machine is deterministic, so the data of this node must differ from theirs.
+    Standbys other than this node do not count.
     """
     if status.halt is None or status.halt.halted != [status.node_id] or status.leader not in status.halt.passed:
         return False
     if any(halt.restarted for halt in status.halts):  # this process only keeps a promise, and has not tried the entry
         return False
+    peers = [peer for peer in status.peers if not peer.standby or peer.id == status.node_id]
     return (
-        len(status.peers) >= VOTERS_MIN
-        and all(peer.voter and peer.reachable for peer in status.peers)
-        and len({peer.version for peer in status.peers}) == 1
+        len(peers) >= VOTERS_MIN
+        and all((peer.voter or peer.standby) and peer.reachable for peer in peers)
+        and len({peer.version for peer in peers}) == 1
     )

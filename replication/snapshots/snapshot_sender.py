@@ -138,6 +138,11 @@ class SnapshotSender:
             silent = [node for node in followers if now - self._contacted_at.get(node, float("-inf")) >= OFFER_SECONDS]
             self._offer(self._snapshot, silent)
 
+    def abandon(self) -> None:
+        """Delete the snapshot although a follower may still be downloading it, so that the log can be compacted."""
+        if self._snapshot is not None and not self._busy:
+            self._discard()
+
     def on_request(self, node: str, message: PeerMessage) -> None:
         current, offset = self._snapshot, message["offset"]
         if current is None or message["id"] != current.id:

@@ -8,12 +8,14 @@ import asyncio
 from collections.abc import Callable
 from pathlib import Path
 
+from raftq.replication.members.member_changes import LAG_ENTRIES_MAX
 from raftq.replication.network.peers import Peers
 from raftq.replication.raft.raft import Raft
 from raftq.replication.raft.state import PeerMessage
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.snapshots.snapshot_receiver import SnapshotReceiver
 from raftq.replication.snapshots.snapshot_sender import SnapshotSender
+from raftq.replication.standby.log_retention import LogRetention
 from raftq.storage.environment import Environment
 from raftq.storage.snapshot import SnapshotHead
 
@@ -55,6 +57,7 @@ class Snapshots:
             reserve_bytes=config.disk_reserve_bytes,
             chunk_bytes=config.chunk_bytes,
         )
+        self._retention = LogRetention(raft, reachable, environment.tables_bytes)
         self.backup = self._sender.backup
         #: Returns the received snapshot that should be installed now and its directory, or None.
         self.ready = self._receiver.ready
@@ -66,8 +69,9 @@ class Snapshots:
 
     @property
     def active(self) -> bool:
-        """Whether a follower needs a snapshot, or a snapshot is being sent or received."""
-        return self._sender.active or self._receiver.progress() is not None or bool(self._raft.snapshot_candidates())
+        """Whether a voter or learner needs a snapshot, or a snapshot is being sent or received."""
+        is_needed = any(node not in self._raft.standbys for node in self._raft.snapshot_candidates())
+        return self._sender.active or self._receiver.progress() is not None or is_needed
 
     def is_loaded_by(self, node: str) -> bool:
         """Leader: return whether `node` is waiting for a snapshot, downloading it, or may still be loading it."""
@@ -96,9 +100,23 @@ class Snapshots:
         followers = [node for node in raft.snapshot_candidates() if self._reachable(node)]
         if followers and self._environment.applied() < raft.void_index:
             followers = []  # wait for a checkpoint that includes the `Void`
+        has_standbys = raft.is_leader and raft.standbys
+        if has_standbys:
+            followers = self._limit_for_standbys(followers)
         self._sender.tick(now, followers, max(raft.journal.first_index, raft.void_index))
         raft.pinned = [] if self._sender.pinned_index is None else [self._sender.pinned_index]
+        if has_standbys:
+            raft.pinned += self._retention.pinned_indexes()
         self._receiver.tick(now)
+
+    def _limit_for_standbys(self, followers: list[str]) -> list[str]:
+        """Drop a snapshot that retains too much of the log for standbys alone. Return the followers to offer one to."""
+        raft, index = self._raft, self._sender.pinned_index
+        if index is not None and not self._retention.is_affordable(index):
+            others = (node for node in raft.others if node not in raft.standbys and self._reachable(node))
+            if all((raft.match_index(node) or 0) + LAG_ENTRIES_MAX >= raft.commit_index for node in others):
+                self._sender.abandon()
+        return self._retention.snapshot_recipients(followers, self._sender.pinned_index)
 
     def request_stop(self) -> None:
         """Ask all snapshot threads to stop, because the process cannot exit before they do."""

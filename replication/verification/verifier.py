@@ -54,6 +54,8 @@ class _Run(msgspec.Struct):
     at_ms: int
     members: list[str]
     voters: list[str]
+    #: A standby is part of the result only once it has sent its digest.
+    standbys: tuple[str, ...]
     #: Node id -> monotonic time of the last sign that it works on the digest.
     active_at: dict[str, float]
     has_ended: bool = False
@@ -151,7 +153,7 @@ class Verifier:
             if node != raft.id
         )
         voting = sum(configuration.members[node].voter for node in reachable)
-        is_degraded = voting < len(configuration.members) and voting <= configuration.majority()
+        is_degraded = voting < len(configuration.members) - len(raft.standbys) and voting <= configuration.majority()
         reason = self._timing.reason(
             self._monotonic(), applier.wall_ms(), self._stored.last, is_steady=is_steady, is_degraded=is_degraded
         )
@@ -204,8 +206,10 @@ class Verifier:
         self._members.peers.send(self._raft.others, message)
 
     def _reachable(self) -> list[str]:
-        own, is_reachable = self._raft.id, self._members.failure_detector.reachable
-        return [node for node in self._raft.configuration.members if node == own or is_reachable(node)]
+        """Return the reachable voters and learners. A standby neither starts nor delays a verification."""
+        raft, is_reachable = self._raft, self._members.failure_detector.reachable
+        members = (node for node in raft.configuration.members if node not in raft.standbys)
+        return [node for node in members if node == raft.id or is_reachable(node)]
 
     def _release(self, node: str) -> tuple[str, int]:
         hello = self._members.hello_of(node)
@@ -221,7 +225,9 @@ class Verifier:
         raft, now = self._raft, self._monotonic()
         members = raft.memberships.base.members
         voters = [node for node, member in members.items() if member.voter]
-        self._runs[index] = _Run(at_ms, list(members), voters, dict.fromkeys(members, now))
+        self._runs[index] = _Run(
+            at_ms, list(members), voters, raft.memberships.base.standbys, dict.fromkeys(members, now)
+        )
         if len(self._runs) > _INDEXES_MAX:
             del self._runs[min(self._runs)]
         self._timing.on_begin(now)
@@ -247,7 +253,8 @@ class Verifier:
         if run is None or self._applier.stopping:
             return
         reports = {node: report for node, report in self._reports.get(index, {}).items() if node in run.members}
-        nodes = {node: self._outcome(node, reports, run) for node in run.members}
+        counted = (node for node in run.members if node in reports or node not in run.standbys)
+        nodes = {node: self._outcome(node, reports, run) for node in counted}
         result = Verification(index, run.at_ms, nodes, {node: report.start for node, report in reports.items()})
         self._exit_if_differing(result)
         silent_since = self._monotonic() - _SILENT_SECONDS

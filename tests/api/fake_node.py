@@ -192,6 +192,21 @@ class LocalReplica:
         self.members.append(PeerStatus(node, "", peer_address, "learner", False, False, 0, None, None))
         return self.index
 
+    is_standby = False
+
+    async def add_standby(self, node: str, peer_address: str, *, replaces: str | None = None, token: Any = None) -> int:
+        self._change("add_standby", node, peer_address, replaces)
+        self.members.append(PeerStatus(node, "", peer_address, "standby", False, False, 0, None, None, standby=True))
+        return self.index
+
+    async def promote(self, nodes: Sequence[str], *, token: Any = None) -> int:
+        self._change("promote", list(nodes))
+        return self.index
+
+    async def demote(self, nodes: Sequence[str], *, token: Any = None) -> int:
+        self._change("demote", list(nodes))
+        return self.index
+
     async def remove(self, node: str, *, token: Any = None) -> int:
         self._change("remove", node)
         self.members = [member for member in self.members if member.id != node]

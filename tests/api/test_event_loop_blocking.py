@@ -253,6 +253,8 @@ def body_of(route: Route, held: Held) -> dict[str, Any]:
             return {"outcomes": ["purged"], "partial": True}
         case _, "/archive/undo":
             return {"at_ms": held.now_ms, "partial": True}
+        case _, "/cluster/promote" | "/cluster/demote":
+            return {"nodes": ["n1"]}
         case _, "/cluster/void":
             return {"index": 1}
         case _, "/lease":

@@ -93,7 +93,7 @@ def test_the_leader_knows_the_disks_of_the_others() -> None:
     follower.set(free=60, pages=2)
     leader.disks.on_report("n2", told(follower))
     assert leader.disks.low_nodes() == ["n2"]
-    leader.disks.on_disconnected("n2")
+    leader.disks.forget("n2")
     assert leader.refusal() is None
     leader.disks.on_report("n2", told(follower))
     follower.set(free=10_000)

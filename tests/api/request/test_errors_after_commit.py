@@ -72,6 +72,8 @@ FROM_ARCHIVE = (f"POST {QUEUE}/archive/replay", f"POST {QUEUE}/archive/undo")
 OF_CLUSTER = {
     "POST /v1/cluster/leader",
     "POST /v1/cluster/nodes",
+    "POST /v1/cluster/promote",
+    "POST /v1/cluster/demote",
     "DELETE /v1/cluster/nodes/{node}",
     "POST /v1/cluster/verify",
     "POST /v1/cluster/void",

@@ -35,7 +35,8 @@ class Scene:
         replica: Any = SimpleNamespace(
             reseeds=SimpleNamespace(),
             status=lambda: self.status,
-            votes_with_own_folder=lambda: self.votes,
+            has_rejoined=lambda: self.votes,
+            is_standby=False,
             reported_applied_index=lambda _node: self.leader_applied,
             wall_ms=lambda: 0,
             fail=self.failures.append,

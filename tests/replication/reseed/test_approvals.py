@@ -63,7 +63,7 @@ async def test_a_damaged_node_is_approved_once_its_folder_is_fenced_and_votes_ag
         assert (member.voter, member.uuid, member.void, states(cluster)) == (False, None, "uuid-n3", ["copying"])
         await ask(config, [])  # as after a crash before the marker was written
         await start_empty(cluster, join=True)
-        await until(cluster.running["n3"].votes_with_own_folder)
+        await until(cluster.running["n3"].has_rejoined)
         assert states(cluster) == ["done"]
         assert await drain(cluster.running["n3"]) == [b"kept"]
 
@@ -114,7 +114,7 @@ async def test_an_empty_folder_is_taken_back_only_with_the_setting(
         assert "reseed_empty" in cluster.running["n1"].status().reseeds[0].reason
         await cluster.kill("n3")
         await start_empty(cluster, join=True, reseed_empty=True)
-        await until(cluster.running["n3"].votes_with_own_folder)
+        await until(cluster.running["n3"].has_rejoined)
         assert await drain(cluster.running["n3"]) == [b"kept"]
 
 
@@ -127,7 +127,7 @@ async def test_an_empty_folder_that_started_without_join_can_still_join(tmp_path
         await cluster.kill("n3")
         await cluster.start("n3", node_uuid="new", join=True)
         await cluster.running["n1"].add("n3", config.peer_address, replaces="n3")
-        await until(cluster.running["n3"].votes_with_own_folder)
+        await until(cluster.running["n3"].has_rejoined)
 
 
 async def test_a_new_folder_does_not_count_as_a_voter_while_it_replays_the_time_of_the_old_one(tmp_path: Path) -> None:
@@ -145,7 +145,7 @@ async def test_a_new_folder_does_not_count_as_a_voter_while_it_replays_the_time_
                 seen.extend(peer.voter for peer in learner.status().peers if peer.id == "n3")
 
         learner._raft.step = observed_step
-        await until(learner.votes_with_own_folder)
+        await until(learner.has_rejoined)
         assert set(seen) == {False}
 
 
@@ -161,5 +161,5 @@ async def test_a_node_that_alone_fails_at_an_entry_gets_the_data_of_those_that_h
         await ask(halted.config, [], cause="digest")
         cluster.fix("n3")  # the exception came from its data
         await start_empty(cluster, join=True)
-        await until(cluster.running["n3"].votes_with_own_folder)
+        await until(cluster.running["n3"].has_rejoined)
         await cluster.agree_on("first", BAD)
