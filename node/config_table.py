@@ -26,10 +26,11 @@ def rows() -> list[Row]:
 
 def markdown() -> str:
     """Return the Markdown table of settings for docs/configuration.md."""
-    lines = ["| setting (TOML) | variable | flag | type | default | what |", "|---|---|---|---|---|---|"]
+    lines = ["| key, variable and flag | type | default | meaning |", "|---|---|---|---|"]
     for row in rows():
         default = "required" if row.required else f"`{row.default}`" if row.default else ""
-        cells = (f"`{row.name}`", f"`{variable(row.name)}`", f"`{flag(row.name)}`", row.kind, default, row.help)
+        names = "<br>".join(f"`{name}`" for name in (row.name, variable(row.name), flag(row.name)))
+        cells = (names, row.kind, default, row.help)
         lines.append(f"| {' | '.join(cells)} |")
     return "\n".join(lines)
 

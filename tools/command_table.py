@@ -23,7 +23,7 @@ def commands_table() -> str:
     shown: set[click.Command] = set()
     top = click.Context(raftq, info_name="raftq", **raftq.context_settings)
     for title, names in sections().items():
-        lines += ["", f"**{title}**", "", "| | |", "|---|---|"]
+        lines += ["", f"### {title}", "", "| command | purpose |", "|---|---|"]
         for name in names:
             command = raftq.get_command(top, name)
             assert command is not None

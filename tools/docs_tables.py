@@ -40,10 +40,12 @@ def metrics() -> str:
 
 
 def scopes() -> str:
-    lines = ["| needs | |", "|---|---|"]
+    lines = ["| the request needs | routes |", "|---|---|"]
     for need in Permission:
         routes = [f"`{route.method} {route.pattern}`" for route in ROUTES if route.needs is need]
-        lines.append(f"| {need.value} | {', '.join(routes)} |")
+        if need is Permission.SIGNATURE:  # ROUTES does not contain the one route of the AWS APIs
+            routes.append("`POST /`, which serves the [SQS](sqs.md) and [SNS](sns.md) APIs")
+        lines.append(f"| {need.value} | {'<br>'.join(routes)} |")
     return "\n".join(lines)
 
 

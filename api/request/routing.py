@@ -34,19 +34,19 @@ class Permission(Enum):
     "The name in the path" is the first path parameter.
     """
 
-    NOTHING = "nothing, not even a token"
+    NOTHING = "no token"
     TOKEN = "any token"  # noqa: S105 - what is needed, not a secret
     PRODUCE = "`produce` on the name in the path"
     CONSUME = "`consume` on the name in the path"
     READ = "`read` or `consume` on the name in the path"
     ADMIN = "`admin` on the name in the path"
     ANY = "any scope on the name in the path"
-    LISTED = "any scope on all names that begin with `prefix` (`*` without one), or on `queue`"
-    HEALTH = "nothing; with a query as of lists"
+    LISTED = "any scope on all names that begin with `prefix` (on `*` if there is no prefix), or on the given `queue`"
+    HEALTH = "no token; with query parameters, the same scope as a list of queues"
     SUMS = "any scope on `*` in the namespace `*`"
     CLUSTER = "a cluster token: `admin` on `*` in the namespace `*`"
-    EACH = "any token; each operation or event by itself"
-    SIGNATURE = "a signature of AWS, made with a token"
+    EACH = "any token; the scopes are checked for each operation or event"
+    SIGNATURE = "an AWS signature, made with the keys of a token"
 
 
 #: GET routes with these permissions do not allow HEAD, because they consume a message or open a WebSocket.

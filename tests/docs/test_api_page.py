@@ -1,4 +1,4 @@
-"""The commands of docs/api.md lease and ack the message that they enqueue."""
+"""The commands of docs/api.md lease and ack the message that they enqueue, and its JSON examples are valid."""
 
 from __future__ import annotations
 
@@ -12,13 +12,19 @@ import pytest
 from raftq.testing import Server
 from tests.docs.blocks import ROOT, of
 
-pytestmark = pytest.mark.cluster
+BLOCKS = of(ROOT / "docs" / "api.md")
 
 
+def test_the_json_examples_are_valid_json() -> None:
+    examples = [json.loads(block.text) for block in BLOCKS if block.language == "json"]
+    assert len(examples) > 10
+
+
+@pytest.mark.cluster
 def test_the_commands_settle_a_message(raftq_server: Server) -> None:
-    [block] = of(ROOT / "docs" / "api.md")
+    [commands] = [block.text.replace("\\\n", "") for block in BLOCKS if block.language == "sh"]
     answer: Any = {}
-    for line in re.sub(r"http://127.0.0.1:770\d", raftq_server.url, block.text).splitlines():
+    for line in re.sub(r"http://127.0.0.1:770\d", raftq_server.url, commands).splitlines():
         if answer.get("messages"):
             line = line.replace("RECEIPT", answer["messages"][0].get("receipt", ""))
         ended = subprocess.run(["bash", "-c", f"{line}\n"], capture_output=True, check=True)

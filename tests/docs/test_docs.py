@@ -67,6 +67,14 @@ def test_tests_exist() -> None:
     assert named - tests - {file.stem for file in files} == set()
 
 
+def test_each_footnote_of_the_guarantees_names_tests_and_is_used_once() -> None:
+    page = TEXTS[ROOT / "docs" / "semantics.md"]
+    with_tests = re.findall(r"^\[\^([\w-]+)\]: `test_", page, re.MULTILINE)
+    used = re.findall(r"(?<!\n)\[\^([\w-]+)\]", page)
+    assert len(used) > 80
+    assert sorted(with_tests) == sorted(set(used)) == sorted(used)
+
+
 def test_every_block_is_run_or_listed_with_the_reason() -> None:
     blocks = [block for page in PAGES for block in of(page) if block.language not in {"text", "mermaid"}]
     blocks = [block for block in blocks if block.page not in PARSED]
