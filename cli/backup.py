@@ -61,12 +61,12 @@ _HINTS = ErrorHints(unavailable="check with raftq cluster which nodes run, and n
 def backup(file: Path, folders: tuple[Path, ...]) -> None:
     """Save a backup of the cluster while it runs.
 
-    The first node of --url that is able to do so makes the backup, once it has caught up. To spare the leader, name a
-    follower. FILE is replaced only after the new backup is complete and verified. If FILE is -, the backup goes to
-    standard output, and messages to standard error.
+    The backup comes from the first node in --url that can provide one, after that node has caught up. To keep the load
+    off the leader, name a follower. FILE is replaced only after the new backup is complete and verified. If FILE is -,
+    the backup goes to standard output, and status messages go to standard error.
 
-    With --data, the backup is made from the folders of stopped nodes, which are not changed. It has their log up to the
-    first command that cannot be applied, and the output says what is left out.
+    With --data, the backup is made from the data folders of stopped nodes, without changing the folders. It includes
+    their log up to the first command that cannot be applied. The output says what was left out.
     """
     if folders:
         _backup_offline(file, folders)
@@ -225,13 +225,14 @@ def _staging_file(file: Path) -> Iterator[Path]:
     help="For a single node: time of the restore in milliseconds since 1970, the same for every node. The cluster's "
     "clock starts no earlier. Rarely needed.  [when FILE was made]",
 )
-@queue_option("--queue", help="Bring only this queue back, into the running cluster of --url.")
-@click.option("--as", "target", metavar="NAME", help="With --queue: its new name.  [the same]")
+@queue_option("--queue", help="Restore only this queue, into the running cluster at --url.")
+@click.option("--as", "target", metavar="NAME", help="With --queue: restore the queue under this name.  [its old name]")
 @click.option(
     "--add",
     "adds",
     is_flag=True,
-    help="With --queue: add the messages to a queue that exists. Within an hour, a backup adds none twice.",
+    help="With --queue: add the messages to an existing queue. If you repeat this with the same backup within an "
+    "hour, no message is added twice.",
 )
 @queue_options
 @setting_flags
@@ -248,14 +249,16 @@ def restore(
 ) -> None:
     """Create a new cluster from a backup.
 
-    With --data alone, it creates a cluster for `raftq up --data DATA`. With the settings of a node, as raftq node takes
-    them, it creates the data folder of that node. Do this for every node, with the same FILE, cluster_id and members,
-    before you start the first one. The new cluster has all messages. Leased ones are ready again, and receipts of the
-    old cluster return `gone`. Work that was finished after the backup runs again. If FILE is -, the backup comes from
+    With only --data, the command creates a local cluster for `raftq up --data DATA`. With the settings of a node (the
+    same as for raftq node), it creates the data folder of that node. Do this for every node, with the same FILE,
+    cluster_id and members, before you start any node.
+
+    The new cluster has all messages of the backup. Messages that were leased are ready again, and receipts of the old
+    cluster return `gone`. Work that was finished after the backup runs again. If FILE is -, the backup comes from
     standard input.
 
-    With --queue, it creates no cluster. It defines and subscribes that queue as it was, in a running cluster, and
-    enqueues its messages again, with new ids. It prints what it has to leave out.
+    With --queue, the command restores one queue into a running cluster instead. It restores the queue's settings and
+    subscriptions, and enqueues its messages again, with new ids. It prints what it could not restore.
     """
     settings = [config_sources.flag(name) for name, value in flags.items() if value is not None]
     if queue is None and (target is not None or adds):

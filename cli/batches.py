@@ -43,15 +43,16 @@ _COUNTS = ("parts", "left", "dead_letters", "acked", "cancelled", "lost")
     ),
 )
 def batches() -> None:
-    """Send messages when others are done.
+    """Send follow-up messages when a set of messages is done.
 
-    A batch sends its follow-up messages when all of its parts are done. To add a part:
-    raftq enqueue QUEUE BODY --batch BATCH."""
+    A batch tracks a set of messages, its parts, and sends its follow-up messages when all parts are done. To add a
+    part, run raftq enqueue QUEUE BODY --batch BATCH.
+    """
 
 
 @batches.command("list")
-@click.option("--prefix", default="", help="Only batches whose names begin with this.")
-@click.option("--undone", is_flag=True, help="Only batches that run or have failed.")
+@click.option("--prefix", default="", help="List only batches whose names begin with this prefix.")
+@click.option("--undone", is_flag=True, help="List only batches that are running or have failed.")
 @queue_options
 def list_all(prefix: str, undone: bool) -> None:
     """List the batches with the counts of their parts."""
@@ -62,8 +63,8 @@ def list_all(prefix: str, undone: bool) -> None:
 
 @batches.command()
 @click.argument("batch")
-@chain_options("all parts have ended", "always")
-@click.option("--body-json", is_flag=True, help="BODY is JSON, not text.")
+@chain_options("all parts are finished", "always")
+@click.option("--body-json", is_flag=True, help="Parse BODY as JSON, instead of sending it as text.")
 @click.option(
     "--open", "open_seconds", type=Duration(0.001), help="The batch fails unless it is closed within this time.  [1h]"
 )
@@ -71,7 +72,8 @@ def list_all(prefix: str, undone: bool) -> None:
 def create(batch: str, open_seconds: float | None, **then: Any) -> None:
     """Create a batch, or reuse an existing batch with the same name and options.
 
-    Its parts are the messages of raftq enqueue --batch. Close the batch after the last part."""
+    Add parts with raftq enqueue --batch. After the last part, close the batch with raftq batches close.
+    """
     messages = next_messages(**then)
     state = call_cluster(
         lambda client: client.batch(batch, then=messages, open_seconds=open_seconds).create(),
@@ -82,7 +84,7 @@ def create(batch: str, open_seconds: float | None, **then: Any) -> None:
 
 @batches.command()
 @batch_argument()
-@click.option("--wait", type=Duration(0), default=0.0, help="Wait this long until it has ended.  [0]")
+@click.option("--wait", type=Duration(0), default=0.0, help="Wait up to this long for it to finish.  [0]")
 @queue_options
 def show(batch: str, wait: float) -> None:
     """Show the progress of a batch, and the parts that it still waits for. On a terminal, --wait shows a bar."""

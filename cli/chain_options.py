@@ -21,13 +21,14 @@ def chain_options(after: str, default: When) -> Callable[[Command], Command]:
         nargs=2,
         multiple=True,
         metavar="QUEUE BODY",
-        help=f"Send this message after {after}. May be repeated.",
+        help=f"Send this follow-up message after {after}. May be repeated.",
     )
     when = click.option(
         "--when",
         multiple=True,
         type=click.Choice(get_args(When)),
-        help=f"The outcome that sends --then: once for all of them, or once for each, in order.  [{default}]",
+        help="Outcome that triggers the --then message. Give it once for all --then options, or once for each of "
+        f"them, in the same order.  [{default}]",
     )
     return lambda command: then(when(command))
 

@@ -24,12 +24,12 @@ T = TypeVar("T")
 
 #: Help texts of the options that give shell commands for injecting faults on remote machines, by option name.
 _FAULT_COMMAND_HELP = {
-    "kill": "Command that ends {node} with SIGKILL, such as 'ssh {host} sudo systemctl kill -s KILL raftq'.",
-    "stop": "Command that ends {node} with SIGTERM.",
+    "kill": "Command that stops {node} with SIGKILL, such as 'ssh {host} sudo systemctl kill -s KILL raftq'.",
+    "stop": "Command that stops {node} with SIGTERM.",
     "start": "Command that starts {node} again.",
     "pause": "Command that sends {node} SIGSTOP.",
     "resume": "Command that sends {node} SIGCONT.",
-    "cut": "Command that lets {host} drop all packets from the host {from}.",
+    "cut": "Command that makes {host} drop all packets from the host {from}.",
     "reconnect": "Command that undoes --cut.",
 }
 _OUTCOME_LABELS = {"valid": "ok        ", "undecided": "undecided ", "violated": "VIOLATED  "}
@@ -60,31 +60,41 @@ def chaos() -> None:
 @click.argument("history", type=EXISTING_FILE)
 @click.option("--json", "as_json", is_flag=True, help="Print the verdicts as JSON.")
 @click.option("--report", type=FILE, help="Write an HTML page that shows the run.")
-@click.option("--porcupine", type=FILE, help="Write the operations for porcupine, a checker of another project.")
+@click.option(
+    "--porcupine", type=FILE, help="Export the operations for porcupine, an independent linearizability checker."
+)
 def check(history: Path, report: Path | None, porcupine: Path | None, *, as_json: bool) -> None:
     """Check the recorded history of a run for violations.
 
-    The exit code is 1 for a violation, and 3 if something cannot be decided.
+    The exit code is 1 for a violation, and 3 if a check cannot reach a verdict.
     """
     raise SystemExit(judge_history(history, report, porcupine, as_json=as_json))
 
 
 @chaos.command()
-@click.option("--cluster", type=click.Choice(["local", "docker", "remote"]), default="local", show_default=True)
+@click.option(
+    "--cluster",
+    type=click.Choice(["local", "docker", "remote"]),
+    default="local",
+    show_default=True,
+    help="Where the nodes run: in local processes, in Docker containers, or on other machines.",
+)
 @click.option("--workload", default="queue", show_default=True, help="What the clients do: see `raftq chaos list`.")
 @click.option(
-    "--nemesis", default="kill", show_default=True, help="Faults to cause: NAME or NAME:TARGET, separated by commas."
+    "--nemesis", default="kill", show_default=True, help="Faults to inject: NAME or NAME:TARGET, separated by commas."
 )
-@click.option("--seconds", type=Duration(1), default=30.0, show_default=True, help="How long faults are caused.")
+@click.option("--seconds", type=Duration(1), default=30.0, show_default=True, help="How long to inject faults.")
 @click.option("--seed", type=int, help="Seed of the random choices.  [default: a new one]")
 @click.option("--nodes", type=Number(1, 7), default=3, show_default=True)
-@click.option("--messages", type=Number(0), default=0, help="Go on until clients have enqueued this many.")
+@click.option(
+    "--messages", type=Number(0), default=0, help="Continue until the clients have enqueued this many messages."
+)
 @click.option(
     "--clients",
     type=click.Choice(["any", "followers"]),
     default="any",
     show_default=True,
-    help="Nodes that clients ask: any, or only those that do not lead.",
+    help="Nodes that the clients send requests to: any node, or only followers.",
 )
 @click.option(
     "--upgrade-from",
@@ -155,7 +165,7 @@ def run(
 
 @chaos.command("list")
 def list_all() -> None:
-    """Show the workloads and the nemeses."""
+    """List the workloads, and the faults (nemeses) that a run can inject."""
     from raftq.chaos.checkers import WORKLOADS
     from raftq.chaos.nemeses import NEMESES
 

@@ -122,16 +122,16 @@ cluster.add_command(cluster_halt.void)
 
 
 @click.command()
-@queue_option("--queue", help="Only what was done to this queue.")
-@click.option("--since", type=PastTime(), help="Only what happened from then on, such as 14:00 (UTC) or 2h ago.")
-@click.option("--until", "end", type=PeriodEnd(), help="Only what happened until then.")
+@queue_option("--queue", help="Only actions on this queue.")
+@click.option("--since", type=PastTime(), help="Only actions at or after this time, such as 14:00 (UTC) or 2h ago.")
+@click.option("--until", "end", type=PeriodEnd(), help="Only actions up to this time.")
 @click.option("--limit", type=Number(1, 500), default=100, help="Maximum number of actions.  [100]")
 @queue_options
 def activity(queue: str | None, since: datetime | None, end: datetime | time | None, limit: int) -> None:
-    """Show who deleted, purged, paused or changed what.
+    """Show who has deleted, purged, paused or changed something.
 
-    The list also has leader changes, node restarts, and what `raftq why` would have reported at the time. The newest
-    action is first. Each node keeps its last 1,000 actions.
+    The list also includes leader changes, node restarts, and what `raftq why` would have reported at the time. The
+    newest action is first. Each node keeps its last 1,000 actions.
     """
     until = None if end is None else resolve_period_end(end, since, datetime.now(UTC))
     if since is not None and until is not None and until < since:

@@ -25,7 +25,7 @@ class CommandEntry(NamedTuple):
 
 COMMANDS = {
     "up": CommandEntry("raftq.cli.up", "Run a cluster on this machine."),
-    "trial": CommandEntry("raftq.cli.local_dev_node", "Run a single node for tests and first looks."),
+    "trial": CommandEntry("raftq.cli.local_dev_node", "Run a single node, for tests and for trying raftq."),
     "kill": CommandEntry("raftq.cli.local_nodes", "Kill a node of the cluster that `raftq up` runs."),
     "start": CommandEntry("raftq.cli.local_nodes", "Start a node that `raftq kill` killed."),
     "node": CommandEntry("raftq.cli.node", "Run one node."),
@@ -39,25 +39,27 @@ COMMANDS = {
     "stats": CommandEntry(
         "raftq.cli.stats", "Show the counts, wait time and run time of one queue, or of all queues together."
     ),
-    "why": CommandEntry("raftq.cli.why_stuck", "Say why work is stuck, and what helps."),
+    "why": CommandEntry("raftq.cli.why_stuck", "Explain why work is stuck, and how to fix it."),
     "reasons": CommandEntry("raftq.cli.failure_reasons", "Show why messages of a queue failed, with counts."),
     "queues": CommandEntry("raftq.cli.queues", "List, create and change queues."),
     "messages": CommandEntry("raftq.cli.messages", "Enqueue, lease, settle and show messages."),
-    "archive": CommandEntry("raftq.cli.archive.commands", "See the messages that have left a queue, and replay them."),
-    "leases": CommandEntry("raftq.cli.leases", "Take messages from workers that hang."),
+    "archive": CommandEntry("raftq.cli.archive.commands", "List and replay the messages that have left a queue."),
+    "leases": CommandEntry("raftq.cli.leases", "Take messages away from workers that hang."),
     "topics": CommandEntry("raftq.cli.topics", "Publish a message to many queues at once."),
-    "schedules": CommandEntry("raftq.cli.schedules", "Enqueue messages at set times."),
-    "batches": CommandEntry("raftq.cli.batches", "Send messages when others are done."),
+    "schedules": CommandEntry("raftq.cli.schedules", "Enqueue messages on a cron schedule or at an interval."),
+    "batches": CommandEntry("raftq.cli.batches", "Send follow-up messages when a set of messages is done."),
     "top": CommandEntry("raftq.cli.top", "Watch queues and nodes, live."),
     "tail": CommandEntry("raftq.cli.tail", "Show new messages of a queue without leasing them."),
     "stress": CommandEntry(
         "raftq.cli.stress", "Put a cluster under load, and measure its throughput, latency and errors."
     ),
-    "completion": CommandEntry("raftq.cli.shell_completion", "Let the shell complete commands and names of queues."),
+    "completion": CommandEntry("raftq.cli.shell_completion", "Set up shell completion for commands and queue names."),
     "cluster": CommandEntry("raftq.cli.cluster", "Show or change the nodes of the cluster."),
     "quarantine": CommandEntry("raftq.cli.quarantine", "List and lift quarantines."),
-    "activity": CommandEntry("raftq.cli.cluster", "Show who deleted, purged, paused or changed what."),
-    "move": CommandEntry("raftq.cli.move", "Move all messages of a queue, such as a quarantined one, to another."),
+    "activity": CommandEntry("raftq.cli.cluster", "Show who has deleted, purged, paused or changed something."),
+    "move": CommandEntry(
+        "raftq.cli.move", "Move all messages of a queue, such as a quarantined queue, to another queue."
+    ),
     "backup": CommandEntry("raftq.cli.backup", "Save a backup of the cluster while it runs."),
     "restore": CommandEntry("raftq.cli.backup", "Create a new cluster from a backup."),
     "recover": CommandEntry(
@@ -68,8 +70,8 @@ COMMANDS = {
     "secret": CommandEntry("raftq.cli.cluster_secret", "Create the secret that the nodes of a cluster share."),
     "write": CommandEntry("raftq.cli.file_transfer", "Write a file into a queue, one message per line."),
     "read": CommandEntry("raftq.cli.file_transfer", "Read a queue into a file, one line per message."),
-    "worker": CommandEntry("raftq.cli.worker", "Run the worker of a program."),
-    "outbox": CommandEntry("raftq.cli.outbox", "Send messages that commit with the rows of a database."),
+    "worker": CommandEntry("raftq.cli.worker", "Run a worker that is defined in a Python module."),
+    "outbox": CommandEntry("raftq.cli.outbox", "Send the messages in a database's transactional outbox."),
     "chaos": CommandEntry("raftq.cli.chaos", "Run a cluster under faults, and check what clients saw."),
     "simulate": CommandEntry("raftq.cli.simulate", "Simulate a cluster under faults, and check what clients saw."),
 }

@@ -12,7 +12,9 @@ from raftq.node.exit_codes import Exit, Fatal
 
 
 def yes_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    return click.option("--yes", "-y", is_flag=True, help="Do not ask. Required in scripts.")(command)
+    return click.option("--yes", "-y", is_flag=True, help="Do not prompt for confirmation. Required in scripts.")(
+        command
+    )
 
 
 def confirm(question: str, yes: bool) -> None:

@@ -57,7 +57,8 @@ def connection_options(command: Callable[..., Any]) -> Callable[..., Any]:
         show_envvar=True,
         callback=_store_option,
         expose_value=False,
-        help=f"One or more nodes, separated by commas.  [default: those in ./data/cluster.json, else {DEFAULT_URL}]",
+        help="URLs of one or more nodes, separated by commas.  "
+        f"[default: the nodes in ./data/cluster.json, or {DEFAULT_URL}]",
     )
     token = click.option(
         "--token-file",
@@ -73,7 +74,7 @@ def connection_options(command: Callable[..., Any]) -> Callable[..., Any]:
         show_envvar=True,
         callback=store_cleaned_option,
         expose_value=False,
-        help="File with the CA certificates of the nodes, in PEM.  [default: that of ./data, else the system's]",
+        help="File with the CA certificates of the nodes, in PEM.  [default: the CA in ./data, or the system's CAs]",
     )
     return url(json_option(token(ca(command))))
 
@@ -92,7 +93,7 @@ def namespace_option(command: Callable[..., Any]) -> Callable[..., Any]:
         show_envvar=True,
         callback=store_cleaned_option,
         expose_value=False,
-        help="Namespace of the queues, topics and schedules.  [default: that of the token, else `default`]",
+        help="Namespace of the queues, topics and schedules.  [default: the token's namespace, or `default`]",
     )(command)
 
 

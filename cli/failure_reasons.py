@@ -35,8 +35,9 @@ _UNCHANGED_DESCRIPTIONS = {
 def reasons(queue: str) -> None:
     """Show why messages of a queue failed, with counts.
 
-    Scans the first 10,000 messages, usually of a dead-letter queue. Reasons that differ only in numbers and ids
-    are grouped, and shown as `like` with the first example. To redrive or delete all messages with one reason:
+    The command scans the first 10,000 messages of QUEUE, which is usually a dead-letter queue. Reasons that differ only
+    in numbers and ids are grouped. Such a group is marked with `like`, and shows its first reason as an example. To
+    redrive or delete all messages with one reason:
 
     \b
     raftq queues redrive QUEUE --reason TEXT

@@ -69,13 +69,15 @@ def _refuse_stream(_context: click.Context, _parameter: click.Parameter, file: P
     is_flag=True,
     help="Each line is a message with its attributes, as `raftq read --json-lines` writes it.",
 )
-@click.option("--as-is", is_flag=True, help="Write the bytes of each line without a check, also if they are not text.")
+@click.option(
+    "--as-is", is_flag=True, help="Send the bytes of each line without checking them, even if they are not text."
+)
 def write(queue: str, file: Path, again: bool, json_lines: bool, as_is: bool, batch: int, timeout: float) -> None:
     """Write a file into a queue, one message per line.
 
-    Messages are in the order of the lines, and each line is written once. If the command is killed, run it again: it
-    resumes where it stopped, with the help of FILE.raftq-write-QUEUE. A file that is completely written is not written
-    again without --again.
+    Each line is enqueued exactly once, in the order of the file. If the command is killed, run it again: it resumes
+    where it stopped, using the progress file FILE.raftq-write-QUEUE. A file that has been sent completely is not sent
+    again, unless you pass --again.
     """
 
     _check_source(queue, file)
@@ -106,15 +108,16 @@ def write(queue: str, file: Path, again: bool, json_lines: bool, as_is: bool, ba
 @click.option(
     "--until-empty",
     type=Duration(0),
-    help="End when no message came for this time and the queue is empty, with no leases left.  [default: at Ctrl-C]",
+    help="Exit when no message has arrived for this long, and the queue is empty and has no leased messages.  "
+    "[default: run until Ctrl-C]",
 )
 @click.option("--json-lines", is_flag=True, help="Write each message as JSON with its attributes, not only its body.")
 def read(queue: str, file: Path, until_empty: float | None, json_lines: bool, batch: int, timeout: float) -> None:
     """Read a queue into a file, one line per message.
 
-    Lines are in the order of the messages, and each message is read once, even if several commands read the same queue
-    into different files. If the command is killed, run it again: it resumes where it stopped, with the help of
-    FILE.raftq-read. Bodies that contain line ends need --json-lines.
+    Each message is written exactly once, in the order of the queue, even if several commands read the same queue into
+    different files. If the command is killed, run it again: it resumes where it stopped, using the progress file
+    FILE.raftq-read. If bodies contain line breaks, pass --json-lines.
     """
 
     async def move(client: AsyncClient) -> ReadState:

@@ -21,7 +21,7 @@ _DUPLICATE_WORK_WARNING = "The worker may still be running, so the work may be d
     ),
 )
 def leases() -> None:
-    """Take messages from workers that hang.
+    """Take messages away from workers that hang.
 
     To see which workers hold messages, use raftq queues consumers.
     """
@@ -29,13 +29,13 @@ def leases() -> None:
 
 @leases.command()
 @queue_argument()
-@click.option("--message", "ids", multiple=True, metavar="ID", help="End the lease of this message. Can be repeated.")
+@click.option("--message", "ids", multiple=True, metavar="ID", help="End the lease of this message. May be repeated.")
 @click.option("--group", metavar="KEY", help="End the leases of all messages with this group key.")
 @click.option("--worker", metavar="NAME", help="End all leases of this worker.")
 @yes_option
 @queue_options
 def end(queue: str, ids: tuple[str, ...], group: str | None, worker: str | None, yes: bool) -> None:
-    """End leases, so that other workers get the messages at once.
+    """End leases, so that other workers get the messages immediately.
 
     This does not count as a failure. The worker may still be running, so the work may be done twice. Its ack
     returns `gone`.

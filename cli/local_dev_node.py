@@ -23,12 +23,15 @@ _STOP_SECONDS = 5.0
 
 @click.command()
 @click.option("--port", type=Number(1, 65_535), default=_PORT, show_default=True, help="Port for all clients.")
-@click.option("--host", default="127.0.0.1", show_default=True, help="Address to listen on. 0.0.0.0: all addresses.")
-@click.option("--data", type=FOLDER, help="Keep the data in this folder. Otherwise each start is empty.")
+@click.option(
+    "--host", default="127.0.0.1", show_default=True, help="Address to listen on. Use 0.0.0.0 for all addresses."
+)
+@click.option("--data", type=FOLDER, help="Store the data in this folder. Without it, the node starts empty each time.")
 def trial(port: int, host: str, data: Path | None) -> None:
-    """Run a single node for tests and first looks.
+    """Run a single node, for tests and for trying raftq.
 
-    It accepts every client, and any keys of AWS clients. Ctrl-C ends it. `raftq up` runs a cluster on this machine.
+    The node requires no token, and accepts any AWS access keys. Press Ctrl-C to stop it. To run a cluster of several
+    nodes on this machine, use `raftq up`.
     """
     interrupt_on_signals()
     listen = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

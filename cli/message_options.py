@@ -17,7 +17,7 @@ from raftq.client.models import Attribute, NewMessage
 Command = Callable[..., Any]
 
 _MESSAGE_OPTIONS = (
-    click.option("--body-json", is_flag=True, help="BODY is JSON, not text."),
+    click.option("--body-json", is_flag=True, help="Parse BODY as JSON, instead of sending it as text."),
     click.option(
         "--attribute", "-a", "attributes", multiple=True, metavar="KEY=VALUE", help="A text attribute. May be repeated."
     ),
@@ -27,27 +27,39 @@ _MESSAGE_OPTIONS = (
         metavar="KEY=VALUE",
         help="An attribute that is a number, true or false. May be repeated.",
     ),
-    click.option("--group", help="The group key."),
-    click.option("--priority", type=Number(0, 9), default=0, help="9 is delivered first.  [0]"),
+    click.option("--group", help="Group key. A queue can order and limit the messages of each group."),
+    click.option(
+        "--priority",
+        type=Number(0, 9),
+        default=0,
+        help="Priority from 0 to 9. Higher priorities are delivered first.  [0]",
+    ),
 )
 _REQUEST_OPTIONS = (
-    click.option("--delay", "delay_seconds", type=DurationOrTime(0), help="Time until they are ready, or when (UTC)."),
     click.option(
-        "--dedup-id", help="Enqueue once: within the queue's dedup window, the same id does not add another message."
+        "--delay",
+        "delay_seconds",
+        type=DurationOrTime(0),
+        help="Deliver the messages only after this duration, or at this time (UTC).",
     ),
+    click.option("--dedup-id", help="Drop the message if the queue has seen this id within its deduplication window."),
     click.option(
         "--dedup-until",
         type=click.Choice(["done", "leased"]),
-        help="Instead of the window: until the message with that id is done, or is leased.",
+        help="Drop duplicates until the message with this dedup id is done or leased, instead of for the queue's "
+        "window.",
     ),
     click.option("--replace-key", help="Replace the waiting message that has the same key."),
     click.option(
         "--expires",
         "expires_seconds",
         type=DurationOrTime(0.001),
-        help="Time after which they are dead-lettered or discarded if they still wait, or when (UTC).",
+        help="Dead-letter or discard the messages if they are still waiting after this duration, or at this time "
+        "(UTC).",
     ),
-    click.option("--request-id", help="Makes this command safe to repeat: the same id does not enqueue again."),
+    click.option(
+        "--request-id", help="Makes this command safe to retry: a second command with the same id enqueues nothing."
+    ),
 )
 
 

@@ -31,10 +31,11 @@ class SearchHit(NamedTuple):
 @click.argument("text")
 @queue_options
 def find(text: str) -> None:
-    """Find messages of all queues by a text.
+    """Search all queues for messages that contain a text.
 
-    TEXT is in the body, an attribute, the group or a reason. Or it is the id of a message. Large queues take a while:
-    Ctrl-C ends the search. With the scopes admin and read, the archive is searched last.
+    TEXT can occur in the body, an attribute, the group key or a failure reason. It can also be a message id. Large
+    queues take a while to search: press Ctrl-C to stop. If the token has the scopes admin and read, the command
+    searches the archive too, after the queues.
     """
 
     async def run(client: AsyncClient) -> None:

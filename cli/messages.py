@@ -58,13 +58,14 @@ messages.add_command(find)
 @messages.command(cls=BodyCommand)
 @queue_argument()
 @enqueue_options
-@click.option("--batch", help="The batch that they are parts of.")
-@chain_options("each of them", "succeeded")
+@click.option("--batch", help="Add the messages to this batch as its parts.")
+@chain_options("each of the messages", "succeeded")
 @queue_options
 def enqueue(queue: str, request_id: str | None, then: Any, when: Any, **options: Any) -> None:
     """Enqueue messages.
 
-    Either all of them are enqueued, in this order, or none. Prints their ids. The BODY `-` is standard input.
+    Each BODY becomes one message. Either all messages are enqueued, in the given order, or none. The command prints
+    their ids. If BODY is `-`, the body is read from standard input.
     """
     if any(map(is_stdin, options["body"])) and any(is_stdin(body) for _, body in then):
         raise click.UsageError("standard input is one message: write - once")
@@ -79,13 +80,18 @@ def enqueue(queue: str, request_id: str | None, then: Any, when: Any, **options:
 @messages.command()
 @queue_argument()
 @click.option("--max", "most", type=Number(1, 1000), default=1, help="Maximum number of messages.  [1]")
-@click.option("--lease", type=Duration(0.001), help="Length of the lease.  [default: the queue's]")
+@click.option(
+    "--lease",
+    type=Duration(0.001),
+    help="Length of the lease (the visibility timeout).  [default: the queue's setting]",
+)
 @click.option("--wait", type=Duration(0, 60), default=0, help="How long to wait for the first message.  [0]")
 @queue_options
 def lease(queue: str, most: int, lease: float | None, wait: float) -> None:
     """Lease messages from a queue.
 
-    Prints the receipt and the body of each message. When its work is done, give the receipt to `raftq ack`.
+    The command prints the receipt and the body of each message. When you have processed a message, pass its receipt to
+    `raftq ack`. Otherwise the message is delivered again when the lease expires.
     """
 
     async def find(client: AsyncClient) -> tuple[list[LeasedMessage], Cause | None]:
@@ -122,7 +128,7 @@ def _json_value_option(name: str, text: str) -> Callable[[Callable[..., Any]], C
 
 @messages.command()
 @_receipt_arguments
-@_json_value_option("--result", "What the work has returned. Queues with --result-seconds keep it.")
+@_json_value_option("--result", "Result of the work. The queue stores it if the queue has --result-seconds.")
 @queue_options
 def ack(queue: str, receipt: tuple[str, ...], result: Any) -> None:
     """Ack leased messages: their work is done."""
@@ -132,8 +138,12 @@ def ack(queue: str, receipt: tuple[str, ...], result: Any) -> None:
 
 @messages.command()
 @_receipt_arguments
-@click.option("--delay", type=DurationOrTime(0), help="Time until they are ready again, or when (UTC).")
-@click.option("--reason", help="Why the work failed. The messages show it until they fail again.")
+@click.option(
+    "--delay",
+    type=DurationOrTime(0),
+    help="Deliver the messages again only after this duration, or at this time (UTC).",
+)
+@click.option("--reason", help="Why the work failed. The reason stays with each message until its next failure.")
 @queue_options
 def nack(queue: str, receipt: tuple[str, ...], delay: float | None, reason: str | None) -> None:
     """Return leased messages to the queue and count a failure."""
@@ -142,7 +152,11 @@ def nack(queue: str, receipt: tuple[str, ...], delay: float | None, reason: str 
 
 @messages.command()
 @_receipt_arguments
-@click.option("--delay", type=DurationOrTime(0), help="Time until they are ready again, or when (UTC).")
+@click.option(
+    "--delay",
+    type=DurationOrTime(0),
+    help="Deliver the messages again only after this duration, or at this time (UTC).",
+)
 @click.option("--pause", type=Duration(0.001, WORKER_PAUSE_SECONDS_MAX), help="Also pause the queue for this time.")
 @queue_options
 def release(queue: str, receipt: tuple[str, ...], delay: float | None, pause: float | None) -> None:
@@ -154,23 +168,25 @@ def release(queue: str, receipt: tuple[str, ...], delay: float | None, pause: fl
 
 @messages.command()
 @_receipt_arguments
-@click.option("--reason", help="Text to keep with the dead letter.")
+@click.option("--reason", help="Why the messages are rejected. The reason is stored with each dead letter.")
 @queue_options
 def reject(queue: str, receipt: tuple[str, ...], reason: str | None) -> None:
-    """Dead-letter leased messages at once.
+    """Dead-letter leased messages immediately.
 
-    Without a dead-letter queue they are discarded.
+    If the queue has no dead-letter queue, the messages are discarded.
     """
     _print_results(call_cluster(lambda client: client.reject(queue, receipt, reason=reason)))
 
 
 @messages.command()
 @_receipt_arguments
-@click.option("--lease", type=Duration(0.001), help="New length of the lease, from now.  [default: the queue's]")
-@_json_value_option("--progress", "How far the work is. The messages show it.")
+@click.option(
+    "--lease", type=Duration(0.001), help="New length of the lease, counted from now.  [default: the queue's setting]"
+)
+@_json_value_option("--progress", "Progress of the work. It is stored with each message.")
 @queue_options
 def extend(queue: str, receipt: tuple[str, ...], lease: float | None, progress: Any) -> None:
-    """Extend the leases of messages, and learn which were cancelled."""
+    """Extend the leases of messages, and show which of the messages were cancelled."""
     options = {"lease_seconds": lease, "progress": progress}
     _print_results(call_cluster(lambda client: client.extend(queue, receipt, **options)))
 
@@ -192,8 +208,8 @@ def _print_results(results: Sequence[Settled]) -> None:
 def publish(topic: str, request_id: str | None, **options: Any) -> None:
     """Enqueue messages into every queue that is subscribed to a topic.
 
-    Each message goes to the queues whose filter matches it: to all of them or to none. Prints the number of
-    queues for each message. The BODY `-` is standard input.
+    A message goes to all queues whose filter matches it, or to none of them if the publish fails. For each message, the
+    command prints the number of queues that got it. If BODY is `-`, the body is read from standard input.
     """
     outgoing = new_messages(**options)
     published = call_cluster(lambda client: client.publish(topic, outgoing, **request_id_kwargs(request_id)))
@@ -211,7 +227,9 @@ def publish(topic: str, request_id: str | None, **options: Any) -> None:
 @queue_argument()
 @click.option("--state", type=click.Choice(STATES), default="ready", help="State of the messages.  [ready]")
 @click.option("--limit", type=Number(1), default=10, help="Maximum number of messages.  [10]")
-@click.option("--text", help="Only messages with this text: in the body, an attribute, the group or a reason.")
+@click.option(
+    "--text", help="Only messages with this text in the body, an attribute, the group key or a failure reason."
+)
 @click.option("--reason", help="Only messages that failed for this reason, as raftq reasons shows it.")
 @queue_options
 def peek(queue: str, state: str, limit: int, text: str | None, reason: str | None) -> None:
@@ -263,13 +281,14 @@ def _columns(first: Sequence[Message]) -> Columns:
 @messages.command()
 @queue_argument()
 @click.argument("message_id", metavar="ID...", nargs=-1, required=True)
-@click.option("--wait", type=Duration(0), default=0.0, help="Wait this long until it has ended.  [0]")
+@click.option("--wait", type=Duration(0), default=0.0, help="Wait up to this long for it to finish.  [0]")
 @queue_options
 def show(queue: str, message_id: tuple[str, ...], wait: float) -> None:
     """Show one message with all of its fields, its outcome, and its history.
 
-    For several messages, it shows a line for each. A queue keeps outcomes only if it has --result-seconds. Otherwise
-    finished messages are shown from the archive, which needs the scopes admin and read."""
+    With several ids, the command shows one line per message. A queue stores outcomes only if it has --result-seconds.
+    Otherwise finished messages are shown from the archive, which needs the scopes admin and read.
+    """
     if len(message_id) > 1:
         _print_jobs(call_cluster(lambda client: _find_jobs(client, queue, message_id, wait)))
     else:
@@ -472,7 +491,7 @@ def ready(queue: str, message_id: tuple[str, ...]) -> None:
 @messages.command()
 @queue_argument()
 @click.argument("message_id", metavar="ID...", nargs=-1, required=True)
-@queue_option("--to", help="Queue that gets the messages.  [default: the queue that each dead letter comes from]")
+@queue_option("--to", help="Queue that gets the messages.  [default: the queue that each dead letter came from]")
 @queue_options
 def redrive(queue: str, message_id: tuple[str, ...], to: str | None) -> None:
     """Move selected dead letters back. To move all of them, see raftq queues redrive."""

@@ -47,14 +47,20 @@ class _Report(msgspec.Struct):
 
 @click.command()
 @queue_argument()
-@queue_option("--to", required=True, help="The queue that receives them. If missing, it is created like QUEUE.")
+@queue_option(
+    "--to",
+    required=True,
+    help="Queue that receives the messages. If it does not exist, it is created with the settings of QUEUE.",
+)
 @queue_options
 def move(queue: str, to: str) -> None:
-    """Move all messages of a queue, such as a quarantined one, to another.
+    """Move all messages of a queue, such as a quarantined queue, to another queue.
 
-    The messages keep their content, order, priority, delay, expiry, `then` and batch, and get new ids. Those that
-    arrived during a quarantine follow. The command can be interrupted, and repeated from any computer. QUEUE must be
-    quarantined, or have no leased messages. The token needs admin on both queues, and produce on the target.
+    The messages keep their content, order, priority, delay, expiry, `then` and batch, and get new ids. Messages that
+    arrived during a quarantine are moved last.
+
+    QUEUE must be quarantined, or have no leased messages. The token needs the scope admin on both queues, and produce
+    on the target. If the command is interrupted, run it again, on any computer, and it continues.
     """
     report = _Report(queue, to)
     hints = ErrorHints(unavailable=f"check that the cluster runs, and {_AGAIN}", unknown=_AGAIN)

@@ -76,7 +76,8 @@ def hide_packages(*packages: str) -> Iterator[None]:
 def node(config_file: Path | None, until_stdin_closes: bool, **flags: str | None) -> int:
     """Run one node.
 
-    A flag overrides an environment variable, such as RAFTQ_NODE_ID for --node-id. A variable overrides --config.
+    A flag overrides an environment variable, such as RAFTQ_NODE_ID for --node-id. A variable overrides the file that
+    --config names.
     """
     node_config = load_config(config_file, flags)
     with hide_packages("rich", "cryptography"):
@@ -90,8 +91,8 @@ def node(config_file: Path | None, until_stdin_closes: bool, **flags: str | None
 def doctor(config_file: Path | None, **flags: str | None) -> None:
     """Check the settings, certificates and secrets of a node without starting it.
 
-    Give it the flags of `raftq node`. The exit code is 10 if the node would refuse to start. It does not read
-    the data folder, so the node may run meanwhile.
+    Pass the same flags as to `raftq node`. The exit code is 10 if the node would refuse to start. The check does not
+    read the data folder, so you can run it while the node is running.
     """
     from raftq.node import network_exposure, security  # imported lazily because they are slow to import
     from raftq.node import startup_checks as checks

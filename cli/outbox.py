@@ -28,16 +28,17 @@ from raftq.outbox.schema import statements
     ),
 )
 def outbox() -> None:
-    """Send messages that commit with the rows of a database.
+    """Send the messages in a database's transactional outbox.
 
-    A program stores them with `raftq.outbox.enqueue`. `raftq worker --outbox` sends them beside its work.
+    A program stores messages in the outbox table with `raftq.outbox.enqueue`, in the same transaction as its own data.
+    `raftq worker --outbox` sends them to the cluster while it runs its handlers.
     """
 
 
 @outbox.command()
-@click.option("--sqlite", is_flag=True, help="For SQLite instead of PostgreSQL.")
+@click.option("--sqlite", is_flag=True, help="Print the SQL for SQLite instead of PostgreSQL.")
 def sql(sqlite: bool) -> None:
-    """Print the SQL that creates the table, for a migration."""
+    """Print the SQL that creates the outbox table, for use in a migration."""
     for statement in statements("sqlite" if sqlite else "postgresql"):
         click.echo(f"{statement};")
 
@@ -46,10 +47,13 @@ def sql(sqlite: bool) -> None:
 @outbox_option
 @namespace_option
 def relay(outbox: str | None) -> None:
-    """Send the outbox rows of a database until SIGTERM or Ctrl-C, if no worker sends them.
+    """Send the messages in a database's outbox, without running a worker.
 
-    It connects to RAFTQ_URL with RAFTQ_TOKEN and RAFTQ_CA, else to the cluster in ./data. Several relays may run. A
-    relay has no codec: to encrypt bodies, call raftq.outbox.relay with the worker of a program.
+    The relay runs until SIGTERM or Ctrl-C. It connects to RAFTQ_URL with RAFTQ_TOKEN and RAFTQ_CA. Without RAFTQ_URL,
+    it uses the cluster in ./data. Several relays can run at the same time.
+
+    This command cannot encrypt bodies, because it has no codec. To encrypt them, call raftq.outbox.relay with your
+    program's worker instead.
     """
     if not outbox:
         raise Fatal(Exit.USAGE, f"name the database: add --outbox URL, or set {OUTBOX_VARIABLE}")

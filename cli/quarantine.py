@@ -19,8 +19,8 @@ _KINDS = ("queue", "topic", "batch", "schedule", "task")
 def quarantine() -> None:
     """List and lift quarantines.
 
-    If a defect of raftq occurs in a queue, topic, batch or schedule, the cluster quarantines it and continues with the
-    others.
+    If a bug in raftq occurs in a queue, topic, batch or schedule, the cluster quarantines (stops) that object.
+    Everything else keeps working.
     """
 
 
@@ -40,13 +40,15 @@ def list_quarantines() -> None:
 
 @quarantine.command()
 @click.argument("name")
-@click.option("--kind", type=click.Choice(_KINDS), default="queue", help="What NAME is the name of.  [queue]")
+@click.option(
+    "--kind", type=click.Choice(_KINDS), default="queue", help="The kind of object that NAME refers to.  [queue]"
+)
 @queue_options
 def lift(name: str, kind: str) -> None:
     """Let a quarantined queue, topic, batch or schedule run again.
 
-    Do this after an upgrade that fixes the defect, or after the queue was purged. If the defect occurs again, all
-    queues pause briefly, and a new quarantine begins.
+    Do this after an upgrade that fixes the bug, or after you have purged the queue. If the bug occurs again, all queues
+    pause briefly, and a new quarantine begins.
     """
     hints = ErrorHints(unknown="check with raftq quarantine list")
     lifted = call_cluster(lambda client: client.lift_quarantine(name, kind=kind), hints=hints)

@@ -70,30 +70,48 @@ class _Setting(NamedTuple):
 
 #: The CLI option of each queue setting, by the setting's field name in the API.
 SETTINGS = {
-    "lease_seconds": _Setting("DURATION", units.seconds, "Length of a lease that names none.  [30s]"),
-    "delay_seconds": _Setting("DURATION", units.seconds, "Delay of a message that names none.  [0]"),
-    "dead_letter_queue": _Setting("QUEUE", _parse_queue, "Where a message goes after --max-failures failures.  [none]"),
-    "max_failures": _Setting(
-        "NUMBER", units.integer, "Failures that a message may have.  [20 with a dead-letter queue]"
+    "lease_seconds": _Setting("DURATION", units.seconds, "Default length of a lease (the visibility timeout).  [30s]"),
+    "delay_seconds": _Setting("DURATION", units.seconds, "Default delay of a new message.  [0]"),
+    "dead_letter_queue": _Setting(
+        "QUEUE", _parse_queue, "Queue that receives a message after --max-failures failures.  [none]"
     ),
-    "backoff": _Setting("FIRST[:FACTOR[:MAX]]", _parse_backoff, "How long a nack delays a message, as 1s:2:5m.  [0]"),
-    "retention_seconds": _Setting("DURATION", units.seconds, "How long a message is kept.  [no limit]"),
+    "max_failures": _Setting(
+        "NUMBER",
+        units.integer,
+        "Dead-letter a message when it has failed this many times.  [20 with a dead-letter queue]",
+    ),
+    "backoff": _Setting(
+        "FIRST[:FACTOR[:MAX]]",
+        _parse_backoff,
+        "Delay after a nack. With 1s:2:5m, it starts at 1 s and doubles with each failure, up to 5 minutes.  [0]",
+    ),
+    "retention_seconds": _Setting(
+        "DURATION", units.seconds, "Dead-letter or discard a message that has waited this long.  [no limit]"
+    ),
     "dedup_window_seconds": _Setting("DURATION", units.seconds, "How long a dedup id is remembered.  [5m]"),
     "max_messages": _Setting("NUMBER", units.integer, "Maximum number of messages in the queue.  [no limit]"),
     "max_bytes": _Setting("SIZE", units.size, "Maximum size of all messages in the queue.  [no limit]"),
-    "max_leased": _Setting("NUMBER", units.integer, "Messages that all workers together may hold at once.  [no limit]"),
+    "max_leased": _Setting(
+        "NUMBER", units.integer, "Maximum number of leased messages, for all workers together.  [no limit]"
+    ),
     "max_leased_per_group": _Setting(
         "NUMBER", units.integer, "Maximum number of leased messages of one group key; 1 keeps their order.  [no limit]"
     ),
     "fair": _Setting(
-        "yes|no", _parse_yes_no, "Groups take turns, so that a large one does not delay the others.  [no]"
+        "yes|no", _parse_yes_no, "Serve the groups round robin, so that a large group does not delay the others.  [no]"
     ),
     "rate_limit": _Setting(
-        "NUMBER", units.integer, "Messages that all workers together may lease in any --rate-seconds.  [no limit]"
+        "NUMBER",
+        units.integer,
+        "Maximum number of messages that all workers together may lease within --rate-seconds.  [no limit]",
     ),
-    "group_rate_limit": _Setting("NUMBER", units.integer, "The same for each group key.  [no limit]"),
-    "rate_seconds": _Setting("DURATION", units.seconds, "Time that the rate limits count in.  [1s]"),
-    "result_seconds": _Setting("DURATION", units.seconds, "How long results and reasons of failures are kept.  [0]"),
+    "group_rate_limit": _Setting(
+        "NUMBER", units.integer, "Like --rate-limit, but for each group key separately.  [no limit]"
+    ),
+    "rate_seconds": _Setting("DURATION", units.seconds, "Time window of the rate limits.  [1s]"),
+    "result_seconds": _Setting(
+        "DURATION", units.seconds, "How long the results and failure reasons of finished messages are stored.  [0]"
+    ),
 }
 
 

@@ -58,12 +58,12 @@ _archive_option = click.option(
 def queues() -> None:
     """List, create and change queues.
 
-    The first message creates its queue with default settings, if there is none.
+    You do not have to create a queue before you use it: the first message creates it with default settings.
     """
 
 
 @queues.command("list")
-@click.option("--prefix", default="", help="Only queues whose names begin with this.")
+@click.option("--prefix", default="", help="List only queues whose names begin with this prefix.")
 @queue_options
 def list_all(prefix: str) -> None:
     """List the queues with their counts."""
@@ -114,7 +114,7 @@ def consumers(queue: str) -> None:
 @queue_argument(required=False)
 @queue_options
 def producers(queue: str | None) -> None:
-    """Show which programs enqueued messages in the last hour, the busiest first."""
+    """Show which programs enqueued messages in the last hour, busiest first."""
     response = call_cluster(lambda client: client.producers(queue))
     if print_if_json(response):
         return
@@ -131,9 +131,10 @@ def producers(queue: str | None) -> None:
 @queue_argument()
 @queue_options
 def groups(queue: str) -> None:
-    """Show the groups of a queue with --fair or --max-leased-per-group, the blocked ones first.
+    """Show the groups of a queue that has --fair or --max-leased-per-group, blocked groups first.
 
-    For each group key: its messages, since when the next one waits, and which worker holds the first one.
+    For each group key, the list shows the number of messages, how long the next message has waited, and which worker
+    holds the first leased message.
     """
     queue_groups = call_cluster(lambda client: client.groups(queue))
     if wants_json():
@@ -215,7 +216,8 @@ async def _with_archive_mode(
     "--for",
     "seconds",
     type=Duration(0.001, DELAY_SECONDS_MAX),
-    help="Resume the queue after this time, such as 30m. This replaces the end of a current pause.",
+    help="Resume the queue after this duration, such as 30m. If the queue is already paused, this replaces the "
+    "end time of that pause.",
 )
 @queue_options
 def pause(queue: str, seconds: float | None) -> None:

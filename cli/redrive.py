@@ -29,16 +29,18 @@ _POLL_SECONDS = 0.3
 @click.command()
 @queue_argument()
 @queue_option(
-    "--to", help="Move all messages, not only dead letters, to this queue.  [default: the queues that they come from]"
+    "--to", help="Move all messages, not only dead letters, to this queue.  [default: the queues that they came from]"
 )
 @filter_option
 @click.option("--reason", help="Move only messages that failed for this reason, as raftq reasons shows it.")
 @click.option("--rate", type=Number(1), metavar="NUMBER", help="Maximum messages per second.  [no limit]")
-@click.option("--max-redrives", type=Number(1), help="Skip messages that were redriven so often.  [no limit]")
+@click.option(
+    "--max-redrives", type=Number(1), help="Skip messages that have already been redriven this many times.  [no limit]"
+)
 @click.option("--limit", type=Number(1), help="Maximum number of messages to move.  [all]")
 @click.option("--wait/--no-wait", default=True, help="Wait until the redrive is complete.  [--wait]")
 @click.option("--status", is_flag=True, help="Show the last redrive instead of starting one.")
-@click.option("--cancel", is_flag=True, help="End the running redrive instead of starting one.")
+@click.option("--cancel", is_flag=True, help="Cancel the running redrive instead of starting one.")
 @queue_options
 def redrive(
     queue: str,
@@ -52,10 +54,10 @@ def redrive(
     status: bool,
     cancel: bool,
 ) -> None:
-    """Move dead letters back to the queues that they come from.
+    """Move dead letters back to the queues that they came from.
 
-    If you interrupt this command, the cluster continues the redrive: see --status and --cancel. A redrive with
-    --reason stops together with the command.
+    If you interrupt this command, the cluster continues the redrive: see --status and --cancel. The exception is a
+    redrive with --reason, which stops when the command stops.
     """
     if reason is not None and (rate or max_redrives or status or cancel or not wait):
         raise click.UsageError("--reason can be combined only with --to, --filter and --limit")

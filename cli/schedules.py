@@ -35,14 +35,14 @@ _HINTS = ErrorHints(unknown="check with raftq schedules show")
     ),
 )
 def schedules() -> None:
-    """Enqueue messages at set times."""
+    """Enqueue messages on a cron schedule or at an interval."""
 
 
 @schedules.command("list")
-@click.option("--prefix", default="", help="Only schedules whose names begin with this.")
+@click.option("--prefix", default="", help="List only schedules whose names begin with this prefix.")
 @queue_options
 def list_all(prefix: str) -> None:
-    """List the schedules and their next times."""
+    """List the schedules, with the time of their next tick."""
     columns = Columns(("schedule", "when", "to", "next", "ticks", "skipped", "failed"), _row)
     if_empty = "there are no schedules: to create one, raftq schedules set"
     print_list("schedules", prefix, columns, if_empty)
@@ -61,21 +61,21 @@ def show(schedule: str) -> None:
 @single_message_options
 @click.option("--cron", metavar="FIELDS", help="Minute, hour, day, month and day of week, as in cron.")
 @click.option("--time-zone", metavar="NAME", help="Time zone of --cron, such as Europe/Berlin.  [UTC]")
-@click.option("--every", type=Duration(0.1), help="Interval, instead of --cron.")
+@click.option("--every", type=Duration(0.1), help="Send the message at this interval, instead of using --cron.")
 @queue_option("--queue", help="Queue for the message. It is created if it is missing.")
 @topic_option("--topic", help="Topic for the message, instead of --queue.")
 @click.option(
     "--missed",
     type=click.Choice(["one", "skip"]),
     default="one",
-    help="Enqueue one message for all missed ticks, or skip them.  [one]",
+    help="What to do about missed ticks: enqueue one message for all of them, or skip them.  [one]",
 )
 @click.option(
     "--dedup-until",
     type=click.Choice(["done", "leased"]),
-    help="Enqueue nothing while the last message of the schedule is not done, or is not leased.",
+    help="Skip ticks until the previous message of the schedule is done or leased.",
 )
-@click.option("--repeat", type=Number(1), help="End the schedule after this number of ticks.")
+@click.option("--repeat", type=Number(1), help="Stop the schedule after this many ticks.")
 @click.option("--paused", is_flag=True, help="Pause the schedule until it is set again or resumed.")
 @queue_options
 def define(
@@ -92,7 +92,8 @@ def define(
 ) -> None:
     """Create or replace a schedule.
 
-    The BODY `-` is standard input. A pause made with `raftq schedules pause` stays.
+    If BODY is `-`, the body is read from standard input. A schedule that you paused with `raftq schedules pause` stays
+    paused.
     """
     if (cron is None) == (every is None) or (queue is None) == (topic is None):
         raise click.UsageError("add either --cron or --every, and either --queue or --topic")
@@ -109,7 +110,7 @@ def define(
 def run(schedule: str) -> None:
     """Enqueue or publish the message of a schedule now.
 
-    The next ticks stay as they are. A paused schedule can be run, too.
+    This does not change the next ticks. It also works while the schedule is paused.
     """
     result = call_cluster(
         lambda client: client.run_schedule(schedule), hints=ErrorHints(unknown="check with raftq messages peek")
@@ -131,7 +132,7 @@ def pause(schedule: str) -> None:
 @schedule_argument()
 @queue_options
 def resume(schedule: str) -> None:
-    """Resume a paused schedule. Ticks during the pause are not made up for."""
+    """Resume a paused schedule. Ticks that fell into the pause are skipped."""
     advice = "Until then, resume it with raftq schedules set"
     resumed = call_cluster(lambda client: _require_0_5(client.resume_schedule(schedule), advice), hints=_HINTS)
     print_result(resumed, f"{schedule} is not paused; next tick: {_format_next_tick(resumed)}")

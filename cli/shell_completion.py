@@ -11,16 +11,16 @@ _SHELLS = ("bash", "zsh", "fish")
 @click.command()
 @click.argument("shell", type=click.Choice(_SHELLS))
 def completion(shell: str) -> None:
-    """Let the shell complete commands and names of queues.
+    """Set up shell completion for commands and queue names.
 
-    Prints a script that the shell reads when it starts:
+    The command prints a completion script. To make your shell load it at startup, run:
 
     \b
     bash  echo 'eval "$(raftq completion bash)"' >> ~/.bashrc
     zsh   echo 'eval "$(raftq completion zsh)"' >> ~/.zshrc
     fish  raftq completion fish > ~/.config/fish/completions/raftq.fish
 
-    Names of queues come from the cluster that the command would use.
+    Queue names are fetched from the cluster that the completed command would connect to.
     """
     completion_class = get_completion_class(shell)
     assert completion_class is not None

@@ -42,12 +42,16 @@ _PROGRESS_SECONDS = 30.0
 @click.option(
     "--weather",
     type=click.Choice([MIXED, *FAULT_PROFILES, *WEATHERS]),
-    help="Kind of faults. The last three make short runs.  [default: by seed]",
+    help="Kind of faults to inject. The last three choices give short runs.  [default: by seed]",
 )
 @click.option("--keep", help="Keep only these faults of the schedule: numbers such as 0,3,17, or `none`.")
-@click.option("--mutation", help="Break the engine in this way first (raftq.chaos.simulation.mutations).")
+@click.option(
+    "--mutation", help="Plant this deliberate bug in the engine before the run (raftq.chaos.simulation.mutations)."
+)
 @click.option("--trace", is_flag=True, help="Print every step.")
-@click.option("--minimise", is_flag=True, help="After a failure, remove the faults that it does not need.")
+@click.option(
+    "--minimise", is_flag=True, help="After a failure, remove the faults that are not needed to reproduce it."
+)
 @click.option("--coverage", is_flag=True, help="Count how often each branch of the engine runs.")
 def simulate(
     seed: int | None,

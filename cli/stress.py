@@ -56,7 +56,7 @@ class Load(NamedTuple):
 @click.option("--producers", type=Number(1, 10_000), default=4, help="Number of producers.  [4]")
 @click.option("--consumers", type=Number(0, 10_000), default=8, help="Number of consumers.  [8]")
 @click.option("--size", type=Size(_BODY_BYTES_MIN, 1_000_000), default=100, help="Size of a body.  [100]")
-@click.option("--batch", type=Number(1, 1000), default=10, help="Messages per request.  [10]")
+@click.option("--batch", type=Number(1, 1000), default=10, help="Number of messages per bulk request.  [10]")
 @click.option("--seconds", type=Duration(0.1), default=10.0, help="How long to enqueue.  [10]")
 @click.option("--rate", type=Rate(0.1), metavar="NUMBER", help="Messages per second in total.  [no limit]")
 @queue_options
@@ -66,7 +66,7 @@ def stress(**load: Any) -> None:
     Producers and consumers work on a new queue, which is deleted at the end. The command also checks that every
     acknowledged message was delivered. To see a failover, kill a node during the run: raftq kill n1.
 
-    This process needs CPU time, too, and may be slower than the cluster.
+    The command itself needs CPU time, so it can be the bottleneck instead of the cluster.
     """
     results = call_cluster(lambda client: Stress(client, Load(**load)).run())
     if not print_if_json(results):

@@ -27,13 +27,14 @@ _PAGE_MESSAGES = 100
 @click.command()
 @queue_argument()
 @click.option("--all", "from_first", is_flag=True, help="Begin with the messages that are already in the queue.")
-@click.option("--every", type=Duration(0.01), default=0.25, help="Time between two reads.  [0.25]")
+@click.option("--every", type=Duration(0.01), default=0.25, help="Time between two polls.  [0.25]")
 @queue_options
 def tail(queue: str, from_first: bool, every: float) -> None:
     """Show new messages of a queue without leasing them.
 
-    Messages that are enqueued and acked between two reads are missed. Their number is printed on stderr. With --json,
-    each message is a line, and missed messages are a line such as {"missed": 3}. Ctrl-C ends the command.
+    The command polls the queue, so it misses messages that are enqueued and acked between two polls. It prints their
+    number on stderr. With --json, it prints one line per message, and reports missed messages in a line such as
+    {"missed": 3}. Press Ctrl-C to stop.
     """
 
     async def follow(client: AsyncClient) -> None:

@@ -31,11 +31,12 @@ def tls() -> None:
     help="A node, with the host names and IP addresses under which others reach it. May be repeated.",
 )
 def dev(folder: Path, nodes: tuple[str, ...]) -> None:
-    """Create a CA in FOLDER, and certificates for nodes.
+    """Create a certificate authority (CA) in FOLDER, and certificates for nodes.
 
     If FOLDER already has a CA, it is used again. So you can add a node, or renew its certificate.
 
-    The private key of the CA stays in FOLDER unencrypted, and with it anyone can create a node.
+    The CA's private key is stored in FOLDER without encryption. Anyone who has that key can create a certificate for a
+    node.
     """
     node_hosts = [parse_node(text, "--node") for text in nodes]
     # imported lazily: the import takes 0.1 seconds

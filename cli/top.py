@@ -40,15 +40,15 @@ class Sample(NamedTuple):
 
 
 @click.command()
-@click.option("--prefix", default="", help="Only queues whose names begin with this.")
+@click.option("--prefix", default="", help="List only queues whose names begin with this prefix.")
 @click.option("--every", type=Duration(0.1), default=1.0, help="Time between two updates.  [1]")
-@click.option("--once", is_flag=True, help="Print the current state and exit. Default if there is no terminal.")
+@click.option("--once", is_flag=True, help="Print the current state and exit. This is the default without a terminal.")
 @queue_options
 def top(prefix: str, every: float, once: bool) -> None:
     """Watch queues and nodes, live.
 
-    in/s and out/s: messages enqueued and acked per second, over the last 10 seconds. oldest: age of the oldest ready
-    message. lag: number of log entries that a node does not have yet.
+    The columns in/s and out/s show the messages enqueued and acked per second, over the last 10 seconds. The column
+    oldest is the age of the oldest ready message, and lag is the number of log entries that a node does not have yet.
 
     \b
     q                                quit

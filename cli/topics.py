@@ -39,7 +39,7 @@ def topics() -> None:
 
 
 @topics.command("list")
-@click.option("--prefix", default="", help="Only topics whose names begin with this.")
+@click.option("--prefix", default="", help="List only topics whose names begin with this prefix.")
 @queue_options
 def list_all(prefix: str) -> None:
     """List the topics."""
@@ -85,8 +85,8 @@ def create(topic: str) -> None:
 def subscribe(topic: str, queue: str, message_filter: dict[str, Any] | None) -> None:
     """Subscribe a queue to a topic, or change its filter.
 
-    The queue gets messages that are published from now on. It is created if it is missing. A queue that is already
-    subscribed keeps its filter if you leave out --filter. To remove the filter, add --filter '{}'.
+    The queue gets the messages that are published from now on. If the queue does not exist, it is created. A queue that
+    is already subscribed keeps its filter if you leave out --filter. To remove the filter, add --filter '{}'.
     """
 
     async def change(client: AsyncClient) -> Filter:
@@ -106,7 +106,7 @@ def subscribe(topic: str, queue: str, message_filter: dict[str, Any] | None) -> 
 @queue_argument()
 @queue_options
 def unsubscribe(topic: str, queue: str) -> None:
-    """End a subscription. The queue keeps its messages."""
+    """Remove a subscription. The queue keeps its messages."""
     call_cluster(lambda client: client.unsubscribe(topic, queue), hints=_HINTS)
     print_result({"topic": topic, "queue": queue}, f"{queue} is no longer subscribed to {topic}")
 

@@ -37,8 +37,10 @@ STOP_SECONDS = 10.0
     type=Number(1, 65_000),
     help=f"Peer port of the first node of a new cluster.  [--port + {PEER_PORT_OFFSET}]",
 )
-@click.option("--tour", is_flag=True, help="First show what happens when the leader is killed.")
-@click.option("--no-restart", is_flag=True, help="Do not restart nodes that die. `raftq start` starts them.")
+@click.option("--tour", is_flag=True, help="Begin with a demonstration of what happens when the leader is killed.")
+@click.option(
+    "--no-restart", is_flag=True, help="Do not restart nodes that die. You can start them with `raftq start`."
+)
 @click.option("--secure", is_flag=True, help="Create certificates, a secret and a token for a new cluster.")
 def up(
     nodes: int | None,
@@ -51,12 +53,12 @@ def up(
 ) -> None:
     """Run a cluster on this machine.
 
-    With the same --data, the cluster starts again with its nodes, ports and messages. The nodes use consecutive ports.
-    The file cluster.json in --data lists nodes, ports and processes.
+    If you run the command again with the same --data, the cluster restarts with the same nodes, ports and messages. The
+    nodes use consecutive ports. The file cluster.json in --data lists nodes, ports and processes.
 
     Ctrl-C stops the nodes, and a second Ctrl-C kills them.
 
-    With --secure, the first token of a new cluster is printed once. Save it and set RAFTQ_TOKEN to it.
+    With --secure, the first token of a new cluster is printed once. Save the token, and put it into RAFTQ_TOKEN.
     """
     if tour and nodes is not None and nodes < 3:
         raise Fatal(Exit.USAGE, "the tour kills the leader and needs 3 nodes: leave out --nodes")

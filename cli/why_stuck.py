@@ -34,14 +34,15 @@ _COLORS = {"stuck": "red", "look": "yellow"}
 
 @click.command()
 @queue_argument(required=False)
-@click.option("--mute", metavar="TYPE", multiple=True, help="List this type of cause no more for the QUEUE.")
+@click.option("--mute", metavar="TYPE", multiple=True, help="Stop listing this type of cause for the QUEUE.")
 @click.option("--unmute", metavar="TYPE", multiple=True, help="List this type of cause again.")
 @queue_options
 def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
-    """Say why work is stuck, and what helps.
+    """Explain why work is stuck, and how to fix it.
 
-    Without a QUEUE, it checks all queues, schedules, batches and nodes. The exit code is 36 if something is stuck.
-    A cause of the level `look` is only a warning. If it is intended, mute it by its type, such as `--mute paused`.
+    Without a QUEUE, the command checks all queues, schedules, batches and nodes. The exit code is 36 if something is
+    stuck. A cause with the level `look` is only a warning. If you expect such a cause, mute its type, for example with
+    `--mute paused`.
     """
     if mute or unmute:
         _mute(queue, mute, unmute)

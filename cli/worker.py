@@ -43,19 +43,23 @@ THREAD_JOIN_SECONDS = 0.5
 @click.command()
 @click.argument("worker", metavar="MODULE:NAME")
 @queue_option(
-    "--queue", "queues", multiple=True, help="Serve only this queue. Repeat it for more.  [all with a handler]"
+    "--queue",
+    "queues",
+    multiple=True,
+    help="Process only this queue. May be repeated.  [all queues that have a handler]",
 )
 @click.option(
     "--concurrency",
     type=Number(1),
     metavar="N",
-    help="Messages that a handler works on at once, unless it sets its own number.",
+    help="Maximum number of messages that each handler processes at a time, unless the handler sets its own "
+    "concurrency.",
 )
 @click.option(
     "--total-concurrency",
     type=Number(1),
     metavar="N",
-    help="Messages that all handlers together work on at once.  [no limit]",
+    help="Maximum number of messages that all handlers together process at a time.  [no limit]",
 )
 @click.option(
     "--processes",
@@ -63,8 +67,8 @@ THREAD_JOIN_SECONDS = 0.5
     metavar="N",
     help="Run handlers that are not async in N processes, one message at a time in each.",
 )
-@click.option("--grace", type=Duration(0), help="How long running handlers may finish after SIGTERM.")
-@click.option("--until-empty", is_flag=True, help="End when its queues are empty.")
+@click.option("--grace", type=Duration(0), help="How long running handlers get to finish after SIGTERM.")
+@click.option("--until-empty", is_flag=True, help="Exit when the worker's queues are empty.")
 @outbox_option
 @click.option("--health-port", type=Number(0, 65535), help="Port for /healthz and /metrics.")
 @click.option("--health-host", help="Address for /healthz and /metrics.  [127.0.0.1]")
@@ -83,11 +87,15 @@ def worker(
     health_host: str | None,
     log_format: str,
 ) -> None:
-    """Run the worker of a program.
+    """Run a worker that is defined in a Python module.
 
-    MODULE:NAME is a raftq.Worker, such as `tasks:worker`. Modules in this folder come first. At SIGTERM or Ctrl-C,
-    running handlers finish. At a second signal, their messages are released. The worker connects to the nodes that the
-    program names, else to RAFTQ_URL with RAFTQ_TOKEN and RAFTQ_CA, else to the cluster in ./data.
+    MODULE:NAME names a raftq.Worker, such as `tasks:worker`. The module is searched in the current folder first.
+
+    On SIGTERM or Ctrl-C, the worker lets running handlers finish. On a second signal, it releases their messages
+    instead.
+
+    The worker connects to the nodes that the program specifies. If the program specifies none, the worker uses
+    RAFTQ_URL with RAFTQ_TOKEN and RAFTQ_CA. Without RAFTQ_URL, it uses the cluster in ./data.
 
     \b
     Example of a tasks.py:

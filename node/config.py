@@ -113,54 +113,70 @@ Word = Meta(extra=_parsed_by(_normalize_word))
 
 class Config(Struct, frozen=True, kw_only=True):
     node_id: Annotated[Name, about("Name of this node, unique in its cluster.")]
-    cluster_id: Annotated[Name, about("Name of the cluster. A node refuses peers and data of another cluster.")]
+    cluster_id: Annotated[
+        Name, about("Name of the cluster. A node refuses peers and data folders that belong to another cluster.")
+    ]
     data: Annotated[Folder, about("Data folder of this node, on a local disk. No other node may use it.")]
     members: Annotated[
         Members,
         about(
-            "First members of the cluster with the addresses that their peers use, equal on every node. With "
-            "`join`: some current members. Later, a member that is not reached at its stored address is also dialed "
-            "at this one. In TOML a table. Empty: only this node."
+            "Initial members of the cluster, with their peer addresses. Use the same value on every node. With "
+            "`join`, list some of the current members instead. If a member later cannot be reached at its stored "
+            "address, the node also tries the address given here. In TOML, write a table. If empty, the cluster "
+            "consists of this node only."
         ),
     ] = {}
     join: Annotated[
         Switch,
-        about("Start with an empty folder, and wait to be added to the cluster of `members` (`raftq cluster add`)."),
+        about(
+            "Join the existing cluster that `members` belong to. The node starts with an empty data folder, and "
+            "waits until you run `raftq cluster add`."
+        ),
     ] = False
     reseed_damaged: Annotated[
         Literal["auto", "off"],
         Word,
         about(
-            "auto: a node whose data is damaged copies it again from the others, if the leader finds that safe. "
-            "off: it exits with code 13."
+            "What the node does if its data is damaged. With `auto`, it copies the data from the other nodes, if "
+            "the leader considers that safe. With `off`, it exits with code 13."
         ),
     ] = "auto"
     reseed_empty: Annotated[
         Switch,
         about(
-            "With `join`: a member whose folder is empty copies the data again by itself, after a minute. Its old "
-            "folder can then never return, even if that was only not mounted."
+            "Together with `join`, lets a member whose data folder is empty copy the data from the other nodes "
+            "automatically, after a minute. The cluster then refuses the old folder forever, even if its disk was "
+            "merely not mounted."
         ),
     ] = False
     api_listen: Annotated[
-        Address, about("Address for HTTP. Port 0: a free port, which the log line `started` names.")
+        Address,
+        about(
+            "Address on which the HTTP API listens. Port 0 picks a free port, which is shown in the log line `started`."
+        ),
     ] = "127.0.0.1:7701"
     api_url: Annotated[
         OptionalUrls,
         about(
-            "URL at which clients reach this node; redirects contain it. Empty: `http://` and `api_listen`, or "
-            "`https://` with a certificate. Give several, separated by commas, if clients come from several "
-            "networks: a client that used the host of the second URL is redirected to the second URL of the other"
-            " node. So keep the same order on all nodes."
+            "URL at which clients reach this node. Redirects point to it. If empty, it is built from `api_listen`, "
+            "with `https://` if the API has a certificate. If clients come from several networks, give one URL per "
+            "network, separated by commas, in the same order on all nodes. A client that used this node's second "
+            "URL is then redirected to the other node's second URL."
         ),
     ] = ""
     peer_listen: Annotated[
         Address,
-        about("Address for connections from other nodes. Port 0: a free port, only for a node that stays alone."),
+        about(
+            "Address on which the node listens for other nodes. Port 0 picks a free port, and is allowed only in a "
+            "cluster of one node."
+        ),
     ] = "127.0.0.1:8701"
     peer_address: Annotated[
         OptionalAddress,
-        about("Address at which other nodes reach this one. Empty: as in `members`, else `peer_listen`."),
+        about(
+            "Address at which other nodes reach this node. If empty, it is this node's address in `members`, or "
+            "otherwise `peer_listen`."
+        ),
     ] = ""
     peer_secret_file: Annotated[
         OptionalFile,
@@ -172,19 +188,22 @@ class Config(Struct, frozen=True, kw_only=True):
     peer_tls_cert: Annotated[
         OptionalFile,
         about(
-            "Certificate of this node for its peers, in PEM. Enables TLS between nodes; both sides must show a "
-            "certificate."
+            "Certificate that this node presents to other nodes, in PEM format. It enables mutual TLS between nodes."
         ),
     ] = ""
-    peer_tls_key: Annotated[OptionalFile, about("Private key of that certificate.")] = ""
-    peer_tls_ca: Annotated[OptionalFile, about("CA that signs the nodes' certificates, and nothing else.")] = ""
-    api_tls_cert: Annotated[
-        OptionalFile, about("Certificate of the API, in PEM with its chain. The API then serves only HTTPS.")
+    peer_tls_key: Annotated[OptionalFile, about("Private key of `peer_tls_cert`.")] = ""
+    peer_tls_ca: Annotated[
+        OptionalFile,
+        about("Certificate of the CA that signs the nodes' peer certificates. Do not use this CA for anything else."),
     ] = ""
-    api_tls_key: Annotated[OptionalFile, about("Private key of that certificate.")] = ""
+    api_tls_cert: Annotated[
+        OptionalFile,
+        about("Certificate of the HTTP API with its chain, in PEM format. The API then serves only HTTPS."),
+    ] = ""
+    api_tls_key: Annotated[OptionalFile, about("Private key of `api_tls_cert`.")] = ""
     api_tls_ca: Annotated[
         OptionalFile,
-        about("Not used any more: nodes do not ask each other by HTTPS."),
+        about("Has no effect. It is accepted so that existing configurations keep working."),
     ] = ""
     tokens: Annotated[Switch, about("Require a token for every request (`raftq tokens`).")] = False
     first_token_file: Annotated[
@@ -196,69 +215,90 @@ class Config(Struct, frozen=True, kw_only=True):
     ] = ""
     insecure: Annotated[
         Switch,
-        about("Start even if strangers can reach this node and it has no secret, certificate or tokens."),
+        about(
+            "Start even if the node is reachable from the network without a secret, certificates or tokens. Anyone "
+            "who can reach such a node can use it."
+        ),
     ] = False
     election_ms_min: Annotated[
         Milliseconds,
         about(
-            "A follower starts an election if it does not hear from a leader for a random time between this and "
-            "`election_ms_max`."
+            "Lower bound of the election timeout. A follower starts an election if it hears nothing from the leader "
+            "for a random time between this value and `election_ms_max`."
         ),
     ] = 300
-    election_ms_max: Annotated[Milliseconds, about("See `election_ms_min`. Increase both on a slow network.")] = 600
-    heartbeat_ms: Annotated[Milliseconds, about("Maximum time between two messages from a leader.")] = 40
+    election_ms_max: Annotated[
+        Milliseconds,
+        about("Upper bound of the election timeout. On a slow network, increase it together with `election_ms_min`."),
+    ] = 600
+    heartbeat_ms: Annotated[Milliseconds, about("Maximum time between two heartbeats from the leader.")] = 40
     disk_reserve_bytes: Annotated[
-        Size, about("While any node has less disk space for new messages, enqueues get 507. Leases and acks continue.")
+        Size,
+        about(
+            "Disk space to keep free. While any node has less space left for new messages, enqueues are refused "
+            "with 507. Leases and acks keep working."
+        ),
     ] = ByteCount(256 << 20)
     archive_seconds: Annotated[
         LongSeconds,
-        about("How long the node keeps the messages that have left a queue. 0: it archives nothing more."),
+        about(
+            "How long the node's archive stores the messages that have left a queue. With 0, the node archives no "
+            "new messages."
+        ),
     ] = 0.0
-    archive_bytes: Annotated[Size, about("Maximum size of the archive's files with finished messages.")] = ByteCount(
-        1 << 30
+    archive_bytes: Annotated[Size, about("Maximum disk space that the archive uses for finished messages.")] = (
+        ByteCount(1 << 30)
     )
     archive_purge_bytes: Annotated[
-        Size, about("Maximum size of the archive's files with purged and deleted queues.")
+        Size, about("Maximum disk space that the archive uses for purged and deleted queues.")
     ] = ByteCount(1 << 30)
     body_bytes_max: Annotated[Size, about("Maximum size of a message body.")] = ByteCount(1 << 20)
     batch_messages_max: Annotated[
         int,
         Meta(ge=1, le=1000, title="messages, 1 to 1000", extra=_parsed_by(_count)),
-        about("Maximum number of messages in one request."),
+        about("Maximum number of messages in one bulk request."),
     ] = 1000
-    batch_bytes_max: Annotated[Size, about("Maximum size of a request, up to 32MiB.")] = ByteCount(8 << 20)
-    wait_seconds_max: Annotated[Seconds, about("Maximum time that a lease waits for a message.")] = 60.0
+    batch_bytes_max: Annotated[Size, about("Maximum size of a request. It can be at most 32MiB.")] = ByteCount(8 << 20)
+    wait_seconds_max: Annotated[
+        Seconds, about("Maximum time that a lease request (a long poll) may wait for a message.")
+    ] = 60.0
     connections_max: Annotated[
         Count,
         about(
-            "Maximum number of client connections; lower if the system allows too few open files. A few more are "
-            "accepted, only for health checks."
+            "Maximum number of client connections. The node lowers this limit if the system allows too few open "
+            "files. It accepts a few additional connections for health checks."
         ),
     ] = 20_000
     connections_per_client_max: Annotated[
         CountOrNone,
         about(
-            "Maximum number of connections from one address (IPv6: from one /64). 0: no limit, which is needed if"
-            " clients come through a proxy."
+            "Maximum number of connections from one IP address, or from one /64 network with IPv6. 0 means no "
+            "limit. Use 0 if clients connect through a proxy."
         ),
     ] = 0
     requests_max: Annotated[
         Count,
-        about("Maximum number of requests in flight; a large one counts as several. Higher values allow longer waits."),
+        about(
+            "Maximum number of requests in flight. A large request counts as several. With a higher value, an "
+            "overloaded node refuses fewer requests, but all clients wait longer."
+        ),
     ] = 320
     held_bytes_max: Annotated[
         Size,
         about(
-            "Maximum memory for large requests, and for large responses until clients have read them. Beyond it, a "
-            "lease or a read returns 429, and nothing is leased."
+            "Maximum memory for large requests, and for large responses until clients have read them. Above this "
+            "limit, leases and reads are refused with 429, and no message is leased."
         ),
     ] = ByteCount(256 << 20)
-    streams_max: Annotated[Count, about("Maximum number of WebSockets.")] = 2_000
+    streams_max: Annotated[Count, about("Maximum number of WebSocket connections.")] = 2_000
     waits_max: Annotated[
-        Count, about("Maximum number of leases that wait for a message, including those on WebSockets.")
+        Count,
+        about(
+            "Maximum number of lease requests that wait for a message (long polls), including requests on WebSockets."
+        ),
     ] = 10_000
     forwards_max: Annotated[
-        Count, about("Maximum number of commands and reads that wait for the leader, on a node that does not lead.")
+        Count, about("Maximum number of forwarded commands and reads for which a follower waits for the leader.")
     ] = 4_000
     target_bytes_max: Annotated[Size, about("Maximum length of a request's path and query.")] = ByteCount(8 << 10)
     field_bytes_max: Annotated[Size, about("Maximum length of a header's value.")] = ByteCount(16 << 10)
@@ -268,26 +308,41 @@ class Config(Struct, frozen=True, kw_only=True):
     )
     head_seconds_max: Annotated[
         Duration,
-        about("Maximum time for receiving the head of a request. For the first request it counts from the connection."),
+        about(
+            "Maximum time for receiving the request line and headers. For the first request on a connection, the "
+            "time starts when the client connects."
+        ),
     ] = 10.0
     body_seconds_max: Annotated[Duration, about("Maximum time for receiving the body of a request.")] = 60.0
     write_seconds_max: Annotated[
-        Duration, about("Close a connection whose client has read nothing of its response for this time (Linux).")
+        Duration,
+        about(
+            "Close a connection whose client has read nothing of its response for this long. This works only on Linux."
+        ),
     ] = 60.0
-    idle_seconds_max: Annotated[Duration, about("Close a connection without a request after this time.")] = 300.0
+    idle_seconds_max: Annotated[Duration, about("Close a connection that has been idle for this long.")] = 300.0
     verify_interval_seconds: Annotated[
         float,
         Meta(ge=0, le=366 * 86_400, title="seconds, or 12h or 7d", extra=_parsed_by(units.seconds)),
-        about("Time between verifications of the data, while this node leads. 0 turns off all automatic ones."),
+        about(
+            "Time between automatic verifications of the data. The leader's value applies. 0 turns off all "
+            "automatic verifications."
+        ),
     ] = 86_400.0
     stop_seconds_max: Annotated[
-        Seconds, about("Maximum time for a stop, which completes requests in flight and hands over leadership.")
+        Seconds,
+        about(
+            "Maximum time for a graceful shutdown, in which the node completes requests in flight and transfers "
+            "leadership."
+        ),
     ] = 10.0
     log_level: Annotated[
         Literal["debug", "info", "warning", "error"], Word, about("Lowest level to log. The log goes to stderr.")
     ] = "info"
     log_format: Annotated[
-        Literal["auto", "json", "logfmt", "human"], Word, about("auto: human on a terminal, otherwise json.")
+        Literal["auto", "json", "logfmt", "human"],
+        Word,
+        about("Format of the log. `auto` means `human` on a terminal, and `json` otherwise."),
     ] = "auto"
 
     @property

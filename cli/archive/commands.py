@@ -41,9 +41,9 @@ _QUEUES_SHOWN = 20
 )
 @queue_options
 def archive() -> None:
-    """See the messages that have left a queue, and replay them.
+    """List and replay the messages that have left a queue.
 
-    Without a command, show the size of the archive, and the queues that take most of it.
+    Without a subcommand, it shows the size of the archive, and the queues that use the most space in it.
     """
     context = click.get_current_context()
     if context.invoked_subcommand is not None:
@@ -76,27 +76,33 @@ def _size(size: int) -> str:
 
 @archive.command("list")
 @queue_argument()
-@click.option("--since", type=PastTime(), help="Only messages that left from then on, such as 14:00 (UTC) or 2h ago.")
-@click.option("--until", "end", type=PeriodEnd(), help="Only messages that left until then.")
-@click.option("--text", help="Only messages with this text in the body, an attribute, the group or a reason.")
+@click.option(
+    "--since",
+    type=PastTime(),
+    help="Only messages that left the queue at or after this time, such as 14:00 (UTC) or 2h ago.",
+)
+@click.option("--until", "end", type=PeriodEnd(), help="Only messages that left the queue up to this time.")
+@click.option(
+    "--text", help="Only messages with this text in the body, an attribute, the group key or a failure reason."
+)
 @click.option(
     "--outcome",
     "outcomes",
     type=click.Choice(get_args(ArchiveOutcome)),
     metavar="OUTCOME",
     multiple=True,
-    help=f"Only messages that ended so: {', '.join(get_args(ArchiveOutcome))}. May be repeated.",
+    help=f"Only messages with this outcome: {', '.join(get_args(ArchiveOutcome))}. May be repeated.",
 )
-@click.option("--worker", help="Only messages whose last lease this worker had.")
+@click.option("--worker", help="Only messages that were last leased by this worker.")
 @click.option("--limit", type=Number(1), default=100, help="Maximum number of messages.  [100]")
 @click.option("--all", "lists_all", is_flag=True, help="List all messages, without a limit.")
 @queue_options
 def list_messages(
     queue: str, since: datetime | None, end: datetime | time | None, limit: int, lists_all: bool, **query: Any
 ) -> None:
-    """List the messages that have left a queue, the newest first.
+    """List the messages that have left a queue, newest first.
 
-    The queue need not exist any more. It needs a token with the scopes admin and read.
+    This works even if the queue has been deleted. The token needs the scopes admin and read.
     """
     until = None if end is None else resolve_period_end(end, since, datetime.now(UTC))
     if since is not None and until is not None and until < since:
@@ -144,9 +150,10 @@ archive.add_command(replay)
 @yes_option
 @queue_options
 def forget(queue: str, yes: bool) -> None:
-    """Erase everything that is archived of a queue, on every node.
+    """Erase all archived messages of a queue, on every node.
 
-    A node that is down erases its files when it is back. To keep nothing in the future: raftq queues set --archive off.
+    A node that is down erases its files when it is back. To stop archiving the queue, run raftq queues set --archive
+    off.
     """
     confirm(f"Permanently erase the archive of {queue}, including its purged messages?", yes)
     result = call_cluster(lambda client: client.forget_archive(queue), hints=ErrorHints(unknown="run it again"))

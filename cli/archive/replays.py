@@ -37,11 +37,18 @@ def _run_options(command: Callable[..., Any]) -> Callable[..., Any]:
     for option in (
         queue_options,
         yes_option,
-        click.option("--dry-run", is_flag=True, help="Only show how many messages it would enqueue."),
-        click.option("--partial", is_flag=True, help="Go on although the archive lacks some of the messages."),
-        click.option("--again", is_flag=True, help="Enqueue the messages once more, after the command has finished."),
+        click.option("--dry-run", is_flag=True, help="Only show how many messages would be enqueued."),
+        click.option("--partial", is_flag=True, help="Continue even if the archive lacks some of the messages."),
         click.option(
-            "--messages-per-second", type=Rate(0.01, 1_000_000), metavar="NUMBER", help="Enqueue at most this fast."
+            "--again",
+            is_flag=True,
+            help="Enqueue the messages again, although an earlier run of the same command has finished.",
+        ),
+        click.option(
+            "--messages-per-second",
+            type=Rate(0.01, 1_000_000),
+            metavar="NUMBER",
+            help="Maximum number of messages to enqueue per second.",
         ),
     ):
         command = option(command)
@@ -53,19 +60,23 @@ def _run_options(command: Callable[..., Any]) -> Callable[..., Any]:
 @click.option(
     "--since",
     type=PastTime(keeps_duration=True),
-    help="Only messages that left from then on, such as 14:00 (UTC) or 2h ago.",
+    help="Only messages that left the queue at or after this time, such as 14:00 (UTC) or 2h ago.",
 )
-@click.option("--until", "end", type=PeriodEnd(keeps_duration=True), help="Only messages that left until then.")
-@click.option("--text", help="Only messages with this text in the body, an attribute, the group or a reason.")
+@click.option(
+    "--until", "end", type=PeriodEnd(keeps_duration=True), help="Only messages that left the queue up to this time."
+)
+@click.option(
+    "--text", help="Only messages with this text in the body, an attribute, the group key or a failure reason."
+)
 @click.option(
     "--outcome",
     "outcomes",
     type=click.Choice(get_args(ArchiveOutcome)),
     metavar="OUTCOME",
     multiple=True,
-    help=f"Messages that ended so: {', '.join(get_args(ArchiveOutcome))}. May be repeated.  [acked]",
+    help=f"Only messages with this outcome: {', '.join(get_args(ArchiveOutcome))}. May be repeated.  [acked]",
 )
-@click.option("--worker", help="Only messages whose last lease this worker had.")
+@click.option("--worker", help="Only messages that were last leased by this worker.")
 @click.option("--id", "message_id", help="Only the message with this id.")
 @_run_options
 def replay(
@@ -76,11 +87,12 @@ def replay(
     dry_run: bool,
     **options: Any,
 ) -> None:
-    """Enqueue finished messages again, after showing their count.
+    """Enqueue finished messages again. The command first shows how many there are.
 
-    They become new messages at the end of QUEUE. The first run fixes the range. The same command continues an
-    interrupted replay, also on another computer, and does nothing after a finished one. The token needs admin, read and
-    produce.
+    The messages become new messages at the end of QUEUE. The token needs the scopes admin, read and produce.
+
+    The first run determines which messages are replayed. If it is interrupted, run the same command again, on any
+    computer, and it continues. After the replay has finished, the same command does nothing.
     """
     for name in ("text", "worker"):
         if options[name] == "":  # often a shell variable that is not set
@@ -119,16 +131,20 @@ def replay(
 
 @click.command()
 @queue_argument()
-@click.option("--at", type=PastTime(), help="Undo the purge of this minute or second, such as 14:03 (UTC).")
+@click.option(
+    "--at", type=PastTime(), help="Undo the purge that happened in this minute or second, such as 14:03 (UTC)."
+)
 @click.option("--purge", "purge_id", type=Number(0), help="Undo the purge with this id.")
 @click.option("--with-parts", is_flag=True, help="Also enqueue parts of batches and failed chains, as plain messages.")
 @_run_options
 def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
     """Undo the last purge or deletion of a queue, from the archive.
 
-    A deleted queue gets its settings and subscriptions back. The messages get new ids, and follow those that were
-    enqueued since. The same command continues an interrupted undo, also on another computer. The token needs admin,
-    read, and the rights of each enqueue.
+    A deleted queue gets its settings and subscriptions back. The restored messages get new ids, and go behind the
+    messages that were enqueued in the meantime.
+
+    If the command is interrupted, run it again, on any computer, and it continues. The token needs the scopes admin and
+    read, and every scope that enqueueing these messages would need.
     """
     plan = call_cluster(lambda client: client.undelete_queue(queue, dry_run=True, **options))
     purge = plan.purge
