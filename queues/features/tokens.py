@@ -31,6 +31,9 @@ TOKENS = table(b"T")
 TOKENS_MAX = 10_000
 #: Maximum number of first tokens (bootstrap tokens from a leader's configuration) ever created, including revoked ones.
 FIRST_TOKENS_MAX = 100
+#: From this machine version on, neither limit refuses a first token: it is the way back after a lost admin token, when
+#: nobody can revoke anything.
+FIRST_TOKENS_UNLIMITED_VERSION = 14
 #: Maximum number of grants of one token.
 GRANTS_MAX = 32
 #: From this machine version on, grants can have the scope `read`.
@@ -193,7 +196,10 @@ def create(state: State, meta: Meta, command: CreateToken) -> tuple[TokenCreated
         return Refused("conflict", f"there is another token {command.id}"), []
     if (detail := validation_error(command, meta.wall_ms)) is not None:
         return Refused("invalid", detail), []
-    if summary.count >= TOKENS_MAX or (command.first and len(summary.first_ids) >= FIRST_TOKENS_MAX):
+    if state.cluster.version >= FIRST_TOKENS_UNLIMITED_VERSION:
+        if summary.count >= TOKENS_MAX and not command.first:
+            return Refused("conflict", f"there are {TOKENS_MAX:,} tokens, including expired ones: revoke some"), []
+    elif summary.count >= TOKENS_MAX or (command.first and len(summary.first_ids) >= FIRST_TOKENS_MAX):
         return Refused(
             "conflict",
             f"there are {TOKENS_MAX:,} tokens, or {FIRST_TOKENS_MAX} were first ones: revoke some",
@@ -279,6 +285,10 @@ class TokenReads(Reads):
     def had_tokens(self) -> bool:
         """Return whether any token was ever created, even if all were revoked since."""
         return self._state.component(Tokens).had_any()
+
+    def had_first_token(self, token_id: str) -> bool:
+        """Return whether a first token with this id was ever created, even if it was revoked since."""
+        return token_id in self._state.component(Tokens).summary().first_ids
 
     def tokens(self, limit: int = 100, after: str | None = None) -> tuple[list[TokenRecord], str | None]:
         """Return a page of tokens sorted by id, including expired ones, and the id after which the next page begins."""

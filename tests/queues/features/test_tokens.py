@@ -155,6 +155,20 @@ def test_the_number_of_first_tokens_is_limited(three: Driver, monkeypatch: pytes
     assert three.do(given(id="0" * 12)) == TokenCreated("0" * 12)
 
 
+def test_no_limit_refuses_a_first_token_from_version_14_on(three: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftq.queues.features.tokens.FIRST_TOKENS_MAX", 1)
+    monkeypatch.setattr("raftq.queues.features.tokens.TOKENS_MAX", 1)
+    three.do(given(first=True))
+    three.do(RevokeToken(TOKEN))
+    three.do(given(id="1" * 12))
+    three.do(SetVersion(13))
+    assert three.do(given(id="0" * 12, first=True)).reason == "conflict"
+    three.do(SetVersion(14))
+    assert three.do(given(id="0" * 12, first=True)) == TokenCreated("0" * 12)
+    assert three.do(given(first=True)) == TokenCreated(TOKEN, created=False)
+    assert three.do(given(id="2" * 12)).detail == "there are 1 tokens, including expired ones: revoke some"
+
+
 def test_tokens_are_listed_by_id_in_pages(three: Driver) -> None:
     names = [f"{at * 7919 % 65_536:012x}" for at in range(5)]
     for name in names:

@@ -32,7 +32,8 @@ def apply_to_token(model: ModelState, meta: Meta, command: commands.CreateToken 
     if command.expires_ms is not None and command.expires_ms <= meta.wall_ms:
         return INVALID
     full = len(model.tokens) >= tokens.TOKENS_MAX
-    if full or (command.first and len(model.first_tokens) >= tokens.FIRST_TOKENS_MAX):
+    is_exempt = command.first and model.version >= 14
+    if not is_exempt and (full or (command.first and len(model.first_tokens) >= tokens.FIRST_TOKENS_MAX)):
         return Refused("conflict")
     model.first_tokens |= {command.id} if command.first else set()
     model.tokens[command.id] = command, meta.wall_ms, meta.index
