@@ -70,6 +70,32 @@ class NodeMetric(NamedTuple):
     value: float
 
 
+#: "single" outside a rotation of the cluster secret. "added": a node accepts the new secret, and uses the old one.
+#: "switched": it uses the new secret, and still accepts the old one.
+SecretStage = Literal["single", "added", "switched"]
+
+
+class SecretState(NamedTuple):
+    """What the API knows of the cluster secrets that the node has loaded."""
+
+    stage: SecretStage
+    #: Fingerprint of each accepted secret -> the key from which the secret access keys of AWS clients are derived. The
+    #: secret in use comes first.
+    aws_keys: dict[str, bytes]
+    #: Why the node has not loaded the current content of its secret file. Empty if it has.
+    problem: str = ""
+
+    @property
+    def aws_key(self) -> bytes:
+        """The key from which newly issued AWS keys are derived."""
+        return next(iter(self.aws_keys.values()))
+
+    @property
+    def old_fingerprint(self) -> str | None:
+        """The fingerprint of the secret that the rotation retires. None outside a rotation."""
+        return None if self.stage == "single" else list(self.aws_keys)[0 if self.stage == "added" else 1]
+
+
 class BackupRefused(Exception):
     """No backup can be made now. The message says why, and what to do."""
 
@@ -150,8 +176,8 @@ class Node(Protocol):
         ...
 
     @property
-    def aws_key(self) -> bytes | None:
-        """The key from which the secret access keys of AWS clients are derived. None if the cluster has no secret."""
+    def secrets(self) -> SecretState | None:
+        """The cluster secrets that this node accepts now. None if the cluster has no secret."""
         ...
 
     @property

@@ -28,6 +28,7 @@ from raftq.api.monitoring import (
     pending_batch_parts,
     producers,
     restart_safety,
+    secret_status,
     workers,
 )
 from raftq.api.openapi import docs_page, generator
@@ -369,6 +370,7 @@ ROUTES: tuple[Route, ...] = (
     post("cluster", "/v1/cluster/demote", cluster.demote, CLUSTER, req.ROLES, resp.RoleChangeResponse, "demoted"),
     get("cluster", "/v1/cluster/nodes/{node}", peer_handlers.read_node, TOKEN, peer_handlers.NodeInfo),
     get("cluster", "/v1/cluster/restarts", restart_safety.read, TOKEN, restart_safety.Restarts, leader=True),
+    get("cluster", "/v1/cluster/secrets", secret_status.read_secrets, CLUSTER, secret_status.SecretStatus),
     delete("cluster", "/v1/cluster/nodes/{node}", cluster.remove, CLUSTER, resp.RemoveNodeResponse, "removed"),
     get(
         "cluster",

@@ -1,6 +1,4 @@
-"""The command `raftq secret new`: creates the shared secret with which the nodes of a cluster
-authenticate each other.
-"""
+"""The `raftq secret` commands, for the shared secret with which the nodes of a cluster authenticate each other."""
 
 from __future__ import annotations
 
@@ -8,17 +6,23 @@ from pathlib import Path
 
 import click
 
-from raftq import disk_errors
+from raftq.cli import secret_rotation
 from raftq.cli.command_group import CommandGroup
 from raftq.cli.option_types import FILE
-from raftq.node import secret_file
-from raftq.node.exit_codes import Exit, Fatal
+from raftq.cli.secret_files import write_secret_file
 from raftq.node.local_credentials import new_secret
 
 
-@click.group(cls=CommandGroup, examples=("raftq secret new peers.secret",))
+@click.group(
+    cls=CommandGroup,
+    examples=(
+        "raftq secret new peers.secret",
+        "raftq secret add peers.secret",
+        "raftq secret status peers.secret --wait 5m",
+    ),
+)
 def secret() -> None:
-    """Create the secret that the nodes of a cluster share."""
+    """Create or rotate the secret that the nodes of a cluster share."""
 
 
 @secret.command()
@@ -33,11 +37,5 @@ def new(file: Path) -> None:
     click.echo(f"wrote a new secret to {file}: copy it to each node, and start the node with --peer-secret-file")
 
 
-def write_secret_file(file: Path, data: bytes) -> None:
-    """Create a file that only its owner can read. Raises Fatal(FILE_REFUSED) if it exists or cannot be written."""
-    try:
-        secret_file.write(file, data)
-    except FileExistsError as error:
-        raise Fatal(Exit.FILE_REFUSED, f"{file} already exists and is not replaced: choose another name") from error
-    except OSError as error:
-        raise Fatal(Exit.FILE_REFUSED, disk_errors.format_write_error(file, error)) from error
+for _command in (secret_rotation.add, secret_rotation.switch, secret_rotation.retire, secret_rotation.status):
+    secret.add_command(_command)

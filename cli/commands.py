@@ -67,7 +67,9 @@ COMMANDS = {
     ),
     "tokens": CommandEntry("raftq.cli.tokens", "Create, list, show and revoke tokens."),
     "tls": CommandEntry("raftq.cli.tls", "Create certificates for tests."),
-    "secret": CommandEntry("raftq.cli.cluster_secret", "Create the secret that the nodes of a cluster share."),
+    "secret": CommandEntry(
+        "raftq.cli.cluster_secret", "Create or rotate the secret that the nodes of a cluster share."
+    ),
     "write": CommandEntry("raftq.cli.file_transfer", "Write a file into a queue, one message per line."),
     "read": CommandEntry("raftq.cli.file_transfer", "Read a queue into a file, one line per message."),
     "worker": CommandEntry("raftq.cli.worker", "Run a worker that is defined in a Python module."),

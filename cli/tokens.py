@@ -8,12 +8,14 @@ from pathlib import Path
 import click
 import msgspec
 
-from raftq.cli import cluster_secret
 from raftq.cli.command_group import CommandGroup
 from raftq.cli.connection import ErrorHints, call_cluster, connection_options, json_option, print_if_json, print_result
 from raftq.cli.option_types import FILE, DurationOrTime
+from raftq.cli.secret_files import replace_secret_file, write_secret_file
 from raftq.cli.table_output import format_utc, print_table
 from raftq.client.models import Grant, Token
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.secret_file import UnusableFile
 
 
 class AwsKeys(msgspec.Struct):
@@ -120,17 +122,28 @@ def aws() -> None:
 
 @tokens.command()
 @click.argument("file", type=FILE)
+@click.option("--replace", is_flag=True, help="Replace the token in an existing FILE, to recover from a lost token.")
 @json_option
-def first(file: Path) -> None:
+def first(file: Path, replace: bool) -> None:
     """Create the first token of a cluster and print it. It is shown only once.
 
     The token has all rights. FILE, which must not exist, gets its id and digest. Copy FILE to every node and set
     first_token_file to it. The leader then adds the token to the cluster, but not again after it was revoked.
+
+    If you have lost the admin token, run this command with --replace on the first_token_file of one node. The node
+    reloads the file, and the new token works a few seconds later. Other tokens stay valid.
     """
     from raftq.node import first_token  # imported lazily because it is slow to import
 
     text, file_content = first_token.generate()
-    cluster_secret.write_secret_file(file, file_content)
+    if replace:
+        try:
+            first_token.read(file)  # so that a mistyped name cannot destroy another file, such as the cluster secret
+        except UnusableFile as error:
+            raise Fatal(Exit.FILE_REFUSED, f"nothing was replaced: {error}") from error
+        replace_secret_file(file, file_content)
+    else:
+        write_secret_file(file, file_content)
     print_result({"token": text, "file": str(file)}, text)
 
 

@@ -1,5 +1,7 @@
-"""Bootstraps the first API token of a cluster: every node has a file with the token's id and digest, and the leader
-proposes the token.
+"""Gives a cluster an admin token without requiring another token: its first token, or one that replaces a lost token.
+
+`first_token_file` contains the token's id and digest. A node reloads the file, and has the leader create the token. So
+whoever can write that file on one node can get a token, and no endpoint of the API is involved.
 
 The token's secret is shown once and stored nowhere. The cluster accepts each id only once, so a revoked first token
 does not come back.
@@ -8,6 +10,7 @@ does not come back.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -16,17 +19,22 @@ import structlog
 
 from raftq import text_files
 from raftq.api.http import token_format
+from raftq.api.http.response_schemas import Action
 from raftq.node.secret_file import UnusableFile
 from raftq.queues.commands import CreateToken, Grant
+from raftq.queues.features.tokens import FIRST_TOKENS_UNLIMITED_VERSION
 from raftq.queues.replies import Refused
-from raftq.replication.replica import OutcomeUnknown, Replica, ReplicaError
+from raftq.replication.replica import ChangeRefused, NotLeader, OutcomeUnknown, Replica, ReplicaError
 
 NAME = "first"
 RETRY_SECONDS = 0.2
-#: Retry delay after the cluster has refused the token.
-REFUSED_RETRY_SECONDS = 60.0
+#: How often the file is read. It is also the retry delay after the cluster has refused the token.
+POLL_SECONDS = 2.0
+#: Name of the request with which a follower has the leader create the token.
+PEER_CALL = "first-token"
 
 _log = structlog.get_logger("raftq.node")
+_audit_log = structlog.get_logger("raftq.audit")
 
 
 class FirstToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -35,7 +43,7 @@ class FirstToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     sha256: str
 
 
-class _Leader(Protocol):
+class _Node(Protocol):
     @property
     def replica(self) -> Replica[Any]: ...
 
@@ -58,34 +66,89 @@ def read(path: Path) -> CreateToken:
         raise UnusableFile(f"first_token_file: cannot read {path}: {error.strerror}") from error
     except ValueError as error:
         raise UnusableFile(f"first_token_file: {path} is not what `raftq tokens first {path}` writes") from error
+    return _command(stored.id, digest)
+
+
+def _command(token_id: str, digest: bytes) -> CreateToken:
     grants = [Grant("produce", "*"), Grant("consume", "*"), Grant("admin", "*")]
-    return CreateToken(stored.id, digest, NAME, "*", grants, first=True)
+    return CreateToken(token_id, digest, NAME, "*", grants, first=True)
 
 
-async def ensure_in_cluster(node: _Leader, command: CreateToken) -> None:
-    """Propose the cluster's first API token whenever this node is the leader.
+class FirstTokens:
+    def __init__(self, node: _Node, add_action: Callable[[Action], None]) -> None:
+        """`add_action` adds an action to the node's activity log."""
+        self._node, self._add_action = node, add_action
+        self._logged: set[str] = set()
 
-    Return once the token exists, or once the cluster has ignored the proposal because the token was revoked earlier.
-    """
-    while (wait := await _try_propose(node, command)) is not None:
-        await asyncio.sleep(wait)
+    async def watch(self, path: Path, command: CreateToken) -> None:
+        """Make sure that the cluster has had the token in the file, until the task is cancelled.
 
+        `command` is the content of the file at startup.
+        """
+        while True:
+            await asyncio.sleep(await self._ensure(command))
+            try:
+                command = read(path)
+            except UnusableFile as error:
+                self._log_once("first token not reloaded", command.id, str(error))
 
-async def _try_propose(node: _Leader, command: CreateToken) -> float | None:
-    """Propose the token if that is needed and possible.
-
-    Return the delay before the next attempt in seconds, or None when done.
-    """
-    try:
-        view = node.replica.stale()
-        if view.token(command.id) is not None:
-            return None
-        if not node.leads() or view.version < CreateToken.since:
+    async def _ensure(self, command: CreateToken) -> float:
+        """Create the token if that is needed and possible. Return the delay before the next check, in seconds."""
+        replica = self._node.replica
+        try:
+            if replica.stale().had_first_token(command.id):
+                return POLL_SECONDS
+            status = replica.status()
+            if status.leader is None:
+                return RETRY_SECONDS
+            if self._node.leads():
+                await self._create(command, status.node_id)
+            else:
+                request = msgspec.msgpack.encode((status.node_id, command.id, command.digest))
+                await replica.call_peer(status.leader, PEER_CALL, request)
+        except ChangeRefused as error:
+            self._log_once("the first token was refused", command.id, str(error))
+        except ReplicaError:
             return RETRY_SECONDS
-        committed = await node.replica.propose(command)
-    except (ReplicaError, OutcomeUnknown):
-        return RETRY_SECONDS
-    if isinstance(committed.reply, Refused):
-        _log.error("the first token was refused", id=command.id, reason=committed.reply.detail)
-        return REFUSED_RETRY_SECONDS
-    return None
+        return POLL_SECONDS
+
+    async def on_peer_request(self, data: bytes) -> bytes:
+        """As the leader, create the token in another node's file. Raises ReplicaError."""
+        node_id, token_id, digest = msgspec.msgpack.decode(data, type=tuple[str, str, bytes])
+        await self._create(_command(token_id, digest), node_id)
+        return b""
+
+    async def _create(self, command: CreateToken, source: str) -> None:
+        """Propose the token from the file of the node `source`. Raises ReplicaError."""
+        replica = self._node.replica
+        view = replica.stale()
+        if not self._node.leads() or view.version < CreateToken.since:
+            raise NotLeader(None)
+        if view.had_first_token(command.id):
+            return
+        is_recovery = view.had_tokens()
+        try:
+            reply = (await replica.propose(command)).reply
+        except OutcomeUnknown:
+            _audit_log.info("first token", token=command.id, source=source, outcome="unknown")
+            raise
+        if isinstance(reply, Refused):
+            raise ChangeRefused(_refusal_reason(reply, replica.stale().version))
+        if reply.created:
+            _audit_log.info("first token", token=command.id, source=source, outcome="created")
+            if is_recovery:
+                by = f"first_token_file of {source}"
+                self._add_action(
+                    Action(replica.wall_ms(), by, None, "created", "token", None, NAME, {"id": command.id})
+                )
+
+    def _log_once(self, event: str, token_id: str, reason: str) -> None:
+        if token_id + reason not in self._logged:
+            self._logged.add(token_id + reason)
+            _log.error(event, id=token_id, reason=reason)
+
+
+def _refusal_reason(reply: Refused, version: int) -> str:
+    if reply.reason == "conflict" and version < FIRST_TOKENS_UNLIMITED_VERSION:
+        return "the cluster has too many tokens or first tokens: upgrade all nodes, then these limits no longer apply"
+    return reply.detail

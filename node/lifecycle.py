@@ -13,13 +13,14 @@ import socket
 from collections.abc import Coroutine, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import structlog
 
 import raftq
 from raftq.api.app import Api
-from raftq.api.interfaces import Backup, BackupRefused, Limits, NodeMetric
+from raftq.api.interfaces import Backup, BackupRefused, Limits, NodeMetric, SecretState
 from raftq.api.request import advertised_urls
 from raftq.node import damage, first_token, listen_sockets, startup_checks
 from raftq.node.archive.archive import Archive
@@ -50,8 +51,6 @@ class Node:
         self.stopping = False
         self.tokens_required = config.tokens
         self.api_url = config.public_url
-        secret = security.peer.secret if security.peer else None
-        self.aws_key = secret.aws_key if secret else None
         #: Number of times this node has learned of a new leader.
         self.leaders_met = 0
         #: Future whose result is the fatal error, if the node fails.
@@ -75,11 +74,12 @@ class Node:
             on_role=self._on_role,
             on_halt=self._api.on_halt,
             on_notification=self._api.on_peer_message,
-            on_call=self._api.on_peer_request,
+            on_call=self._on_peer_request,
             on_fatal=self._on_fatal,
             dependencies=Dependencies(table_writer=self.archive.table_writer),
         )
         self.reseed = ReseedUpkeep(config, identity, self.replica, self._api.shared.activity.add)
+        self._first_tokens = first_token.FirstTokens(self, self._api.shared.activity.add)
         self.replica.fail_if_folder_is_empty()
         self._background_tasks: list[asyncio.Future[None]] = []
         self._backups = Backups(environment.folder, self.replica.backup, self._spare_bytes)
@@ -108,8 +108,10 @@ class Node:
             from raftq.node import certificates  # imported lazily: the import takes 0.1 seconds
 
             yield certificates.watch(self.security.certificate_sets)
+        if self.security.secrets is not None:
+            yield self.security.secrets.watch()
         if self.security.first_token is not None:
-            yield first_token.ensure_in_cluster(self, self.security.first_token)
+            yield self._first_tokens.watch(Path(self.config.first_token_file), self.security.first_token)
 
     async def stop(self) -> None:
         self.stopping = True
@@ -134,6 +136,10 @@ class Node:
         await self.replica.close()
         await self.archive.close()
         self.environment.close()
+
+    @property
+    def secrets(self) -> SecretState | None:
+        return None if self.security.secrets is None else self.security.secrets.state
 
     def leads(self) -> bool:
         return self._role == "leader"
@@ -160,6 +166,11 @@ class Node:
 
     def measures(self) -> Iterable[NodeMetric]:
         return collect_metrics(self)
+
+    async def _on_peer_request(self, name: str, data: bytes) -> bytes:
+        if name == first_token.PEER_CALL:
+            return await self._first_tokens.on_peer_request(data)
+        return await self._api.on_peer_request(name, data)
 
     def _on_role(self, role: str, leader: str | None, term: int) -> None:
         if leader is None and self._leader is not None:

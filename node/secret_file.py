@@ -47,9 +47,12 @@ def permission_problem(path: Path, file_stat: os.stat_result) -> str | None:
     return f"every user of this machine can read or change {path}: chmod 600 {path}"
 
 
-def read_secret(path: Path, setting: str) -> bytes:
-    """Read the cluster's shared secret, without surrounding whitespace and byte-order mark. Raises UnusableFile."""
-    content = _strip_bom(read(path, setting)).strip()
+def parse_secret(data: bytes, path: Path, setting: str) -> bytes:
+    """Return the secret in the content of `path`, without surrounding whitespace and byte-order mark.
+
+    Raises UnusableFile.
+    """
+    content = _strip_bom(data).strip()
     if not SECRET_BYTES_MIN <= len(content) <= SECRET_BYTES_MAX:
         allowed = f"{SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes"
         raise UnusableFile(

@@ -1,7 +1,7 @@
 """Loads a node's credentials from the files named in its settings: TLS certificates, the cluster's shared secret and
 the first token.
 
-The files are read once at startup. Only certificates are reloaded when they change.
+The files are read at startup, where an unusable file is fatal. A running node reloads each of them when it changes.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from raftq.node import secret_file
+from raftq.node.cluster_secrets import SecretWatcher
 from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.first_token import read
@@ -28,6 +28,7 @@ class Security(NamedTuple):
     #: Authentication between peers. If None, any program that reaches the peer port can act as a peer.
     peer: PeerSecurity | None
     first_token: CreateToken | None
+    secrets: SecretWatcher | None = None
 
     @property
     def certificate_sets(self) -> list[Certificates]:
@@ -38,8 +39,10 @@ def load(config: Config) -> Security:
     """Read all credential files that the settings name. Raises Fatal(CONFIG)."""
     try:
         api, peers = _load_certificates(config)
-        peer = _peer_security(config.peer_secret_file, peers)
-        return Security(api, peers, peer, read(Path(config.first_token_file)) if config.first_token_file else None)
+        secrets = SecretWatcher(Path(config.peer_secret_file), peers) if config.peer_secret_file else None
+        peer = secrets.peer if secrets else PeerSecurity(tls=peers) if peers else None
+        first_token = read(Path(config.first_token_file)) if config.first_token_file else None
+        return Security(api, peers, peer, first_token, secrets)
     except UnusableFile as error:
         raise Fatal(Exit.CONFIG, str(error)) from error
 
@@ -54,21 +57,6 @@ def _load_certificates(config: Config) -> tuple[Certificates | None, Certificate
     return (
         Certificates(api, mutual=False) if api.cert else None,
         Certificates(peer, mutual=True) if peer.cert else None,
-    )
-
-
-def _peer_security(secret: str, peers: Certificates | None) -> PeerSecurity | None:
-    """Return the peer authentication for the secret file and certificates, or None if there is neither.
-
-    Raises UnusableFile.
-    """
-    if not secret:
-        return None if peers is None else PeerSecurity(tls=peers)
-    file, setting = Path(secret), "peer_secret_file"
-    # The first release of raftq treated a byte-order mark as part of the secret. To stay compatible with such peers,
-    # also accept the file's content with the byte-order mark (`alternate`).
-    return PeerSecurity(
-        secret_file.read_secret(file, setting), peers, alternate=secret_file.read(file, setting).strip()
     )
 
 

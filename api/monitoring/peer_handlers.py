@@ -13,7 +13,7 @@ from raftq.api.http.problems import Problem
 from raftq.api.http.response_schemas import Count, ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.interfaces import Node
-from raftq.api.monitoring import diagnosis_routes, producers, restart_safety
+from raftq.api.monitoring import diagnosis_routes, producers, restart_safety, secret_status
 from raftq.api.monitoring.causes import older_nodes
 from raftq.api.monitoring.causes.consumer_activity import local_activity
 from raftq.api.monitoring.monitoring_state import MonitoringState
@@ -71,6 +71,8 @@ async def handle_peer_request(shared: MonitoringState, name: str, data: bytes) -
             return msgspec.msgpack.encode(await diagnosis_routes.current_causes_locally(shared))
         case "restarts":
             return msgspec.msgpack.encode(restart_safety.check_all_nodes(shared.node.replica.status()))
+        case secret_status.PEER_CALL:
+            return msgspec.msgpack.encode(secret_status.describe(shared))
         case "consumers":
             return msgspec.msgpack.encode(shared.consumers.for_queue(msgspec.msgpack.decode(data, type=str)))
         case "all-consumers":

@@ -72,6 +72,9 @@ class SharedState:
         self.oldest = OldestMessageFinder(self.scanner)
         self.consumers = ConsumerTracker(lambda: node.replica.wall_ms(), node.folder)
         self.producers = ProducerTracker()
+        #: Fingerprint of the old secret of a rotation -> token id -> monotonic time at which a request was last signed
+        #: with the token's old AWS keys.
+        self.old_aws_key_uses: dict[str, dict[str, float]] = {}
         self.websockets = OpenWebSockets(node, self.throttle)
         #: Notified when the leader changes, and when the node stops.
         self.leader_changed = Signal()

@@ -23,13 +23,13 @@ from raftq.api.sqs.request import TARGET_HEADER
 
 async def read_aws(ctx: RequestContext) -> Response:
     """GET /v1/token/aws: Read the keys with which AWS clients sign requests as this token."""
-    key = ctx.node.aws_key
+    secrets = ctx.node.secrets
     if ctx.token is None:
         raise Problem("conflict", "This node requires no token: AWS clients may use any keys.", reason="tokens")
-    if key is None:
+    if secrets is None:
         detail = "The cluster has no secret to make keys from: give all nodes a peer_secret_file."
         raise Problem("conflict", detail, reason="secret")
-    return ctx.respond(AwsKeys(ctx.token.id, signature.secret_key(key, ctx.token)))
+    return ctx.respond(AwsKeys(ctx.token.id, signature.secret_key(secrets.aws_key, ctx.token)))
 
 
 def is_aws_request(request: Request, native_segments: Container[str]) -> bool:

@@ -15,6 +15,7 @@ from collections.abc import Iterable
 from datetime import UTC, datetime
 from functools import lru_cache
 from hashlib import sha256
+from time import monotonic
 from typing import Final, NamedTuple
 from urllib.parse import parse_qsl, quote
 
@@ -120,7 +121,7 @@ async def identify(ctx: RequestContext, signature: Signature | None) -> TokenRec
     """Return the token that the request claims to be signed with. Raises SqsError."""
     if signature is None:
         raise SqsError("MissingAuthenticationTokenException", "Sign the request: `raftq tokens aws` prints the keys.")
-    if ctx.node.aws_key is None:
+    if ctx.node.secrets is None:
         detail = "This cluster has no secret, and cannot check signatures: give all nodes a peer_secret_file."
         raise SqsError("InvalidClientTokenId", detail)
     _check_time(ctx, signature)
@@ -153,7 +154,8 @@ def _check_time(ctx: RequestContext, signature: Signature) -> None:
 def verify(ctx: RequestContext, signature: Signature, token: TokenRecord, body: bytes) -> None:
     """Compute the request's signature with the token's secret key.
 
-    Raises SqsError if the client's signature differs.
+    During a rotation of the cluster secret, the token has a key for each secret. Raises SqsError if the client's
+    signature matches none.
     """
     headers = ctx.request.headers
     header_names = signature.signed_headers.split(";")
@@ -178,11 +180,19 @@ def verify(ctx: RequestContext, signature: Signature, token: TokenRecord, body: 
     _, date, region, service = signature.scope
     scope = f"{date}/{region}/{service}/aws4_request"
     text = "\n".join([ALGORITHM, signature.time, scope, sha256("\n".join(lines).encode()).hexdigest()])
-    assert ctx.node.aws_key is not None
-    key = _signing_key(secret_key(ctx.node.aws_key, token), date, region, service)
-    if not hmac.compare_digest(hmac.digest(key, text.encode(), "sha256").hex(), signature.signature):
-        detail = "The request signature we calculated does not match the signature you provided. Check your secret key."
-        raise SqsError("InvalidSignatureException", detail)
+    secrets = ctx.node.secrets
+    assert secrets is not None
+    for fingerprint, cluster_key in secrets.aws_keys.items():
+        key = _signing_key(secret_key(cluster_key, token), date, region, service)
+        if hmac.compare_digest(hmac.digest(key, text.encode(), "sha256").hex(), signature.signature):
+            if fingerprint == secrets.old_fingerprint:
+                ctx.shared.old_aws_key_uses.setdefault(fingerprint, {})[token.id] = monotonic()
+            return
+    raise SqsError(
+        "InvalidSignatureException",
+        "The request signature we calculated does not match the signature you provided. Check your secret key. "
+        "After a rotation of the cluster secret, `raftq tokens aws` prints the new one.",
+    )
 
 
 def _percent_encode(text: str) -> str:

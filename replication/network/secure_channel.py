@@ -1,7 +1,7 @@
 """Converts between the bytes of one peer connection and frames, with optional TLS and authentication.
 
 Depending on `PeerSecurity`, a channel runs TLS, a challenge-response handshake with the cluster secret, and a MAC on
-each frame. It never blocks.
+each frame. It follows changes of the secret while it is open, and never blocks.
 
 Invariant: until the required authentication has succeeded, no frame is accepted or sent other than those of the
 authentication handshake. At most one partial frame is buffered.
@@ -16,19 +16,23 @@ from typing import Any, Final, Protocol
 from raftq.replication.network import wire
 from raftq.replication.network.security import (
     MAC_BYTES,
+    SWITCH,
     AuthenticationFailed,
     FrameMacs,
+    Nonces,
     PeerSecurity,
+    Secret,
     check_certificate_name,
     mac_input,
 )
-from raftq.replication.network.wire import Buffer, Refusal
+from raftq.replication.network.wire import Buffer, Malformed, Refusal
 from raftq.tls_trust import extension_hint, handshake_failure_reason
 
 #: A frame up to this size is concatenated with its MAC, so that both go out in one write.
 _COALESCE_BYTES: Final = 16 << 10
 #: Encrypted data is flushed to the socket when more than this is buffered.
 _ENCRYPTED_BYTES: Final = 256 << 10
+_SWITCH_BYTES: Final = len(SWITCH) + MAC_BYTES
 
 
 class Transport(Protocol):
@@ -53,14 +57,20 @@ class Channel:
         self, transport: Transport, security: PeerSecurity, *, accepted: bool, on_ready: Callable[[], None]
     ) -> None:
         self._transport, self._accepted, self._on_ready = transport, accepted, on_ready
-        self._secret = security.secret
+        self._security = security
+        #: The secret that the other end has proved last, or must prove in the handshake that this node has opened.
+        self._peer_secret: Secret | None = None
+        #: The secret that this node used when it dialed, or when it last switched this connection.
+        self._followed_secret = security.secret
+        self._admitted = False
+        self._address: object = None
         context = security.context(accepted=accepted)
         self._tls = None if context is None else _Tls(transport, context, accepted=accepted)
         self._write_raw: Callable[[bytes | bytearray], None] = transport.write if self._tls is None else self._tls.write
         self._splitter = wire.Splitter(wire.HELLO_BYTES_MAX)
         #: Function that takes received bytes and returns the payloads of the frames that they complete.
-        self.frames = self._splitter.feed if self._secret is None else self._verified_frames
-        self._nonce = b""
+        self.frames = self._splitter.feed if security.secret is None else self._verified_frames
+        self._nonces = Nonces(b"", b"")
         self._macs: FrameMacs | None = None
         self._nothing_received = True
         #: True once the handshakes are done and frames can be sent.
@@ -68,6 +78,7 @@ class Channel:
         #: True if the other end presented valid credentials. With a secret but no TLS this is no proof yet, because a
         #: dialer may have replayed a recorded first message.
         self.authenticated = False
+        security.users.add(self)
 
     def begin(self) -> None:
         if self._tls is None:
@@ -78,6 +89,48 @@ class Channel:
     def allow_large_frames(self) -> None:
         """Raise the frame size limit. Called when the peer has been admitted."""
         self._splitter.limit = wire.FRAME_BYTES_MAX
+        self._admitted = True
+        self._follow_secret()  # the secrets may have changed during the handshake
+
+    def on_secrets_changed(self) -> None:
+        """Close the connection if its secret is no longer accepted. Otherwise, switch it to the secret in use."""
+        if self._peer_secret is None or self._transport.is_closing():
+            return
+        if self._peer_secret not in self._security.accepted:
+            self._transport.abort()
+        elif self._admitted:
+            try:
+                self._follow_secret()
+            except Malformed:
+                self._transport.abort()
+
+    def _follow_secret(self) -> None:
+        """As the dialer, switch the connection if this node has changed to another secret."""
+        secret = self._security.secret
+        if not self._accepted and secret is not None and secret != self._followed_secret:
+            self._followed_secret = secret
+            self._send_switch(secret)
+
+    def _send_switch(self, secret: Secret) -> None:
+        assert self._macs is not None
+        outgoing = secret.derive_macs(self._nonces, accepted=self._accepted).outgoing
+        self._macs = self._macs._replace(outgoing=outgoing.continue_from(self._macs.outgoing))
+        self.write(wire.framed(SWITCH))
+
+    def _receive_switch(self, payload: memoryview) -> None:
+        """Verify a switch frame with each accepted secret. The acceptor responds with its own switch frame."""
+        assert self._macs is not None
+        for secret in self._security.accepted:
+            incoming = secret.derive_macs(self._nonces, accepted=self._accepted).incoming
+            try:
+                incoming.continue_from(self._macs.incoming).verify(payload)
+            except AuthenticationFailed:
+                continue
+            self._macs, self._peer_secret = self._macs._replace(incoming=incoming), secret
+            if self._accepted:
+                self._send_switch(secret)
+            return
+        raise AuthenticationFailed("it has switched to a cluster secret that this node lacks")
 
     def decrypt(self, data: bytes) -> bytes:
         """Return the plaintext of the received bytes `data`. Without TLS, that is `data` itself."""
@@ -123,32 +176,40 @@ class Channel:
 
         Called when TLS is established, or at once without TLS.
         """
-        if self._secret is None:
+        if self._security.secret is None:
             self._mark_ready()
         elif not self._accepted:
-            self._secret = self._secret.pick_for_dial()
-            self._nonce, opening = self._secret.open()
+            if len(self._security.accepted) > 1:
+                self._address = self._transport.get_extra_info("peername")
+            self._followed_secret = self._security.secret
+            self._peer_secret = self._security.secret_for_dial(self._address)
+            nonce, opening = self._peer_secret.open()
+            self._nonces = Nonces(nonce, b"")
             self._write_raw(wire.framed(opening))
 
     def _mark_ready(self) -> None:
         self.ready = True
-        self.authenticated = self._secret is not None or self._tls is not None
+        self.authenticated = self._security.secret is not None or self._tls is not None
         self._on_ready()
 
     def _verify_payload(self, payload: memoryview) -> memoryview | None:
         """Verify a received frame and return its content.
 
-        Return None if the frame was part of the authentication handshake.
+        Return None if the frame was part of the authentication handshake, or switched the secret.
         """
-        assert self._secret is not None
         if self._macs is not None:
-            return self._macs.incoming.verify(payload)
+            if len(payload) != _SWITCH_BYTES or bytes(payload[:-MAC_BYTES]) != SWITCH:
+                return self._macs.incoming.verify(payload)
+            self._receive_switch(payload)
+            return None
         if self._accepted:
-            response, macs = self._secret.accept(payload)
+            self._peer_secret, response, self._nonces = self._security.accept(payload)
             self._write_raw(wire.framed(response))
         else:
-            macs = self._secret.verify_response(self._nonce, payload)
-        self._macs = macs
+            assert self._peer_secret is not None
+            self._nonces = self._peer_secret.verify_response(self._nonces.dialer, payload)
+            self._security.on_dial_verified(self._address)
+        self._macs = self._peer_secret.derive_macs(self._nonces, accepted=self._accepted)
         self._splitter.trailer = MAC_BYTES
         self._mark_ready()
         return None

@@ -15,6 +15,14 @@ AKEP2), with a MAC in the first pass too, and with the identities (the hellos) p
 Invariant: a node that does not know the secret is not sent a single byte. An attacker who replays a recorded first
 message gets a nonce and a proof, and nothing more, because every key depends on both nonces. A frame is accepted only
 once, unmodified, in its original order and direction, on its own connection.
+
+During a rotation, a node accepts two secrets, and an open connection changes from one to the other without closing:
+
+    dialer to acceptor   a switch frame, with a MAC whose key is derived from the other secret and the same (d, a)
+    acceptor to dialer   a switch frame, likewise
+
+Each side thereby proves that it has the other secret. The frames keep their sequence numbers. When a node stops
+accepting a secret, it closes every connection whose other end has last proved that secret.
 """
 
 from __future__ import annotations
@@ -23,9 +31,11 @@ import hmac
 import secrets
 import ssl
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from hashlib import blake2b, sha256
 from typing import Any, Final, NamedTuple, Protocol
+from weakref import WeakSet
 
 from raftq.replication.network.wire import Buffer, Malformed, Refusal
 
@@ -37,6 +47,8 @@ _NONCE_BYTES: Final = 32
 #: Prefix of an authentication message. No msgpack value starts with 0xc1, so it cannot be confused with a `Hello`. The
 #: number is the protocol version.
 _MAGIC: Final = b"\xc1raftq 1"
+#: Content of the frame with which one side of a connection changes to another secret.
+SWITCH: Final = b"\xc1raftq switch"
 _PROOF_BYTES: Final = len(_MAGIC) + _NONCE_BYTES + 32
 #: For a frame longer than this, the MAC is computed over the frame's SHA-256 hash. A frame that goes to several peers
 #: is then hashed only once, although each connection has its own MAC key.
@@ -64,6 +76,10 @@ class PeerTls(Protocol):
     def client_context(self) -> ssl.SSLContext: ...
 
 
+class SecretUser(Protocol):
+    def on_secrets_changed(self) -> None: ...
+
+
 class PeerSecurity:
     """The authentication that this node requires from its peers and presents to them: a shared secret, TLS, both or
     neither.
@@ -72,14 +88,50 @@ class PeerSecurity:
     def __init__(
         self, secret: bytes | None = None, tls: PeerTls | None = None, *, alternate: bytes | None = None
     ) -> None:
-        """`alternate` is another form of the secret, which some peers may use.
+        """`alternate` is another secret, or another form of the secret, which some peers may use.
 
         Raises ValueError for unsafe settings.
         """
-        self.secret = None if secret is None else Secret(secret, alternate)
+        #: The secret that this node uses, and all secrets that it accepts, beginning with that one.
+        self.secret: Secret | None = None
+        self.accepted: tuple[Secret, ...] = ()
+        #: The connections, which must follow changes of the secrets.
+        self.users: WeakSet[SecretUser] = WeakSet()
+        #: Address -> number of handshakes that this node has begun with it since the last one that succeeded.
+        self._attempts: dict[object, int] = {}
+        if secret is not None:
+            self.set_secrets([secret] if alternate is None else [secret, alternate])
         self._tls = tls
         self.context(accepted=True)
         self.context(accepted=False)
+
+    def set_secrets(self, materials: Sequence[bytes]) -> None:
+        """Use the first of these secrets from now on, and accept only these, also on open connections."""
+        self.accepted = tuple(map(Secret, dict.fromkeys(materials)))
+        self.secret = self.accepted[0]
+        self._attempts.clear()
+        for user in list(self.users):
+            user.on_secrets_changed()
+
+    def secret_for_dial(self, address: object) -> Secret:
+        """Return the secret for a new handshake with `address`.
+
+        An acceptor does not respond to a secret that it lacks, so retries go through all accepted secrets in turn.
+        """
+        attempt = self._attempts.get(address, 0)
+        self._attempts[address] = attempt + 1
+        return self.accepted[attempt % len(self.accepted)]
+
+    def on_dial_verified(self, address: object) -> None:
+        self._attempts.pop(address, None)
+
+    def accept(self, payload: Buffer) -> tuple[Secret, bytes, Nonces]:
+        """Verify a dialer's first handshake message. Return the secret that it used, the response, and the nonces."""
+        *others, last = self.accepted
+        for secret in others:
+            with suppress(AuthenticationFailed):
+                return secret, *secret.accept(payload)
+        return last, *last.accept(payload)
 
     def context(self, *, accepted: bool) -> ssl.SSLContext | None:
         """Return the TLS context for a new connection, or None if TLS is not used."""
@@ -96,6 +148,13 @@ class PeerSecurity:
         return " and ".join(mechanisms) or "neither a cluster secret nor TLS"
 
 
+class Nonces(NamedTuple):
+    """The random values of one handshake, from which the MAC keys of its connection are derived."""
+
+    dialer: bytes
+    acceptor: bytes
+
+
 class FrameMacs(NamedTuple):
     """The MAC states of the two directions of one connection."""
 
@@ -104,52 +163,44 @@ class FrameMacs(NamedTuple):
 
 
 class Secret:
-    def __init__(self, material: bytes, alternate: bytes | None = None) -> None:
+    def __init__(self, material: bytes) -> None:
         if len(material) < SECRET_BYTES_MIN:
             raise ValueError(f"a cluster secret of less than {SECRET_BYTES_MIN} bytes")
-        self._alternate = None if alternate is None or alternate == material else Secret(alternate)
+        #: Identifies the secret in logs and for operators, without revealing it.
+        self.fingerprint = hmac.digest(material, b"raftq fingerprint 1", "sha256")[:6].hex()
         #: Master key from which the secret keys of AWS (SQS) clients are derived. A client that has it can sign as any
         #: other client.
         self.aws_key = hmac.digest(material, b"raftq sqs 1", "sha256")
         self._proof_key = hmac.digest(material, b"raftq peers 1 proof", "sha256")
         self._mac_key = hmac.digest(material, b"raftq peers 1 seal", "sha256")
 
-    def pick_for_dial(self) -> Secret:
-        """Pick the secret or its alternate form at random for the next dial.
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Secret) and self._proof_key == other._proof_key
 
-        An acceptor that knows only the other form does not respond, so a retry must be able to try that one.
-        """
-        return self if self._alternate is None else secrets.choice((self, self._alternate))
+    def __hash__(self) -> int:
+        return hash(self.fingerprint)
 
     def open(self) -> tuple[bytes, bytes]:
         """Start the handshake as the dialer. Return the new nonce, and the first message, which contains it."""
         nonce = secrets.token_bytes(_NONCE_BYTES)
         return nonce, _MAGIC + nonce + self._proof(b"dialer", nonce)
 
-    def accept(self, payload: Buffer) -> tuple[bytes, FrameMacs]:
-        """Verify the dialer's first handshake message.
+    def accept(self, payload: Buffer) -> tuple[bytes, Nonces]:
+        """Verify the dialer's first handshake message. Return the response, and the nonces of both sides."""
+        nonces = Nonces(self._verify_proof(payload, b"dialer"), secrets.token_bytes(_NONCE_BYTES))
+        return _MAGIC + nonces.acceptor + self._proof(b"acceptor", *nonces), nonces
 
-        Return the response, and the MAC states for the following frames.
-        """
-        try:
-            dialer_nonce = self._verify_proof(payload, b"dialer")
-        except AuthenticationFailed:
-            if self._alternate is None:
-                raise
-            return self._alternate.accept(payload)
-        nonce = secrets.token_bytes(_NONCE_BYTES)
-        to_acceptor, to_dialer = self._derive_macs(dialer_nonce, nonce)
-        return _MAGIC + nonce + self._proof(b"acceptor", dialer_nonce, nonce), FrameMacs(
-            outgoing=to_dialer, incoming=to_acceptor
+    def verify_response(self, nonce: bytes, payload: Buffer) -> Nonces:
+        """Verify the acceptor's handshake response `payload` against the dialer's `nonce`, and return both nonces."""
+        return Nonces(nonce, self._verify_proof(payload, b"acceptor", nonce))
+
+    def derive_macs(self, nonces: Nonces, *, accepted: bool) -> FrameMacs:
+        """Return new MAC states for the acceptor's or the dialer's end of a connection."""
+        to_acceptor, to_dialer = (
+            FrameMac(hmac.digest(self._mac_key, direction + b"".join(nonces), "sha256"))
+            for direction in (b"to acceptor", b"to dialer")
         )
-
-    def verify_response(self, nonce: bytes, payload: Buffer) -> FrameMacs:
-        """Verify the acceptor's handshake response `payload` against the dialer's `nonce`.
-
-        Return the MAC states for the following frames.
-        """
-        to_acceptor, to_dialer = self._derive_macs(nonce, self._verify_proof(payload, b"acceptor", nonce))
-        return FrameMacs(outgoing=to_acceptor, incoming=to_dialer)
+        return FrameMacs(to_dialer, to_acceptor) if accepted else FrameMacs(to_acceptor, to_dialer)
 
     def _proof(self, role: bytes, *nonces: bytes) -> bytes:
         return hmac.digest(self._proof_key, role + b"".join(nonces), "sha256")
@@ -164,12 +215,6 @@ class Secret:
             raise AuthenticationFailed("it has another cluster secret")
         return nonce
 
-    def _derive_macs(self, dialer_nonce: bytes, acceptor_nonce: bytes) -> tuple[FrameMac, FrameMac]:
-        return (
-            FrameMac(hmac.digest(self._mac_key, b"to acceptor" + dialer_nonce + acceptor_nonce, "sha256")),
-            FrameMac(hmac.digest(self._mac_key, b"to dialer" + dialer_nonce + acceptor_nonce, "sha256")),
-        )
-
 
 class FrameMac:
     """Computes the MACs for one direction of one connection. Each MAC covers the frame's sequence number."""
@@ -179,6 +224,11 @@ class FrameMac:
     def __init__(self, key: bytes) -> None:
         self._keyed = blake2b(key=key, digest_size=MAC_BYTES)
         self._count = 0
+
+    def continue_from(self, previous: FrameMac) -> FrameMac:
+        """Take over the sequence number of `previous`, so that a change of keys lets no frame be replayed."""
+        self._count = previous._count
+        return self
 
     def sign(self, payload_bytes: int, mac_data: Buffer) -> bytes:
         """Return the MAC of the next frame. `mac_data` is `mac_input(payload)`."""

@@ -16,7 +16,7 @@ from ssl import SSLContext
 from typing import Any
 
 from raftq.api.app import Api
-from raftq.api.interfaces import BackupRefused, Limits, NodeMetric
+from raftq.api.interfaces import BackupRefused, Limits, NodeMetric, SecretState
 from raftq.api.request import advertised_urls
 from raftq.chaos.simulation.checkers import command_encoding
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
@@ -264,7 +264,7 @@ class LocalNode:
     def __init__(self, node_id: str = "n1", limits: Limits | None = None, folder: Path | None = None) -> None:
         self.limits = limits or Limits()
         self.tokens_required = False
-        self.aws_key: bytes | None = b"k" * 32
+        self.secrets: SecretState | None = SecretState("single", {"0" * 12: b"k" * 32})
         self.stopping = False
         self.url_of_leader: str | None = None
         #: The URLs that the node advertises.

@@ -11,7 +11,7 @@ import pytest
 
 from raftq.api.http import token_format
 from raftq.cli.main import run
-from raftq.node import first_token, secret_file
+from raftq.node import cluster_secrets, first_token, secret_file
 from raftq.node.certificate_authority import CertificateAuthority
 from raftq.node.certificates import Certificates, TlsFiles
 from raftq.node.exit_codes import Exit, Fatal
@@ -125,11 +125,27 @@ def test_a_first_token_is_printed_once_and_its_file_has_no_secret(
     assert first_token.read(file) == kept
 
 
+def test_a_first_token_replaces_only_another_first_token_and_keeps_the_mode_of_its_file(tmp_path: Path) -> None:
+    file, secret = tmp_path / "first-token.json", tmp_path / "secret"
+    run(["tokens", "first", str(file)])
+    run(["secret", "new", str(secret)])
+    file.chmod(0o640)
+    token_before, secret_before = first_token.read(file), secret.read_bytes()
+    run(["tokens", "first", "--replace", str(file)])
+    assert first_token.read(file).id != token_before.id
+    assert file.stat().st_mode & 0o777 == 0o640
+    for wrong in (secret, tmp_path / "missing"):
+        with pytest.raises(Fatal, match="nothing was replaced"):
+            run(["tokens", "first", "--replace", str(wrong)])
+    assert secret.read_bytes() == secret_before
+    assert sorted(tmp_path.iterdir()) == [file, secret]
+
+
 def test_a_secret_is_random_and_readable_only_by_its_owner(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     found = set()
     for name in ("a", "b"):
         run(["secret", "new", str(tmp_path / name)])
-        found.add(secret_file.read_secret(tmp_path / name, "peer_secret_file"))
+        found.add(cluster_secrets.read(tmp_path / name).accepted[0])
         assert (tmp_path / name).stat().st_mode & 0o777 == 0o600
     said = capsys.readouterr().out
     assert len(found) == 2

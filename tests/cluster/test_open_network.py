@@ -23,7 +23,7 @@ from tests.docs.blocks import ROOT, of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(sys.platform != "linux", reason="only Linux has 127.0.0.2")]
 
-[ONE_MACHINE] = (block.text for block in of(ROOT / "docs" / "security.md") if block.language == "sh")
+[ONE_MACHINE] = (block.text for block in of(ROOT / "docs" / "security.md") if block.text.startswith("raftq up"))
 _INSTALL, CERTIFICATES, SECRETS, COPY, CHECK, TOKENS, PROGRAMS, FAILOVER, BACKUP = (
     block.text for block in of(ROOT / "docs" / "machines.md") if block.language == "sh"
 )

@@ -17,7 +17,7 @@ from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from structlog.testing import capture_logs
 
-from raftq.node import secret_file
+from raftq.node import cluster_secrets, secret_file
 from raftq.node.certificate_authority import CertificateAuthority
 from raftq.node.certificates import Certificates, TlsFiles
 from raftq.node.secret_file import UnusableFile
@@ -236,14 +236,14 @@ def test_an_interrupted_renewal_is_repeated(authority: CertificateAuthority) -> 
 def test_a_secret_is_the_same_however_its_file_was_saved(tmp_path: Path, encoding: str) -> None:
     path = tmp_path / "secret"
     secret_file.write(path, ("x" * 40 + "\r\n").encode(encoding))
-    assert secret_file.read_secret(path, "peer_secret_file") == b"x" * 40
+    assert cluster_secrets.read(path).accepted[0] == b"x" * 40
 
 
 @pytest.mark.parametrize("begin", [b"\xef\xbb\xbf", b"\xff\xfe"])
 def test_random_bytes_that_begin_like_a_byte_order_mark_are_the_secret(tmp_path: Path, begin: bytes) -> None:
     path = tmp_path / "secret"
     secret_file.write(path, begin + bytes(range(200, 250)))
-    assert secret_file.read_secret(path, "peer_secret_file") == begin + bytes(range(200, 250))
+    assert cluster_secrets.read(path).accepted[0] == begin + bytes(range(200, 250))
 
 
 def test_a_secret_file_is_complete_or_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -35,7 +35,8 @@ def keys(served: Served, *grants: str, namespace: str = "default", expires_ms: i
     command = commands.CreateToken(made.id, token_format.digest(made.secret), "tests", namespace, given, expires_ms)
     served.do(lambda: served.node.replica.apply(command))
     token = served.do(lambda: served.node.replica.stale().token(made.id))
-    return made.id, signature.secret_key(served.node.aws_key or b"", token)
+    assert served.node.secrets is not None
+    return made.id, signature.secret_key(served.node.secrets.aws_key, token)
 
 
 def test_a_signed_request_may_do_what_its_token_may(guarded: Served) -> None:
@@ -78,7 +79,7 @@ def test_who_has_no_valid_key_is_refused(guarded: Served) -> None:
     assert refused(guarded.client(keys=(key, secret)).list_queues) == "InvalidClientTokenId"
     unsigned = urllib3.request("POST", guarded.url, headers={"X-Amz-Target": "AmazonSQS.ListQueues"})
     assert unsigned.headers["x-amzn-query-error"] == "MissingAuthenticationToken;Sender"
-    guarded.node.aws_key = None
+    guarded.node.secrets = None
     assert refused(guarded.client(keys=(key, secret)).list_queues) == "InvalidClientTokenId"
 
 

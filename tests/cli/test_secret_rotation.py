@@ -1,0 +1,66 @@
+"""`raftq secret add`, `switch` and `retire` refuse a step that comes too early, and leave the file as it was."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from raftq.api.monitoring import secret_status
+from raftq.api.monitoring.peer_client import PeerResponses
+from raftq.node import cluster_secrets, secret_file
+from raftq.node.cluster_secrets import ClusterSecrets, SecretWatcher
+from raftq.node.exit_codes import Exit
+from tests.cli.conftest import Raftq
+
+OLD = ClusterSecrets("single", (b"o" * 32,))
+ADDED = OLD.added(b"n" * 32)
+SWITCHED = ADDED.switched()
+NEW = SWITCHED.retired()
+
+
+def prepare(raftq: Raftq, file: ClusterSecrets, loaded: ClusterSecrets) -> Path:
+    secret_file.write(raftq.folder / "secret", file.encode())
+    secret_file.write(raftq.folder / "loaded", loaded.encode())
+    raftq.node.secrets = SecretWatcher(raftq.folder / "loaded", None).state
+    return raftq.folder / "secret"
+
+
+@pytest.mark.parametrize(
+    ("file", "loaded", "command", "words"),
+    [
+        (OLD, OLD, "switch", "next step is raftq secret add"),
+        (ADDED, ADDED, "add", "next step is raftq secret switch"),
+        (ADDED, ADDED, "retire", "next step is raftq secret switch"),
+        (ADDED, OLD, "switch", "n1: copy secret"),
+        (ADDED, OLD.added(b"x" * 32), "switch", "n1: copy secret"),
+        (SWITCHED, ADDED, "retire", "n1: copy secret"),
+        (SWITCHED, OLD, "retire", "n1: copy secret"),
+        (NEW, SWITCHED, "add", "n1: copy secret"),
+        (OLD, ADDED, "add", "n1: already at a later step"),
+        (OLD, SWITCHED, "add", "n1: already at a later step"),
+        (ADDED, SWITCHED, "switch", "n1: already at a later step"),
+        (SWITCHED, NEW, "retire", "n1: already at a later step"),
+        (OLD, NEW, "add", "n1: no secret in common"),
+    ],
+)
+async def test_a_step_in_the_wrong_order_changes_nothing(
+    raftq: Raftq, file: ClusterSecrets, loaded: ClusterSecrets, command: str, words: str
+) -> None:
+    path = prepare(raftq, file, loaded)
+    ended = await raftq("secret", command, "secret")
+    assert ended.code == (Exit.FILE_REFUSED if file == loaded else Exit.REFUSED)
+    assert words in ended.error
+    assert cluster_secrets.read(path) == file
+    assert (await raftq("secret", "status", "secret")).code == (0 if file == loaded else Exit.REFUSED)
+
+
+async def test_a_silent_node_blocks_a_step_unless_it_is_forced(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def silent(*_request: object) -> PeerResponses:
+        return PeerResponses([], ["n2"])
+
+    monkeypatch.setattr(secret_status, "query_peers", silent)
+    path = prepare(raftq, ADDED, ADDED)
+    assert "n2: no response" in (await raftq("secret", "switch", "secret")).error
+    assert (await raftq("secret", "switch", "secret", "--force")).code == 0
+    assert cluster_secrets.read(path) == SWITCHED
