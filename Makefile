@@ -282,7 +282,7 @@ docs: $(DEVELOP)
 MERMAID := build/mermaid
 
 site: $(INSTALLED)-site $(MERMAID) ## Build the manual as pages with a search, into build/site
-	.venv/bin/sphinx-build --quiet --fail-on-warning --keep-going -c docs/site . build/site
+	REPOSITORY=$(URL) .venv/bin/sphinx-build --quiet --fail-on-warning --keep-going -c docs/site . build/site
 	@cp build/site/README.html build/site/index.html
 	@echo "open build/site/index.html"
 
@@ -294,7 +294,7 @@ $(MERMAID):
 	@mv $@.new $@
 
 test-site: site
-	.venv/bin/pytest tests/docs/test_site.py
+	SITE=build/site .venv/bin/pytest tests/docs/test_site.py tests/docs/test_built_site.py
 
 # Remove everything that setup, tests and tools wrote, except ./data.
 clean:

@@ -1,12 +1,20 @@
-"""`make site` builds the manual with Sphinx. The pages are the files that GitHub shows, unchanged."""
+"""`make site` builds the manual with Sphinx. The pages are the Markdown files that GitHub shows.
+
+With `make site URL=https://...`, the install commands contain that URL of the repository instead of a placeholder.
+"""
 
 from __future__ import annotations
 
+import os
 import re
+import sys
 from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).parents[2]
+sys.path.append(str(Path(__file__).parent))
+
+import python_api  # noqa: E402 - it is next to this file
 
 #: The reader's questions, and the pages that answer them. A page that does not exist is left out.
 MENU = {
@@ -22,8 +30,8 @@ MENU = {
         "docs/security",
     ),
     "Why does my message not arrive?": ("docs/problems", "docs/dashboard"),
-    "Is it safe, and fast?": ("docs/semantics", "docs/proof", "docs/testing", "docs/benchmarks"),
-    "Where do I look up ...?": ("docs/words", "docs/client", "docs/api", "docs/cli", "docs/configuration", "CHANGELOG"),
+    "Is it safe, and fast?": ("docs/semantics", "docs/proof", "docs/benchmarks"),
+    "Where do I look up ...?": ("docs/words", "docs/client", "docs/python-api", "docs/api", "docs/cli", "docs/configuration", "CHANGELOG"),
     "How does it work?": (
         "docs/architecture",
         "docs/internals",
@@ -36,24 +44,51 @@ project = html_title = "raftq"
 root_doc = "README"
 include_patterns = [f"{page}.md" for page in (root_doc, *sum(MENU.values(), ()))]
 exclude_patterns = [".*", "build", "data", "src", "tests"]  # not searched for pages
-extensions = ["myst_parser", "sphinxcontrib.mermaid"]
+extensions = [
+    "myst_parser",
+    "python_api",
+    "sphinx.ext.autodoc",
+    "sphinx_copybutton",
+    "sphinxcontrib.mermaid",
+]
+myst_enable_extensions = ["alert"]  # GitHub's `> [!WARNING]`
 myst_heading_anchors = 6
 myst_fence_as_directive = ["mermaid"]
 mermaid_use_local = "mermaid.esm.min.mjs"
 mermaid_height = "auto"
 html_theme = "furo"
-html_static_path = [str(ROOT / "build" / "mermaid"), "tables.css"]
-html_css_files = ["tables.css"]
+html_static_path = [str(ROOT / "build" / "mermaid"), "manual.css"]
+html_css_files = ["manual.css"]
+html_search_scorer = str(Path(__file__).parent / "search_scorer.js")
 html_favicon = str(ROOT / "api" / "dashboard" / "page" / "icon.svg")
 html_copy_source = False
+html_show_copyright = False
+copybutton_prompt_text = "$ "  # in a block with prompts, copy only the commands
+
+default_role = "code"  # for backticks in docstrings
+add_module_names = False
+autodoc_preserve_defaults = True
+autodoc_type_aliases = python_api.TYPE_ALIASES
+python_maximum_signature_line_length = 80
+python_use_unqualified_type_names = True
+python_display_short_literal_types = True
+toc_object_entries_show_parents = "hide"
 
 
 def prepare(_app: Any, page: str, source: list[str]) -> None:
-    """Add the menu to the first page. Turn links to folders into text: only GitHub shows folders."""
+    """Adapt a page to the site: add the menu and the API reference, and fill in the URL of the repository.
+
+    Links to folders become text, since only GitHub shows folders.
+    """
     folder = (ROOT / page).parent
     source[0] = re.sub(
         r"\[([^\]]+)\]\(([\w./-]+)\)", lambda link: link[1] if (folder / link[2]).is_dir() else link[0], source[0]
     )
+    if repository := os.environ.get("REPOSITORY"):
+        source[0] = re.sub(r"(?<=git\+)URL\b|\bURL(?=#main)", repository, source[0])
+        source[0] = re.sub(r"Replace\s+`URL`\s+with[^.:]*\.\s?", "", source[0])
+    if page == "docs/python-api":
+        source[0] = python_api.expand(source[0])
     if page == root_doc:
         for question, pages in MENU.items():
             found = "\n".join(page for page in pages if (ROOT / f"{page}.md").exists())

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import re
 import runpy
 import shutil
 import subprocess
 import sys
+from collections import Counter
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -24,6 +26,11 @@ def test_every_page_has_one_place_in_the_menu() -> None:
     assert sorted(page for page in menu if (ROOT / f"{page}.md").exists()) == pages
 
 
+def test_no_two_menu_entries_share_a_title() -> None:
+    titles = Counter(page.read_text(encoding="utf-8").partition("\n")[0].lower() for page in PAGES)
+    assert [title for title, count in titles.items() if count > 1 or not title.startswith("# ")] == []
+
+
 def built(folder: Path, text: str) -> subprocess.CompletedProcess[str]:
     """Build a site of two pages in `folder`, one with this text."""
     if find_spec("sphinx") is None:
@@ -35,7 +42,8 @@ def built(folder: Path, text: str) -> subprocess.CompletedProcess[str]:
     (folder / "build" / "mermaid").mkdir(parents=True)
     shutil.copytree(ROOT / "api" / "dashboard" / "page", folder / "api" / "dashboard" / "page")
     command = [sys.executable, "-m", "sphinx", "-q", "-W", "-c", "docs/site", ".", "build/site"]
-    return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+    environment = os.environ | {"REPOSITORY": "https://example.org/raftq.git"}
+    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
 
 
 @pytest.mark.parametrize("link", ["missing.md", "../README.md#missing", "#missing"])
@@ -45,10 +53,48 @@ def test_a_broken_link_fails_the_build(link: str, tmp_path: Path) -> None:
     assert "missing" in ended.stderr
 
 
-def test_pages_load_nothing_from_other_hosts(tmp_path: Path) -> None:
-    ended = built(tmp_path, "[one](../README.md#one), [a folder](site)\n\n```mermaid\nflowchart LR\n  a --> b\n```")
+SAMPLE = """[one](../README.md#one), [a folder](site)
+
+> [!WARNING]
+> Retried forever.
+
+> [!NOTE]
+> Good to know.
+
+Replace `URL` with the Git URL of raftq's repository.
+
+```text
+pip install 'raftq @ git+URL'
+```
+
+```mermaid
+flowchart LR
+  a --> b
+```"""
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("site")
+    ended = built(folder, SAMPLE)
     assert (ended.returncode, ended.stderr) == (0, "")
-    site = tmp_path / "build" / "site"
+    return folder / "build" / "site"
+
+
+def test_warnings_stand_out_and_code_has_a_copy_button(site: Path) -> None:
+    page = (site / "docs" / "guide.html").read_text()
+    assert re.findall(r'<div class="(?:admonition (\w+)|(\w+) admonition)">', page) == [("warning", ""), ("note", "")]
+    assert "[!" not in page
+    assert "_static/copybutton.js" in page
+
+
+def test_install_commands_contain_the_url_of_the_repository(site: Path) -> None:
+    page = (site / "docs" / "guide.html").read_text()
+    assert "git+https://example.org/raftq.git" in page
+    assert "Replace" not in page
+
+
+def test_pages_load_nothing_from_other_hosts(site: Path) -> None:
     texts = "".join(file.read_text() for kind in ("html", "css", "js") for file in site.rglob(f"*.{kind}"))
     loaded = re.findall(r"""(?:\bsrc=|\bfrom |\bimport\(?|@import |url\()["' ]*(?:https?:)?//[^"')]+""", texts)
     assert loaded + re.findall(r'<link[^>]+href="(?:https?:)?//[^"]+', texts) == []

@@ -1,0 +1,66 @@
+"""The API reference lists every public name, and the docstrings of these names describe their parameters."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import pkgutil
+import re
+import textwrap
+from importlib import import_module
+from pathlib import Path
+from typing import Any
+
+from docs.site.python_api import ENTRY, data_types, members
+from tests.docs.blocks import ROOT
+
+PAGE = ROOT / "docs" / "python-api.md"
+LINKS = dict(ENTRY.findall(PAGE.read_text(encoding="utf-8")))
+LISTED = {name: pkgutil.resolve_name(name) for name in LINKS}
+#: Every listed class and function, and the methods and properties of the classes.
+PUBLIC: dict[str, Any] = LISTED | {
+    f"{name}.{member_name}": getattr(member, "fget", member)
+    for name, owner in LISTED.items()
+    for member_name, member in members(owner).items()
+    if inspect.isfunction(member) or isinstance(member, property)
+}
+#: Parameters that many methods share. The docstring of `AsyncClient` describes them once.
+SHARED = {"queue", "topic", "schedule", "node", "message_id", "consistency", "request_id", "request_seconds", "request"}
+
+
+def test_every_exported_name_is_listed() -> None:
+    modules = ("raftq", "raftq.outbox", "raftq.django", "raftq.testing")
+    assert {f"{module}.{name}" for module in modules for name in import_module(module).__all__} - set(LISTED) == set()
+
+
+def test_each_name_links_to_its_source() -> None:
+    for name, link in LINKS.items():
+        assert (PAGE.parent / link).resolve() == Path(inspect.getfile(LISTED[name])).resolve(), name
+
+
+def test_every_public_name_has_a_docstring() -> None:
+    others = {kind.__name__: kind for kind in data_types(list(LISTED.values()))}
+    assert len(PUBLIC) > 200
+    assert [name for name, value in (PUBLIC | others).items() if not value.__doc__] == []
+
+
+def test_docstrings_describe_all_parameters() -> None:
+    missing = []
+    for name, value in PUBLIC.items():
+        text = value.__doc__ or ""
+        if inspect.isfunction(value) or "Args:" in text:
+            parameters = set(inspect.signature(value).parameters) - {"self", *SHARED}
+            described = re.findall(r"(?:^ +\**|, )(\w+)(?=(?:, \w+)*: )|`(\w+)`", text, re.MULTILINE)
+            missing += [f"{name}({each})" for each in parameters.difference(*described)]
+    assert missing == []
+
+
+def test_examples_are_valid_python() -> None:
+    examples = [
+        textwrap.dedent(example)
+        for value in PUBLIC.values()
+        for example in re.findall(r"^Example::\n((?:\n|    .*\n?)+)", inspect.getdoc(value) or "", re.MULTILINE)
+    ]
+    assert len(examples) > 20
+    for example in examples:
+        compile(example, "example", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
