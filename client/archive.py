@@ -68,6 +68,8 @@ class ArchivePage(ArchiveCompleteness, kw_only=True):
 
 
 class ArchivedPurge(Model, kw_only=True):
+    """A purge or deletion of a queue, as the archive has recorded it."""
+
     id: int
     #: purged or queue-deleted.
     kind: str
@@ -79,12 +81,16 @@ class ArchivedPurge(Model, kw_only=True):
 
 
 class ArchivedPurges(ArchiveCompleteness, kw_only=True):
+    """The result of `archived_purges`."""
+
     #: The newest first.
     purges: list[ArchivedPurge]
     mode: str
 
 
 class ArchivedQueue(Model, kw_only=True):
+    """The share of one queue in the archive."""
+
     name: str
     messages: int
     bytes: int
@@ -116,6 +122,8 @@ class ArchiveSettings(Model, kw_only=True):
 
 
 class ArchiveForgotten(Model, kw_only=True):
+    """The result of `forget_archive`."""
+
     forgotten_at_ms: int
 
 
@@ -138,10 +146,18 @@ class ArchiveOperations(Operations):
     ) -> ArchivePage:
         """Return a page of the messages that have left a queue. It needs the scopes `admin` and `read`.
 
-        since, until: when the messages left the queue.
-        text: only messages with this text in their body, attributes, group key or failure reasons.
-
         A page may be empty although more pages follow: pass `ArchivePage.cursor` until it is None.
+
+        Args:
+            since, until: When the messages left the queue.
+            outcomes: Only messages that left the queue in one of these ways, such as "acked" or "dead".
+            worker: Only messages of this worker.
+            text: Only messages with this text in their body, attributes, group key or failure reasons.
+            message_id: Only the message with this id.
+            order: Whether the newest or the oldest messages come first.
+            limit: Maximum number of messages on the page.
+            cursor: The `cursor` of the previous page; None: the first page.
+            until_index: Exclude messages that left the queue after this log index.
         """
         query = {
             "since_ms": to_ms(since),
@@ -158,7 +174,9 @@ class ArchiveOperations(Operations):
         return await self._get(archive_path(queue, "/messages"), ArchivePage, consistency, **query)
 
     async def archived_purges(self, queue: str, *, limit: int = 50) -> ArchivedPurges:
-        """Return the latest purges and deletions of a queue. It needs the scopes `admin` and `read`."""
+        """Return the latest purges and deletions of a queue, at most `limit`. It needs the scopes `admin` and
+        `read`.
+        """
         return await self._get(archive_path(queue, "/purges"), ArchivedPurges, limit=limit)
 
     async def archive_overview(self) -> ArchiveOverview:
@@ -166,11 +184,22 @@ class ArchiveOperations(Operations):
         return await self._get("/v1/archive", ArchiveOverview)
 
     async def archive_settings(self, queue: str) -> ArchiveSettings:
-        """Return what the archive keeps of a queue. Raises NotFound."""
+        """Return what the archive keeps of a queue.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return await self._get(archive_path(queue), ArchiveSettings)
 
     async def set_archive_mode(self, queue: str, mode: ArchiveMode) -> ArchiveSettings:
-        """Choose what the archive keeps of a queue from now on. `define_queue` never resets it. Raises NotFound."""
+        """Choose what the archive keeps of a queue from now on. `define_queue` never resets it.
+
+        Args:
+            mode: "on" keeps everything, "no-bodies" keeps everything except the bodies, and "off" keeps nothing.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return await self._put(archive_path(queue), {"mode": mode}, ArchiveSettings)
 
     async def forget_archive(self, queue: str) -> ArchiveForgotten:

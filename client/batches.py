@@ -62,7 +62,8 @@ class Batch:
     async def create(self) -> BatchState:
         """Create the batch, or continue an existing batch that was created with the same arguments.
 
-        Raises Refused if a different batch has this name.
+        Raises:
+            Refused: A different batch has this name.
         """
         try:
             return await self._create(self._definition)
@@ -122,19 +123,25 @@ class Batch:
     async def wait(self, wait_seconds: float | None = None) -> BatchState:
         """Wait until the batch has completed or `wait_seconds` have passed (None: no limit), and return its state.
 
-        Raises NotFound.
+        Raises:
+            NotFound: The batch does not exist.
         """
         timeout = math.inf if wait_seconds is None else wait_seconds
         return await wait_for_completion(self._exchange, self._path, BatchState, timeout)
 
     async def pending(self) -> PendingParts:
-        """Return up to 10 parts that the batch is waiting for, with their queues and workers. Raises NotFound."""
+        """Return up to 10 parts that the batch is waiting for, with their queues and workers.
+
+        Raises:
+            NotFound: The batch does not exist.
+        """
         return await self._exchange(ApiRequest("GET", f"{self._path}/pending", idempotent=True), PendingParts)
 
     async def results(self) -> list[Any]:
         """Return the result of each part, in the order of the parts, with None for a part without a result.
 
-        Raises Refused until the batch is done.
+        Raises:
+            Refused: The batch is not done yet.
         """
         found: list[Any] = []
         cursor: str | None = "0"

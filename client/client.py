@@ -50,20 +50,42 @@ from raftq.urls import node_urls
 
 
 class AsyncClient(ReplayOperations):
-    """A client of one cluster.
+    """A client of one cluster. Create one client for each program and namespace, and share it among all tasks.
 
-    urls: one or more nodes, as a list or a comma-separated string. The client discovers the other nodes and the leader.
-    With None, the environment variables RAFTQ_URL, RAFTQ_TOKEN, RAFTQ_CA and RAFTQ_NAMESPACE are read at the first
-    operation, for all arguments that are not given. Without RAFTQ_URL, the URL is http://127.0.0.1:7701.
-    namespace: the namespace to use; None: the token's namespace, or else `default`.
-    token: sent only to these nodes, and to nodes that they list as members of their cluster.
-    ca_file: CA certificates of the nodes, in PEM; None: the system's certificates.
-    batching: how `Queue.enqueue` combines calls into requests.
-    codec: encrypts bodies, results, progress and failure reasons, so that only programs with its key can read them.
+    Every operation can raise `Refused`, `Unavailable` or `OutcomeUnknown`, and raises ValueError for an invalid
+    name. The methods below list only their other exceptions.
 
-    All operations raise Refused, Unavailable or OutcomeUnknown (`raftq.client.errors`), and ValueError for an invalid
-    name. An invalid URL, token or CA file raises ValueError in the constructor, or at the first operation if it comes
-    from the environment.
+    Many methods share these parameters:
+
+    - `queue`, `topic`, `schedule` and `node` are names, and `message_id` is the id that the enqueue returned.
+    - `consistency` is "linearizable" (the default), which sees all completed writes, or "stale", which needs no
+      leader and may miss the latest writes.
+    - `request_id` is an idempotency key: requests with the same id take effect only once. By default, the client
+      generates one for each call. Pass your own to repeat a call safely after `OutcomeUnknown`.
+    - `request_seconds` is how long the nodes remember that id, by default 5 minutes.
+
+    Args:
+        urls: One or more nodes, as a list or a comma-separated string. The client discovers the other nodes and the
+            leader. With None, the environment variables RAFTQ_URL, RAFTQ_TOKEN, RAFTQ_CA and RAFTQ_NAMESPACE are
+            read at the first operation, for all arguments that are not given. Without RAFTQ_URL, the URL is
+            http://127.0.0.1:7701.
+        namespace: The namespace to use; None: the token's namespace, or else `default`.
+        patience: The timeouts of operations.
+        transport: A replacement for the HTTP layer, for tests.
+        token: Sent only to these nodes, and to nodes that they list as members of their cluster.
+        ca_file: CA certificates of the nodes, in PEM; None: the system's certificates.
+        batching: How `Queue.enqueue` combines calls into requests.
+        codec: Encrypts bodies, results, progress and failure reasons, so that only programs with its key can read
+            them.
+
+    Raises:
+        ValueError: A URL, the token or the CA file is invalid. If the value comes from the environment, the first
+            operation raises this error instead.
+
+    Example::
+
+        async with AsyncClient("http://127.0.0.1:7701") as client:
+            await client.queue("mails").enqueue({"to": "ada"})
     """
 
     def __init__(
@@ -185,7 +207,7 @@ class AsyncClient(ReplayOperations):
         await self._transport.close()
 
     def queue(self, name: str) -> Queue:
-        """Return a handle of the queue. This sends no request."""
+        """Return a handle of the queue with this `name`. This sends no request."""
         return Queue(self, name)
 
     def batch(
@@ -197,15 +219,22 @@ class AsyncClient(ReplayOperations):
         result_seconds: float | None = None,
         dead: Literal["wait", "count"] = "wait",
     ) -> Batch:
-        """Return a handle of a batch. `async with client.batch("import-7", then=publish.message(7)) as batch:` creates
-        the batch. Messages that are enqueued with `batch=batch` are its parts. When all parts are done, the cluster
-        sends `then`.
+        """Return a handle of a batch. Entering the handle creates the batch, and leaving it closes the batch.
+        Messages that are enqueued with `batch=batch` are its parts. When all parts are done, the cluster sends
+        `then`.
 
-        then: up to 10 follow-up messages, each made with `handler.message()`.
-        open_seconds: the batch fails unless it is closed within this time; None: an hour.
-        result_seconds: how long the results of the parts are stored after the batch has completed; None: a day.
-        dead: with "wait", a dead-lettered part keeps the batch from completing until it is redriven or removed. With
-        "count", it counts as a lost part.
+        Args:
+            name: The name of the batch. Each run needs a name of its own.
+            then: Up to 10 follow-up messages, each made with `handler.message()`.
+            open_seconds: The batch fails unless it is closed within this time; None: an hour.
+            result_seconds: How long the results of the parts are stored after the batch has completed; None: a day.
+            dead: With "wait", a dead-lettered part keeps the batch from completing until it is redriven or removed.
+                With "count", it counts as a lost part.
+
+        Example::
+
+            async with client.batch("import-7", then=publish.message(7)) as batch:
+                await client.queue("rows").enqueue({"row": 1}, batch=batch)
         """
         definition = {
             "then": following(then),
@@ -218,9 +247,18 @@ class AsyncClient(ReplayOperations):
 
     @asynccontextmanager
     async def stream(self) -> AsyncIterator[Stream]:
-        """Open one WebSocket for many concurrent operations, and for subscriptions to which the node pushes messages.
+        """Open one WebSocket for many concurrent operations, and for subscriptions to which the node pushes
+        messages.
 
-        Raises Refused or Unavailable.
+        Raises:
+            Refused: The node refused the connection.
+            Unavailable: No node accepted the connection in time.
+
+        Example::
+
+            async with client.stream() as stream:
+                async for message in await stream.subscribe("mails", credit=10):
+                    await stream.ack("mails", [message.receipt])
         """
         stream = Stream(await self._caller.connect("/v1/stream", PROTOCOL), self._coding)
         try:
@@ -246,9 +284,13 @@ class AsyncClient(ReplayOperations):
 
 
 class Queue:
-    """A handle of one queue. Creating the handle sends no request, and the queue need not exist.
+    """A handle of one queue, which `client.queue(name)` returns. Creating the handle sends no request, and the
+    queue need not exist.
 
-    Raises ValueError for an invalid name. Its operations raise the same errors as the client's operations.
+    Its operations share the parameters and the exceptions of the client's operations.
+
+    Raises:
+        ValueError: The name is invalid.
     """
 
     name: str
@@ -279,17 +321,32 @@ class Queue:
         """Enqueue one message. When this returns, a majority of the nodes has it on disk.
 
         You can call this concurrently: calls that arrive while a request is in flight share the next request, and
-        messages are stored in call order. Raises TypeError if the body is neither bytes nor a JSON value. The current
-        trace context is added to the attributes (`raftq.client.tracing`).
+        messages are stored in call order. The current trace context is added to the attributes.
 
-        delay_seconds: how long the message is delayed; None: the queue's default delay.
-        eta: instead of a delay, the time at which the message becomes ready: a datetime with a time zone. A time in the
-        past means at once.
-        dedup_until: `done` or `leased`: until this message reaches that state, further messages with the same
-        `dedup_id` are dropped as duplicates. None: the queue's dedup window applies.
-        expires_seconds: if the message is still ready after this time, it is dead-lettered or discarded.
-        batch: the batch that the message is a part of.
-        then: follow-up messages that the cluster sends when this message has succeeded, or as their `when` says.
+        Args:
+            body: Bytes, or any value that JSON can hold.
+            attributes: Named strings, numbers and booleans that travel with the body. Filters can match them.
+            group: The group key, for queues with `max_leased_per_group` or `fair`.
+            priority: From 0 to 9. Messages with a higher priority are delivered first.
+            delay_seconds: How long the message is delayed; None: the queue's default delay.
+            eta: Instead of a delay, the time at which the message becomes ready: a datetime with a time zone. A
+                time in the past means at once.
+            dedup_id: An idempotency key. The queue drops a later message with the same id as a duplicate.
+            dedup_until: `done` or `leased`: until this message reaches that state, further messages with the same
+                `dedup_id` are dropped as duplicates. None: the queue's dedup window applies.
+            replace_key: The message replaces the queue's earlier message with the same key.
+            expires_seconds: If the message is still ready after this time, it is dead-lettered or discarded.
+            batch: The batch that the message is a part of.
+            then: Follow-up messages that the cluster sends when this message has succeeded, or as their `when`
+                says.
+
+        Raises:
+            TypeError: The body is neither bytes nor a JSON value.
+            Busy: The queue stayed full until the timeout.
+
+        Example::
+
+            await queue.enqueue({"order": 7}, dedup_id="order-7", delay_seconds=60)
         """
         message = NewMessage(
             body=body,
@@ -320,29 +377,44 @@ class Queue:
     ) -> Enqueued:
         """Enqueue all `messages` atomically, in this order. By default, nodes accept up to 1,000 per request.
 
-        request_id: your own idempotency key, which makes it safe to repeat the call after OutcomeUnknown, or from
-        another program.
-        request_seconds: how long the node remembers the response for that key; None: the node's default.
+        Args:
+            request_id: Your own idempotency key, which makes it safe to repeat the call after OutcomeUnknown, or
+                from another program.
+            request_seconds: How long the node remembers the response for that key; None: the node's default.
+
+        Example::
+
+            await queue.enqueue_many([NewMessage(body=number) for number in range(100)])
         """
         return await self.client.enqueue(self.name, messages, request_id=request_id, request_seconds=request_seconds)
 
     def consume(
         self, *, prefetch: int | None = None, lease_seconds: float = 30.0, groups: Sequence[str] | None = None
     ) -> Consumer:
-        """Iterate over messages as they arrive: `async for delivery in queue.consume(): async with delivery: ...`. Many
-        tasks may share one iterator.
+        """Iterate over messages as they arrive. Many tasks may share one iterator.
 
-        prefetch: number of messages to lease before a task asks for them. None: as many as the tasks start within a
-        tenth of a second, so that short jobs are fast and long jobs stay in the queue for other workers.
-        lease_seconds: how long other consumers wait for a message if this program dies. The work itself may take
-        longer.
-        groups: lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
+        Args:
+            prefetch: Number of messages to lease before a task asks for them. None: as many as the tasks start
+                within a tenth of a second, so that short jobs are fast and long jobs stay in the queue for other
+                workers.
+            lease_seconds: How long other consumers wait for a message if this program dies. The work itself may
+                take longer.
+            groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
+
+        Example::
+
+            async for delivery in queue.consume():
+                async with delivery:
+                    print(delivery.body)
         """
         return Consumer(self.client, self.name, prefetch=prefetch, lease_seconds=lease_seconds, groups=groups)
 
     async def stats(self, *, consistency: Consistency = "linearizable") -> Stats:
-        """Return the queue's statistics: `ready`, `leased`, `delayed`, `bytes`, `oldest_ready_seconds`, `totals` and
-        `rates`. Raises NotFound.
+        """Return the queue's statistics: `ready`, `leased`, `delayed`, `bytes`, `oldest_ready_seconds`, `totals`
+        and `rates`.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         return await self.client.stats(self.name, consistency=consistency)
 
@@ -355,47 +427,90 @@ class Queue:
         consistency: Consistency = "linearizable",
     ) -> Page:
         """Return a page of ready, delayed or leased messages without leasing them. For the next page, pass
-        `Page.cursor`. Raises NotFound."""
+        `Page.cursor`.
+
+        Args:
+            state: "ready", "delayed" or "leased".
+            limit: Maximum number of messages on the page.
+            cursor: The `cursor` of the previous page; None: the first page.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return await self.client.peek(self.name, state=state, limit=limit, cursor=cursor, consistency=consistency)
 
     async def define(
         self, settings: QueueSettings | None = None, *, if_missing: bool = False, **given: Unpack[QueueChanges]
     ) -> QueueState:
-        """Create the queue, or replace all of its settings. Omitted settings get their defaults. Existing messages are
-        not affected, so a program may call this at every start. Returns all settings.
+        """Create the queue, or replace all of its settings. Omitted settings get their defaults. Existing messages
+        are not affected, so a program may call this at every start. Returns all settings.
 
-        settings: a QueueSettings. Alternatively, pass each setting as a keyword argument: `define(max_failures=5)`.
-        if_missing: leave an existing queue unchanged, and return its settings.
+        Args:
+            settings: A `QueueSettings`.
+            if_missing: Leave an existing queue unchanged, and return its settings.
+            **given: The settings as keyword arguments, instead of `settings`.
+
+        Raises:
+            TypeError: Both `settings` and keyword arguments are given.
+
+        Example::
+
+            await queue.define(dead_letter_queue="mails.dead", max_failures=5)
         """
         if settings is not None and given:
             raise TypeError("give all settings of the queue as a QueueSettings, or all as arguments")
         return await self.client.define_queue(self.name, given if settings is None else settings, if_missing=if_missing)
 
     async def settings(self, *, consistency: Consistency = "linearizable") -> QueueState:
-        """Return the settings of the queue. Raises NotFound."""
+        """Return the settings of the queue.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return await self.client.queue_settings(self.name, consistency=consistency)
 
     async def change(self, **changes: Unpack[QueueChanges]) -> QueueState:
-        """Change only these settings; None restores a default. Returns all settings. Raises NotFound."""
+        """Change some settings of the queue, and return all settings.
+
+        Args:
+            **changes: Fields of `QueueSettings`. None restores a default.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return await self.client.change_queue(self.name, changes)
 
     async def delete(self) -> None:
         """Delete the queue with its messages.
 
-        Raises NotFound, except on a retry after a lost response: the first attempt may have deleted the queue.
+        Raises:
+            NotFound: The queue does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
         """
         await self.client.delete_queue(self.name)
 
     async def pause(self, *, seconds: float | None = None) -> QueueState:
-        """Pause the queue: no messages can be leased until `resume`, or for `seconds`. Raises NotFound."""
+        """Pause the queue: no messages can be leased until `resume`, or for `seconds`.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return await self.client.pause(self.name, seconds=seconds)
 
     async def resume(self) -> QueueState:
-        """Resume a paused queue, so that messages can be leased again. Raises NotFound."""
+        """Resume a paused queue, so that messages can be leased again.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return await self.client.resume(self.name)
 
     async def purge(self) -> int:
-        """Delete all messages, including leased and delayed ones, and return their number. Raises NotFound."""
+        """Delete all messages, including leased and delayed ones, and return their number.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return await self.client.purge_queue(self.name)
 
     async def redrive(
@@ -407,12 +522,19 @@ class Queue:
         max_redrives: int | None = None,
         limit: int | None = None,
     ) -> Redrive:
-        """Start moving dead letters back to their source queues, or all messages to the queue `to`. The cluster
-        continues in the background: see `redrive_state`.
+        """Start moving dead letters back to their source queues. The cluster continues in the background: see
+        `redrive_state`.
 
-        filter: move only messages whose attributes match, as in a subscription.
-        max_redrives: skip messages that were already redriven this many times.
-        limit: maximum number of messages to move.
+        Args:
+            to: Move all messages to this queue instead.
+            filter: Move only messages whose attributes match, as in a subscription.
+            messages_per_second: Maximum rate of the redrive.
+            max_redrives: Skip messages that were already redriven this many times.
+            limit: Maximum number of messages to move.
+
+        Example::
+
+            await client.queue("mails.dead").redrive(messages_per_second=100)
         """
         return await self.client.redrive(
             self.name,
@@ -424,12 +546,19 @@ class Queue:
         )
 
     async def redrive_state(self) -> Redrive:
-        """Return the state of the last redrive. Raises NotFound if there was none."""
+        """Return the state of the last redrive.
+
+        Raises:
+            NotFound: There was no redrive.
+        """
         return await self.client.redrive_state(self.name)
 
     async def cancel_redrive(self) -> Redrive:
         """Cancel the running redrive.
 
-        Messages that were already moved are not moved back. Raises NotFound if there was no redrive.
+        Messages that were already moved are not moved back.
+
+        Raises:
+            NotFound: There was no redrive.
         """
         return await self.client.cancel_redrive(self.name)

@@ -39,13 +39,29 @@ _PLAINTEXT_FIELDS = ("attributes", "filter")
 
 
 class Codec(Protocol):
-    """Encodes all bodies, results, progress and failure reasons that a client sends, and decodes them when the client
-    receives them. Both methods should be fast, since they block the client. If `decode` raises, the value stays
-    encoded, and workers leave the message in its queue.
+    """Encodes all bodies, results, progress and failure reasons that a client sends, and decodes them when the
+    client receives them. Both methods should be fast, since they block the client. If `decode` raises, the value
+    stays encoded, and workers leave the message in its queue.
+
+    Example::
+
+        from cryptography.fernet import Fernet
+
+        class Encryption:
+            def __init__(self, key):
+                fernet = Fernet(key)
+                self.encode, self.decode = fernet.encrypt, fernet.decrypt
+
+        client = Client(codec=Encryption(key))
     """
 
-    def encode(self, data: bytes, /) -> bytes: ...
-    def decode(self, data: bytes, /) -> bytes: ...
+    def encode(self, data: bytes, /) -> bytes:
+        """Return the encoded form of `data`, which the cluster stores."""
+        ...
+
+    def decode(self, data: bytes, /) -> bytes:
+        """Return the original bytes for `data`, which `encode` has returned."""
+        ...
 
 
 class _PreEncoded(NamedTuple):

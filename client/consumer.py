@@ -55,19 +55,18 @@ class LeasingClient(Protocol):
 
 
 class Consumer:
-    """The messages of one queue, as they arrive: `async for delivery in consumer`.
+    """An iterator over the messages of one queue, as they arrive. The `consume` method of a queue returns it, and
+    describes its options.
 
-    prefetch: number of messages to lease before a task asks for them. None: as many as the tasks start within a tenth
-    of a second at their current rate, so that short jobs are fast and long jobs stay in the queue for other workers.
-    Prefetched messages that no task takes within 2 s are released. The leases of prefetched messages are extended too.
-    Nothing is prefetched from a queue with a rate limit or `max_leased`, so that no worker uses up the limit with
-    messages that it cannot start. Unhandled messages are released when the iteration ends: when this object is garbage
-    collected, as after `break`, or when it or the client is closed. `async with` waits for the release.
-    lease_seconds: how long other consumers wait for a message if this program dies. The work itself may take longer.
-    groups: lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
+    Prefetched messages that no task takes within 2 s are released. The leases of prefetched messages are extended
+    too. Nothing is prefetched from a queue with a rate limit or `max_leased`, so that no worker uses up the limit
+    with messages that it cannot start.
+
+    Unhandled messages are released when the iteration ends: when this object is garbage collected, as after
+    `break`, or when it or the client is closed. `async with` waits for the release.
 
     The iteration continues across leader changes and broken connections. If a node refuses a request, the iteration
-    ends and raises the error: NotFound, Unauthorized or Forbidden.
+    ends and raises the error: `NotFound`, `Unauthorized` or `Forbidden`.
     """
 
     def __init__(

@@ -35,17 +35,23 @@ class Delivery:
     LeaseLost at the end.)
     """
 
+    #: Name of the queue from which the message was leased.
     queue: str
+    #: The id that the enqueue returned.
     id: str
     #: Any JSON value, or bytes.
     body: Any
+    #: Named values that the producer sent with the body.
     attributes: dict[str, Attribute]
+    #: The group key, or None.
     group: str | None
+    #: From 0 to 9. Messages with a higher priority are delivered first.
     priority: int
     #: Number of times the message was delivered, including this delivery.
     deliveries: int
     #: Number of earlier deliveries that were nacked or whose lease expired.
     failures: int
+    #: When the message was enqueued, in milliseconds since the Unix epoch.
     enqueued_at_ms: int
     #: Where the message came from and why, if it is a dead letter from another queue. Otherwise None.
     dead_letter: DeadLetter | None
@@ -143,7 +149,8 @@ class Delivery:
     async def results(self) -> list[Any]:
         """Return the result of each part of the batch that this message follows, in the order of the parts.
 
-        Raises ValueError if it follows no batch.
+        Raises:
+            ValueError: The message follows no batch.
         """
         if self.parts is None or self.parts.batch is None:
             raise ValueError(f"message {self.id} of {self.queue} follows no batch")
@@ -160,10 +167,15 @@ class Delivery:
         return self._settling
 
     async def ack(self, *, result: Any = None) -> None:
-        """Ack the message: its work is done. Raises LeaseLost if another program may have the message, Unavailable, and
-        OutcomeUnknown.
+        """Ack the message: its work is done.
 
-        result: the job's result, a JSON value of up to 64 KiB. A queue with `result_seconds` stores it.
+        Args:
+            result: The job's result, a JSON value of up to 64 KiB. A queue with `result_seconds` stores it.
+
+        Raises:
+            LeaseLost: The lease has expired, so another program may have the message.
+            Unavailable: No node accepted the request in time.
+            OutcomeUnknown: The response was lost.
         """
         await self._ack(result)
         self.acked_without_result = result is None
@@ -184,10 +196,11 @@ class Delivery:
         return self._leases.coding.encode_result(result, is_needed=self.needs_result)
 
     async def nack(self, *, delay_seconds: float | None = None, reason: str | None = None) -> None:
-        """Return the message to the queue and count a failure.
+        """Return the message to the queue and count a failure. Raises the same errors as `ack`.
 
-        It becomes ready after `delay_seconds`; None: after the queue's `backoff`. The first 1,024 bytes of the reason
-        are stored with the message until its next failure. Raises the same errors as `ack`.
+        Args:
+            delay_seconds: Time until the message is ready again; None: the queue's `backoff`.
+            reason: Why the work failed. The first 1,024 bytes are stored with the message until its next failure.
         """
         check_seconds(delay_seconds=delay_seconds)
         if (interceptor := self._nack_interceptor) is not None and not self._settling:
@@ -203,19 +216,23 @@ class Delivery:
         await self._settle("nack", options)
 
     async def release(self, *, delay_seconds: float | None = None, pause_seconds: PauseLength | None = None) -> None:
-        """Return the message to the queue without counting a failure.
+        """Return the message to the queue without counting a failure. Raises the same errors as `ack`.
 
-        It becomes ready after `delay_seconds`. Raises the same errors as `ack`.
-
-        pause_seconds: also pause the queue for this time, as `PauseQueue` does.
+        Args:
+            delay_seconds: Time until the message is ready again.
+            pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
         """
         check_seconds(delay_seconds=delay_seconds)
         pause = None if pause_seconds is None else pause_length_seconds(pause_seconds)
         await self._settle("release", {"delay_seconds": delay_seconds, "pause_seconds": pause})
 
     async def reject(self, *, reason: str | None = None) -> None:
-        """Dead-letter the message at once, with the first 1,024 bytes of the reason. Without a dead-letter queue it is
-        discarded. Raises the same errors as `ack`."""
+        """Dead-letter the message at once. Without a dead-letter queue it is discarded. Raises the same errors as
+        `ack`.
+
+        Args:
+            reason: Why the message is rejected. The first 1,024 bytes are stored with the dead letter.
+        """
         await self._settle("reject", {"reason": None if reason is None else _truncate_reason(reason)})
 
     async def extend(self) -> None:
@@ -227,21 +244,36 @@ class Delivery:
             raise LeaseLost(self._lost)
 
     async def report(self, progress: Any) -> None:
-        """Report the job's progress, a JSON value of up to 1 KiB, and extend the lease.
+        """Report the job's progress, and extend the lease. Raises the same errors as `ack`.
 
-        The client's `job` method shows the value, and the next attempt gets it as `progress`. Raises LeaseLost if the
-        message was cancelled, and the same errors as `ack`.
+        Args:
+            progress: A JSON value of up to 1 KiB. The client's `job` method shows it, and the next attempt gets it
+                as `progress`.
+
+        Raises:
+            LeaseLost: The message was cancelled, or the lease has expired.
+
+        Example::
+
+            await delivery.report({"rows": 500})
         """
         await self._leases.extend([self], self._leases.coding.encode_limited(progress, PROGRESS_BYTES_MAX))
         if self._lost is not None:
             raise LeaseLost(self._lost)
 
     async def transact(self, operations: Sequence[Operation], *, result: Any = None) -> Transacted:
-        """Ack the message and apply the operations in one atomic transaction: `await
-        delivery.transact([Enqueue("invoices", [NewMessage(body=1)])])`. Raises the same errors as `ack`. Raises Refused
-        if an operation is not possible, and the message then stays unsettled.
+        """Ack the message and apply further operations in one atomic transaction. Raises the same errors as `ack`.
 
-        result: as for `ack`.
+        Args:
+            operations: The operations, such as `Enqueue`, or messages from `handler.message(body)`.
+            result: As for `ack`.
+
+        Raises:
+            Refused: An operation is not possible. The message then stays unsettled.
+
+        Example::
+
+            await delivery.transact([Enqueue("invoices", [NewMessage(body=1)])])
         """
         check_list("operations", operations, '[Enqueue("invoices", [NewMessage(body=1)])]')
         results = {} if result is None else {"results": [msgspec.Raw(self._encode_result(result))]}

@@ -73,7 +73,9 @@ class NotApplied(RaftqError):
 
 
 class Refused(NotApplied):
-    """A node refused the request. The attributes are the fields of its problem document (RFC 9457)."""
+    """A node refused the request. The attributes are the fields of its problem document (RFC 9457): `status` is the
+    HTTP status, and `title` is a short description.
+    """
 
     def __init__(self, status: int, problem: dict[str, Any]) -> None:
         self.status = status
@@ -112,6 +114,7 @@ class Busy(Refused, Unavailable):
 
     @property
     def is_queue_full(self) -> bool:
+        """Whether the cause was a full queue."""
         return self.type.endswith("/queue-full")
 
 
@@ -126,7 +129,9 @@ class LeaseLost(RaftqError):
 
 
 class JobFailed(RaftqError):
-    """The work on a message has failed for good, or the message was removed, or its result could not be kept."""
+    """The job has no result: it failed on its last attempt, its message was removed, or its result could not be
+    stored.
+    """
 
     def __init__(self, queue: str, message_id: str, reason: str, nack_reason: str | None) -> None:
         #: Why there is no result: max_failures, retention, "rejected: why", cancelled, deleted, replaced, or why the
@@ -143,7 +148,9 @@ class JobFailed(RaftqError):
 
 
 class OutcomeUnknown(RaftqError):
-    """The answer was lost: the operation may have happened or not. It is safe to repeat it with the same request id."""
+    """The response was lost, so the operation may or may not have happened. It is safe to repeat the operation with
+    the same request id.
+    """
 
 
 class FileRefused(RaftqError):

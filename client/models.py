@@ -34,7 +34,12 @@ _DURATIONS = [name for name in MessageFields.__struct_fields__ if name.endswith(
 
 
 class NewMessage(MessageFields, omit_defaults=True, repr_omit_defaults=True, kw_only=True):
-    """A message to enqueue. The body is bytes or any JSON value."""
+    """A message to enqueue. The body is bytes or any JSON value. `Queue.enqueue` describes the other fields.
+
+    Example::
+
+        NewMessage(body={"order": 7}, dedup_id="order-7", priority=5)
+    """
 
     # `body` has no default, since msgspec would omit a body that equals the default.
     body: Any
@@ -106,6 +111,8 @@ class Model(msgspec.Struct):
 
 
 class EnqueuedMessage(Model, kw_only=True):
+    """The result of enqueuing one message."""
+
     id: str
     #: True if the message was dropped as a duplicate. `id` is then the id of the earlier message with the same dedup
     #: id.
@@ -113,8 +120,11 @@ class EnqueuedMessage(Model, kw_only=True):
 
 
 class Enqueued(Model, kw_only=True):
+    """The result of enqueuing several messages in one request."""
+
     #: One entry per message, in the order of the request.
     messages: list[EnqueuedMessage]
+    #: Index of the request in the Raft log.
     index: int
 
 
@@ -138,13 +148,21 @@ class Message(Model, kw_only=True):
     """A message that was read without a lease, as `peek` and `message` return it."""
 
     id: str
+    #: Any JSON value, or bytes.
     body: Any = None
+    #: Named values that the producer sent with the body.
     attributes: dict[str, Attribute] = {}
+    #: The group key, or None.
     group: str | None = None
+    #: From 0 to 9. Messages with a higher priority are delivered first.
     priority: int = 0
+    #: Number of times that the message was leased.
     deliveries: int = 0
+    #: Number of deliveries that were nacked or whose lease expired.
     failures: int = 0
+    #: When the message was enqueued, in milliseconds since the Unix epoch.
     enqueued_at_ms: int = 0
+    #: ready, delayed or leased.
     state: str | None = None
     #: Wall time at which a delayed message becomes ready.
     due_ms: int | None = None
@@ -166,6 +184,11 @@ class Message(Model, kw_only=True):
 
 
 class LeasedMessage(Message, kw_only=True):
+    """A message with its lease, as `lease` returns it. Pass its `receipt` to `ack`, `nack`, `release`, `reject` or
+    `extend`.
+    """
+
+    #: Proof of this lease, with which the message is settled.
     receipt: str
     #: Fencing token. It increases with every lease, so a store that remembers the highest value can refuse stale
     #: workers.
@@ -237,6 +260,7 @@ class Job(Message, kw_only=True):
 
     @property
     def has_ended(self) -> bool:
+        """Whether the message has completed: it is acked or dead."""
         return self.state in ("acked", "dead")
 
 
@@ -308,6 +332,7 @@ class BatchState(Model, kw_only=True):
 
     @property
     def has_ended(self) -> bool:
+        """Whether the batch is done or has failed."""
         return self.ended_at_ms is not None
 
 
@@ -460,6 +485,8 @@ class Producer(Model, kw_only=True):
 
 
 class Producers(Model, kw_only=True):
+    """The result of `producers`."""
+
     #: Sorted by activity, busiest first.
     producers: list[Producer]
     #: Nodes that did not respond. Messages that were enqueued through them are not counted.
@@ -500,6 +527,8 @@ class AllManaged(Model, kw_only=True):
 
 
 class PublishedMessage(Model, kw_only=True):
+    """The result of publishing one message."""
+
     #: Number of queues into which the message was enqueued.
     queues: int
     #: Number of queues that dropped the message as a duplicate.
@@ -507,6 +536,8 @@ class PublishedMessage(Model, kw_only=True):
 
 
 class Published(Model, kw_only=True):
+    """The result of `publish`."""
+
     #: One entry per message, in the order of the request.
     messages: list[PublishedMessage]
     index: int
@@ -530,6 +561,8 @@ class OperationDone(Model, kw_only=True):
 
 
 class Transacted(Model, kw_only=True):
+    """The result of a transaction."""
+
     #: One entry per operation, in the order of the request.
     operations: list[OperationDone]
     index: int
@@ -557,6 +590,8 @@ class Reason(Model, kw_only=True):
 
 
 class Reasons(Model, kw_only=True):
+    """The result of `reasons`."""
+
     #: Sorted by count, most frequent first.
     reasons: list[Reason]
     #: Number of messages that were scanned.
@@ -629,6 +664,8 @@ class Redrive(Model, kw_only=True):
 
 
 class ClusterNode(Model, kw_only=True):
+    """A member of the cluster."""
+
     id: str
     api_url: str
     peer_address: str = ""
@@ -693,6 +730,8 @@ class VerificationStarted(Model, kw_only=True):
 
 
 class Cluster(Model, kw_only=True):
+    """The members and the leader of a cluster, as one node sees them."""
+
     cluster_id: str
     #: Id of the leader, or None if there is no leader.
     leader: str | None = None
@@ -728,6 +767,8 @@ class Action(Model, kw_only=True):
 
 
 class Activity(Model, kw_only=True):
+    """The result of `activity`."""
+
     #: Sorted by time, newest first.
     actions: list[Action]
     #: Nodes that did not respond. The actions that they recorded are missing.

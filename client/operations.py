@@ -135,9 +135,11 @@ class SettleOperations(ABC):
         results: Sequence[Any] | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
-        """Ack messages: their work is done. Takes `request_id` and `request_seconds` like `enqueue`.
+        """Ack messages: their work is done. Returns one result for each receipt.
 
-        results: the job results, one JSON value per receipt. Queues with `result_seconds` store them.
+        Args:
+            receipts: The receipts of the leases.
+            results: The job results, one JSON value per receipt. Queues with `result_seconds` store them.
         """
         return await self._settle(queue, "ack", receipts, {"results": results}, **request)
 
@@ -152,8 +154,10 @@ class SettleOperations(ABC):
     ) -> list[Settled]:
         """Return messages to the queue and count a failure.
 
-        They become ready after `delay_seconds`; None: after the queue's `backoff`. The reason is stored with each
-        message until its next failure.
+        Args:
+            receipts: The receipts of the leases.
+            delay_seconds: Time until the messages are ready again; None: the queue's `backoff`.
+            reason: Why the work failed. It is stored with each message until its next failure.
         """
         options = {"delay_seconds": delay_seconds, "reason": reason}
         return await self._settle(queue, "nack", receipts, options, **request)
@@ -169,7 +173,9 @@ class SettleOperations(ABC):
     ) -> list[Settled]:
         """Return messages to the queue without counting a failure. They become ready after `delay_seconds`.
 
-        pause_seconds: also pause the queue for this time, as `PauseQueue` does.
+        Args:
+            receipts: The receipts of the leases.
+            pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
         """
         pause = None if pause_seconds is None else pause_length_seconds(pause_seconds)
         options = {"delay_seconds": delay_seconds, "pause_seconds": pause}
@@ -178,7 +184,12 @@ class SettleOperations(ABC):
     async def reject(
         self, queue: str, receipts: Sequence[str], *, reason: str | None = None, **request: Unpack[RequestOptions]
     ) -> list[Settled]:
-        """Dead-letter messages at once, with the reason. Without a dead-letter queue they are discarded."""
+        """Dead-letter messages at once. Without a dead-letter queue they are discarded.
+
+        Args:
+            receipts: The receipts of the leases.
+            reason: Why the messages are rejected. It is stored with the dead letters.
+        """
         return await self._settle(queue, "reject", receipts, {"reason": reason}, **request)
 
     async def extend(
@@ -192,7 +203,9 @@ class SettleOperations(ABC):
     ) -> list[Settled]:
         """Extend leases, so that they expire `lease_seconds` from now.
 
-        progress: a progress report, any JSON value. The `job` method shows it.
+        Args:
+            receipts: The receipts of the leases.
+            progress: A progress report, any JSON value. The `job` method shows it.
         """
         options = {"lease_seconds": lease_seconds, "progress": progress}
         return await self._settle(queue, "extend", receipts, options, **request)
@@ -236,9 +249,11 @@ class Operations(SettleOperations):
         request_id: RequestId = FRESH,
         request_seconds: float | None = None,
     ) -> Enqueued:
-        """Enqueue all `messages` atomically, in this order.
+        """Enqueue all `messages` atomically, in this order. By default, nodes accept up to 1,000 per request.
 
-        request_seconds: how long the node caches the first response for retries; None: the node's default.
+        Example::
+
+            await client.enqueue("mails", [NewMessage(body="ada"), NewMessage(body="bob")])
         """
         check_list("messages", messages, "[NewMessage(body=...)]")
         if NextMessage in map(type, messages):
@@ -261,9 +276,23 @@ class Operations(SettleOperations):
         request_id: RequestId = FRESH,
         request_seconds: float | None = None,
     ) -> list[LeasedMessage]:
-        """Lease up to `max` messages. If none is ready, wait up to `wait_seconds` for the first.
+        """Lease messages. You must settle them, or extend their leases, yourself. `Queue.consume` does both for
+        you.
 
-        groups: lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
+        Args:
+            max: Maximum number of messages.
+            lease_seconds: Duration of the leases; None: the queue's `lease_seconds`.
+            wait_seconds: If no message is ready, wait up to this long for the first one.
+            groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
+
+        Raises:
+            NotFound: The queue does not exist.
+
+        Example::
+
+            for message in await client.lease("mails", max=10, wait_seconds=20):
+                print(message.body)
+                await client.ack("mails", [message.receipt])
         """
         check_seconds(wait_seconds=wait_seconds, lease_seconds=lease_seconds)
         body = {"max": max, **request_fields(request_id, request_seconds)}
@@ -299,13 +328,20 @@ class Operations(SettleOperations):
     ) -> Page:
         """Return a page of the queue's messages without leasing them. For the next page, pass `Page.cursor`.
 
-        text: only messages with this text in their body, attributes, group key, batch name or failure reason.
-        filter: only messages whose attributes match, as in a subscription.
-        reason: only messages that failed for this reason, as `reasons` returns it. Numbers and ids in the reason are
-        ignored.
+        With `text`, `filter` or `reason`, a page may be empty although more pages follow: continue until the cursor
+        is None.
 
-        With `text`, `filter` or `reason`, a page may be empty although more pages follow: continue until the cursor is
-        None.
+        Args:
+            state: "ready", "delayed" or "leased".
+            limit: Maximum number of messages on the page.
+            cursor: The `cursor` of the previous page; None: the first page.
+            text: Only messages with this text in their body, attributes, group key, batch name or failure reason.
+            filter: Only messages whose attributes match, as in a subscription.
+            reason: Only messages that failed for this reason, as `reasons` returns it. Numbers and ids in the
+                reason are ignored.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         if reason == "":  # An empty parameter would be left out of the query, so all messages would match.
             raise ValueError("reason must not be empty: give one that `reasons` returns")
@@ -316,19 +352,33 @@ class Operations(SettleOperations):
     async def reasons(self, queue: str, *, consistency: Consistency = "linearizable") -> Reasons:
         """Count the failure reasons of the first 10,000 messages of a queue, usually a dead-letter queue.
 
-        Raises NotFound.
+        Raises:
+            NotFound: The queue does not exist.
         """
         return await self._get(_queue(queue, "/reasons"), Reasons, consistency)
 
     async def message(self, queue: str, message_id: str, *, consistency: Consistency = "linearizable") -> Message:
-        """Return a message that is still in its queue. Raises NotFound otherwise; `job` may then report its outcome."""
+        """Return a message that is still in its queue.
+
+        Raises:
+            NotFound: The message is not in the queue. `job` may then report its outcome.
+        """
         return await self._get(_message(queue, message_id), Message, consistency)
 
     async def job(self, queue: str, message_id: str, *, wait_seconds: float = 0.0) -> Job:
-        """Return the current state of a message, or its final outcome. The original id still finds a message after it
-        was dead-lettered and redriven. Raises NotFound.
+        """Return the current state of a message, or its final outcome. The original id still finds a message after
+        it was dead-lettered and redriven.
 
-        wait_seconds: wait up to this long for the message to complete. The queue needs `result_seconds`.
+        Args:
+            wait_seconds: Wait up to this long for the message to complete. The queue needs `result_seconds`.
+
+        Raises:
+            NotFound: There is no such message, or its outcome is no longer stored.
+
+        Example::
+
+            job = await client.job("exports", message_id, wait_seconds=10)
+            print(job.state, job.result)
         """
         try:
             return await wait_for_completion(self._exchange, _message(queue, message_id), Job, wait_seconds)
@@ -340,16 +390,23 @@ class Operations(SettleOperations):
 
     async def story(self, message_id: str) -> MessageStory:
         """Return the history of a message: its sender, its attempts, when it was dead-lettered or redriven, and its
-        outcome. Any id that the message has had finds it. Raises NotFound, also if the leader is too old for this
-        request.
+        outcome. Any id that the message has had finds it.
+
+        Raises:
+            NotFound: The message is unknown, or the leader is too old for this request.
         """
         return await self._get(f"/v1/messages/{quote(message_id, safe='')}/story", MessageStory, "linearizable")
 
     async def jobs(self, queue: str, ids: Sequence[str], *, wait_seconds: float = 0.0) -> list[Job]:
         """Return the state or final outcome of many messages, in the order of the ids. The jobs have no bodies, and
-        have the state `unknown` where `job` would raise NotFound. Raises NotFound if there is no such queue.
+        have the state `unknown` where `job` would raise NotFound.
 
-        wait_seconds: wait up to this long for all messages to complete. The queue needs `result_seconds`.
+        Args:
+            ids: The ids of the messages.
+            wait_seconds: Wait up to this long for all messages to complete. The queue needs `result_seconds`.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         check_list("ids", ids, "[message.id]")
         return await wait_for_jobs(self._exchange, _queue(queue, "/jobs"), ids, wait_seconds)
@@ -357,9 +414,13 @@ class Operations(SettleOperations):
     async def cancel_message(self, queue: str, message_id: str) -> bool:
         """Cancel a message, so that it is not delivered again.
 
-        Return True if it was waiting and is now removed. Return False if it is leased: its worker is notified, but may
-        still ack it. Raises Refused if the message was already acked, and NotFound, except on a retry after a lost
-        response.
+        Return True if it was waiting and is now removed. Return False if it is leased: its worker is notified, but
+        may still ack it.
+
+        Raises:
+            Refused: The message was already acked.
+            NotFound: The message does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
         """
         path = f"{_message(queue, message_id)}/cancel"
         try:
@@ -372,39 +433,48 @@ class Operations(SettleOperations):
     async def delete_message(self, queue: str, message_id: str) -> None:
         """Delete a ready or delayed message.
 
-        Raises Refused if the message is leased. Raises NotFound, except on a retry after a lost response: the first
-        attempt may have deleted the message.
+        Raises:
+            Refused: The message is leased.
+            NotFound: The message does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
         """
         await self._delete(_message(queue, message_id))
 
     async def delete_messages(self, queue: str, ids: Sequence[str], **request: Unpack[RequestOptions]) -> list[Managed]:
-        """Delete the messages with these ids that are ready or delayed. Takes `request_id` and `request_seconds` like
-        `enqueue`."""
+        """Delete the ready or delayed messages with these `ids`. Returns one result for each id."""
         return await self._manage(queue, "delete", ids, **request)
 
     async def make_ready(self, queue: str, ids: Sequence[str], **request: Unpack[RequestOptions]) -> list[Managed]:
-        """Make delayed messages ready now."""
+        """Make the delayed messages with these `ids` ready now. Returns one result for each id."""
         return await self._manage(queue, "ready", ids, **request)
 
     async def redrive_messages(
         self, queue: str, ids: Sequence[str], *, to: str | None = None, **request: Unpack[RequestOptions]
     ) -> list[Managed]:
-        """Move these messages back to their source queues, or to the queue `to`."""
+        """Move the messages with these `ids` back to their source queues, or to the queue `to`. Returns one result
+        for each id.
+        """
         return await self._manage(queue, "redrive", ids, to, **request)
 
     async def stats(self, queue: str | None = None, *, consistency: Consistency = "linearizable") -> Stats:
         """Return the statistics of one queue, or of all queues together: `ready`, `leased`, `delayed`, `bytes`,
-        `oldest_ready_seconds`, `totals` and `rates`. Raises NotFound.
+        `oldest_ready_seconds`, `totals` and `rates`.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         return await self._get("/v1/stats" if queue is None else _queue(queue, "/stats"), Stats, consistency)
 
     async def history(self, queue: str | None = None, *, range_seconds: float | None = None) -> dict[str, Any]:
         """Return time series for the last hour of one queue, or of all queues together, as one node recorded them.
         `ready`, `leased`, `delayed`, `enqueued`, `acked`, `failed` and `dead_lettered` have one value per minute.
-        Raises NotFound.
 
-        range_seconds: a different time range, up to a day. The response then also has `step_seconds`, the interval
-        between values, and `marks`: leader changes, node restarts and pauses of the queue.
+        Args:
+            range_seconds: A different time range, up to a day. The response then also has `step_seconds`, the
+                interval between values, and `marks`: leader changes, node restarts and pauses of the queue.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         path = "/v1/history" if queue is None else _queue(queue, "/history")
         return await self._get(path, dict[str, Any], range=range_seconds)
@@ -412,7 +482,8 @@ class Operations(SettleOperations):
     async def consumers(self, queue: str) -> list[QueueConsumer]:
         """Return the workers that hold messages of the queue, or sent it a lease request in the last ten minutes.
 
-        Raises NotFound.
+        Raises:
+            NotFound: The queue does not exist.
         """
         return (await self._get(_queue(queue, "/consumers"), QueueConsumers)).consumers
 
@@ -423,9 +494,12 @@ class Operations(SettleOperations):
         return await self._get("/v1/producers", Producers, queue=queue)
 
     async def groups(self, queue: str, *, consistency: Consistency = "linearizable") -> list[GroupState]:
-        """Return the group keys of a queue with `fair` or `max_leased_per_group`, each with its counts and the worker
-        that holds its first message. Groups from which no message can be leased come first. Raises NotFound, and
-        Refused for a queue without those settings.
+        """Return the group keys of a queue with `fair` or `max_leased_per_group`, each with its counts and the
+        worker that holds its first message. Groups from which no message can be leased come first.
+
+        Raises:
+            NotFound: The queue does not exist.
+            Refused: The queue has neither of the two settings.
         """
         return await self._list(_queue(queue, "/groups"), "groups", GroupState, consistency)
 
@@ -435,7 +509,16 @@ class Operations(SettleOperations):
         """Take leased messages away from a worker that hangs, selected by id, by group key or by worker.
 
         They become ready again without counting a failure. The worker may still be running, so the work may be done
-        twice. Raises NotFound.
+        twice.
+
+        Args:
+            ids: End the leases of these messages.
+            group: End the leases of the messages with this group key.
+            worker: End the leases of the worker with this name.
+
+        Raises:
+            TypeError: The call does not have exactly one of `ids`, `group` and `worker`.
+            NotFound: The queue does not exist.
         """
         if [ids, group, worker].count(None) != 2:
             raise TypeError("give exactly one of ids, group and worker")
@@ -446,9 +529,16 @@ class Operations(SettleOperations):
         return await self._post(_queue(queue, "/leases/end"), body, LeasesEnded)
 
     async def causes(self, queue: str | None = None) -> list[Cause]:
-        """Return the reasons why work is stuck or deserves attention, worst first, for one queue or for all queues and
-        nodes. Any node can respond, even without a quorum. Raises NotFound, also if the node is too old for this
-        request.
+        """Return the reasons why work is stuck or deserves attention, worst first, for one queue or for all queues
+        and nodes. Any node can respond, even without a quorum.
+
+        Raises:
+            NotFound: The queue does not exist, or the node is too old for this request.
+
+        Example::
+
+            for cause in await client.causes():
+                print(cause.text, cause.help)
         """
         return (await self._get("/v1/causes" if queue is None else _queue(queue, "/causes"), Causes)).causes
 
@@ -457,21 +547,38 @@ class Operations(SettleOperations):
         return (await self._get("/v1/quarantines", Quarantines)).quarantines
 
     async def lift_quarantine(self, name: str, *, kind: str = "queue") -> Quarantine:
-        """Let a quarantined queue, or a topic, batch, schedule or task (`kind`), run again. Needs a cluster token.
+        """Lift a quarantine, so that the quarantined object runs again. This needs a cluster token.
 
-        Messages in the `holding_queue` of the result stay there until they are moved. Raises NotFound.
+        Messages in the `holding_queue` of the result stay there until they are moved.
+
+        Args:
+            name: The name of the quarantined object.
+            kind: "queue", "topic", "batch", "schedule" or "task".
+
+        Raises:
+            NotFound: There is no such quarantine.
         """
         path = f"/v1/quarantines/{quote(kind, safe='')}/{quote(name, safe='')}"
         return await self._exchange(ApiRequest("DELETE", path, idempotent=True), Quarantine)
 
     async def muted_causes(self, queue: str) -> list[str]:
-        """Return the types of causes that are muted for the queue. Raises NotFound."""
+        """Return the types of causes that are muted for the queue.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return (await self._get(_queue(queue, "/causes"), Causes)).muted
 
     async def mute_causes(self, queue: str, types: Sequence[str]) -> list[str]:
         """Set the types of causes that are muted for the queue, because those conditions are intended.
 
-        Muted causes are not listed. Returns the muted types. Raises NotFound.
+        Muted causes are not listed. Returns the muted types.
+
+        Args:
+            types: Values of `Cause.type`, such as `["paused"]`.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         check_list("types", types, '["paused"]')
         return (await self._put(_queue(queue, "/muted"), {"types": types}, Muted)).muted
@@ -481,29 +588,48 @@ class Operations(SettleOperations):
         return await self._list("/v1/queues", "queues", QueueState, consistency, prefix=prefix)
 
     async def queue_settings(self, queue: str, *, consistency: Consistency = "linearizable") -> QueueState:
-        """Return the settings of a queue. Raises NotFound."""
+        """Return the settings of a queue.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return await self._get(_queue(queue), QueueState, consistency)
 
     async def define_queue(
         self, queue: str, settings: QueueSettings | Mapping[str, Any] | None = None, *, if_missing: bool = False
     ) -> QueueState:
-        """Create a queue, or replace all of its settings. Omitted settings get their defaults. Existing messages are
-        not affected, and a queue paused with `pause` stays paused unless a mapping sets `paused`. Returns all settings.
+        """Create a queue, or replace all of its settings. Omitted settings get their defaults. Existing messages
+        are not affected, and a queue paused with `pause` stays paused unless a mapping sets `paused`. Returns all
+        settings.
 
-        settings: a QueueSettings, or a mapping with the API's field names.
-        if_missing: leave an existing queue unchanged, and return its settings.
+        Args:
+            settings: A QueueSettings, or a mapping with the API's field names.
+            if_missing: Leave an existing queue unchanged, and return its settings.
         """
         path = _queue(queue, "?if_missing=true" if if_missing else "")
         return await self._put(path, settings or {}, QueueState)
 
     async def change_queue(self, queue: str, settings: Mapping[str, Any]) -> QueueState:
-        """Change only these settings of a queue; None restores a default. Returns all settings. Raises NotFound."""
+        """Change some settings of a queue, and return all settings.
+
+        Args:
+            settings: Fields of `QueueSettings` with their new values. None restores a default.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return await self._exchange(ApiRequest("PATCH", _queue(queue), idempotent=True), QueueState, dict(settings))
 
     async def initialize_notes(self, queue: str, notes: Mapping[str, str]) -> dict[str, str]:
         """Restore a queue's metadata ("notes") from a backup: SQS attributes, tags and muted causes.
 
-        A queue that already has metadata is left unchanged. Returns the queue's metadata. Raises NotFound.
+        A queue that already has metadata is left unchanged. Returns the queue's metadata.
+
+        Args:
+            notes: The metadata from the backup.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         found = await self._put(_queue(queue, "/notes"), {"notes": dict(notes)}, dict[str, Any])
         return dict(found["notes"])
@@ -511,19 +637,29 @@ class Operations(SettleOperations):
     async def delete_queue(self, queue: str) -> None:
         """Delete a queue with its messages.
 
-        Raises NotFound, except on a retry after a lost response: the first attempt may have deleted the queue.
+        Raises:
+            NotFound: The queue does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
         """
         await self._delete(_queue(queue))
 
     async def purge_queue(self, queue: str, **request: Unpack[RequestOptions]) -> int:
-        """Delete all messages of a queue, including leased and delayed ones, and return their number. Takes
-        `request_id` and `request_seconds` like `enqueue`. Raises NotFound."""
+        """Delete all messages of a queue, including leased and delayed ones, and return their number.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return (await self._post(_queue(queue, "/purge"), request_fields(**request), Purged)).messages
 
     async def pause(self, queue: str, *, seconds: float | None = None) -> QueueState:
-        """Pause a queue: no messages can be leased until `resume`. Returns the queue's settings. Raises NotFound.
+        """Pause a queue: no messages can be leased until `resume`. Returns the queue's settings.
 
-        seconds: resume the queue after this time. The new pause replaces the current one, even if that is longer.
+        Args:
+            seconds: Resume the queue after this time. The new pause replaces the current one, even if that is
+                longer.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         check_seconds(seconds=seconds)
         fields = {} if seconds in (None, math.inf) else {"seconds": seconds}
@@ -532,7 +668,10 @@ class Operations(SettleOperations):
     async def resume(self, queue: str) -> QueueState:
         """Resume a paused queue, so that messages can be leased again.
 
-        Returns the queue's settings. Raises NotFound.
+        Returns the queue's settings.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         return await self._exchange(ApiRequest("POST", _queue(queue, "/resume"), idempotent=True), QueueState, {})
 
@@ -547,12 +686,15 @@ class Operations(SettleOperations):
         limit: int | None = None,
         **request: Unpack[RequestOptions],
     ) -> Redrive:
-        """Start moving dead letters back to their source queues, or all messages to the queue `to`. The cluster
-        continues in the background: see `redrive_state`. Takes `request_id` and `request_seconds` like `enqueue`.
+        """Start moving dead letters back to their source queues. The cluster continues in the background: see
+        `redrive_state`.
 
-        filter: move only messages whose attributes match, as in a subscription.
-        max_redrives: skip messages that were already redriven this many times.
-        limit: maximum number of messages to move.
+        Args:
+            to: Move all messages to this queue instead.
+            filter: Move only messages whose attributes match, as in a subscription.
+            messages_per_second: Maximum rate of the redrive.
+            max_redrives: Skip messages that were already redriven this many times.
+            limit: Maximum number of messages to move.
         """
         body = {
             "to": to,
@@ -564,28 +706,46 @@ class Operations(SettleOperations):
         return await self._post(_queue(queue, "/redrive"), body | request_fields(**request), Redrive)
 
     async def move_messages(self, queue: str, *, to: str, **request: Unpack[RequestOptions]) -> MoveStep:
-        """Move the next messages of a quarantined queue, or of one without leased messages, to the queue `to`. Call it
-        until `done` is true: no message is moved twice. Takes `request_id` and `request_seconds` like `enqueue`.
+        """Move the next messages of a quarantined queue, or of one without leased messages, to the queue `to`. Call
+        it until `done` is true: no message is moved twice.
         """
         return await self._post(_queue(queue, "/move"), {"to": to} | request_fields(**request), MoveStep)
 
     async def redrive_state(self, queue: str) -> Redrive:
-        """Return the state of the queue's last redrive. Raises NotFound if there was none."""
+        """Return the state of the queue's last redrive.
+
+        Raises:
+            NotFound: There was no redrive.
+        """
         return await self._get(_queue(queue, "/redrive"), Redrive)
 
     async def cancel_redrive(self, queue: str) -> Redrive:
         """Cancel the queue's running redrive.
 
-        Messages that were already moved are not moved back. Raises NotFound if there was no redrive.
+        Messages that were already moved are not moved back.
+
+        Raises:
+            NotFound: There was no redrive.
         """
         return await self._exchange(ApiRequest("DELETE", _queue(queue, "/redrive"), idempotent=True), Redrive)
 
     async def transact(
         self, operations: Sequence[Operation], *, request_id: RequestId = FRESH, request_seconds: float | None = None
     ) -> Transacted:
-        """Apply the operations atomically, in this order: `[Ack("orders", [receipt]), Enqueue("invoices",
-        [NewMessage(body=1)])]`. Nack, Release and Reject are supported too. Raises Refused, whose
-        `fields["operations"]` lists the operations that are not possible.
+        """Apply several operations atomically: either all of them take effect, or none.
+
+        Args:
+            operations: `Enqueue`, `Ack`, `Nack`, `Release` and `Reject` objects. They are applied in this order.
+
+        Raises:
+            Refused: An operation is not possible. `fields["operations"]` of the exception lists these operations.
+
+        Example::
+
+            await client.transact([
+                Ack("orders", [message.receipt]),
+                Enqueue("invoices", [NewMessage(body=message.body)]),
+            ])
         """
         check_list("operations", operations, '[Enqueue("jobs", [NewMessage(body=1)])]')
         encoded = [to_api_operation(operation) for operation in operations]
@@ -612,9 +772,14 @@ class Operations(SettleOperations):
         request_id: RequestId = FRESH,
         request_seconds: float | None = None,
     ) -> Published:
-        """Atomically enqueue each message into every subscribed queue whose filter matches it.
+        """Atomically enqueue each of the `messages` into every subscribed queue whose filter matches it.
 
-        Raises NotFound if there is no such topic.
+        Raises:
+            NotFound: The topic does not exist.
+
+        Example::
+
+            await client.publish("news", [NewMessage(body="hello", attributes={"language": "en"})])
         """
         check_list("messages", messages, "[NewMessage(body=...)]")
         with producer_span(topic, len(messages)):
@@ -635,41 +800,76 @@ class Operations(SettleOperations):
     async def define_topic(self, topic: str, *, partitions: int | None = None) -> TopicState:
         """Create a topic, unless it exists.
 
-        partitions: number of partitions of each queue that a subscription creates from now on; None: unchanged.
+        Args:
+            partitions: Number of partitions of each queue that a subscription creates from now on; None: unchanged.
         """
         return await self._put(_topic(topic), {"partitions": partitions} if partitions else {}, TopicState)
 
     async def delete_topic(self, topic: str) -> None:
-        """Delete a topic with its subscriptions. Raises NotFound like `delete_queue`."""
+        """Delete a topic with its subscriptions.
+
+        Raises:
+            NotFound: The topic does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
+        """
         await self._delete(_topic(topic))
 
     async def subscriptions(self, topic: str, *, consistency: Consistency = "linearizable") -> list[SubscriptionState]:
-        """Return the subscriptions of a topic, sorted by queue. Raises NotFound."""
+        """Return the subscriptions of a topic, sorted by queue.
+
+        Raises:
+            NotFound: The topic does not exist.
+        """
         found = await self._get(_topic(topic, "/subscriptions"), dict[str, Any], consistency)
         return cast("list[SubscriptionState]", found["subscriptions"])
 
     async def subscribe(self, topic: str, queue: str, filter: Filter | None = None) -> None:  # noqa: A002
-        """Subscribe a queue to a topic, or change its filter. The queue is created if it is missing. Raises NotFound if
-        there is no such topic.
+        """Subscribe a queue to a topic, or change its filter. The queue is created if it is missing.
 
-        filter: such as `{"color": ["red", {"prefix": "dark-"}], "n": [{"numeric": [">=", 1]}]}`; None: all messages.
+        Args:
+            filter: The values that each attribute may have; None: all messages.
+
+        Raises:
+            NotFound: The topic does not exist.
+
+        Example::
+
+            await client.subscribe("news", "alerts", {"language": ["de", {"prefix": "en"}]})
         """
         await self._put(_subscription(topic, queue), {"filter": dict(filter or {})}, Any)
 
     async def unsubscribe(self, topic: str, queue: str) -> None:
-        """Remove a queue's subscription to a topic. Raises NotFound like `delete_queue`."""
+        """Remove a queue's subscription to a topic.
+
+        Raises:
+            NotFound: The subscription does not exist. A retry after a lost response does not raise this, since the
+                first attempt may have succeeded.
+        """
         await self._delete(_subscription(topic, queue))
 
     async def define_schedule(self, schedule: str, given: Schedule | Mapping[str, Any]) -> ScheduleState:
-        """Create or replace a schedule: `Schedule(cron="30 2 * * *", time_zone="Europe/Berlin", queue="reports",
-        message=NewMessage(body=1))`, or a mapping with the API's field names. A schedule paused with `pause_schedule`
-        stays paused, unless a mapping has `"paused": False`. Returns the schedule's state. Raises NotFound if there is
-        no such topic.
+        """Create or replace a schedule, and return its state. A schedule paused with `pause_schedule` stays paused,
+        unless a mapping has `"paused": False`.
+
+        Args:
+            given: A `Schedule`, or a mapping with the API's field names.
+
+        Raises:
+            NotFound: The schedule names a topic that does not exist.
+
+        Example::
+
+            nightly = Schedule(cron="30 2 * * *", queue="reports", message=NewMessage(body=1))
+            await client.define_schedule("nightly", nightly)
         """
         return await self._put(_schedule(schedule), given, ScheduleState)
 
     async def schedule(self, schedule: str, *, consistency: Consistency = "linearizable") -> ScheduleState:
-        """Return the state of a schedule. Raises NotFound."""
+        """Return the state of a schedule.
+
+        Raises:
+            NotFound: The schedule does not exist.
+        """
         return await self._get(_schedule(schedule), ScheduleState, consistency)
 
     async def schedules(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[ScheduleState]:
@@ -679,14 +879,21 @@ class Operations(SettleOperations):
     async def pause_schedule(self, schedule: str) -> ScheduleState:
         """Pause a schedule until `resume_schedule`, even if a program defines it again.
 
-        Returns its state. Raises NotFound.
+        Returns its state.
+
+        Raises:
+            NotFound: The schedule does not exist.
         """
         return await self._exchange(
             ApiRequest("POST", _schedule(schedule, "/pause"), idempotent=True), ScheduleState, {}
         )
 
     async def resume_schedule(self, schedule: str) -> ScheduleState:
-        """Resume a paused schedule from now on. Returns its state. Raises NotFound."""
+        """Resume a paused schedule from now on. Returns its state.
+
+        Raises:
+            NotFound: The schedule does not exist.
+        """
         return await self._exchange(
             ApiRequest("POST", _schedule(schedule, "/resume"), idempotent=True), ScheduleState, {}
         )
@@ -694,22 +901,27 @@ class Operations(SettleOperations):
     async def run_schedule(self, schedule: str, **request: Unpack[RequestOptions]) -> ScheduleRun:
         """Enqueue or publish a schedule's message now.
 
-        This does not affect its regular ticks, and also works while it is paused. Takes `request_id` and
-        `request_seconds` like `enqueue`. Raises NotFound.
+        This does not affect its regular ticks, and also works while it is paused.
+
+        Raises:
+            NotFound: The schedule does not exist.
         """
         return await self._post(_schedule(schedule, "/run"), request_fields(**request), ScheduleRun)
 
     async def delete_schedule(self, schedule: str) -> None:
         """Delete a schedule. Messages that it has already enqueued are not affected.
 
-        Raises NotFound like `delete_queue`.
+        Raises:
+            NotFound: The schedule does not exist. A retry after a lost response does not raise this, since the
+                first attempt may have succeeded.
         """
         await self._delete(_schedule(schedule))
 
     async def cluster(self, *, of_leader: bool = False) -> Cluster:
         """Return the members and the leader of the cluster, as one node sees them.
 
-        of_leader: query the leader if there is one. Only the leader knows the log index of each node.
+        Args:
+            of_leader: Query the leader if there is one. Only the leader knows the log index of each node.
         """
         if of_leader and self._caller.discovery.leader is None:
             await self._caller.discovery.refresh()
@@ -728,10 +940,12 @@ class Operations(SettleOperations):
     ) -> Activity:
         """Return the audit log of all nodes: who recently deleted, purged, paused or changed what.
 
-        queue: only actions on this queue.
-        since, until: only actions in this time range.
-        nodes: also list leader changes and node restarts.
-        causes: also list why work was stuck in this time range. `did` is then the type of the cause.
+        Args:
+            queue: Only actions on this queue.
+            limit: Maximum number of actions.
+            since, until: Only actions in this time range.
+            nodes: Also list leader changes and node restarts.
+            causes: Also list why work was stuck in this time range. `did` is then the type of the cause.
         """
         since_ms, until_ms = (None if bound is None else round(bound.timestamp() * 1000) for bound in (since, until))
         query = {
@@ -754,7 +968,11 @@ class Operations(SettleOperations):
         With `standby`, the node stores the whole log, and does not vote unless you promote it. A node that replaces a
         standby is always a standby.
 
-        Raises OutcomeUnknown if the response was lost: check `cluster` before you retry.
+        Args:
+            peer_address: The host and port at which the other nodes reach the new node.
+
+        Raises:
+            OutcomeUnknown: The response was lost. Check `cluster` before you retry.
         """
         body: dict[str, Any] = {"id": node, "peer_address": peer_address, "replaces": replaces}
         if standby:  # older nodes refuse the field
@@ -762,17 +980,25 @@ class Operations(SettleOperations):
         return (await self._post("/v1/cluster/nodes", body, Changed)).index
 
     async def promote_nodes(self, *nodes: str) -> int:
-        """Turn standbys into voters, and return the log index of the change. Nodes that already vote are skipped.
+        """Turn standbys into voters, and return the log index of the change.
 
-        Raises Refused if a standby has not caught up, or if the cluster has no leader.
+        Args:
+            *nodes: The names of the standbys. Nodes that already vote are skipped.
+
+        Raises:
+            Refused: A standby has not caught up, or the cluster has no leader.
         """
         api_request = ApiRequest("POST", "/v1/cluster/promote", idempotent=True)
         return (await self._exchange(api_request, Changed, {"nodes": nodes})).index
 
     async def demote_nodes(self, *nodes: str) -> int:
-        """Turn voters into standbys, and return the log index of the change. Nodes that are standbys are skipped.
+        """Turn voters into standbys, and return the log index of the change. A leader transfers leadership first.
 
-        A leader transfers leadership first. Raises Refused if too few of the remaining voters respond.
+        Args:
+            *nodes: The names of the voters. Nodes that are already standbys are skipped.
+
+        Raises:
+            Refused: Too few of the remaining voters respond.
         """
         api_request = ApiRequest("POST", "/v1/cluster/demote", idempotent=True)
         return (await self._exchange(api_request, Changed, {"nodes": nodes})).index
@@ -780,8 +1006,11 @@ class Operations(SettleOperations):
     async def remove_node(self, node: str) -> int | None:
         """Remove a node, and return the log index of the change.
 
-        A leader transfers leadership first. Raises NotFound. Returns None if a response was lost and the first attempt
-        may have removed the node.
+        A leader transfers leadership first. Returns None if a response was lost and the first attempt may have
+        removed the node.
+
+        Raises:
+            NotFound: The node is not a member.
         """
         response = await self._delete(f"/v1/cluster/nodes/{quote(node, safe='')}")
         return None if response is None else _decode(response, Changed).index
@@ -810,13 +1039,22 @@ class Operations(SettleOperations):
     async def create_token(
         self, name: str, grants: Sequence[Grant], *, namespace: str = "default", expires_seconds: float | None = None
     ) -> MadeToken:
-        """Create a token that allows what any of the grants allows. Only this response contains the token's secret, so
-        save it.
+        """Create a token that allows what any of the grants allows. Only this response contains the token's secret,
+        so save it.
 
-        Raises OutcomeUnknown if the response was lost: revoke the token if `tokens` lists it, and create another one.
+        Args:
+            name: A name for the token, which the audit log shows.
+            grants: The permissions of the token.
+            namespace: Namespace of the grants; `*`: all namespaces.
+            expires_seconds: Lifetime of the token; None: until it is revoked.
 
-        namespace: namespace of the grants; `*`: all namespaces.
-        expires_seconds: lifetime of the token; None: until it is revoked.
+        Raises:
+            OutcomeUnknown: The response was lost. Revoke the token if `tokens` lists it, and create another one.
+
+        Example::
+
+            created = await client.create_token("shop", [Grant(scope="produce", names="orders.*")])
+            print(created.token)
         """
         check_list("grants", grants, '[Grant(scope="produce", names="orders.*")]')
         body = {"name": name, "grants": grants, "namespace": namespace, "expires_seconds": expires_seconds}
@@ -827,25 +1065,43 @@ class Operations(SettleOperations):
         return await self._list("/v1/tokens", "tokens", Token, "linearizable")
 
     async def token(self, token_id: str) -> Token:
-        """Return one token's metadata, without its secret. Raises NotFound."""
+        """Return the metadata of the token with this `token_id`, without its secret.
+
+        Raises:
+            NotFound: The token does not exist.
+        """
         return await self._get(f"/v1/tokens/{quote(token_id, safe='')}", Token)
 
     async def revoke_token(self, token_id: str) -> None:
-        """Revoke a token. Nodes refuse it from then on, and close its streams. Raises NotFound like `delete_queue`."""
+        """Revoke the token with this `token_id`. Nodes refuse it from then on, and close its streams.
+
+        Raises:
+            NotFound: The token does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
+        """
         await self._delete(f"/v1/tokens/{quote(token_id, safe='')}")
 
     async def backup(self, target: Path | BinaryIO, *, silent_seconds: float = 600.0) -> BackedUp:
-        """Save a backup of everything that one node has applied, from the first of the client's `urls` that can make
-        one. Raises Refused, Unavailable, and OSError for `target`.
+        """Save a backup of everything that one node has applied, from the first of the client's `urls` that can
+        make one.
 
-        target: a path either gets the complete backup or stays unchanged. After an error, a file object may contain a
-        partial backup.
-        silent_seconds: how long the node may take to send the first byte.
+        Args:
+            target: A path either gets the complete backup or stays unchanged. After an error, a file object may
+                contain a partial backup.
+            silent_seconds: How long the node may take to send the first byte.
+
+        Raises:
+            OSError: The target cannot be written.
         """
         return await save_backup(target, partial(self._caller.download, "/v1/cluster/snapshot", silent_seconds))
 
     async def read(self, path: str, kind: type[T]) -> T:
-        """Send any GET request of the API, and decode the response as `kind`: `read("/v1/topics?prefix=a", dict)`."""
+        """Send a GET request for any `path` of the API, and decode the response as the type `kind`.
+
+        Example::
+
+            await client.read("/v1/topics?prefix=a", dict)
+        """
         return await self._get(path, kind)
 
     async def _send(self, queue: str, verb: str, fields: dict[str, Any], request: RequestOptions) -> Results:

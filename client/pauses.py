@@ -27,8 +27,14 @@ _log = Log("raftq.worker")
 class PauseQueue(Exception):
     """Raise this in a handler to release its message and pause its queue for all workers. No failure is counted.
 
-    seconds: how long, at most an hour. A `Retry-After` header can be passed as it is, with seconds or with a date. 0
-    pauses for a second, and None or an unreadable value for a minute.
+    Args:
+        seconds: How long, at most an hour. A `Retry-After` header can be passed as it is, with seconds or with a
+            date. 0 pauses for a second, and None or an unreadable value for a minute.
+
+    Example::
+
+        if response.status_code == 429:
+            raise PauseQueue(response.headers.get("Retry-After"))
     """
 
     #: The length of the pause, after conversion. The default applies to a subclass that does not call `__init__`.

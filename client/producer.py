@@ -34,8 +34,10 @@ _AGE_SECONDS_MAX = 1.0
 class Batching(msgspec.Struct, frozen=True, kw_only=True):
     """How `Queue.enqueue` combines calls into requests.
 
-    messages_max, bytes_max: limits of one request. The node's own limits also apply (`limits.batch_messages`, 1,000).
-    linger_seconds: how long a message waits for further messages if no request is in flight.
+    Args:
+        messages_max, bytes_max: Limits of one request. The node's own limits also apply (`limits.batch_messages`,
+            1,000).
+        linger_seconds: How long a message waits for further messages if no request is in flight.
     """
 
     messages_max: int = 1000

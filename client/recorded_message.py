@@ -44,12 +44,16 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
     when: When | None = None
 
     def run(self, handler: Callable[..., T], *, progress: Any = None, results: Sequence[Any] | None = None) -> T:
-        """Call a handler with the message, in this thread and without middlewares, and return its result. For an async
-        handler, await the result. Raises the handler's errors, and Rejected if the body does not match the handler's
-        parameter type.
+        """Call a handler with the message, in this thread and without middlewares, and return its result. For an
+        async handler, await the result. The handler's errors propagate.
 
-        progress: the progress that an earlier attempt reported.
-        results: the results of the parts of the batch that the message follows.
+        Args:
+            handler: The function to call.
+            progress: The progress that an earlier attempt reported.
+            results: The results of the parts of the batch that the message follows.
+
+        Raises:
+            Rejected: The body does not match the type of the handler's parameter.
         """
         ended: dict[str, Attribute] = {} if results is None else {"batch": "recorded", "batch_acked": len(results)}
         delivery = self.delivery(RecordedLease(results), attributes=self.attributes | ended, progress=progress)

@@ -50,9 +50,14 @@ class _TooManyMessages(ValueError):
 
 
 class Recorder:
-    """Records new messages instead of sending them: `with Recorder() as recorder:`.
+    """Records new messages instead of sending them. The `raftq_recorder` fixture keeps one active during a test.
 
-    The `raftq_recorder` fixture keeps one active during a test.
+    Example::
+
+        with Recorder() as recorder:
+            send.enqueue("ada")
+            assert [message.body for message in recorder.enqueued("mails")] == ["ada"]
+            recorder.work(worker)
     """
 
     running: Recorder | None = None
@@ -87,18 +92,23 @@ class Recorder:
         self.messages += self._convert_messages(msgspec.msgpack.decode(encode([message])), queue=queue)
 
     def work(self, worker: Worker, *, follow_failures: bool = False, seconds: float | None = None) -> Awaitable[None]:
-        """Call the worker's handlers in this thread with all recorded messages, including those that handlers enqueue
-        and the follow-up messages of jobs and batches. In an async test, await the call. Messages without a handler are
-        left alone. Middlewares, hooks, timeouts and processes are not used.
+        """Call the worker's handlers in this thread with all recorded messages, including those that handlers
+        enqueue and the follow-up messages of jobs and batches. In an async test, await the call. Messages without a
+        handler are left alone. Middlewares, hooks, timeouts and processes are not used.
 
-        Raises the first error of a handler. The next call retries that message, unless the error was Rejected. Raises
-        RuntimeError for a job that never finishes.
+        The first error of a handler propagates. The next call retries that message, unless the error was
+        `Rejected`.
 
-        follow_failures: instead of raising the errors of handlers, retry their messages, move them to the dead-letter
-        queue, and send error callbacks, as a real worker and cluster do. Circuit breakers release failed messages, but
-        do not slow their handlers down.
-        seconds: how much simulated time passes. Messages that are due later wait for the next call. None: as much as
-        all delays need. The call never really sleeps.
+        Args:
+            worker: The worker whose handlers run.
+            follow_failures: Instead of raising the errors of handlers, retry their messages, move them to the
+                dead-letter queue, and send error callbacks, as a real worker and cluster do. Circuit breakers
+                release failed messages, but do not slow their handlers down.
+            seconds: How much simulated time passes. Messages that are due later wait for the next call. None: as
+                much as all delays need. The call never really sleeps.
+
+        Raises:
+            RuntimeError: A job never finishes.
         """
         check_seconds(seconds=seconds)
         simulated = SimulatedWorker(worker, self._jobs, self.messages, self._breakers, follow_failures=follow_failures)

@@ -36,6 +36,8 @@ class RunProgress(Model, kw_only=True):
 
 
 class ReplayProgress(RunProgress, kw_only=True):
+    """The progress of `replay_archived`."""
+
     #: The range of the replay, which its first step fixes.
     since_ms: int
     until_ms: int
@@ -44,6 +46,8 @@ class ReplayProgress(RunProgress, kw_only=True):
 
 
 class UndoProgress(RunProgress, kw_only=True):
+    """The progress of `undelete_queue`."""
+
     purge: ArchivedPurge
     #: True if the undo gives the queue its old settings.
     defines_queue: bool
@@ -74,16 +78,26 @@ class ReplayOperations(ArchiveOperations):
     ) -> ReplayProgress:
         """Enqueue archived messages again, as new messages. It needs the scopes `admin`, `read` and `produce`.
 
-        A call with the same selection continues an interrupted replay, and does nothing after a finished one. Raises
-        OutcomeUnknown for an error after some messages were enqueued.
+        A call with the same selection continues an interrupted replay, and does nothing after a finished one.
 
-        since, until: when the messages left the queue. Give a time before now as a timedelta: a datetime that is
-        computed anew for each call is another selection.
-        outcomes: the default is only "acked".
-        again: replay the messages of a finished replay once more.
-        partial: go on although the archive has a gap.
-        dry_run: only count the messages, as `left`. Pass the result as `counted` to replay exactly these.
-        on_progress: is called after each step, and must not block.
+        Args:
+            since, until: When the messages left the queue. Give a time before now as a timedelta: a datetime that
+                is computed anew for each call is another selection.
+            outcomes: Only messages that left the queue in one of these ways. The default is only "acked".
+            worker, text, message_id: Select messages as in `archived`.
+            messages_per_second: Maximum rate of the replay.
+            again: Replay the messages of a finished replay once more.
+            partial: Continue even if the archive has a gap.
+            dry_run: Only count the messages, as `left`. Pass the result as `counted` to replay exactly these.
+            counted: The result of a dry run.
+            on_progress: A callback that is called after each step. It must not block.
+
+        Raises:
+            OutcomeUnknown: An error occurred after some messages were enqueued. Repeat the call to continue.
+
+        Example::
+
+            await client.replay_archived("mails", since=timedelta(hours=1))
         """
         path = archive_path(queue, "/replay")
         body = _end_of_range("since", since) | _end_of_range("until", until)
@@ -119,10 +133,12 @@ class ReplayOperations(ArchiveOperations):
     ) -> UndoProgress:
         """Undo the last purge or deletion of a queue. It needs `admin`, `read`, and the rights of each enqueue.
 
-        It can be repeated like `replay_archived`, which also explains the other arguments.
+        If the call is interrupted, repeat it to continue.
 
-        at, purge_id: choose another purge, by its minute or second, or by its id from `archived_purges`.
-        with_parts: also enqueue parts of batches, and steps whose failure message was sent, as plain messages.
+        Args:
+            at, purge_id: Choose another purge, by its minute or second, or by its id from `archived_purges`.
+            with_parts: Also enqueue parts of batches, and steps whose failure message was sent, as plain messages.
+            messages_per_second, again, partial, dry_run, on_progress: As for `replay_archived`.
         """
         path = archive_path(queue, "/undo")
         body = {"at_ms": to_ms(at), "purge": purge_id, "with_parts": with_parts, "partial": partial}

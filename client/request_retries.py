@@ -64,14 +64,20 @@ _log = Log("raftq.client")
 class Patience(msgspec.Struct, frozen=True, kw_only=True):
     """The timeouts and retry delays of the client's operations.
 
-    timeout_seconds: timeout of the whole operation, including all attempts. The waiting time of a long poll is added.
-    The last attempt starts one second before the deadline, or after three quarters of a shorter timeout. 0 allows a
-    single attempt.
-    attempt_seconds: timeout of one attempt. Choose more than a busy node needs, and less than you want to wait for a
-    frozen node. A request over 512 KiB may take longer, as long as its node responds to other requests.
-    look_seconds: timeout of a request that asks a node for the current leader.
-    first_delay_seconds, max_delay_seconds: the exponential backoff between attempts. The delay doubles each time, with
-    jitter.
+    Args:
+        timeout_seconds: Timeout of the whole operation, including all attempts. The waiting time of a long poll is
+            added. The last attempt starts one second before the deadline, or after three quarters of a shorter
+            timeout. 0 allows a single attempt.
+        attempt_seconds: Timeout of one attempt. Choose more than a busy node needs, and less than you want to wait
+            for a frozen node. A request over 512 KiB may take longer, as long as its node responds to other
+            requests.
+        look_seconds: Timeout of a request that asks a node for the current leader.
+        first_delay_seconds, max_delay_seconds: The exponential backoff between attempts. The delay doubles each
+            time, with jitter.
+
+    Example::
+
+        Client(patience=Patience(timeout_seconds=2))
     """
 
     timeout_seconds: float = 30.0

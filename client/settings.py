@@ -18,8 +18,12 @@ from raftq.requests import BackoffFields, GenericSchedule
 
 
 class Backoff(BackoffFields, frozen=True, kw_only=True):
-    """Exponential backoff for a nack without `delay_seconds`: `initial_seconds` after the first failure, multiplied by
-    `factor` after each further failure, up to `max_seconds`.
+    """Exponential backoff for a nack without `delay_seconds`: `initial_seconds` after the first failure, multiplied
+    by `factor` after each further failure, up to `max_seconds`.
+
+    Example::
+
+        Backoff(initial_seconds=1, max_seconds=60)  # 1, 2, 4, ... 60 seconds
     """
 
     def __post_init__(self) -> None:
@@ -27,18 +31,25 @@ class Backoff(BackoffFields, frozen=True, kw_only=True):
 
 
 class QueueSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Settings of a queue. For limits, None means no limit."""
+    """Settings of a queue. For limits, None means no limit.
+
+    Example::
+
+        await queue.define(QueueSettings(dead_letter_queue="mails.dead", max_failures=5))
+    """
 
     #: Default length of a lease.
     lease_seconds: float = 30.0
     #: Default delay of a message.
     delay_seconds: float = 0.0
+    #: How long the queue remembers a message's `dedup_id`.
     dedup_window_seconds: float = 300.0
     #: If true, no messages can be leased. False does not undo a pause made with `pause`: call `resume`.
     paused: bool = False
     #: How long a ready message is retained, counted from its enqueue or the end of its initial delay. It is then
     #: dead-lettered, or discarded if there is no dead-letter queue.
     retention_seconds: float | None = None
+    #: The queue that receives the messages that are rejected, fail too often or expire.
     dead_letter_queue: str | None = None
     #: Number of failures after which a message is dead-lettered. None: 20, if there is a dead-letter queue.
     max_failures: int | None = None
@@ -60,6 +71,7 @@ class QueueSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     rate_limit: int | None = None
     #: Like `rate_limit`, but per group key. The queue needs `max_leased_per_group`.
     group_rate_limit: int | None = None
+    #: Length of the window of `rate_limit` and `group_rate_limit`.
     rate_seconds: float = 1.0
     #: Number of partitions, which are the queues `name.0`, `name.1` and so on. It cannot be changed later.
     partitions: int | None = None
@@ -91,6 +103,8 @@ class QueueChanges(TypedDict, total=False):
 
 
 class BackoffState(TypedDict):
+    """The `Backoff` of a queue, as a node reports it."""
+
     initial_seconds: float
     factor: float
     max_seconds: float
@@ -135,6 +149,8 @@ class QueueState(TypedDict):
 
 
 class Prefix(TypedDict):
+    """A prefix for `anything_but` in a filter."""
+
     prefix: str
 
 
@@ -173,6 +189,8 @@ Filter = Mapping[str, Sequence[Attribute | Condition] | Mapping[str, Any]]
 
 
 class TopicState(TypedDict):
+    """A topic and the number of its messages."""
+
     name: str
     #: Number of published messages.
     published: int
@@ -181,15 +199,21 @@ class TopicState(TypedDict):
 
 
 class SubscriptionState(TypedDict):
+    """A subscribed queue and its filter."""
+
     queue: str
     filter: dict[str, list[Attribute | Condition]]
 
 
 class Schedule(GenericSchedule[NewMessage], frozen=True, kw_only=True):
-    """Enqueues a message at set times.
+    """Enqueues a message at set times. Pass it to `define_schedule`.
 
-    Set either `cron` or `interval_seconds`, and either `queue` or `topic`. A message made by a handler already names
-    its queue: `Schedule(cron="30 2 * * *", message=report.message())`.
+    Set either `cron` or `interval_seconds`, and either `queue` or `topic`. A message made by a handler already
+    names its queue.
+
+    Example::
+
+        Schedule(cron="30 2 * * *", time_zone="Europe/Berlin", message=report.message())
     """
 
     def __post_init__(self) -> None:

@@ -46,6 +46,8 @@ class Rate(TypedDict):
 
 
 class Rates(TypedDict):
+    """The recent rates of a queue's counters."""
+
     last_10_seconds: Rate
     last_60_seconds: Rate
 

@@ -75,6 +75,7 @@ class Subscription:
         raise pushed
 
     async def add_credit(self, credit: int) -> None:
+        """Allow the node to push `credit` more unsettled messages."""
         await self._stream.ask("credit", dict[str, int], subscription=self._name, credit=credit)
 
     async def end(self) -> None:
@@ -117,7 +118,12 @@ class Stream(SettleOperations):
     async def enqueue(
         self, queue: str, message: NewMessage, *, request_id: str | None = None, auto_create: bool = True
     ) -> EnqueuedMessage:
-        """Enqueue one message. You can call this concurrently: messages are stored in call order."""
+        """Enqueue one message. You can call this concurrently: messages are stored in call order.
+
+        Args:
+            message: The message.
+            auto_create: Create the queue if it does not exist.
+        """
         fields = msgspec.to_builtins(prepare_messages([message])[0], builtin_types=(bytes,), enc_hook=encode_hook)
         if request_id is not None:
             fields["request_id"] = request_id
@@ -136,14 +142,19 @@ class Stream(SettleOperations):
     ) -> list[LeasedMessage]:
         """Lease up to `max` messages. If none is ready, wait up to `wait_seconds` for the first.
 
-        groups: lease only messages with one of these group keys. The queue needs `max_leased_per_group`."""
+        Args:
+            lease_seconds: Duration of the leases; None: the queue's `lease_seconds`.
+            groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
+        """
         fields = _without_none(lease_seconds=lease_seconds, groups=None if groups is None else list(groups))
         return (await self.ask("lease", Leased, queue=queue, max=max, wait_seconds=wait_seconds, **fields)).messages
 
     async def subscribe(self, queue: str, *, credit: int, lease_seconds: float | None = None) -> Subscription:
         """Subscribe to a queue, so that the node pushes messages as they become ready.
 
-        credit: maximum number of pushed messages that are not yet settled.
+        Args:
+            credit: Maximum number of pushed messages that are not yet settled.
+            lease_seconds: Duration of the leases; None: the queue's `lease_seconds`.
         """
         name = self._last_id + 1  # a subscription is named by the id of its operation, which `ask` assigns next
         subscription = self._subscriptions[name] = Subscription(self, name)
@@ -179,6 +190,7 @@ class Stream(SettleOperations):
             raise OutcomeUnknown(f"the answer is not from raftq: {error}") from error
 
     async def close(self) -> None:
+        """Close the connection."""
         for task in self._tasks:
             task.cancel()
         self._fail("the stream was closed")

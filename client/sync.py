@@ -81,20 +81,42 @@ from raftq.requests import ArchiveMode, ArchiveOutcome, DedupUntil
 
 
 class Client(SyncClient[AsyncClient]):
-    """A client of one cluster.
+    """A client of one cluster. Create one client for each program and namespace, and share it among all tasks.
 
-    urls: one or more nodes, as a list or a comma-separated string. The client discovers the other nodes and the leader.
-    With None, the environment variables RAFTQ_URL, RAFTQ_TOKEN, RAFTQ_CA and RAFTQ_NAMESPACE are read at the first
-    operation, for all arguments that are not given. Without RAFTQ_URL, the URL is http://127.0.0.1:7701.
-    namespace: the namespace to use; None: the token's namespace, or else `default`.
-    token: sent only to these nodes, and to nodes that they list as members of their cluster.
-    ca_file: CA certificates of the nodes, in PEM; None: the system's certificates.
-    batching: how `SyncQueue.enqueue` combines calls into requests.
-    codec: encrypts bodies, results, progress and failure reasons, so that only programs with its key can read them.
+    Every operation can raise `Refused`, `Unavailable` or `OutcomeUnknown`, and raises ValueError for an invalid
+    name. The methods below list only their other exceptions.
 
-    All operations raise Refused, Unavailable or OutcomeUnknown (`raftq.client.errors`), and ValueError for an invalid
-    name. An invalid URL, token or CA file raises ValueError in the constructor, or at the first operation if it comes
-    from the environment.
+    Many methods share these parameters:
+
+    - `queue`, `topic`, `schedule` and `node` are names, and `message_id` is the id that the enqueue returned.
+    - `consistency` is "linearizable" (the default), which sees all completed writes, or "stale", which needs no
+      leader and may miss the latest writes.
+    - `request_id` is an idempotency key: requests with the same id take effect only once. By default, the client
+      generates one for each call. Pass your own to repeat a call safely after `OutcomeUnknown`.
+    - `request_seconds` is how long the nodes remember that id, by default 5 minutes.
+
+    Args:
+        urls: One or more nodes, as a list or a comma-separated string. The client discovers the other nodes and the
+            leader. With None, the environment variables RAFTQ_URL, RAFTQ_TOKEN, RAFTQ_CA and RAFTQ_NAMESPACE are
+            read at the first operation, for all arguments that are not given. Without RAFTQ_URL, the URL is
+            http://127.0.0.1:7701.
+        namespace: The namespace to use; None: the token's namespace, or else `default`.
+        patience: The timeouts of operations.
+        transport: A replacement for the HTTP layer, for tests.
+        token: Sent only to these nodes, and to nodes that they list as members of their cluster.
+        ca_file: CA certificates of the nodes, in PEM; None: the system's certificates.
+        batching: How `SyncQueue.enqueue` combines calls into requests.
+        codec: Encrypts bodies, results, progress and failure reasons, so that only programs with its key can read
+            them.
+
+    Raises:
+        ValueError: A URL, the token or the CA file is invalid. If the value comes from the environment, the first
+            operation raises this error instead.
+
+    Example::
+
+        with Client("http://127.0.0.1:7701") as client:
+            client.queue("mails").enqueue({"to": "ada"})
     """
 
     def __init__(
@@ -126,7 +148,7 @@ class Client(SyncClient[AsyncClient]):
         return self
 
     def queue(self, name: str) -> SyncQueue:
-        """Return a handle of the queue. This sends no request."""
+        """Return a handle of the queue with this `name`. This sends no request."""
         return SyncQueue(self._wrapped.queue(name), self._loop)
 
     def batch(
@@ -138,15 +160,22 @@ class Client(SyncClient[AsyncClient]):
         result_seconds: float | None = None,
         dead: Literal["wait", "count"] = "wait",
     ) -> SyncBatch:
-        """Return a handle of a batch. `with client.batch("import-7", then=publish.message(7)) as batch:` creates
-        the batch. Messages that are enqueued with `batch=batch` are its parts. When all parts are done, the cluster
-        sends `then`.
+        """Return a handle of a batch. Entering the handle creates the batch, and leaving it closes the batch.
+        Messages that are enqueued with `batch=batch` are its parts. When all parts are done, the cluster sends
+        `then`.
 
-        then: up to 10 follow-up messages, each made with `handler.message()`.
-        open_seconds: the batch fails unless it is closed within this time; None: an hour.
-        result_seconds: how long the results of the parts are stored after the batch has completed; None: a day.
-        dead: with "wait", a dead-lettered part keeps the batch from completing until it is redriven or removed. With
-        "count", it counts as a lost part.
+        Args:
+            name: The name of the batch. Each run needs a name of its own.
+            then: Up to 10 follow-up messages, each made with `handler.message()`.
+            open_seconds: The batch fails unless it is closed within this time; None: an hour.
+            result_seconds: How long the results of the parts are stored after the batch has completed; None: a day.
+            dead: With "wait", a dead-lettered part keeps the batch from completing until it is redriven or removed.
+                With "count", it counts as a lost part.
+
+        Example::
+
+            with client.batch("import-7", then=publish.message(7)) as batch:
+                client.queue("rows").enqueue({"row": 1}, batch=batch)
         """
         return SyncBatch(
             self._wrapped.batch(name, then=then, open_seconds=open_seconds, result_seconds=result_seconds, dead=dead),
@@ -155,9 +184,18 @@ class Client(SyncClient[AsyncClient]):
 
     @contextmanager
     def stream(self) -> Iterator[SyncStream]:
-        """Open one WebSocket for many concurrent operations, and for subscriptions to which the node pushes messages.
+        """Open one WebSocket for many concurrent operations, and for subscriptions to which the node pushes
+        messages.
 
-        Raises Refused or Unavailable.
+        Raises:
+            Refused: The node refused the connection.
+            Unavailable: No node accepted the connection in time.
+
+        Example::
+
+            with client.stream() as stream:
+                for message in stream.subscribe("mails", credit=10):
+                    stream.ack("mails", [message.receipt])
         """
         with self._loop.entered(self._wrapped.stream()) as entered:
             yield SyncStream(entered, self._loop)
@@ -181,16 +219,26 @@ class Client(SyncClient[AsyncClient]):
     ) -> ReplayProgress:
         """Enqueue archived messages again, as new messages. It needs the scopes `admin`, `read` and `produce`.
 
-        A call with the same selection continues an interrupted replay, and does nothing after a finished one. Raises
-        OutcomeUnknown for an error after some messages were enqueued.
+        A call with the same selection continues an interrupted replay, and does nothing after a finished one.
 
-        since, until: when the messages left the queue. Give a time before now as a timedelta: a datetime that is
-        computed anew for each call is another selection.
-        outcomes: the default is only "acked".
-        again: replay the messages of a finished replay once more.
-        partial: go on although the archive has a gap.
-        dry_run: only count the messages, as `left`. Pass the result as `counted` to replay exactly these.
-        on_progress: is called after each step, and must not block.
+        Args:
+            since, until: When the messages left the queue. Give a time before now as a timedelta: a datetime that
+                is computed anew for each call is another selection.
+            outcomes: Only messages that left the queue in one of these ways. The default is only "acked".
+            worker, text, message_id: Select messages as in `archived`.
+            messages_per_second: Maximum rate of the replay.
+            again: Replay the messages of a finished replay once more.
+            partial: Continue even if the archive has a gap.
+            dry_run: Only count the messages, as `left`. Pass the result as `counted` to replay exactly these.
+            counted: The result of a dry run.
+            on_progress: A callback that is called after each step. It must not block.
+
+        Raises:
+            OutcomeUnknown: An error occurred after some messages were enqueued. Repeat the call to continue.
+
+        Example::
+
+            client.replay_archived("mails", since=timedelta(hours=1))
         """
         return self._loop.run(
             self._wrapped.replay_archived(
@@ -225,10 +273,12 @@ class Client(SyncClient[AsyncClient]):
     ) -> UndoProgress:
         """Undo the last purge or deletion of a queue. It needs `admin`, `read`, and the rights of each enqueue.
 
-        It can be repeated like `replay_archived`, which also explains the other arguments.
+        If the call is interrupted, repeat it to continue.
 
-        at, purge_id: choose another purge, by its minute or second, or by its id from `archived_purges`.
-        with_parts: also enqueue parts of batches, and steps whose failure message was sent, as plain messages.
+        Args:
+            at, purge_id: Choose another purge, by its minute or second, or by its id from `archived_purges`.
+            with_parts: Also enqueue parts of batches, and steps whose failure message was sent, as plain messages.
+            messages_per_second, again, partial, dry_run, on_progress: As for `replay_archived`.
         """
         return self._loop.run(
             self._wrapped.undelete_queue(
@@ -262,10 +312,18 @@ class Client(SyncClient[AsyncClient]):
     ) -> ArchivePage:
         """Return a page of the messages that have left a queue. It needs the scopes `admin` and `read`.
 
-        since, until: when the messages left the queue.
-        text: only messages with this text in their body, attributes, group key or failure reasons.
-
         A page may be empty although more pages follow: pass `ArchivePage.cursor` until it is None.
+
+        Args:
+            since, until: When the messages left the queue.
+            outcomes: Only messages that left the queue in one of these ways, such as "acked" or "dead".
+            worker: Only messages of this worker.
+            text: Only messages with this text in their body, attributes, group key or failure reasons.
+            message_id: Only the message with this id.
+            order: Whether the newest or the oldest messages come first.
+            limit: Maximum number of messages on the page.
+            cursor: The `cursor` of the previous page; None: the first page.
+            until_index: Exclude messages that left the queue after this log index.
         """
         return self._loop.run(
             self._wrapped.archived(
@@ -285,7 +343,9 @@ class Client(SyncClient[AsyncClient]):
         )
 
     def archived_purges(self, queue: str, *, limit: int = 50) -> ArchivedPurges:
-        """Return the latest purges and deletions of a queue. It needs the scopes `admin` and `read`."""
+        """Return the latest purges and deletions of a queue, at most `limit`. It needs the scopes `admin` and
+        `read`.
+        """
         return self._loop.run(self._wrapped.archived_purges(queue, limit=limit))
 
     def archive_overview(self) -> ArchiveOverview:
@@ -293,11 +353,22 @@ class Client(SyncClient[AsyncClient]):
         return self._loop.run(self._wrapped.archive_overview())
 
     def archive_settings(self, queue: str) -> ArchiveSettings:
-        """Return what the archive keeps of a queue. Raises NotFound."""
+        """Return what the archive keeps of a queue.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return self._loop.run(self._wrapped.archive_settings(queue))
 
     def set_archive_mode(self, queue: str, mode: ArchiveMode) -> ArchiveSettings:
-        """Choose what the archive keeps of a queue from now on. `define_queue` never resets it. Raises NotFound."""
+        """Choose what the archive keeps of a queue from now on. `define_queue` never resets it.
+
+        Args:
+            mode: "on" keeps everything, "no-bodies" keeps everything except the bodies, and "off" keeps nothing.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return self._loop.run(self._wrapped.set_archive_mode(queue, mode))
 
     def forget_archive(self, queue: str) -> ArchiveForgotten:
@@ -312,9 +383,11 @@ class Client(SyncClient[AsyncClient]):
         request_id: RequestId = FRESH,
         request_seconds: float | None = None,
     ) -> Enqueued:
-        """Enqueue all `messages` atomically, in this order.
+        """Enqueue all `messages` atomically, in this order. By default, nodes accept up to 1,000 per request.
 
-        request_seconds: how long the node caches the first response for retries; None: the node's default.
+        Example::
+
+            client.enqueue("mails", [NewMessage(body="ada"), NewMessage(body="bob")])
         """
         return self._loop.run(
             self._wrapped.enqueue(queue, messages, request_id=request_id, request_seconds=request_seconds)
@@ -331,9 +404,23 @@ class Client(SyncClient[AsyncClient]):
         request_id: RequestId = FRESH,
         request_seconds: float | None = None,
     ) -> list[LeasedMessage]:
-        """Lease up to `max` messages. If none is ready, wait up to `wait_seconds` for the first.
+        """Lease messages. You must settle them, or extend their leases, yourself. `SyncQueue.consume` does both for
+        you.
 
-        groups: lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
+        Args:
+            max: Maximum number of messages.
+            lease_seconds: Duration of the leases; None: the queue's `lease_seconds`.
+            wait_seconds: If no message is ready, wait up to this long for the first one.
+            groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
+
+        Raises:
+            NotFound: The queue does not exist.
+
+        Example::
+
+            for message in client.lease("mails", max=10, wait_seconds=20):
+                print(message.body)
+                client.ack("mails", [message.receipt])
         """
         return self._loop.run(
             self._wrapped.lease(
@@ -361,13 +448,20 @@ class Client(SyncClient[AsyncClient]):
     ) -> Page:
         """Return a page of the queue's messages without leasing them. For the next page, pass `Page.cursor`.
 
-        text: only messages with this text in their body, attributes, group key, batch name or failure reason.
-        filter: only messages whose attributes match, as in a subscription.
-        reason: only messages that failed for this reason, as `reasons` returns it. Numbers and ids in the reason are
-        ignored.
+        With `text`, `filter` or `reason`, a page may be empty although more pages follow: continue until the cursor
+        is None.
 
-        With `text`, `filter` or `reason`, a page may be empty although more pages follow: continue until the cursor is
-        None.
+        Args:
+            state: "ready", "delayed" or "leased".
+            limit: Maximum number of messages on the page.
+            cursor: The `cursor` of the previous page; None: the first page.
+            text: Only messages with this text in their body, attributes, group key, batch name or failure reason.
+            filter: Only messages whose attributes match, as in a subscription.
+            reason: Only messages that failed for this reason, as `reasons` returns it. Numbers and ids in the
+                reason are ignored.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         return self._loop.run(
             self._wrapped.peek(
@@ -385,89 +479,124 @@ class Client(SyncClient[AsyncClient]):
     def reasons(self, queue: str, *, consistency: Consistency = "linearizable") -> Reasons:
         """Count the failure reasons of the first 10,000 messages of a queue, usually a dead-letter queue.
 
-        Raises NotFound.
+        Raises:
+            NotFound: The queue does not exist.
         """
         return self._loop.run(self._wrapped.reasons(queue, consistency=consistency))
 
     def message(self, queue: str, message_id: str, *, consistency: Consistency = "linearizable") -> Message:
-        """Return a message that is still in its queue. Raises NotFound otherwise; `job` may then report its outcome."""
+        """Return a message that is still in its queue.
+
+        Raises:
+            NotFound: The message is not in the queue. `job` may then report its outcome.
+        """
         return self._loop.run(self._wrapped.message(queue, message_id, consistency=consistency))
 
     def job(self, queue: str, message_id: str, *, wait_seconds: float = 0.0) -> Job:
-        """Return the current state of a message, or its final outcome. The original id still finds a message after it
-        was dead-lettered and redriven. Raises NotFound.
+        """Return the current state of a message, or its final outcome. The original id still finds a message after
+        it was dead-lettered and redriven.
 
-        wait_seconds: wait up to this long for the message to complete. The queue needs `result_seconds`.
+        Args:
+            wait_seconds: Wait up to this long for the message to complete. The queue needs `result_seconds`.
+
+        Raises:
+            NotFound: There is no such message, or its outcome is no longer stored.
+
+        Example::
+
+            job = client.job("exports", message_id, wait_seconds=10)
+            print(job.state, job.result)
         """
         return self._loop.run(self._wrapped.job(queue, message_id, wait_seconds=wait_seconds))
 
     def story(self, message_id: str) -> MessageStory:
         """Return the history of a message: its sender, its attempts, when it was dead-lettered or redriven, and its
-        outcome. Any id that the message has had finds it. Raises NotFound, also if the leader is too old for this
-        request.
+        outcome. Any id that the message has had finds it.
+
+        Raises:
+            NotFound: The message is unknown, or the leader is too old for this request.
         """
         return self._loop.run(self._wrapped.story(message_id))
 
     def jobs(self, queue: str, ids: Sequence[str], *, wait_seconds: float = 0.0) -> list[Job]:
         """Return the state or final outcome of many messages, in the order of the ids. The jobs have no bodies, and
-        have the state `unknown` where `job` would raise NotFound. Raises NotFound if there is no such queue.
+        have the state `unknown` where `job` would raise NotFound.
 
-        wait_seconds: wait up to this long for all messages to complete. The queue needs `result_seconds`.
+        Args:
+            ids: The ids of the messages.
+            wait_seconds: Wait up to this long for all messages to complete. The queue needs `result_seconds`.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         return self._loop.run(self._wrapped.jobs(queue, ids, wait_seconds=wait_seconds))
 
     def cancel_message(self, queue: str, message_id: str) -> bool:
         """Cancel a message, so that it is not delivered again.
 
-        Return True if it was waiting and is now removed. Return False if it is leased: its worker is notified, but may
-        still ack it. Raises Refused if the message was already acked, and NotFound, except on a retry after a lost
-        response.
+        Return True if it was waiting and is now removed. Return False if it is leased: its worker is notified, but
+        may still ack it.
+
+        Raises:
+            Refused: The message was already acked.
+            NotFound: The message does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
         """
         return self._loop.run(self._wrapped.cancel_message(queue, message_id))
 
     def delete_message(self, queue: str, message_id: str) -> None:
         """Delete a ready or delayed message.
 
-        Raises Refused if the message is leased. Raises NotFound, except on a retry after a lost response: the first
-        attempt may have deleted the message.
+        Raises:
+            Refused: The message is leased.
+            NotFound: The message does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
         """
         self._loop.run(self._wrapped.delete_message(queue, message_id))
 
     def delete_messages(self, queue: str, ids: Sequence[str], **request: Unpack[RequestOptions]) -> list[Managed]:
-        """Delete the messages with these ids that are ready or delayed. Takes `request_id` and `request_seconds` like
-        `enqueue`."""
+        """Delete the ready or delayed messages with these `ids`. Returns one result for each id."""
         return self._loop.run(self._wrapped.delete_messages(queue, ids, **request))
 
     def make_ready(self, queue: str, ids: Sequence[str], **request: Unpack[RequestOptions]) -> list[Managed]:
-        """Make delayed messages ready now."""
+        """Make the delayed messages with these `ids` ready now. Returns one result for each id."""
         return self._loop.run(self._wrapped.make_ready(queue, ids, **request))
 
     def redrive_messages(
         self, queue: str, ids: Sequence[str], *, to: str | None = None, **request: Unpack[RequestOptions]
     ) -> list[Managed]:
-        """Move these messages back to their source queues, or to the queue `to`."""
+        """Move the messages with these `ids` back to their source queues, or to the queue `to`. Returns one result
+        for each id.
+        """
         return self._loop.run(self._wrapped.redrive_messages(queue, ids, to=to, **request))
 
     def stats(self, queue: str | None = None, *, consistency: Consistency = "linearizable") -> Stats:
         """Return the statistics of one queue, or of all queues together: `ready`, `leased`, `delayed`, `bytes`,
-        `oldest_ready_seconds`, `totals` and `rates`. Raises NotFound.
+        `oldest_ready_seconds`, `totals` and `rates`.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         return self._loop.run(self._wrapped.stats(queue, consistency=consistency))
 
     def history(self, queue: str | None = None, *, range_seconds: float | None = None) -> dict[str, Any]:
         """Return time series for the last hour of one queue, or of all queues together, as one node recorded them.
         `ready`, `leased`, `delayed`, `enqueued`, `acked`, `failed` and `dead_lettered` have one value per minute.
-        Raises NotFound.
 
-        range_seconds: a different time range, up to a day. The response then also has `step_seconds`, the interval
-        between values, and `marks`: leader changes, node restarts and pauses of the queue.
+        Args:
+            range_seconds: A different time range, up to a day. The response then also has `step_seconds`, the
+                interval between values, and `marks`: leader changes, node restarts and pauses of the queue.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         return self._loop.run(self._wrapped.history(queue, range_seconds=range_seconds))
 
     def consumers(self, queue: str) -> list[QueueConsumer]:
         """Return the workers that hold messages of the queue, or sent it a lease request in the last ten minutes.
 
-        Raises NotFound.
+        Raises:
+            NotFound: The queue does not exist.
         """
         return self._loop.run(self._wrapped.consumers(queue))
 
@@ -478,9 +607,12 @@ class Client(SyncClient[AsyncClient]):
         return self._loop.run(self._wrapped.producers(queue))
 
     def groups(self, queue: str, *, consistency: Consistency = "linearizable") -> list[GroupState]:
-        """Return the group keys of a queue with `fair` or `max_leased_per_group`, each with its counts and the worker
-        that holds its first message. Groups from which no message can be leased come first. Raises NotFound, and
-        Refused for a queue without those settings.
+        """Return the group keys of a queue with `fair` or `max_leased_per_group`, each with its counts and the
+        worker that holds its first message. Groups from which no message can be leased come first.
+
+        Raises:
+            NotFound: The queue does not exist.
+            Refused: The queue has neither of the two settings.
         """
         return self._loop.run(self._wrapped.groups(queue, consistency=consistency))
 
@@ -490,14 +622,30 @@ class Client(SyncClient[AsyncClient]):
         """Take leased messages away from a worker that hangs, selected by id, by group key or by worker.
 
         They become ready again without counting a failure. The worker may still be running, so the work may be done
-        twice. Raises NotFound.
+        twice.
+
+        Args:
+            ids: End the leases of these messages.
+            group: End the leases of the messages with this group key.
+            worker: End the leases of the worker with this name.
+
+        Raises:
+            TypeError: The call does not have exactly one of `ids`, `group` and `worker`.
+            NotFound: The queue does not exist.
         """
         return self._loop.run(self._wrapped.end_leases(queue, ids=ids, group=group, worker=worker))
 
     def causes(self, queue: str | None = None) -> list[Cause]:
-        """Return the reasons why work is stuck or deserves attention, worst first, for one queue or for all queues and
-        nodes. Any node can respond, even without a quorum. Raises NotFound, also if the node is too old for this
-        request.
+        """Return the reasons why work is stuck or deserves attention, worst first, for one queue or for all queues
+        and nodes. Any node can respond, even without a quorum.
+
+        Raises:
+            NotFound: The queue does not exist, or the node is too old for this request.
+
+        Example::
+
+            for cause in client.causes():
+                print(cause.text, cause.help)
         """
         return self._loop.run(self._wrapped.causes(queue))
 
@@ -506,20 +654,37 @@ class Client(SyncClient[AsyncClient]):
         return self._loop.run(self._wrapped.quarantines())
 
     def lift_quarantine(self, name: str, *, kind: str = "queue") -> Quarantine:
-        """Let a quarantined queue, or a topic, batch, schedule or task (`kind`), run again. Needs a cluster token.
+        """Lift a quarantine, so that the quarantined object runs again. This needs a cluster token.
 
-        Messages in the `holding_queue` of the result stay there until they are moved. Raises NotFound.
+        Messages in the `holding_queue` of the result stay there until they are moved.
+
+        Args:
+            name: The name of the quarantined object.
+            kind: "queue", "topic", "batch", "schedule" or "task".
+
+        Raises:
+            NotFound: There is no such quarantine.
         """
         return self._loop.run(self._wrapped.lift_quarantine(name, kind=kind))
 
     def muted_causes(self, queue: str) -> list[str]:
-        """Return the types of causes that are muted for the queue. Raises NotFound."""
+        """Return the types of causes that are muted for the queue.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return self._loop.run(self._wrapped.muted_causes(queue))
 
     def mute_causes(self, queue: str, types: Sequence[str]) -> list[str]:
         """Set the types of causes that are muted for the queue, because those conditions are intended.
 
-        Muted causes are not listed. Returns the muted types. Raises NotFound.
+        Muted causes are not listed. Returns the muted types.
+
+        Args:
+            types: Values of `Cause.type`, such as `["paused"]`.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         return self._loop.run(self._wrapped.mute_causes(queue, types))
 
@@ -528,54 +693,86 @@ class Client(SyncClient[AsyncClient]):
         return self._loop.run(self._wrapped.queues(prefix=prefix, consistency=consistency))
 
     def queue_settings(self, queue: str, *, consistency: Consistency = "linearizable") -> QueueState:
-        """Return the settings of a queue. Raises NotFound."""
+        """Return the settings of a queue.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return self._loop.run(self._wrapped.queue_settings(queue, consistency=consistency))
 
     def define_queue(
         self, queue: str, settings: QueueSettings | Mapping[str, Any] | None = None, *, if_missing: bool = False
     ) -> QueueState:
-        """Create a queue, or replace all of its settings. Omitted settings get their defaults. Existing messages are
-        not affected, and a queue paused with `pause` stays paused unless a mapping sets `paused`. Returns all settings.
+        """Create a queue, or replace all of its settings. Omitted settings get their defaults. Existing messages
+        are not affected, and a queue paused with `pause` stays paused unless a mapping sets `paused`. Returns all
+        settings.
 
-        settings: a QueueSettings, or a mapping with the API's field names.
-        if_missing: leave an existing queue unchanged, and return its settings.
+        Args:
+            settings: A QueueSettings, or a mapping with the API's field names.
+            if_missing: Leave an existing queue unchanged, and return its settings.
         """
         return self._loop.run(self._wrapped.define_queue(queue, settings, if_missing=if_missing))
 
     def change_queue(self, queue: str, settings: Mapping[str, Any]) -> QueueState:
-        """Change only these settings of a queue; None restores a default. Returns all settings. Raises NotFound."""
+        """Change some settings of a queue, and return all settings.
+
+        Args:
+            settings: Fields of `QueueSettings` with their new values. None restores a default.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return self._loop.run(self._wrapped.change_queue(queue, settings))
 
     def initialize_notes(self, queue: str, notes: Mapping[str, str]) -> dict[str, str]:
         """Restore a queue's metadata ("notes") from a backup: SQS attributes, tags and muted causes.
 
-        A queue that already has metadata is left unchanged. Returns the queue's metadata. Raises NotFound.
+        A queue that already has metadata is left unchanged. Returns the queue's metadata.
+
+        Args:
+            notes: The metadata from the backup.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         return self._loop.run(self._wrapped.initialize_notes(queue, notes))
 
     def delete_queue(self, queue: str) -> None:
         """Delete a queue with its messages.
 
-        Raises NotFound, except on a retry after a lost response: the first attempt may have deleted the queue.
+        Raises:
+            NotFound: The queue does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
         """
         self._loop.run(self._wrapped.delete_queue(queue))
 
     def purge_queue(self, queue: str, **request: Unpack[RequestOptions]) -> int:
-        """Delete all messages of a queue, including leased and delayed ones, and return their number. Takes
-        `request_id` and `request_seconds` like `enqueue`. Raises NotFound."""
+        """Delete all messages of a queue, including leased and delayed ones, and return their number.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return self._loop.run(self._wrapped.purge_queue(queue, **request))
 
     def pause(self, queue: str, *, seconds: float | None = None) -> QueueState:
-        """Pause a queue: no messages can be leased until `resume`. Returns the queue's settings. Raises NotFound.
+        """Pause a queue: no messages can be leased until `resume`. Returns the queue's settings.
 
-        seconds: resume the queue after this time. The new pause replaces the current one, even if that is longer.
+        Args:
+            seconds: Resume the queue after this time. The new pause replaces the current one, even if that is
+                longer.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         return self._loop.run(self._wrapped.pause(queue, seconds=seconds))
 
     def resume(self, queue: str) -> QueueState:
         """Resume a paused queue, so that messages can be leased again.
 
-        Returns the queue's settings. Raises NotFound.
+        Returns the queue's settings.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         return self._loop.run(self._wrapped.resume(queue))
 
@@ -590,12 +787,15 @@ class Client(SyncClient[AsyncClient]):
         limit: int | None = None,
         **request: Unpack[RequestOptions],
     ) -> Redrive:
-        """Start moving dead letters back to their source queues, or all messages to the queue `to`. The cluster
-        continues in the background: see `redrive_state`. Takes `request_id` and `request_seconds` like `enqueue`.
+        """Start moving dead letters back to their source queues. The cluster continues in the background: see
+        `redrive_state`.
 
-        filter: move only messages whose attributes match, as in a subscription.
-        max_redrives: skip messages that were already redriven this many times.
-        limit: maximum number of messages to move.
+        Args:
+            to: Move all messages to this queue instead.
+            filter: Move only messages whose attributes match, as in a subscription.
+            messages_per_second: Maximum rate of the redrive.
+            max_redrives: Skip messages that were already redriven this many times.
+            limit: Maximum number of messages to move.
         """
         return self._loop.run(
             self._wrapped.redrive(
@@ -610,28 +810,46 @@ class Client(SyncClient[AsyncClient]):
         )
 
     def move_messages(self, queue: str, *, to: str, **request: Unpack[RequestOptions]) -> MoveStep:
-        """Move the next messages of a quarantined queue, or of one without leased messages, to the queue `to`. Call it
-        until `done` is true: no message is moved twice. Takes `request_id` and `request_seconds` like `enqueue`.
+        """Move the next messages of a quarantined queue, or of one without leased messages, to the queue `to`. Call
+        it until `done` is true: no message is moved twice.
         """
         return self._loop.run(self._wrapped.move_messages(queue, to=to, **request))
 
     def redrive_state(self, queue: str) -> Redrive:
-        """Return the state of the queue's last redrive. Raises NotFound if there was none."""
+        """Return the state of the queue's last redrive.
+
+        Raises:
+            NotFound: There was no redrive.
+        """
         return self._loop.run(self._wrapped.redrive_state(queue))
 
     def cancel_redrive(self, queue: str) -> Redrive:
         """Cancel the queue's running redrive.
 
-        Messages that were already moved are not moved back. Raises NotFound if there was no redrive.
+        Messages that were already moved are not moved back.
+
+        Raises:
+            NotFound: There was no redrive.
         """
         return self._loop.run(self._wrapped.cancel_redrive(queue))
 
     def transact(
         self, operations: Sequence[Operation], *, request_id: RequestId = FRESH, request_seconds: float | None = None
     ) -> Transacted:
-        """Apply the operations atomically, in this order: `[Ack("orders", [receipt]), Enqueue("invoices",
-        [NewMessage(body=1)])]`. Nack, Release and Reject are supported too. Raises Refused, whose
-        `fields["operations"]` lists the operations that are not possible.
+        """Apply several operations atomically: either all of them take effect, or none.
+
+        Args:
+            operations: `Enqueue`, `Ack`, `Nack`, `Release` and `Reject` objects. They are applied in this order.
+
+        Raises:
+            Refused: An operation is not possible. `fields["operations"]` of the exception lists these operations.
+
+        Example::
+
+            client.transact([
+                Ack("orders", [message.receipt]),
+                Enqueue("invoices", [NewMessage(body=message.body)]),
+            ])
         """
         return self._loop.run(
             self._wrapped.transact(operations, request_id=request_id, request_seconds=request_seconds)
@@ -645,9 +863,14 @@ class Client(SyncClient[AsyncClient]):
         request_id: RequestId = FRESH,
         request_seconds: float | None = None,
     ) -> Published:
-        """Atomically enqueue each message into every subscribed queue whose filter matches it.
+        """Atomically enqueue each of the `messages` into every subscribed queue whose filter matches it.
 
-        Raises NotFound if there is no such topic.
+        Raises:
+            NotFound: The topic does not exist.
+
+        Example::
+
+            client.publish("news", [NewMessage(body="hello", attributes={"language": "en"})])
         """
         return self._loop.run(
             self._wrapped.publish(topic, messages, request_id=request_id, request_seconds=request_seconds)
@@ -664,40 +887,75 @@ class Client(SyncClient[AsyncClient]):
     def define_topic(self, topic: str, *, partitions: int | None = None) -> TopicState:
         """Create a topic, unless it exists.
 
-        partitions: number of partitions of each queue that a subscription creates from now on; None: unchanged.
+        Args:
+            partitions: Number of partitions of each queue that a subscription creates from now on; None: unchanged.
         """
         return self._loop.run(self._wrapped.define_topic(topic, partitions=partitions))
 
     def delete_topic(self, topic: str) -> None:
-        """Delete a topic with its subscriptions. Raises NotFound like `delete_queue`."""
+        """Delete a topic with its subscriptions.
+
+        Raises:
+            NotFound: The topic does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
+        """
         self._loop.run(self._wrapped.delete_topic(topic))
 
     def subscriptions(self, topic: str, *, consistency: Consistency = "linearizable") -> list[SubscriptionState]:
-        """Return the subscriptions of a topic, sorted by queue. Raises NotFound."""
+        """Return the subscriptions of a topic, sorted by queue.
+
+        Raises:
+            NotFound: The topic does not exist.
+        """
         return self._loop.run(self._wrapped.subscriptions(topic, consistency=consistency))
 
     def subscribe(self, topic: str, queue: str, filter: Filter | None = None) -> None:
-        """Subscribe a queue to a topic, or change its filter. The queue is created if it is missing. Raises NotFound if
-        there is no such topic.
+        """Subscribe a queue to a topic, or change its filter. The queue is created if it is missing.
 
-        filter: such as `{"color": ["red", {"prefix": "dark-"}], "n": [{"numeric": [">=", 1]}]}`; None: all messages.
+        Args:
+            filter: The values that each attribute may have; None: all messages.
+
+        Raises:
+            NotFound: The topic does not exist.
+
+        Example::
+
+            client.subscribe("news", "alerts", {"language": ["de", {"prefix": "en"}]})
         """
         self._loop.run(self._wrapped.subscribe(topic, queue, filter))
 
     def unsubscribe(self, topic: str, queue: str) -> None:
-        """Remove a queue's subscription to a topic. Raises NotFound like `delete_queue`."""
+        """Remove a queue's subscription to a topic.
+
+        Raises:
+            NotFound: The subscription does not exist. A retry after a lost response does not raise this, since the
+                first attempt may have succeeded.
+        """
         self._loop.run(self._wrapped.unsubscribe(topic, queue))
 
     def define_schedule(self, schedule: str, given: Schedule | Mapping[str, Any]) -> ScheduleState:
-        """Create or replace a schedule: `Schedule(cron="30 2 * * *", time_zone="Europe/Berlin", queue="reports",
-        message=NewMessage(body=1))`, or a mapping with the API's field names. A schedule paused with `pause_schedule`
-        stays paused, unless a mapping has `"paused": False`. Returns the schedule's state. Raises NotFound if there is
-        no such topic.
+        """Create or replace a schedule, and return its state. A schedule paused with `pause_schedule` stays paused,
+        unless a mapping has `"paused": False`.
+
+        Args:
+            given: A `Schedule`, or a mapping with the API's field names.
+
+        Raises:
+            NotFound: The schedule names a topic that does not exist.
+
+        Example::
+
+            nightly = Schedule(cron="30 2 * * *", queue="reports", message=NewMessage(body=1))
+            client.define_schedule("nightly", nightly)
         """
         return self._loop.run(self._wrapped.define_schedule(schedule, given))
 
     def schedule(self, schedule: str, *, consistency: Consistency = "linearizable") -> ScheduleState:
-        """Return the state of a schedule. Raises NotFound."""
+        """Return the state of a schedule.
+
+        Raises:
+            NotFound: The schedule does not exist.
+        """
         return self._loop.run(self._wrapped.schedule(schedule, consistency=consistency))
 
     def schedules(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[ScheduleState]:
@@ -707,33 +965,45 @@ class Client(SyncClient[AsyncClient]):
     def pause_schedule(self, schedule: str) -> ScheduleState:
         """Pause a schedule until `resume_schedule`, even if a program defines it again.
 
-        Returns its state. Raises NotFound.
+        Returns its state.
+
+        Raises:
+            NotFound: The schedule does not exist.
         """
         return self._loop.run(self._wrapped.pause_schedule(schedule))
 
     def resume_schedule(self, schedule: str) -> ScheduleState:
-        """Resume a paused schedule from now on. Returns its state. Raises NotFound."""
+        """Resume a paused schedule from now on. Returns its state.
+
+        Raises:
+            NotFound: The schedule does not exist.
+        """
         return self._loop.run(self._wrapped.resume_schedule(schedule))
 
     def run_schedule(self, schedule: str, **request: Unpack[RequestOptions]) -> ScheduleRun:
         """Enqueue or publish a schedule's message now.
 
-        This does not affect its regular ticks, and also works while it is paused. Takes `request_id` and
-        `request_seconds` like `enqueue`. Raises NotFound.
+        This does not affect its regular ticks, and also works while it is paused.
+
+        Raises:
+            NotFound: The schedule does not exist.
         """
         return self._loop.run(self._wrapped.run_schedule(schedule, **request))
 
     def delete_schedule(self, schedule: str) -> None:
         """Delete a schedule. Messages that it has already enqueued are not affected.
 
-        Raises NotFound like `delete_queue`.
+        Raises:
+            NotFound: The schedule does not exist. A retry after a lost response does not raise this, since the
+                first attempt may have succeeded.
         """
         self._loop.run(self._wrapped.delete_schedule(schedule))
 
     def cluster(self, *, of_leader: bool = False) -> Cluster:
         """Return the members and the leader of the cluster, as one node sees them.
 
-        of_leader: query the leader if there is one. Only the leader knows the log index of each node.
+        Args:
+            of_leader: Query the leader if there is one. Only the leader knows the log index of each node.
         """
         return self._loop.run(self._wrapped.cluster(of_leader=of_leader))
 
@@ -749,10 +1019,12 @@ class Client(SyncClient[AsyncClient]):
     ) -> Activity:
         """Return the audit log of all nodes: who recently deleted, purged, paused or changed what.
 
-        queue: only actions on this queue.
-        since, until: only actions in this time range.
-        nodes: also list leader changes and node restarts.
-        causes: also list why work was stuck in this time range. `did` is then the type of the cause.
+        Args:
+            queue: Only actions on this queue.
+            limit: Maximum number of actions.
+            since, until: Only actions in this time range.
+            nodes: Also list leader changes and node restarts.
+            causes: Also list why work was stuck in this time range. `did` is then the type of the cause.
         """
         return self._loop.run(
             self._wrapped.activity(queue=queue, limit=limit, since=since, until=until, nodes=nodes, causes=causes)
@@ -766,29 +1038,44 @@ class Client(SyncClient[AsyncClient]):
         With `standby`, the node stores the whole log, and does not vote unless you promote it. A node that replaces a
         standby is always a standby.
 
-        Raises OutcomeUnknown if the response was lost: check `cluster` before you retry.
+        Args:
+            peer_address: The host and port at which the other nodes reach the new node.
+
+        Raises:
+            OutcomeUnknown: The response was lost. Check `cluster` before you retry.
         """
         return self._loop.run(self._wrapped.add_node(node, peer_address, replaces=replaces, standby=standby))
 
     def promote_nodes(self, *nodes: str) -> int:
-        """Turn standbys into voters, and return the log index of the change. Nodes that already vote are skipped.
+        """Turn standbys into voters, and return the log index of the change.
 
-        Raises Refused if a standby has not caught up, or if the cluster has no leader.
+        Args:
+            *nodes: The names of the standbys. Nodes that already vote are skipped.
+
+        Raises:
+            Refused: A standby has not caught up, or the cluster has no leader.
         """
         return self._loop.run(self._wrapped.promote_nodes(*nodes))
 
     def demote_nodes(self, *nodes: str) -> int:
-        """Turn voters into standbys, and return the log index of the change. Nodes that are standbys are skipped.
+        """Turn voters into standbys, and return the log index of the change. A leader transfers leadership first.
 
-        A leader transfers leadership first. Raises Refused if too few of the remaining voters respond.
+        Args:
+            *nodes: The names of the voters. Nodes that are already standbys are skipped.
+
+        Raises:
+            Refused: Too few of the remaining voters respond.
         """
         return self._loop.run(self._wrapped.demote_nodes(*nodes))
 
     def remove_node(self, node: str) -> int | None:
         """Remove a node, and return the log index of the change.
 
-        A leader transfers leadership first. Raises NotFound. Returns None if a response was lost and the first attempt
-        may have removed the node.
+        A leader transfers leadership first. Returns None if a response was lost and the first attempt may have
+        removed the node.
+
+        Raises:
+            NotFound: The node is not a member.
         """
         return self._loop.run(self._wrapped.remove_node(node))
 
@@ -813,13 +1100,22 @@ class Client(SyncClient[AsyncClient]):
     def create_token(
         self, name: str, grants: Sequence[Grant], *, namespace: str = "default", expires_seconds: float | None = None
     ) -> MadeToken:
-        """Create a token that allows what any of the grants allows. Only this response contains the token's secret, so
-        save it.
+        """Create a token that allows what any of the grants allows. Only this response contains the token's secret,
+        so save it.
 
-        Raises OutcomeUnknown if the response was lost: revoke the token if `tokens` lists it, and create another one.
+        Args:
+            name: A name for the token, which the audit log shows.
+            grants: The permissions of the token.
+            namespace: Namespace of the grants; `*`: all namespaces.
+            expires_seconds: Lifetime of the token; None: until it is revoked.
 
-        namespace: namespace of the grants; `*`: all namespaces.
-        expires_seconds: lifetime of the token; None: until it is revoked.
+        Raises:
+            OutcomeUnknown: The response was lost. Revoke the token if `tokens` lists it, and create another one.
+
+        Example::
+
+            created = client.create_token("shop", [Grant(scope="produce", names="orders.*")])
+            print(created.token)
         """
         return self._loop.run(
             self._wrapped.create_token(name, grants, namespace=namespace, expires_seconds=expires_seconds)
@@ -830,25 +1126,43 @@ class Client(SyncClient[AsyncClient]):
         return self._loop.run(self._wrapped.tokens())
 
     def token(self, token_id: str) -> Token:
-        """Return one token's metadata, without its secret. Raises NotFound."""
+        """Return the metadata of the token with this `token_id`, without its secret.
+
+        Raises:
+            NotFound: The token does not exist.
+        """
         return self._loop.run(self._wrapped.token(token_id))
 
     def revoke_token(self, token_id: str) -> None:
-        """Revoke a token. Nodes refuse it from then on, and close its streams. Raises NotFound like `delete_queue`."""
+        """Revoke the token with this `token_id`. Nodes refuse it from then on, and close its streams.
+
+        Raises:
+            NotFound: The token does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
+        """
         self._loop.run(self._wrapped.revoke_token(token_id))
 
     def backup(self, target: Path | BinaryIO, *, silent_seconds: float = 600.0) -> BackedUp:
-        """Save a backup of everything that one node has applied, from the first of the client's `urls` that can make
-        one. Raises Refused, Unavailable, and OSError for `target`.
+        """Save a backup of everything that one node has applied, from the first of the client's `urls` that can
+        make one.
 
-        target: a path either gets the complete backup or stays unchanged. After an error, a file object may contain a
-        partial backup.
-        silent_seconds: how long the node may take to send the first byte.
+        Args:
+            target: A path either gets the complete backup or stays unchanged. After an error, a file object may
+                contain a partial backup.
+            silent_seconds: How long the node may take to send the first byte.
+
+        Raises:
+            OSError: The target cannot be written.
         """
         return self._loop.run(self._wrapped.backup(target, silent_seconds=silent_seconds))
 
     def read(self, path: str, kind: type[T]) -> T:
-        """Send any GET request of the API, and decode the response as `kind`: `read("/v1/topics?prefix=a", dict)`."""
+        """Send a GET request for any `path` of the API, and decode the response as the type `kind`.
+
+        Example::
+
+            client.read("/v1/topics?prefix=a", dict)
+        """
         return self._loop.run(self._wrapped.read(path, kind))
 
     def ack(
@@ -859,9 +1173,11 @@ class Client(SyncClient[AsyncClient]):
         results: Sequence[Any] | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
-        """Ack messages: their work is done. Takes `request_id` and `request_seconds` like `enqueue`.
+        """Ack messages: their work is done. Returns one result for each receipt.
 
-        results: the job results, one JSON value per receipt. Queues with `result_seconds` store them.
+        Args:
+            receipts: The receipts of the leases.
+            results: The job results, one JSON value per receipt. Queues with `result_seconds` store them.
         """
         return self._loop.run(self._wrapped.ack(queue, receipts, results=results, **request))
 
@@ -876,8 +1192,10 @@ class Client(SyncClient[AsyncClient]):
     ) -> list[Settled]:
         """Return messages to the queue and count a failure.
 
-        They become ready after `delay_seconds`; None: after the queue's `backoff`. The reason is stored with each
-        message until its next failure.
+        Args:
+            receipts: The receipts of the leases.
+            delay_seconds: Time until the messages are ready again; None: the queue's `backoff`.
+            reason: Why the work failed. It is stored with each message until its next failure.
         """
         return self._loop.run(
             self._wrapped.nack(queue, receipts, delay_seconds=delay_seconds, reason=reason, **request)
@@ -894,7 +1212,9 @@ class Client(SyncClient[AsyncClient]):
     ) -> list[Settled]:
         """Return messages to the queue without counting a failure. They become ready after `delay_seconds`.
 
-        pause_seconds: also pause the queue for this time, as `PauseQueue` does.
+        Args:
+            receipts: The receipts of the leases.
+            pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
         """
         return self._loop.run(
             self._wrapped.release(queue, receipts, delay_seconds=delay_seconds, pause_seconds=pause_seconds, **request)
@@ -903,7 +1223,12 @@ class Client(SyncClient[AsyncClient]):
     def reject(
         self, queue: str, receipts: Sequence[str], *, reason: str | None = None, **request: Unpack[RequestOptions]
     ) -> list[Settled]:
-        """Dead-letter messages at once, with the reason. Without a dead-letter queue they are discarded."""
+        """Dead-letter messages at once. Without a dead-letter queue they are discarded.
+
+        Args:
+            receipts: The receipts of the leases.
+            reason: Why the messages are rejected. It is stored with the dead letters.
+        """
         return self._loop.run(self._wrapped.reject(queue, receipts, reason=reason, **request))
 
     def extend(
@@ -917,7 +1242,9 @@ class Client(SyncClient[AsyncClient]):
     ) -> list[Settled]:
         """Extend leases, so that they expire `lease_seconds` from now.
 
-        progress: a progress report, any JSON value. The `job` method shows it.
+        Args:
+            receipts: The receipts of the leases.
+            progress: A progress report, any JSON value. The `job` method shows it.
         """
         return self._loop.run(
             self._wrapped.extend(queue, receipts, lease_seconds=lease_seconds, progress=progress, **request)
@@ -925,9 +1252,13 @@ class Client(SyncClient[AsyncClient]):
 
 
 class SyncQueue(SyncObject[Queue]):
-    """A handle of one queue. Creating the handle sends no request, and the queue need not exist.
+    """A handle of one queue, which `client.queue(name)` returns. Creating the handle sends no request, and the
+    queue need not exist.
 
-    Raises ValueError for an invalid name. Its operations raise the same errors as the client's operations.
+    Its operations share the parameters and the exceptions of the client's operations.
+
+    Raises:
+        ValueError: The name is invalid.
     """
 
     @property
@@ -953,17 +1284,32 @@ class SyncQueue(SyncObject[Queue]):
         """Enqueue one message. When this returns, a majority of the nodes has it on disk.
 
         You can call this concurrently: calls that arrive while a request is in flight share the next request, and
-        messages are stored in call order. Raises TypeError if the body is neither bytes nor a JSON value. The current
-        trace context is added to the attributes (`raftq.client.tracing`).
+        messages are stored in call order. The current trace context is added to the attributes.
 
-        delay_seconds: how long the message is delayed; None: the queue's default delay.
-        eta: instead of a delay, the time at which the message becomes ready: a datetime with a time zone. A time in the
-        past means at once.
-        dedup_until: `done` or `leased`: until this message reaches that state, further messages with the same
-        `dedup_id` are dropped as duplicates. None: the queue's dedup window applies.
-        expires_seconds: if the message is still ready after this time, it is dead-lettered or discarded.
-        batch: the batch that the message is a part of.
-        then: follow-up messages that the cluster sends when this message has succeeded, or as their `when` says.
+        Args:
+            body: Bytes, or any value that JSON can hold.
+            attributes: Named strings, numbers and booleans that travel with the body. Filters can match them.
+            group: The group key, for queues with `max_leased_per_group` or `fair`.
+            priority: From 0 to 9. Messages with a higher priority are delivered first.
+            delay_seconds: How long the message is delayed; None: the queue's default delay.
+            eta: Instead of a delay, the time at which the message becomes ready: a datetime with a time zone. A
+                time in the past means at once.
+            dedup_id: An idempotency key. The queue drops a later message with the same id as a duplicate.
+            dedup_until: `done` or `leased`: until this message reaches that state, further messages with the same
+                `dedup_id` are dropped as duplicates. None: the queue's dedup window applies.
+            replace_key: The message replaces the queue's earlier message with the same key.
+            expires_seconds: If the message is still ready after this time, it is dead-lettered or discarded.
+            batch: The batch that the message is a part of.
+            then: Follow-up messages that the cluster sends when this message has succeeded, or as their `when`
+                says.
+
+        Raises:
+            TypeError: The body is neither bytes nor a JSON value.
+            Busy: The queue stayed full until the timeout.
+
+        Example::
+
+            queue.enqueue({"order": 7}, dedup_id="order-7", delay_seconds=60)
         """
         return self._loop.run(
             self._wrapped.enqueue(
@@ -987,9 +1333,14 @@ class SyncQueue(SyncObject[Queue]):
     ) -> Enqueued:
         """Enqueue all `messages` atomically, in this order. By default, nodes accept up to 1,000 per request.
 
-        request_id: your own idempotency key, which makes it safe to repeat the call after OutcomeUnknown, or from
-        another program.
-        request_seconds: how long the node remembers the response for that key; None: the node's default.
+        Args:
+            request_id: Your own idempotency key, which makes it safe to repeat the call after OutcomeUnknown, or
+                from another program.
+            request_seconds: How long the node remembers the response for that key; None: the node's default.
+
+        Example::
+
+            queue.enqueue_many([NewMessage(body=number) for number in range(100)])
         """
         return self._loop.run(
             self._wrapped.enqueue_many(messages, request_id=request_id, request_seconds=request_seconds)
@@ -998,22 +1349,32 @@ class SyncQueue(SyncObject[Queue]):
     def consume(
         self, *, prefetch: int | None = None, lease_seconds: float = 30.0, groups: Sequence[str] | None = None
     ) -> SyncConsumer:
-        """Iterate over messages as they arrive: `for delivery in queue.consume(): with delivery: ...`. Many
-        tasks may share one iterator.
+        """Iterate over messages as they arrive. Many tasks may share one iterator.
 
-        prefetch: number of messages to lease before a task asks for them. None: as many as the tasks start within a
-        tenth of a second, so that short jobs are fast and long jobs stay in the queue for other workers.
-        lease_seconds: how long other consumers wait for a message if this program dies. The work itself may take
-        longer.
-        groups: lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
+        Args:
+            prefetch: Number of messages to lease before a task asks for them. None: as many as the tasks start
+                within a tenth of a second, so that short jobs are fast and long jobs stay in the queue for other
+                workers.
+            lease_seconds: How long other consumers wait for a message if this program dies. The work itself may
+                take longer.
+            groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
+
+        Example::
+
+            for delivery in queue.consume():
+                with delivery:
+                    print(delivery.body)
         """
         return SyncConsumer(
             self._wrapped.consume(prefetch=prefetch, lease_seconds=lease_seconds, groups=groups), self._loop
         )
 
     def stats(self, *, consistency: Consistency = "linearizable") -> Stats:
-        """Return the queue's statistics: `ready`, `leased`, `delayed`, `bytes`, `oldest_ready_seconds`, `totals` and
-        `rates`. Raises NotFound.
+        """Return the queue's statistics: `ready`, `leased`, `delayed`, `bytes`, `oldest_ready_seconds`, `totals`
+        and `rates`.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         return self._loop.run(self._wrapped.stats(consistency=consistency))
 
@@ -1026,45 +1387,88 @@ class SyncQueue(SyncObject[Queue]):
         consistency: Consistency = "linearizable",
     ) -> Page:
         """Return a page of ready, delayed or leased messages without leasing them. For the next page, pass
-        `Page.cursor`. Raises NotFound."""
+        `Page.cursor`.
+
+        Args:
+            state: "ready", "delayed" or "leased".
+            limit: Maximum number of messages on the page.
+            cursor: The `cursor` of the previous page; None: the first page.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return self._loop.run(self._wrapped.peek(state=state, limit=limit, cursor=cursor, consistency=consistency))
 
     def define(
         self, settings: QueueSettings | None = None, *, if_missing: bool = False, **given: Unpack[QueueChanges]
     ) -> QueueState:
-        """Create the queue, or replace all of its settings. Omitted settings get their defaults. Existing messages are
-        not affected, so a program may call this at every start. Returns all settings.
+        """Create the queue, or replace all of its settings. Omitted settings get their defaults. Existing messages
+        are not affected, so a program may call this at every start. Returns all settings.
 
-        settings: a QueueSettings. Alternatively, pass each setting as a keyword argument: `define(max_failures=5)`.
-        if_missing: leave an existing queue unchanged, and return its settings.
+        Args:
+            settings: A `QueueSettings`.
+            if_missing: Leave an existing queue unchanged, and return its settings.
+            **given: The settings as keyword arguments, instead of `settings`.
+
+        Raises:
+            TypeError: Both `settings` and keyword arguments are given.
+
+        Example::
+
+            queue.define(dead_letter_queue="mails.dead", max_failures=5)
         """
         return self._loop.run(self._wrapped.define(settings, if_missing=if_missing, **given))
 
     def settings(self, *, consistency: Consistency = "linearizable") -> QueueState:
-        """Return the settings of the queue. Raises NotFound."""
+        """Return the settings of the queue.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return self._loop.run(self._wrapped.settings(consistency=consistency))
 
     def change(self, **changes: Unpack[QueueChanges]) -> QueueState:
-        """Change only these settings; None restores a default. Returns all settings. Raises NotFound."""
+        """Change some settings of the queue, and return all settings.
+
+        Args:
+            **changes: Fields of `QueueSettings`. None restores a default.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return self._loop.run(self._wrapped.change(**changes))
 
     def delete(self) -> None:
         """Delete the queue with its messages.
 
-        Raises NotFound, except on a retry after a lost response: the first attempt may have deleted the queue.
+        Raises:
+            NotFound: The queue does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
         """
         self._loop.run(self._wrapped.delete())
 
     def pause(self, *, seconds: float | None = None) -> QueueState:
-        """Pause the queue: no messages can be leased until `resume`, or for `seconds`. Raises NotFound."""
+        """Pause the queue: no messages can be leased until `resume`, or for `seconds`.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return self._loop.run(self._wrapped.pause(seconds=seconds))
 
     def resume(self) -> QueueState:
-        """Resume a paused queue, so that messages can be leased again. Raises NotFound."""
+        """Resume a paused queue, so that messages can be leased again.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return self._loop.run(self._wrapped.resume())
 
     def purge(self) -> int:
-        """Delete all messages, including leased and delayed ones, and return their number. Raises NotFound."""
+        """Delete all messages, including leased and delayed ones, and return their number.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         return self._loop.run(self._wrapped.purge())
 
     def redrive(
@@ -1076,12 +1480,19 @@ class SyncQueue(SyncObject[Queue]):
         max_redrives: int | None = None,
         limit: int | None = None,
     ) -> Redrive:
-        """Start moving dead letters back to their source queues, or all messages to the queue `to`. The cluster
-        continues in the background: see `redrive_state`.
+        """Start moving dead letters back to their source queues. The cluster continues in the background: see
+        `redrive_state`.
 
-        filter: move only messages whose attributes match, as in a subscription.
-        max_redrives: skip messages that were already redriven this many times.
-        limit: maximum number of messages to move.
+        Args:
+            to: Move all messages to this queue instead.
+            filter: Move only messages whose attributes match, as in a subscription.
+            messages_per_second: Maximum rate of the redrive.
+            max_redrives: Skip messages that were already redriven this many times.
+            limit: Maximum number of messages to move.
+
+        Example::
+
+            client.queue("mails.dead").redrive(messages_per_second=100)
         """
         return self._loop.run(
             self._wrapped.redrive(
@@ -1090,13 +1501,20 @@ class SyncQueue(SyncObject[Queue]):
         )
 
     def redrive_state(self) -> Redrive:
-        """Return the state of the last redrive. Raises NotFound if there was none."""
+        """Return the state of the last redrive.
+
+        Raises:
+            NotFound: There was no redrive.
+        """
         return self._loop.run(self._wrapped.redrive_state())
 
     def cancel_redrive(self) -> Redrive:
         """Cancel the running redrive.
 
-        Messages that were already moved are not moved back. Raises NotFound if there was no redrive.
+        Messages that were already moved are not moved back.
+
+        Raises:
+            NotFound: There was no redrive.
         """
         return self._loop.run(self._wrapped.cancel_redrive())
 
@@ -1115,7 +1533,8 @@ class SyncBatch(SyncObject[Batch]):
     def create(self) -> BatchState:
         """Create the batch, or continue an existing batch that was created with the same arguments.
 
-        Raises Refused if a different batch has this name.
+        Raises:
+            Refused: A different batch has this name.
         """
         return self._loop.run(self._wrapped.create())
 
@@ -1129,18 +1548,24 @@ class SyncBatch(SyncObject[Batch]):
     def wait(self, wait_seconds: float | None = None) -> BatchState:
         """Wait until the batch has completed or `wait_seconds` have passed (None: no limit), and return its state.
 
-        Raises NotFound.
+        Raises:
+            NotFound: The batch does not exist.
         """
         return self._loop.run(self._wrapped.wait(wait_seconds))
 
     def pending(self) -> PendingParts:
-        """Return up to 10 parts that the batch is waiting for, with their queues and workers. Raises NotFound."""
+        """Return up to 10 parts that the batch is waiting for, with their queues and workers.
+
+        Raises:
+            NotFound: The batch does not exist.
+        """
         return self._loop.run(self._wrapped.pending())
 
     def results(self) -> list[Any]:
         """Return the result of each part, in the order of the parts, with None for a part without a result.
 
-        Raises Refused until the batch is done.
+        Raises:
+            Refused: The batch is not done yet.
         """
         return self._loop.run(self._wrapped.results())
 
@@ -1155,19 +1580,18 @@ class SyncBatch(SyncObject[Batch]):
 
 
 class SyncConsumer(SyncObject[Consumer]):
-    """The messages of one queue, as they arrive: `for delivery in consumer`.
+    """An iterator over the messages of one queue, as they arrive. The `consume` method of a queue returns it, and
+    describes its options.
 
-    prefetch: number of messages to lease before a task asks for them. None: as many as the tasks start within a tenth
-    of a second at their current rate, so that short jobs are fast and long jobs stay in the queue for other workers.
-    Prefetched messages that no task takes within 2 s are released. The leases of prefetched messages are extended too.
-    Nothing is prefetched from a queue with a rate limit or `max_leased`, so that no worker uses up the limit with
-    messages that it cannot start. Unhandled messages are released when the iteration ends: when this object is garbage
-    collected, as after `break`, or when it or the client is closed. `with` waits for the release.
-    lease_seconds: how long other consumers wait for a message if this program dies. The work itself may take longer.
-    groups: lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
+    Prefetched messages that no task takes within 2 s are released. The leases of prefetched messages are extended
+    too. Nothing is prefetched from a queue with a rate limit or `max_leased`, so that no worker uses up the limit
+    with messages that it cannot start.
+
+    Unhandled messages are released when the iteration ends: when this object is garbage collected, as after
+    `break`, or when it or the client is closed. `with` waits for the release.
 
     The iteration continues across leader changes and broken connections. If a node refuses a request, the iteration
-    ends and raises the error: NotFound, Unauthorized or Forbidden.
+    ends and raises the error: `NotFound`, `Unauthorized` or `Forbidden`.
     """
 
     def __iter__(self) -> SyncConsumer:
@@ -1282,7 +1706,8 @@ class SyncDelivery(SyncObject[Delivery]):
     def results(self) -> list[Any]:
         """Return the result of each part of the batch that this message follows, in the order of the parts.
 
-        Raises ValueError if it follows no batch.
+        Raises:
+            ValueError: The message follows no batch.
         """
         return self._loop.run(self._wrapped.results())
 
@@ -1297,33 +1722,43 @@ class SyncDelivery(SyncObject[Delivery]):
         return self._wrapped.settling
 
     def ack(self, *, result: Any = None) -> None:
-        """Ack the message: its work is done. Raises LeaseLost if another program may have the message, Unavailable, and
-        OutcomeUnknown.
+        """Ack the message: its work is done.
 
-        result: the job's result, a JSON value of up to 64 KiB. A queue with `result_seconds` stores it.
+        Args:
+            result: The job's result, a JSON value of up to 64 KiB. A queue with `result_seconds` stores it.
+
+        Raises:
+            LeaseLost: The lease has expired, so another program may have the message.
+            Unavailable: No node accepted the request in time.
+            OutcomeUnknown: The response was lost.
         """
         self._loop.run(self._wrapped.ack(result=result))
 
     def nack(self, *, delay_seconds: float | None = None, reason: str | None = None) -> None:
-        """Return the message to the queue and count a failure.
+        """Return the message to the queue and count a failure. Raises the same errors as `ack`.
 
-        It becomes ready after `delay_seconds`; None: after the queue's `backoff`. The first 1,024 bytes of the reason
-        are stored with the message until its next failure. Raises the same errors as `ack`.
+        Args:
+            delay_seconds: Time until the message is ready again; None: the queue's `backoff`.
+            reason: Why the work failed. The first 1,024 bytes are stored with the message until its next failure.
         """
         self._loop.run(self._wrapped.nack(delay_seconds=delay_seconds, reason=reason))
 
     def release(self, *, delay_seconds: float | None = None, pause_seconds: PauseLength | None = None) -> None:
-        """Return the message to the queue without counting a failure.
+        """Return the message to the queue without counting a failure. Raises the same errors as `ack`.
 
-        It becomes ready after `delay_seconds`. Raises the same errors as `ack`.
-
-        pause_seconds: also pause the queue for this time, as `PauseQueue` does.
+        Args:
+            delay_seconds: Time until the message is ready again.
+            pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
         """
         self._loop.run(self._wrapped.release(delay_seconds=delay_seconds, pause_seconds=pause_seconds))
 
     def reject(self, *, reason: str | None = None) -> None:
-        """Dead-letter the message at once, with the first 1,024 bytes of the reason. Without a dead-letter queue it is
-        discarded. Raises the same errors as `ack`."""
+        """Dead-letter the message at once. Without a dead-letter queue it is discarded. Raises the same errors as
+        `ack`.
+
+        Args:
+            reason: Why the message is rejected. The first 1,024 bytes are stored with the dead letter.
+        """
         self._loop.run(self._wrapped.reject(reason=reason))
 
     def extend(self) -> None:
@@ -1333,19 +1768,34 @@ class SyncDelivery(SyncObject[Delivery]):
         self._loop.run(self._wrapped.extend())
 
     def report(self, progress: Any) -> None:
-        """Report the job's progress, a JSON value of up to 1 KiB, and extend the lease.
+        """Report the job's progress, and extend the lease. Raises the same errors as `ack`.
 
-        The client's `job` method shows the value, and the next attempt gets it as `progress`. Raises LeaseLost if the
-        message was cancelled, and the same errors as `ack`.
+        Args:
+            progress: A JSON value of up to 1 KiB. The client's `job` method shows it, and the next attempt gets it
+                as `progress`.
+
+        Raises:
+            LeaseLost: The message was cancelled, or the lease has expired.
+
+        Example::
+
+            delivery.report({"rows": 500})
         """
         self._loop.run(self._wrapped.report(progress))
 
     def transact(self, operations: Sequence[Operation], *, result: Any = None) -> Transacted:
-        """Ack the message and apply the operations in one atomic transaction: `await
-        delivery.transact([Enqueue("invoices", [NewMessage(body=1)])])`. Raises the same errors as `ack`. Raises Refused
-        if an operation is not possible, and the message then stays unsettled.
+        """Ack the message and apply further operations in one atomic transaction. Raises the same errors as `ack`.
 
-        result: as for `ack`.
+        Args:
+            operations: The operations, such as `Enqueue`, or messages from `handler.message(body)`.
+            result: As for `ack`.
+
+        Raises:
+            Refused: An operation is not possible. The message then stays unsettled.
+
+        Example::
+
+            delivery.transact([Enqueue("invoices", [NewMessage(body=1)])])
         """
         return self._loop.run(self._wrapped.transact(operations, result=result))
 
@@ -1368,7 +1818,12 @@ class SyncStream(SyncObject[Stream]):
     def enqueue(
         self, queue: str, message: NewMessage, *, request_id: str | None = None, auto_create: bool = True
     ) -> EnqueuedMessage:
-        """Enqueue one message. You can call this concurrently: messages are stored in call order."""
+        """Enqueue one message. You can call this concurrently: messages are stored in call order.
+
+        Args:
+            message: The message.
+            auto_create: Create the queue if it does not exist.
+        """
         return self._loop.run(self._wrapped.enqueue(queue, message, request_id=request_id, auto_create=auto_create))
 
     def lease(
@@ -1382,7 +1837,10 @@ class SyncStream(SyncObject[Stream]):
     ) -> list[LeasedMessage]:
         """Lease up to `max` messages. If none is ready, wait up to `wait_seconds` for the first.
 
-        groups: lease only messages with one of these group keys. The queue needs `max_leased_per_group`."""
+        Args:
+            lease_seconds: Duration of the leases; None: the queue's `lease_seconds`.
+            groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
+        """
         return self._loop.run(
             self._wrapped.lease(queue, max=max, lease_seconds=lease_seconds, wait_seconds=wait_seconds, groups=groups)
         )
@@ -1390,13 +1848,16 @@ class SyncStream(SyncObject[Stream]):
     def subscribe(self, queue: str, *, credit: int, lease_seconds: float | None = None) -> SyncSubscription:
         """Subscribe to a queue, so that the node pushes messages as they become ready.
 
-        credit: maximum number of pushed messages that are not yet settled.
+        Args:
+            credit: Maximum number of pushed messages that are not yet settled.
+            lease_seconds: Duration of the leases; None: the queue's `lease_seconds`.
         """
         return SyncSubscription(
             self._loop.run(self._wrapped.subscribe(queue, credit=credit, lease_seconds=lease_seconds)), self._loop
         )
 
     def close(self) -> None:
+        """Close the connection."""
         self._loop.run(self._wrapped.close())
 
     def ack(
@@ -1407,9 +1868,11 @@ class SyncStream(SyncObject[Stream]):
         results: Sequence[Any] | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
-        """Ack messages: their work is done. Takes `request_id` and `request_seconds` like `enqueue`.
+        """Ack messages: their work is done. Returns one result for each receipt.
 
-        results: the job results, one JSON value per receipt. Queues with `result_seconds` store them.
+        Args:
+            receipts: The receipts of the leases.
+            results: The job results, one JSON value per receipt. Queues with `result_seconds` store them.
         """
         return self._loop.run(self._wrapped.ack(queue, receipts, results=results, **request))
 
@@ -1424,8 +1887,10 @@ class SyncStream(SyncObject[Stream]):
     ) -> list[Settled]:
         """Return messages to the queue and count a failure.
 
-        They become ready after `delay_seconds`; None: after the queue's `backoff`. The reason is stored with each
-        message until its next failure.
+        Args:
+            receipts: The receipts of the leases.
+            delay_seconds: Time until the messages are ready again; None: the queue's `backoff`.
+            reason: Why the work failed. It is stored with each message until its next failure.
         """
         return self._loop.run(
             self._wrapped.nack(queue, receipts, delay_seconds=delay_seconds, reason=reason, **request)
@@ -1442,7 +1907,9 @@ class SyncStream(SyncObject[Stream]):
     ) -> list[Settled]:
         """Return messages to the queue without counting a failure. They become ready after `delay_seconds`.
 
-        pause_seconds: also pause the queue for this time, as `PauseQueue` does.
+        Args:
+            receipts: The receipts of the leases.
+            pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
         """
         return self._loop.run(
             self._wrapped.release(queue, receipts, delay_seconds=delay_seconds, pause_seconds=pause_seconds, **request)
@@ -1451,7 +1918,12 @@ class SyncStream(SyncObject[Stream]):
     def reject(
         self, queue: str, receipts: Sequence[str], *, reason: str | None = None, **request: Unpack[RequestOptions]
     ) -> list[Settled]:
-        """Dead-letter messages at once, with the reason. Without a dead-letter queue they are discarded."""
+        """Dead-letter messages at once. Without a dead-letter queue they are discarded.
+
+        Args:
+            receipts: The receipts of the leases.
+            reason: Why the messages are rejected. It is stored with the dead letters.
+        """
         return self._loop.run(self._wrapped.reject(queue, receipts, reason=reason, **request))
 
     def extend(
@@ -1465,7 +1937,9 @@ class SyncStream(SyncObject[Stream]):
     ) -> list[Settled]:
         """Extend leases, so that they expire `lease_seconds` from now.
 
-        progress: a progress report, any JSON value. The `job` method shows it.
+        Args:
+            receipts: The receipts of the leases.
+            progress: A progress report, any JSON value. The `job` method shows it.
         """
         return self._loop.run(
             self._wrapped.extend(queue, receipts, lease_seconds=lease_seconds, progress=progress, **request)
@@ -1489,6 +1963,7 @@ class SyncSubscription(SyncObject[Subscription]):
             raise StopIteration from None
 
     def add_credit(self, credit: int) -> None:
+        """Allow the node to push `credit` more unsettled messages."""
         self._loop.run(self._wrapped.add_credit(credit))
 
     def end(self) -> None:

@@ -27,12 +27,18 @@ _MEMORY_BYTES_MIN = 1 << 30
 
 
 class Server:
-    """A node at `server.url`: `with Server() as server:` or `async with`. Its data is deleted at the end of the block.
+    """A real node for tests. Enter it with `with` or `async with`. Its data is deleted at the end of the block.
 
     If the node does not start, entering the block raises RuntimeError with the last line of its log.
 
-    flags: settings of the node as in `raftq node --help`: `Server("--body-bytes-max=4MiB")`.
-    seconds: startup timeout of the node. It usually starts in less than a second.
+    Args:
+        *flags: Settings of the node, as in `raftq node --help`.
+        seconds: Startup timeout of the node. It usually starts in less than a second.
+
+    Example::
+
+        with Server("--body-bytes-max=4MiB") as server, Client(server.url) as client:
+            client.queue("mails").enqueue("ada")
     """
 
     def __init__(self, *flags: str, seconds: float = 60.0) -> None:
@@ -41,6 +47,7 @@ class Server:
 
     @property
     def url(self) -> str:
+        """The URL of the running node."""
         assert self._url, "the server is not started: with Server() as server"
         return self._url
 
@@ -72,7 +79,11 @@ class Server:
     def clear(self, namespace: str = "default") -> None:
         """Delete all queues, topics and schedules of the namespace, for example between two tests.
 
-        If the namespace has batches, the node is restarted without any data, since batch names stay reserved for a day.
+        If the namespace has batches, the node is restarted without any data, since batch names stay reserved for a
+        day.
+
+        Args:
+            namespace: The namespace to empty.
         """
         from raftq.client.sync import Client  # imported lazily, since pytest loads this module at every start
 
@@ -106,6 +117,9 @@ class Server:
         """Shut the node down gracefully, so that it responds to its clients and flushes its data.
 
         Use it for a data folder that is kept (`--data`).
+
+        Args:
+            seconds: How long to wait for the node to exit.
         """
         self._process.terminate()
         with suppress(subprocess.TimeoutExpired):

@@ -17,14 +17,15 @@ from raftq.requests import WORKER_PAUSE_SECONDS_MAX, NackOperation, RejectOperat
 
 
 class Enqueue(msgspec.Struct, frozen=True):
+    """Enqueue messages into a queue."""
+
     queue: str
     messages: Sequence[NewMessage]
 
 
 class Ack(SettleOperation, frozen=True):
-    """Ack messages: their work is done.
-
-    results: the job results, one JSON value per receipt. Queues with `result_seconds` store them.
+    """Ack messages: their work is done. `results` has the job results, one JSON value per receipt. Queues with
+    `result_seconds` store them.
     """
 
     results: Sequence[Any] | None = None
@@ -36,8 +37,7 @@ class Nack(NackOperation, frozen=True):
 
 class Release(ReleaseOperation, frozen=True):
     """Return messages to the queue without counting a failure. They become ready after `delay_seconds`.
-
-    pause_seconds: also pause the queue for this time, at most an hour.
+    `pause_seconds` also pauses the queue, for at most an hour.
     """
 
 

@@ -22,8 +22,14 @@ T = TypeVar("T")
 
 
 class Rejected(Exception):
-    """Raise this in a handler if the message can never succeed. The message goes to the dead-letter queue at once, with
-    the text of this exception as the reason."""
+    """Raise this in a handler if the message can never succeed. The message goes to the dead-letter queue at once,
+    with the text of this exception as the reason. Without a dead-letter queue, the message is retried.
+
+    Example::
+
+        if not address:
+            raise Rejected("the customer has no address")
+    """
 
 
 #: Texts for the error that is raised when a handler uses its delivery as if it were the message body. Users of other

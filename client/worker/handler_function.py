@@ -85,12 +85,14 @@ class NextOptions(Options, total=False):
 
 
 class HandlerFunction(Protocol[P, R_co]):
-    """The function that `Worker.handler` decorates, with additional methods such as `enqueue` and `result`.
+    """The function that `Worker.handler` decorates, with additional methods such as `enqueue` and `result`. Any
+    program that imports the function can call these methods.
 
-    `work.enqueue(body)` enqueues a message for the function, from any program that imports it. If the function is
-    async, `enqueue` must be awaited inside an event loop. Outside of a loop it blocks until the message is stored, and
-    its return value can still be awaited, for example with `asyncio.run`. Raises TypeError for a body that the function
-    does not accept.
+    Example::
+
+        send.enqueue("ada", delay_seconds=60)
+        await send.aenqueue("bob")
+        shrink.enqueue("cat.png", then=[publish.with_result()])
     """
 
     __name__: str
@@ -100,9 +102,12 @@ class HandlerFunction(Protocol[P, R_co]):
     def result(self, message_id: str, /, *, wait_seconds: float = 0.0) -> R_co:
         """Return the function's result for the message with this id, converted to the annotated return type.
 
-        If the function is async, await this call. The handler needs `result_seconds`. Raises JobFailed if the message
-        is dead, TimeoutError if the job is not done within `wait_seconds`, and NotFound if its result is no longer
-        stored.
+        If the function is async, await this call. The handler needs `result_seconds`.
+
+        Raises:
+            JobFailed: The message is dead.
+            TimeoutError: The job is not done within `wait_seconds`.
+            NotFound: The result is no longer stored.
         """
         ...
 
@@ -114,15 +119,17 @@ class HandlerFunction(Protocol[P, R_co]):
     def results(self: _Returning[B], message_ids: Sequence[str], /, *, wait_seconds: float = 0.0) -> list[B]:
         """Wait for the results of many messages, and return them in the order of their ids.
 
-        For the first message without a result, raises the same error as `result`. Use the client's `jobs` method to see
-        each outcome.
+        For the first message without a result, raises the same error as `result`. Use the client's `jobs` method to
+        see each outcome.
+
+        Args:
+            message_ids: The ids of the messages.
+            wait_seconds: How long to wait for all of them.
         """
         ...
 
     def with_result(self, **options: Unpack[NextOptions]) -> NextMessage:
-        """Like `message`, but the body will be the result of the preceding job: `shrink.enqueue("cat.png",
-        then=[send.with_result()])`.
-        """
+        """Like `message`, and with the same `options`, but the body will be the result of the preceding job."""
         ...
 
     @overload
@@ -136,11 +143,13 @@ class HandlerFunction(Protocol[P, R_co]):
     @overload
     def message(self: _OneArg[B, Any], body: B, **options: Unpack[NextOptions]) -> NextMessage:
         """Return a message for the function without sending it: for `then`, a schedule, a transaction or
-        `enqueue_many`. Takes the options of `enqueue`, but a message in `then` cannot have an eta, a dedup id or a
-        replace key.
+        `enqueue_many`.
 
-        when: `succeeded` (the default after a message), `failed` for an error callback, or `always` (the default after
-        a batch).
+        Args:
+            body: The argument of the function.
+            **options: The options of `enqueue`, and `when`: "succeeded" (the default after a message), "failed" for
+                an error callback, or "always" (the default after a batch). A message in `then` cannot have an eta,
+                a dedup id or a replace key.
         """
         ...
 
@@ -169,7 +178,20 @@ class HandlerFunction(Protocol[P, R_co]):
     @overload
     def enqueue(self: _TwoArgs[B, _AnyDelivery, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage: ...
     @overload
-    def enqueue(self: _OneArg[B, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage: ...
+    def enqueue(self: _OneArg[B, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage:
+        """Enqueue a message for the function. When this returns, a majority of the nodes has it on disk.
+
+        If the function is async, `enqueue` must be awaited inside an event loop. Outside of a loop it blocks until
+        the message is stored, and its return value can still be awaited, for example with `asyncio.run`.
+
+        Args:
+            body: The argument of the function. Omit it if the function takes no body.
+            **options: The options of `Queue.enqueue`.
+
+        Raises:
+            TypeError: The function does not accept the body.
+        """
+        ...
 
     @overload
     async def aenqueue(self: _NoArgs[Any], **options: Unpack[Options]) -> EnqueuedMessage: ...
@@ -187,7 +209,9 @@ class HandlerFunction(Protocol[P, R_co]):
     ) -> EnqueuedMessage: ...
     @overload
     async def aenqueue(self: _OneArg[B, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage:
-        """Like `enqueue`, for async code such as a view, whether or not the handler is async."""
+        """Like `enqueue`, with the same `body` and `options`, for async code such as a view. Await it whether or
+        not the handler is async.
+        """
         ...
 
     @overload
@@ -230,10 +254,13 @@ class HandlerFunction(Protocol[P, R_co]):
     def enqueue_many(
         self: _OneArg[B, Any], bodies: _Bodies[B], **options: Unpack[BulkOptions]
     ) -> list[EnqueuedMessage]:
-        """Atomically enqueue one message per body, in one request.
+        """Atomically enqueue one message per body, in one request. Await it like `enqueue`.
 
-        By default, nodes accept up to 1,000. To give a message its own options, pass `message(body, ...)` instead of
-        its body. Await it like `enqueue`.
+        Args:
+            bodies: By default, nodes accept up to 1,000. To give a message its own options, pass
+                `message(body, ...)` instead of its body.
+            **options: Options of `Queue.enqueue` for all messages, except `dedup_id`, `dedup_until` and
+                `replace_key`.
         """
         ...
 
@@ -257,7 +284,9 @@ class HandlerFunction(Protocol[P, R_co]):
     async def aenqueue_many(
         self: _OneArg[B, Any], bodies: _Bodies[B], **options: Unpack[BulkOptions]
     ) -> list[EnqueuedMessage]:
-        """Like `enqueue_many`, for async code, whether or not the handler is async."""
+        """Like `enqueue_many`, with the same `bodies` and `options`, for async code. Await it whether or not the
+        handler is async.
+        """
         ...
 
 

@@ -23,6 +23,7 @@ class LogFields(logging.Filter):
     """
 
     def filter(self, record: logging.LogRecord) -> bool:
+        """Add the fields to the `record`, and let it pass."""
         delivery, values = current_delivery.get(), list[object]([None] * len(NAMES))
         if delivery is not None:
             values = [delivery.queue, delivery.id, delivery.deliveries, tracing.trace_id(delivery.attributes)]

@@ -51,24 +51,35 @@ _log = Log("raftq.worker")
 
 
 class Worker:
-    """Calls handlers with messages until it is stopped.
+    """Calls handlers with messages until it is stopped. Start it with `raftq worker tasks:worker`, or with `run`.
 
-    urls: as for AsyncClient. None: RAFTQ_URL at the time of `run`, or else http://127.0.0.1:7701. RAFTQ_TOKEN, RAFTQ_CA
-    and RAFTQ_NAMESPACE are used in both cases. You may also pass an AsyncClient, which the worker does not close.
-    concurrency: number of messages that each handler processes at once, unless the handler sets its own.
-    total_concurrency: number of messages that all handlers together process at once, not counting handlers in
-    processes; None: no limit. Handlers take turns, and the other messages stay in their queues.
-    processes: run synchronous handlers in this many processes, to use all cores. Each process handles one message at a
-    time. None: only handlers with `process=True` run in processes, one process per usable core.
-    grace_seconds: how long running handlers may continue after the first SIGTERM or SIGINT. Their messages are then
-    released. The default fits into Kubernetes' grace period of 30 seconds.
-    health_port: port for /healthz and /metrics; None: no server.
-    health_host: address for /healthz and /metrics.
-    patience: the timeouts of requests, including those of a handler's `enqueue`. A web server needs less than the
-    default of 30 seconds: `Patience(timeout_seconds=2)`.
-    codec: as for AsyncClient.
-    retries, timeout_seconds, dead_letter_queue, circuit_breaker_seconds: defaults for handlers that do not set them;
-    see `handler`. Each handler has its own circuit breaker.
+    Args:
+        urls: As for AsyncClient. None: RAFTQ_URL at the time of `run`, or else http://127.0.0.1:7701. RAFTQ_TOKEN,
+            RAFTQ_CA and RAFTQ_NAMESPACE are used in both cases. You may also pass an AsyncClient, which the worker
+            does not close.
+        concurrency: Number of messages that each handler processes at once, unless the handler sets its own.
+        total_concurrency: Number of messages that all handlers together process at once, not counting handlers in
+            processes; None: no limit. Handlers take turns, and the other messages stay in their queues.
+        processes: Run synchronous handlers in this many processes, to use all cores. Each process handles one
+            message at a time. None: only handlers with `process=True` run in processes, one process per usable
+            core.
+        grace_seconds: How long running handlers may continue after the first SIGTERM or SIGINT. Their messages are
+            then released. The default fits into Kubernetes' grace period of 30 seconds.
+        health_port: Port for /healthz and /metrics; None: no server.
+        health_host: Address for /healthz and /metrics.
+        patience: The timeouts of requests, including those of a handler's `enqueue`. A web server needs less than
+            the default of 30 seconds: `Patience(timeout_seconds=2)`.
+        codec: As for AsyncClient.
+        retries, timeout_seconds, dead_letter_queue, circuit_breaker_seconds: Defaults for handlers that do not set
+            them; see `handler`. Each handler has its own circuit breaker.
+
+    Example::
+
+        worker = Worker(retries=5, dead_letter_queue="dead")
+
+        @worker.handler("mails")
+        def send(to: str) -> None:
+            print(f"sending a mail to {to}")
     """
 
     #: A subclass may use its own `Handler` class, to choose retries and timeouts per message.
@@ -139,33 +150,45 @@ class Worker:
     ) -> Callable[[Callable[P, R]], HandlerFunction[P, R]]:
         """Call the decorated function with each message of the queue. A synchronous function runs in a thread.
 
-        The function takes the Delivery, or the body converted to the type of its parameter, or both. When it returns,
-        the message is acked. Raises TypeError or ValueError for a function or an option that cannot work.
+        The function takes the `Delivery`, or the body converted to the type of its parameter, or both. When it
+        returns, the message is acked. If it raises, the message is retried. Without a dead-letter queue, it is
+        retried forever, whatever `retries` says.
 
-        The decorator returns the same function, with an added `enqueue` method that sends messages to it: see
-        `HandlerFunction`.
+        The decorator returns the same function, with added methods such as `enqueue`: see `HandlerFunction`.
 
-        concurrency: number of messages that the function processes at once. None: the worker's setting, as also for
-        `retries`, `timeout_seconds`, `dead_letter_queue` and `circuit_breaker_seconds`.
-        retries: number of attempts after the first; None: the queue's `max_failures` decides.
-        backoff_seconds: delay before the first retry, which doubles for each further retry; None: the queue's
-        `backoff`.
-        dead_letter_queue: queue for messages that fail permanently. If the handler's queue has no dead-letter queue,
-        the worker sets this one. If it has a different one, the worker keeps that and logs a warning. None: the queue's
-        setting.
-        timeout_seconds: a job that runs longer is cancelled and counts as failed. In a process, the job gets a
-        TimeoutError. A job that keeps running, as in a thread, is abandoned.
-        prefetch, lease_seconds, groups: as for `Queue.consume`.
-        process: whether the function runs in one of the worker's processes; None: it does if the worker has `processes`
-        and the function is not async.
-        result_seconds: store the function's return value, a JSON value of up to 64 KiB, for this long: see `result` of
-        `HandlerFunction`. If the queue already has a different `result_seconds`, that is kept. None: only batches and
-        follow-up messages get the result.
-        kind: the kind of message that the function handles, if the queue has several handlers; None: the name of its
-        body type.
-        circuit_breaker_seconds: the longest outage that uses up no retries. When 5 messages in a row fail at their
-        first attempt, the worker starts only 10 jobs a second and releases failed messages, until a job succeeds or
-        this time has passed. So the function may run more often than `retries` allows. 0: no circuit breaker.
+        Args:
+            concurrency: Number of messages that the function processes at once. None: the worker's setting, as also
+                for `retries`, `timeout_seconds`, `dead_letter_queue` and `circuit_breaker_seconds`.
+            retries: Number of attempts after the first; None: the queue's `max_failures` decides.
+            backoff_seconds: Delay before the first retry, which doubles for each further retry; None: the queue's
+                `backoff`.
+            dead_letter_queue: Queue for messages that have used up their retries. If the handler's queue has no
+                dead-letter queue, the worker sets this one. If it has a different one, the worker keeps that and
+                logs a warning. None: the queue's setting.
+            timeout_seconds: A job that runs longer is cancelled and counts as failed. In a process, the job gets a
+                TimeoutError. A job that keeps running, as in a thread, is abandoned.
+            prefetch, lease_seconds, groups: As for `Queue.consume`.
+            process: Whether the function runs in one of the worker's processes; None: it does if the worker has
+                `processes` and the function is not async.
+            result_seconds: Store the function's return value, a JSON value of up to 64 KiB, for this long: see
+                `result` of `HandlerFunction`. If the queue already has a different `result_seconds`, that is kept.
+                None: only batches and follow-up messages get the result.
+            kind: The kind of message that the function handles, if the queue has several handlers; None: the name
+                of its body type.
+            circuit_breaker_seconds: The longest outage that uses up no retries. When 5 messages in a row fail at
+                their first attempt, the worker starts only 10 jobs a second and releases failed messages, until a
+                job succeeds or this time has passed. So the function may run more often than `retries` allows. 0:
+                no circuit breaker.
+
+        Raises:
+            TypeError: The function cannot be a handler, or an option has the wrong type.
+            ValueError: An option is invalid, or the messages already have another handler.
+
+        Example::
+
+            @worker.handler("images", retries=3, dead_letter_queue="images.dead")
+            async def resize(name: str, delivery: Delivery) -> None:
+                print(name, "attempt", delivery.failures + 1)
         """
         if callable(queue):
             raise TypeError(f'name the queue: write @worker.handler("emails") above {name_of(queue)}')
@@ -241,8 +264,22 @@ class Worker:
         return new
 
     def middleware(self, function: M) -> M:
-        """Register a middleware, `async def wrap(delivery, proceed): await proceed()`, which is called around every
-        handler. The first middleware is outermost.
+        """Register a middleware, which is called around every handler. The first middleware is outermost.
+
+        Args:
+            function: An async function that takes the delivery and `proceed`. Awaiting `proceed()` runs the
+                handler.
+
+        Raises:
+            TypeError: The function does not take these two arguments.
+
+        Example::
+
+            @worker.middleware
+            async def timed(delivery, proceed):
+                start = time.monotonic()
+                await proceed()
+                print(delivery.queue, time.monotonic() - start)
         """
         try:
             inspect.signature(function).bind(None, None)
@@ -252,17 +289,27 @@ class Worker:
         return function
 
     def on_start(self, function: H) -> H:
-        """Register a hook, async or not, that is called before the first message is leased.
+        """Register a hook that is called before the first message is leased. If the hook raises, `run` fails.
 
-        If it raises, `run` fails.
+        Args:
+            function: A function without parameters, async or not.
+
+        Example::
+
+            @worker.on_start
+            async def define_queues() -> None:
+                await worker.client.queue("mails").define(rate_limit=10)
         """
         _check_hook("on_start", function)
         self._on_start.append(function)
         return function
 
     def on_stop(self, function: H) -> H:
-        """Register a hook, async or not, that is called after the last message, even if an `on_start` hook or another
-        `on_stop` hook raised.
+        """Register a hook that is called after the last message, even if an `on_start` hook or another `on_stop`
+        hook raised.
+
+        Args:
+            function: A function without parameters, async or not.
         """
         _check_hook("on_stop", function)
         self._on_stop.append(function)
@@ -279,6 +326,7 @@ class Worker:
 
     @property
     def is_stopping(self) -> bool:
+        """Whether the worker has begun to shut down."""
         return self._run is not None and self._run.stopping.is_set()
 
     def stop(self) -> None:
@@ -292,16 +340,24 @@ class Worker:
     async def run(
         self, *, signals: bool = True, until_empty: bool = False, queues: Sequence[str] = (), processes: bool = True
     ) -> None:
-        """Process messages until `stop` is called, or until SIGTERM or SIGINT. May be called again afterwards. Raises
-        the errors of refused requests, such as Unauthorized, and OSError if the health port is in use.
+        """Process messages until `stop` is called, or until SIGTERM or SIGINT. May be called again afterwards.
 
-        signals: stop on SIGTERM and SIGINT, unless the program has installed its own handler for them. If the program
-        is still running 5 s after the worker has stopped, the signal terminates it.
-        until_empty: also stop when the queues are empty, with no delayed messages and none leased by other workers. For
-        tests, and for finite workloads.
-        queues: serve only these queues, instead of all that have a handler. Raises ValueError for a queue without a
-        handler.
-        processes: if False, handlers run in threads instead of processes, so that a test's mocks apply.
+        Args:
+            signals: Stop on SIGTERM and SIGINT, unless the program has installed its own handler for them. If the
+                program is still running 5 s after the worker has stopped, the signal terminates it.
+            until_empty: Also stop when the queues are empty, with no delayed messages and none leased by other
+                workers. For tests, and for finite workloads.
+            queues: Serve only these queues, instead of all that have a handler.
+            processes: If False, handlers run in threads instead of processes, so that a test's mocks apply.
+
+        Raises:
+            Refused: A node refused a request of the worker, for example with `Unauthorized`.
+            ValueError: The worker has no handlers, or none for one of the `queues`.
+            OSError: The health port is in use.
+
+        Example::
+
+            asyncio.run(worker.run())
         """
         refuse_in_child()
         bindings = self._select_bindings(queues)

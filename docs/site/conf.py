@@ -31,7 +31,15 @@ MENU = {
     ),
     "Why does my message not arrive?": ("docs/problems", "docs/dashboard"),
     "Is it safe, and fast?": ("docs/semantics", "docs/proof", "docs/benchmarks"),
-    "Where do I look up ...?": ("docs/words", "docs/client", "docs/python-api", "docs/api", "docs/cli", "docs/configuration", "CHANGELOG"),
+    "Where do I look up ...?": (
+        "docs/words",
+        "docs/client",
+        "docs/python-api",
+        "docs/api",
+        "docs/cli",
+        "docs/configuration",
+        "CHANGELOG",
+    ),
     "How does it work?": (
         "docs/architecture",
         "docs/internals",
@@ -47,7 +55,6 @@ exclude_patterns = [".*", "build", "data", "src", "tests"]  # not searched for p
 extensions = [
     "myst_parser",
     "python_api",
-    "sphinx.ext.autodoc",
     "sphinx_copybutton",
     "sphinxcontrib.mermaid",
 ]

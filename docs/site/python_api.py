@@ -173,6 +173,7 @@ def _hide_fields_in_contents(_app: Any, _domain: str, kind: str, content: Any) -
 
 
 def setup(app: Any) -> None:
-    app.connect("autodoc-process-docstring", _process_docstring, priority=600)  # after napoleon
+    app.setup_extension("sphinx.ext.autodoc")
+    app.connect("autodoc-process-docstring", _process_docstring)
     app.connect("autodoc-process-signature", _process_signature)
     app.connect("object-description-transform", _hide_fields_in_contents)

@@ -86,6 +86,13 @@ def _client(_process: int, access: tuple[tuple[str, Any], ...]) -> Client:
 
 
 class RaftqBackend(BaseTaskBackend):
+    """The backend that sends Django's tasks to raftq. Django creates it from the `TASKS` setting.
+
+    Example::
+
+        TASKS = {"default": {"BACKEND": "raftq.django.RaftqBackend"}}
+    """
+
     supports_defer = True
     supports_async_task = True
     supports_priority = True
@@ -107,7 +114,11 @@ class RaftqBackend(BaseTaskBackend):
         return _client(os.getpid(), tuple(self.settings.access().items()))
 
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
-        """Send the task, or store it in the outbox. Raises RaftqError."""
+        """Send the `task` with its `args` and `kwargs`, or store it in the outbox.
+
+        Raises:
+            RaftqError: The request to the cluster failed.
+        """
         self.validate_task(task)
         if task.run_after is not None and task.run_after.astimezone() > datetime.now(UTC) + DELAY_MAX:
             raise ValueError(f"run_after may be up to {DELAY_MAX.days} days ahead: it is {task.run_after}")
@@ -134,7 +145,12 @@ class RaftqBackend(BaseTaskBackend):
         return result
 
     def get_result(self, result_id: str) -> TaskResult:
-        """Return a task's result. Raises TaskResultDoesNotExist, also when the result has expired, and RaftqError."""
+        """Return the result of the task with this `result_id`.
+
+        Raises:
+            TaskResultDoesNotExist: The task is unknown, or its result has expired.
+            RaftqError: The request to the cluster failed.
+        """
         if not self.supports_get_result:
             return super().get_result(result_id)
         queue, _, message_id = result_id.rpartition(":")

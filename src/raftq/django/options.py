@@ -23,11 +23,19 @@ def task_options(
 ) -> Callable[[F], F]:
     """Decorate a task that needs other values than those in `OPTIONS` of its backend. Other backends ignore them.
 
-    @task
-    @task_options(retries=3, timeout_seconds=60)
-    def charge(order): ...
+    Args:
+        retries, backoff_seconds, timeout_seconds, circuit_breaker_seconds: As for `Worker.handler`.
 
-    Raises TypeError and ValueError for an invalid value."""
+    Raises:
+        TypeError: A value has the wrong type.
+        ValueError: A value is out of range.
+
+    Example::
+
+        @task
+        @task_options(retries=3, timeout_seconds=60)
+        def charge(order): ...
+    """
     check_attempts(retries, timeout_seconds)
     check_seconds(backoff_seconds=backoff_seconds)
     check_circuit_breaker(circuit_breaker_seconds)

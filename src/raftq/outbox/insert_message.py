@@ -33,16 +33,30 @@ def enqueue(
     connection: object, to: HandlerFunction[..., Any] | str, body: Any = ..., **options: Unpack[Options]
 ) -> None: ...
 def enqueue(connection: Any, to: Any, body: Any = UNSET, **options: Any) -> Any:
-    """Store a message as a row of the connection's transaction. It is sent if, and only if, the transaction commits.
+    """Store a message as a row of the connection's transaction. It is sent if, and only if, the transaction
+    commits.
 
-    Await the call if the connection is async. Raises TypeError and ValueError for a message that no node would take,
-    ValueError for a session that writes to another database than that of the outbox, and RuntimeError if the table is
-    missing.
+    Await the call if the connection is async.
 
-    connection: a session or a connection of SQLAlchemy, or a connection of psycopg 3, asyncpg, sqlite3 or Django.
-    to: a handler of a `Worker`, or the name of a queue.
-    body: may be left out if the handler takes none.
-    options: those of `Queue.enqueue`, except `batch`. Delays count from this call.
+    Args:
+        connection: A session or a connection of SQLAlchemy, or a connection of psycopg 3, asyncpg, sqlite3 or
+            Django.
+        to: A handler of a `Worker`, or the name of a queue.
+        body: May be left out if the handler takes none.
+        **options: The options of `Queue.enqueue`, except `batch`. Delays count from this call.
+
+    Raises:
+        TypeError: The body or an option has the wrong type.
+        ValueError: No node would accept the message, or the session writes to another database than that of the
+            outbox.
+        RuntimeError: The outbox table is missing.
+
+    Example::
+
+        with Session.begin() as session:
+            session.add(order)
+            session.flush()  # the database generates the id
+            outbox.enqueue(session, charge, order.id)
     """
     store = _find_store_function(connection)
     try:

@@ -50,14 +50,22 @@ added_tables: WeakSet[Table] = WeakSet()
 
 
 def statements(dialect: str = "postgresql") -> list[str]:
-    """Return the SQL that creates the table, for a migration. dialect: `postgresql` or `sqlite`."""
+    """Return the SQL that creates the table, for a migration.
+
+    Args:
+        dialect: "postgresql" or "sqlite".
+    """
     _check(dialect)
     return [_CREATE.strip() % _TYPES[dialect], _CREATE_INDEX]
 
 
 def add_table(metadata: MetaData) -> None:
-    """Add the table to the metadata of SQLAlchemy. Then `create_all` and the migrations of Alembic's `--autogenerate`
-    create it. Alembic would drop a table that the metadata does not have."""
+    """Add the table to the metadata of SQLAlchemy. Then `create_all` and the migrations of Alembic's
+    `--autogenerate` create it. Alembic would drop a table that the metadata does not have.
+
+    Args:
+        metadata: The `MetaData` of your models, such as `Base.metadata`.
+    """
     from sqlalchemy import BigInteger, Column, DateTime, Identity, Index, Integer, Table, Text, text
 
     table = Table(

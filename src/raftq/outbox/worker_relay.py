@@ -19,8 +19,14 @@ if TYPE_CHECKING:
 def relay(worker: Worker, url: str | URL) -> None:
     """Make the worker also send the outbox rows of a database, as `raftq worker --outbox URL` does.
 
-    url: such as `postgresql://user:password@host/name` or `sqlite:///file.db`, or `engine.url` of SQLAlchemy. Raises
-    ValueError for an invalid URL, and ImportError if its driver is missing.
+    Args:
+        worker: The worker that runs the relay.
+        url: The URL of the database, such as `postgresql://user:password@host/name` or `sqlite:///file.db`, or
+            `engine.url` of SQLAlchemy.
+
+    Raises:
+        ValueError: The URL is invalid.
+        ImportError: The driver of the database is missing.
     """
     outbox, running = table_discovery.open_outbox(url), ExitStack()
 
