@@ -18,7 +18,7 @@ import python_api  # noqa: E402 - it is next to this file
 
 #: The reader's questions, and the pages that answer them. A page that does not exist is left out.
 MENU = {
-    "How do I write a program?": ("docs/guide", "docs/django", "examples/README"),
+    "How do I write a program?": ("docs/tutorial", "docs/guide", "docs/django", "examples/README"),
     "How do I move to it?": ("docs/celery", "docs/sqs", "docs/sns"),
     "How do I run it?": ("docs/machines", "docs/kubernetes", "docs/growth"),
     "How do I keep it running?": (

@@ -6,6 +6,7 @@ docstrings of that name, which Sphinx's autodoc reads.
 
 from __future__ import annotations
 
+import builtins
 import inspect
 import pkgutil
 import re
@@ -159,7 +160,7 @@ def _process_docstring(_app: Any, what: str, _name: str, _value: Any, _options: 
 
 def _process_signature(_app: Any, what: str, _name: str, value: Any, *_: Any) -> tuple[str, None] | None:
     """Show a constructor only for the classes that programs create themselves, and the fields of a struct only once."""
-    if what not in ("class", "exception"):
+    if what not in ("class", "exception") or issubclass(value, dict) or value.__init__ is Exception.__init__:
         return None
     if issubclass(value, msgspec.Struct) and not hasattr(value, "keys"):
         parameters = inspect.signature(value).parameters.values()
@@ -172,8 +173,16 @@ def _hide_fields_in_contents(_app: Any, _domain: str, kind: str, content: Any) -
     content.parent["no-contents-entry"] = kind in ("attribute", "property")
 
 
+def _unlink_builtins(_app: Any, doctree: Any) -> None:
+    """Sphinx would link a type such as `bytes` to a field of the same name."""
+    for reference in list(doctree.findall(lambda node: node.tagname == "pending_xref")):
+        if reference.get("refdomain") == "py" and hasattr(builtins, reference["reftarget"]):
+            reference.attributes.pop("refspecific", None)
+
+
 def setup(app: Any) -> None:
     app.setup_extension("sphinx.ext.autodoc")
     app.connect("autodoc-process-docstring", _process_docstring)
     app.connect("autodoc-process-signature", _process_signature)
+    app.connect("doctree-read", _unlink_builtins)
     app.connect("object-description-transform", _hide_fields_in_contents)

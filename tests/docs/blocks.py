@@ -45,6 +45,7 @@ RUN_BY = {
     "docs/security.md": "tests/cluster/test_secret_rotation.py",
     "docs/sns.md": "tests/api/sqs/sns/test_subscriptions.py",
     "docs/sqs.md": "tests/cluster/test_sqs.py",
+    "docs/tutorial.md": "tests/cluster/test_tutorial.py",
 }
 #: Pages whose commands need an incident, Docker or systemd. tests/docs/test_runbooks.py parses them instead.
 PARSED = ("docs/archive.md", "docs/disaster-recovery.md", "docs/operations.md", "docs/runbooks.md")
@@ -72,6 +73,9 @@ NOT_RUN = {
     "docs/sqs.md: pip install 'raftq[server] @ g": "tests/cluster/test_trial.py",
     "docs/sqs.md: raftq tokens aws": "tests/cluster/test_secure.py",
     'docs/sqs.md: provider "aws" {': "needs Terraform. tests/api/sqs/test_queue_operations.py reads back what it sets",
+    "docs/tutorial.md: mkdir shop && cd shop": "tests/release",
+    "docs/tutorial.md: [Unit]": "needs systemd. It is a part of deploy/workers/worker.service",
+    "docs/tutorial.md: sudo systemctl enable --now wo": "needs systemd",
     "chaos/DESIGN.md: raftq simulate --seed 17": "make simulate",
     "chaos/DESIGN.md: raftq chaos run": "make chaos, and tests/chaos/test_run.py",
     "queues/DESIGN.md: make swarm MINUTES=20    # new": "tests/queues/swarm runs fixed seeds",

@@ -63,7 +63,8 @@ def test_make_targets_exist() -> None:
 def test_tests_exist() -> None:
     files = list((ROOT / "tests").rglob("test_*.py"))
     tests = {name for file in files for name in re.findall(r"def (test_\w+)", file.read_text(encoding="utf-8"))}
-    named = {name for page in PAGES if page.name != "guide.md" for name in re.findall(r"\btest_\w+", TEXTS[page])}
+    checked = [page for page in PAGES if page.name not in {"guide.md", "tutorial.md"}]  # these two define tests
+    named = {name for page in checked for name in re.findall(r"\btest_\w+", TEXTS[page])}
     assert named - tests - {file.stem for file in files} == set()
 
 

@@ -1,0 +1,114 @@
+"""Follows docs/tutorial.md in an empty folder: writes its files, runs its commands, and compares their output."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from raftq import Client
+from raftq.free_ports import free_port
+from raftq.node.polling import wait_until
+from tests.cluster.up import READY, Running, Up
+from tests.docs.blocks import NOT_RUN, ROOT, Block, of
+
+BLOCKS = of(ROOT / "docs" / "tutorial.md")
+BIN = Path(sys.executable).parent
+
+
+class Terminals:
+    """The reader's terminals. The web application and the worker each use the token that the tutorial gives them."""
+
+    def __init__(self, environ: dict[str, str]) -> None:
+        self.environ = environ | {"PATH": f"{BIN}:{os.environ['PATH']}"}
+        self.port = free_port()
+        self.tokens: dict[str, str] = {}
+        self.running: dict[str, Running] = {}
+
+    def run(self, commands: str) -> str:
+        commands = commands.replace("8000", str(self.port)).replace("curl ", "curl -sS --fail ")
+        ended = subprocess.run(
+            ["bash", "-euc", commands], env=os.environ | self.environ, capture_output=True, text=True, check=False
+        )
+        assert ended.returncode == 0, commands + ended.stdout + ended.stderr
+        return ended.stdout
+
+    def start(self, command: str, token: str) -> None:
+        """Start a command that runs until Ctrl-C. If it is already running, restart it."""
+        program, *arguments = shlex.split(command.replace("8000", str(self.port)))
+        if program in self.running:
+            assert self.running.pop(program).interrupt() == 0
+        environ = self.environ | {"RAFTQ_TOKEN": token}
+        self.running[program] = Running(*arguments, environ=environ, raftq=[BIN / program])
+
+    def follow(self, block: Block, expected: str, client: Client) -> None:
+        text = block.text
+        if block.language == "python":
+            with Path(re.split(r"[ ,\n]", text)[1]).open("a") as file:
+                file.write(text)
+        elif text.startswith("uvicorn"):
+            self.start(text, self.tokens["shop-web"])
+            wait_until(self.is_listening, 90, "the web application")
+        elif text.startswith("raftq worker"):
+            self.start(text, self.tokens["shop-worker"])
+            if "define_schedule" in Path("tasks.py").read_text():
+                wait_until(client.schedules, 90, "the schedule")
+        elif text.startswith(("cat ", "tail ")):  # the reader takes longer to type than the worker takes for its job
+            sent = Path("sent.txt")
+            wait_until(lambda: sent.exists() and expected in sent.read_text(), 90, expected)
+            assert self.run(text) == expected
+        else:
+            if text.startswith("raftq reasons"):
+                wait_until(lambda: client.stats()["totals"]["dead_lettered"], 90, "the dead letter")
+            # `raftq why` exits with 36 if it finds something, as it may on a slow machine with a full disk.
+            assert expected.strip() in self.run(text.replace("raftq why", "raftq why || test $? = 36"))
+
+    def is_listening(self) -> bool:
+        with socket.socket() as connection:
+            return connection.connect_ex(("127.0.0.1", self.port)) == 0
+
+
+@pytest.fixture
+def terminals(up: Callable[..., Up], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Terminals]:
+    """A cluster with TLS and tokens, as in the tutorial's last section, and an empty folder."""
+    cluster = up("--secure")
+    cluster.wait_for(READY)
+    (tmp_path / "shop").mkdir()
+    monkeypatch.chdir(tmp_path / "shop")
+    [token] = set(re.findall(r"RAFTQ_TOKEN=(\S+)", cluster.text))
+    urls = ",".join(node.api_url for node in cluster.nodes())
+    opened = Terminals({"RAFTQ_URL": urls, "RAFTQ_CA": str(cluster.data / "secure" / "ca.crt"), "RAFTQ_TOKEN": token})
+    yield opened
+    for program in opened.running.values():
+        program.process.kill()
+        program.end()
+        print(program.text)
+
+
+@pytest.mark.cluster
+@pytest.mark.usefixtures("lasting_leader")
+def test_the_tutorial_works_as_printed(terminals: Terminals) -> None:
+    [tokens] = [block for block in BLOCKS if block.text.startswith("raftq tokens create")]
+    names, secrets = re.findall(r"create (\S+)", tokens.text), re.findall(r"rq_\S+", terminals.run(tokens.text))
+    terminals.tokens = dict(zip(names, secrets, strict=True))
+    environ = terminals.environ
+    with Client(environ["RAFTQ_URL"], token=environ["RAFTQ_TOKEN"], ca_file=environ["RAFTQ_CA"]) as client:
+        for block, following in zip(BLOCKS, [*BLOCKS[1:], None], strict=True):
+            if block.language == "text" or block.name in NOT_RUN or block is tokens or block.text == "raftq up\n":
+                continue
+            has_output = following is not None and following.language == "text"
+            terminals.follow(block, following.text if has_output else "", client)
+        assert client.stats("shop.receipts")["totals"]["acked"] == 2
+
+
+def test_the_unit_of_the_tutorial_is_the_one_that_raftq_ships() -> None:
+    [unit] = [block.text for block in BLOCKS if block.language == "ini"]
+    shipped = (ROOT / "deploy" / "workers" / "worker.service").read_text(encoding="utf-8")
+    assert unit.strip() == re.sub(r"^#.*\n", "", shipped, flags=re.MULTILINE).strip()
