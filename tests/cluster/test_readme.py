@@ -17,8 +17,12 @@ pytestmark = pytest.mark.cluster
 
 
 @pytest.mark.usefixtures("lasting_leader")
-def test_the_worker_gets_the_messages_of_the_program_and_of_curl(up: Callable[..., Up], tmp_path: Path) -> None:
-    program, commands = [block.text for block in of(ROOT / "README.md") if block.name not in NOT_RUN]
+def test_the_worker_gets_the_messages_of_the_program_of_curl_and_of_an_undone_purge(
+    up: Callable[..., Up], tmp_path: Path
+) -> None:
+    blocks = [block for block in of(ROOT / "README.md") if block.name not in NOT_RUN and block.language != "text"]
+    program, commands, undo = [block.text for block in blocks]
+    commands += f"{undo}raftq worker tasks:worker\n"
     running = up()
     running.wait_for(READY)
     for node, port in zip(running.nodes(), (7701, 7702, 7703), strict=True):
@@ -35,6 +39,6 @@ def test_the_worker_gets_the_messages_of_the_program_and_of_curl(up: Callable[..
         check=False,
     )
     assert ended.returncode == 0, ended.stderr
-    # Both run at once, so a line's end may be written after the text of the other.
-    for text in "sending a mail to ada", "sending a mail to bob":
+    # Jobs run at once, so a line's end may be written after the text of another job.
+    for text in "sending a mail to ada", "sending a mail to bob", "sending a mail to carol":
         assert ended.stdout.count(text) == 1

@@ -1,0 +1,69 @@
+"""The site that `make test-site` has built: its search finds the usual terms, and its API reference is complete."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+import raftq
+
+SITE = os.environ.get("SITE", "")
+pytestmark = pytest.mark.skipif(not SITE, reason="needs the built site: make test-site")
+
+#: What a reader searches for -> the pages that must be among the first three results.
+TERMS = {
+    "DLQ": {"docs/guide"},
+    "idempotency": {"docs/guide"},
+    "idempotent": {"docs/guide"},
+    "high availability": {"README", "docs/architecture"},
+    "disaster recovery": {"docs/disaster-recovery"},
+    "rolling upgrade": {"docs/operations"},
+    "backpressure": {"docs/operations"},
+    "health check": {"docs/monitoring", "docs/client"},
+    "cron": {"docs/guide"},
+    "middleware": {"docs/client"},
+    "concurrency": {"docs/client"},
+    "visibility timeout": {"docs/client"},
+    "at-least-once": {"docs/semantics"},
+    "periodic": {"docs/guide"},
+    "poison message": {"docs/client"},
+    "fan-out": {"docs/guide"},
+    "pub/sub": {"docs/guide"},
+    "transactional outbox": {"docs/guide"},
+    "liveness": {"docs/monitoring"},
+    "readiness": {"docs/monitoring"},
+    "tracing": {"docs/client"},
+    "workflow": {"docs/guide"},
+    "sharding": {"docs/growth"},
+    "autoscaling": {"docs/monitoring"},
+    "multi-tenant": {"docs/growth"},
+    "tutorial": {"docs/tutorial"},
+    "AsyncClient": {"docs/python-api"},
+    "enqueue_many": {"docs/python-api"},
+}
+
+
+@pytest.fixture(scope="module")
+def results() -> dict[str, list[str]]:
+    """The results of Sphinx's own search script for each term."""
+    command = ["node", Path(__file__).with_name("search.js"), SITE, *TERMS]
+    return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
+
+
+@pytest.mark.parametrize("term", TERMS)
+def test_the_search_finds_the_right_page_among_its_first_three_results(
+    term: str, results: dict[str, list[str]]
+) -> None:
+    assert TERMS[term] <= set(results[term][:3]), results[term][:8]
+
+
+def test_the_reference_shows_every_exported_name_with_its_members() -> None:
+    page = Path(SITE, "docs", "python-api.html").read_text(encoding="utf-8")
+    names = [*raftq.__all__, "AsyncClient.define_schedule", "QueueSettings.max_failures", "outbox.enqueue"]
+    assert [name for name in names if f'id="raftq.{name}"' not in page] == []
+    assert "HandlerFunction.aenqueue" in page
+    assert "Args:" not in page
