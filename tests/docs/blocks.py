@@ -53,7 +53,7 @@ PARSED = ("docs/archive.md", "docs/disaster-recovery.md", "docs/operations.md", 
 NOT_RUN = {
     "README.md: pip install 'raftq[server] @ g": "tests/release",
     "README.md: docker build -t raftq URL#main": "tests/docker/test_trial.py",
-    "CONTRIBUTING.md: make check": "this test suite",
+    "CONTRIBUTING.md: make check                   #": "this test suite",
     "docs/client.md: raftq worker tasks:worker": "tests/cli/test_worker.py",
     "docs/client.md: raftq worker tasks:worker --he": "needs a fixed port. See tests/client/worker/test_worker.py",
     "docs/machines.md: python3 -m venv /opt/raftq": "the image is built like this: tests/docker",

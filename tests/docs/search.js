@@ -8,6 +8,7 @@ const browser = vm.createContext({
   document: { getElementById: () => null },
   SPHINX_HIGHLIGHT_ENABLED: false,
   _ready: () => {},
+  _: (text) => text, // translations
 });
 browser.window = browser;
 for (const file of ["_static/searchtools.js", "_static/language_data.js", "searchindex.js"]) {
