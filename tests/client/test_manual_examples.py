@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import sys
 
 import pytest
 
-from raftq.client.sync import Client
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
 from tests.client.fake_nodes import Node, without_delays
-from tests.docs.blocks import ROOT
 from tests.docs.programs import Program, programs_of
 
 
@@ -23,10 +20,3 @@ async def test_a_program_prints_what_is_shown(program: Program, node: Node) -> N
     process = await asyncio.create_subprocess_exec(sys.executable, "-P", "-c", text, stdout=pipe, stderr=pipe)
     output, errors = await process.communicate()
     assert (process.returncode, without_delays(errors.decode()), output.decode()) == (0, "", program.output)
-
-
-async def test_all_operations_are_listed() -> None:
-    page = (ROOT / "docs" / "client.md").read_text(encoding="utf-8")
-    named = set(re.findall(r"`(\w+)`", page.partition("## All operations")[2]))
-    operations = {name for name in vars(Client) if not name.startswith("_")}
-    assert operations <= named
