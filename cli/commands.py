@@ -28,6 +28,7 @@ COMMANDS = {
     "trial": CommandEntry("raftq.cli.local_dev_node", "Run a single node, for tests and for trying raftq."),
     "kill": CommandEntry("raftq.cli.local_nodes", "Kill a node of the cluster that `raftq up` runs."),
     "start": CommandEntry("raftq.cli.local_nodes", "Start a node that `raftq kill` killed."),
+    "setup": CommandEntry("raftq.cli.setup.commands", "Set up a cluster on several machines."),
     "node": CommandEntry("raftq.cli.node", "Run one node."),
     "doctor": CommandEntry(
         "raftq.cli.node", "Check the settings, certificates and secrets of a node without starting it."
@@ -98,7 +99,19 @@ SECTIONS = {
         "write",
         "read",
     ),
-    "Cluster": ("cluster", "activity", "quarantine", "node", "doctor", "backup", "restore", "recover", "kill", "start"),
+    "Cluster": (
+        "setup",
+        "cluster",
+        "activity",
+        "quarantine",
+        "node",
+        "doctor",
+        "backup",
+        "restore",
+        "recover",
+        "kill",
+        "start",
+    ),
     "Access": ("tokens", "tls", "secret"),
     "Tools": (),
 }

@@ -1,9 +1,13 @@
-"""The unit of docs/machines.md fits what a node does when it ends."""
+"""The unit that `raftq setup` writes is valid, and fits what a node does when it exits."""
 
+import os
+import shutil
+import subprocess
 from configparser import ConfigParser
 
 import pytest
 
+from raftq.cli.setup.node_folder import UNIT_TEXT, adapt_unit
 from raftq.node import config_sources
 from raftq.node.exit_codes import Exit, needs_operator
 from tests.docs.blocks import ROOT, of
@@ -14,10 +18,27 @@ COMMANDS_ONLY = range(Exit.UNAVAILABLE, Exit.STUCK + 1)
 
 @pytest.fixture(scope="module")
 def unit():
-    [text] = [block.text for block in of(ROOT / "docs" / "machines.md") if block.text.startswith("[Unit]")]
     parser = ConfigParser()
-    parser.read_string(text)
+    parser.read_string(UNIT_TEXT)
     return parser
+
+
+@pytest.mark.parametrize("folder", ["venv", "my 100% venv"])
+def test_systemd_accepts_the_units(tmp_path, folder):
+    if shutil.which("systemd-analyze") is None and os.environ.get("SYSTEMD_TESTS") != "required":
+        pytest.skip("systemd-analyze is not installed (Debian: apt-get install systemd)")
+    program = tmp_path / folder / "raftq"
+    program.parent.mkdir()
+    program.touch(0o755)
+    backup, timer = (block.text for block in of(ROOT / "docs" / "machines.md") if block.language == "ini")
+    node = adapt_unit(UNIT_TEXT, [str(program)], tmp_path / folder)
+    units = {"raftq.service": node, "raftq-backup.service": backup, "raftq-backup.timer": timer}
+    for name, text in units.items():
+        (tmp_path / name).write_text(text)
+    command = ["systemd-analyze", "verify", *(str(tmp_path / name) for name in units)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    # An unknown key is only a warning. Warnings about the machine's own units do not count.
+    assert (done.returncode, [line for line in done.stderr.splitlines() if "raftq" in line]) == (0, []), done.stderr
 
 
 def test_a_node_starts_with_its_machine(unit):

@@ -1,0 +1,228 @@
+"""The commands `raftq setup create`, `install`, `add` and `renew`."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import click
+
+from raftq.cli.command_group import CommandGroup
+from raftq.cli.option_types import FOLDER, Number
+from raftq.cli.setup import node_folder
+from raftq.cli.setup.machine import Machine
+from raftq.cli.setup.node_folder import Network, NewNode
+from raftq.cli.tls import parse_node
+from raftq.node import addresses, config_sources
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.secret_file import UnusableFile
+
+# The modules that need the extra `server` are imported lazily: they are slow to import, and --help works without them.
+
+
+def _network_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    port, default = Number(1024, 65535), "as the other nodes, else"
+    api = click.option("--api-port", type=port, help=f"Port for clients.  [default: {default} 7701]")
+    peer = click.option("--peer-port", type=port, help=f"Port for the other nodes.  [default: {default} 8701]")
+    ipv6 = click.option("--ipv6", is_flag=True, help="Listen on IPv6, for host names that have only IPv6 addresses.")
+    return api(peer(ipv6(command)))
+
+
+@click.group(
+    cls=CommandGroup,
+    examples=(
+        "raftq setup create orders n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3",
+        "raftq setup install n1 --dry-run",
+        "raftq setup add orders dr1=10.9.0.1 --standby",
+        "raftq setup renew orders",
+    ),
+)
+def setup() -> None:
+    """Set up a cluster on several machines.
+
+    On your computer, `create` writes a set-up folder with one folder for each node. Copy each node's folder to its
+    machine, and run `install` there as root.
+    """
+
+
+@setup.command()
+@click.argument("folder", type=FOLDER)
+@click.argument("nodes", nargs=-1, required=True, metavar="NODE=HOST...")
+@click.option("--cluster-id", metavar="NAME", help="Name of the cluster.  [default: the name of FOLDER]")
+@_network_options
+def create(
+    folder: Path,
+    nodes: tuple[str, ...],
+    cluster_id: str | None,
+    api_port: int | None,
+    peer_port: int | None,
+    ipv6: bool,
+) -> None:
+    """Write the settings, certificates, secret and first token of a new cluster into FOLDER.
+
+    FOLDER must not exist. HOST is the host name or IP address at which other nodes and clients reach the node. If
+    clients also use other hosts, append them: n1=10.0.0.1,n1.example.com.
+
+    Keep FOLDER, and keep it private. It has the key of the cluster's CA, which `add` and `renew` need, and a token with
+    all rights.
+    """
+    from raftq.cli.setup import cluster_folder
+
+    if "=" in folder.name and cluster_id is None:
+        raise click.UsageError(f"name the cluster first, as in: raftq setup create orders {folder} ...")
+    source = "the cluster's name" if cluster_id is None else "--cluster-id"
+    cluster_id = config_sources.parse_setting("cluster_id", cluster_id or folder.absolute().name, source)
+    new_nodes = [_parse_node(text) for text in nodes]
+    with _file_errors():
+        network = _network(Network(7701, 8701, ipv6=False), api_port, peer_port, ipv6)
+        cluster_folder.create(folder, cluster_id, new_nodes, network)
+    click.echo(f"wrote {folder}. Keep it private: it has the key of the CA, and a token with all rights")
+    if len(new_nodes) < 3:
+        click.echo("warning: a cluster of fewer than three nodes stops when one node fails")
+    _print_install_steps(folder, {node.name: node.hosts[0] for node in new_nodes})
+    _print_commands("Then use the cluster:", _load_client_env(folder), "raftq cluster")
+
+
+@setup.command()
+@click.argument("folder", type=FOLDER)
+@click.option("--dry-run", is_flag=True, help="Only show what would change.")
+@click.option("--no-start", is_flag=True, help="Do not enable or start the service, as before `raftq restore`.")
+def install(folder: Path, dry_run: bool, no_start: bool) -> None:
+    """Install the folder of one node on this machine, and start the node.
+
+    Run it as root. It creates the user raftq, /etc/raftq, the data folder and the systemd service raftq. Without
+    systemd, it prints the command that starts the node. Then it deletes the node's key and the secret from FOLDER.
+
+    You can repeat it, also while the node runs. It installs renewed certificates and a rotated secret, and never
+    overwrites data or different settings.
+    """
+    from raftq.cli.setup.installation import Installation
+
+    machine = Machine()
+    as_root = f"run it as root: sudo raftq setup install {shlex.quote(str(folder))}"
+    if not (dry_run or machine.is_superuser()):
+        raise Fatal(Exit.USAGE, f"the installation creates a user and a service, so {as_root}")
+    with _file_errors(missing="copy the node's folder again", denied="" if machine.is_superuser() else as_root):
+        installation = Installation(folder, machine, start=not no_start)
+        for note in installation.notes:
+            click.echo(note)
+        for step in installation.steps:
+            click.echo(f"would {step.description}" if dry_run else step.description)
+            if not dry_run:
+                step.run()
+    for warning in installation.warnings:
+        click.echo(f"warning: {warning}")
+    if not installation.steps:
+        click.echo("there is nothing to change")
+    click.echo("nothing was changed (--dry-run)" if dry_run else installation.outcome())
+
+
+@setup.command()
+@click.argument("folder", type=FOLDER)
+@click.argument("node_text", metavar="NODE=HOST")
+@click.option(
+    "--standby", is_flag=True, help="The node will be a standby: it does not vote, and clients do not use it."
+)
+@click.option("--replace", "replaces", metavar="OLD", help="The node takes the place of OLD, and may have its name.")
+@_network_options
+def add(
+    folder: Path,
+    node_text: str,
+    standby: bool,
+    replaces: str | None,
+    api_port: int | None,
+    peer_port: int | None,
+    ipv6: bool,
+) -> None:
+    """Write the folder of a new node or standby into the set-up FOLDER, and print the next steps.
+
+    The node gets the settings that all other nodes in FOLDER share. The cluster itself changes only when you run the
+    printed `raftq cluster` command.
+    """
+    from raftq.cli.setup.cluster_folder import ClusterFolder
+
+    node = _parse_node(node_text)
+    with _file_errors():
+        cluster = ClusterFolder(folder)
+        network = _network(cluster.network(), api_port, peer_port, ipv6)
+        moved = cluster.add(node, network, standby=standby, replaces=replaces)
+    click.echo(f"wrote {folder / node.name}" + (f", and moved the folder of {replaces} to {moved}" if moved else ""))
+    if not cluster.can_sign:
+        files = f"{node_folder.certificate_name(node.name)} and {node_folder.key_name(node.name)}"
+        click.echo(f"{folder} has no key of a CA: put {files} from your own CA into {folder / node.name}")
+    _print_install_steps(folder, {node.name: node.hosts[0]})
+    change = ["replace", replaces, node.name] if replaces else ["add", node.name, *(["--standby"] if standby else [])]
+    command = shlex.join(["raftq", "cluster", *change, "--peer-address", network.peer_address(node)])
+    _print_commands("Then add it to the cluster:", _load_client_env(folder), command)
+
+
+@setup.command()
+@click.argument("folder", type=FOLDER)
+def renew(folder: Path) -> None:
+    """Renew the certificates of all nodes in the set-up FOLDER, and print the next steps.
+
+    The node folders also get the current FOLDER/secret, so this command is part of a rotation of the secret. Nodes load
+    the installed files while they run.
+    """
+    from raftq.cli.setup.cluster_folder import ClusterFolder
+    from raftq.node.certificate_authority import NODE_DAYS
+
+    with _file_errors():
+        cluster = ClusterFolder(folder)
+        cluster.renew()
+    click.echo(f"renewed the certificates of {', '.join(cluster.nodes)} for {NODE_DAYS} days")
+    _print_install_steps(folder, {name: node_folder.hosts(config)[0] for name, config in cluster.nodes.items()})
+
+
+def _parse_node(text: str) -> NewNode:
+    name, hosts = parse_node(text, "raftq setup")
+    for host in hosts:
+        try:
+            address = addresses.validate(f"[{host}]:1" if ":" in host else f"{host}:1")
+        except ValueError:
+            address = ""
+        is_mistyped_ip = host.replace(".", "").isdecimal() and not addresses.is_ip(host)
+        if not address or is_mistyped_ip or host.startswith("-") or addresses.is_wildcard(address):
+            raise click.UsageError(f"other machines cannot reach {name} at {host}: give its host name or IP address")
+    return NewNode(name, list(dict.fromkeys(hosts)))
+
+
+def _network(default: Network, api_port: int | None, peer_port: int | None, ipv6: bool) -> Network:
+    network = Network(api_port or default.api_port, peer_port or default.peer_port, ipv6 or default.ipv6)
+    if network.api_port == network.peer_port:
+        raise click.UsageError(f"--api-port and --peer-port are both {network.api_port}: choose two ports")
+    return network
+
+
+@contextmanager
+def _file_errors(missing: str = "", denied: str = "") -> Iterator[None]:
+    """Convert errors about files to Fatal. `missing` and `denied` are the advice for these two causes."""
+    try:
+        yield
+    except UnusableFile as error:
+        raise Fatal(Exit.FILE_REFUSED, str(error)) from error
+    except OSError as error:
+        advice = {FileNotFoundError: missing, PermissionError: denied}.get(type(error))
+        parts = (error.filename, error.strerror or error, advice)
+        raise Fatal(Exit.FILE_REFUSED, ": ".join(str(part) for part in parts if part)) from error
+
+
+def _print_install_steps(folder: Path, host_by_node: Mapping[str, str]) -> None:
+    commands = []
+    for node, host in host_by_node.items():
+        commands.append(shlex.join(["scp", "-r", str(folder / node), f"[{host}]:" if ":" in host else f"{host}:"]))
+        commands.append(shlex.join(["ssh", host, "sudo", "raftq", "setup", "install", node]))
+    _print_commands(
+        "Copy each folder to its machine, which needs the package raftq[server], and install it:", *commands
+    )
+
+
+def _load_client_env(folder: Path) -> str:
+    return f"source {shlex.quote(str(folder / 'client.env'))}"
+
+
+def _print_commands(title: str, *commands: str) -> None:
+    click.echo("\n".join(["", title, *(f"  {command}" for command in commands)]))

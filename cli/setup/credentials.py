@@ -1,0 +1,103 @@
+"""Decides which of a node's credentials a copied node folder may install or replace.
+
+A node only moves forward: an old copy must not bring back an expiring certificate or a retired secret. Every command
+that writes a node folder also issues a new certificate, so the certificate's date is the date of the whole folder.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from raftq import text_files
+from raftq.cli.setup import node_folder
+from raftq.cli.setup.node_folder import CA, FIRST_TOKEN, SECRET
+from raftq.node import cluster_secrets, first_token
+from raftq.node.exit_codes import Exit, Fatal
+
+
+def select(source: Path, installed: Path, node: str) -> tuple[list[str], list[str]]:
+    """Return the names of the files to copy from `source` to `installed`, in order, and notes on the files that stay.
+
+    The certificate comes last, so that the next run completes an interrupted one. Raises Fatal, UnusableFile and
+    OSError.
+    """
+    certificate, key = node_folder.certificate_name(node), node_folder.key_name(node)
+    is_renewed = _check_certificate(source, installed, certificate)
+    names, notes = [], []
+    for name in (CA, FIRST_TOKEN, SECRET, key, certificate):
+        new, old = source / name, installed / name
+        if not old.exists() or (is_renewed and name in (key, certificate)):
+            names.append(name)
+        elif not new.exists() or new.read_bytes() == old.read_bytes():
+            continue
+        elif name != SECRET:
+            notes.append(f"keep {old}: {new} differs")
+        elif not is_renewed:
+            notes.append(f"keep {old}: {new} differs, and may be older. raftq setup renew updates the node folders")
+        elif _is_rotation(new, old):
+            names.append(name)
+        else:
+            notes.append(
+                f"keep {old}: {new} differs, and is not the next step of a rotation. If this node missed a rotation, "
+                f"stop it, delete {old}, and copy and install the folder again"
+            )
+    if FIRST_TOKEN in names:
+        first_token.read(source / FIRST_TOKEN)
+    if SECRET in names:
+        cluster_secrets.parse((source / SECRET).read_bytes(), source / SECRET)
+    if key in names:
+        _check_key(source / key, source / certificate)
+    return names, notes
+
+
+def _check_certificate(source: Path, installed: Path, name: str) -> bool:
+    """Return whether the copied certificate is new on this machine. Raises Fatal if it must not be installed."""
+    ca_file = installed / CA if (installed / CA).exists() else source / CA
+    chain, authorities = _read_certificates(source / name), _read_certificates(ca_file)
+    if not any(_is_issued_by(certificate, ca) for certificate in chain for ca in authorities):
+        line = f"{source / name} is not signed by the CA in {ca_file}: copy the folder of this cluster"
+        raise Fatal(Exit.CONFIG, line)
+    new, old = chain[0], _read_certificates(installed / name)[0] if (installed / name).exists() else None
+    if new == old:
+        return False
+    renew = "run raftq setup renew, and copy the folder again"
+    if old is not None and new.not_valid_before_utc < old.not_valid_before_utc:
+        raise Fatal(Exit.CONFIG, f"{source} is older than what is installed in {installed}: {renew}")
+    if new.not_valid_after_utc < datetime.now(UTC):
+        raise Fatal(Exit.CONFIG, f"{source / name} expired on {new.not_valid_after_utc:%Y-%m-%d}: {renew}")
+    return True
+
+
+def _check_key(key_file: Path, certificate_file: Path) -> None:
+    try:
+        key = load_pem_private_key(text_files.read(key_file).encode(), password=None)
+    except (ValueError, TypeError) as error:
+        line = f"{key_file} has no complete private key without a passphrase: copy the folder again"
+        raise Fatal(Exit.FILE_REFUSED, line) from error
+    if key.public_key() != _read_certificates(certificate_file)[0].public_key():
+        raise Fatal(Exit.FILE_REFUSED, f"{key_file} is not the key of {certificate_file}: copy the folder again")
+
+
+def _is_rotation(new: Path, old: Path) -> bool:
+    new_secrets, old_secrets = (cluster_secrets.parse(file.read_bytes(), file) for file in (new, old))
+    return new_secrets.shares_secret_with(old_secrets)
+
+
+def _read_certificates(file: Path) -> list[x509.Certificate]:
+    try:
+        return x509.load_pem_x509_certificates(text_files.read(file).encode())
+    except ValueError as error:
+        raise Fatal(Exit.FILE_REFUSED, f"{file} has no complete certificate in PEM: copy it again") from error
+
+
+def _is_issued_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(ca)
+    except (ValueError, TypeError, InvalidSignature):
+        return False
+    return True

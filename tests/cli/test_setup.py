@@ -1,0 +1,515 @@
+"""`raftq setup` writes the folders of nodes, and installs them on a machine that is a folder of the test.
+
+tests/docker/test_machines.py runs the same commands with real users and nodes.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import stat
+import subprocess
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import pytest
+from cryptography import x509
+
+from raftq.cli.main import run
+from raftq.cli.setup import commands, node_folder
+from raftq.cli.setup.machine import Machine
+from raftq.free_ports import free_port
+from raftq.node import certificate_authority, cluster_secrets, identity, listen_sockets, secret_file
+from raftq.node.certificate_authority import CertificateAuthority
+from raftq.node.config import Config
+from raftq.node.exit_codes import Fatal
+from raftq.node.folder_lock import FolderLock
+from raftq.storage.environment import Environment
+from tests.docs.blocks import ROOT, of
+
+CREATE = "create orders n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3"
+Setup = Callable[[str], str]
+
+
+class FakeMachine(Machine):
+    """A machine whose files are in a folder, and whose service user is the user of the test."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        for folder in ("run/systemd/system", "etc/systemd/system"):
+            (root / folder).mkdir(parents=True)
+        self.etc, self.data = root / "etc/raftq", root / "var/lib/raftq"
+        self.unit = root / "etc/systemd/system/raftq.service"
+        self.superuser, self.has_user, self.node_exits = True, False, False
+        self.states: set[str] = set()
+        self.commands: list[str] = []
+        #: A word of a command -> the error with which the command fails.
+        self.failures: dict[str, str] = {}
+
+    def is_superuser(self) -> bool:
+        return self.superuser
+
+    def service_user(self) -> tuple[int, int] | None:
+        return (os.getuid(), os.getgid()) if self.has_user else None
+
+    def program(self) -> Sequence[str]:
+        return ["/srv/my venv/bin/raftq"]
+
+    def check_ports(self, config: Config) -> None:
+        pass
+
+    def accepts_connections(self, listen_address: str) -> bool:
+        return "active" in self.states
+
+    def run(self, *command: str, as_service: bool = False) -> subprocess.CompletedProcess[str]:
+        self.commands.append(" ".join(command))
+        if error := next((self.failures[word] for word in command if word in self.failures), None):
+            return subprocess.CompletedProcess(command, 1, "", error)
+        self.has_user |= command[0] == "useradd"
+        if command[1] == "enable" or (command[1] == "start" and not self.node_exits):
+            self.states.add({"enable": "enabled", "start": "active"}[command[1]])
+        is_false = command[1].startswith("is-") and command[1].removeprefix("is-") not in self.states
+        return subprocess.CompletedProcess(command, int(is_false), "", "")
+
+
+@pytest.fixture
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeMachine:
+    fake = FakeMachine(tmp_path / "machine")
+    monkeypatch.setattr(commands, "Machine", lambda: fake)
+    return fake
+
+
+@pytest.fixture
+def setup(machine: FakeMachine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Any) -> Setup:
+    """Run `raftq setup` in the test's folder, and return the output. Each command runs one minute after the last."""
+    monkeypatch.chdir(tmp_path)
+    clock = mock.Mock(wraps=datetime)
+    clock.now.return_value = datetime.now(UTC)
+    monkeypatch.setattr(certificate_authority, "datetime", clock)
+
+    def run_setup(arguments: str) -> str:
+        capsys.readouterr()
+        clock.now.return_value += timedelta(minutes=1)
+        assert run(["setup", *arguments.split()]) == 0
+        return str(capsys.readouterr().out)
+
+    return run_setup
+
+
+def scp(folder: str, target: str = "copy") -> None:
+    """Copy a folder as a tool that loses the modes."""
+    shutil.copytree(folder, target, dirs_exist_ok=True)
+    for file in Path(target).iterdir():
+        file.chmod(0o666)
+
+
+def contents(folder: Path) -> dict[str, bytes]:
+    return {str(path.relative_to(folder)): path.read_bytes() if path.is_file() else b"" for path in folder.rglob("*")}
+
+
+def edit(file: Path | str, old: str, new: str) -> None:
+    text = Path(file).read_text()
+    assert old in text
+    Path(file).write_text(text.replace(old, new))
+
+
+def settings(folder: str) -> Config:
+    return node_folder.load_settings(Path(folder))
+
+
+def client_urls() -> str:
+    script = ["sh", "-c", '. orders/client.env; test -r "$RAFTQ_CA" && printf %s "$RAFTQ_URL"']
+    return subprocess.run(script, capture_output=True, text=True, check=True).stdout
+
+
+def certified_hosts(file: str) -> set[str]:
+    certificate = x509.load_pem_x509_certificate(Path(file).read_bytes())
+    return {
+        str(name.value) for name in certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    }
+
+
+def rotation(file: Path) -> list[bytes]:
+    """Return the content of a secret file after each step of a rotation."""
+    added = cluster_secrets.read(file).added(b"n" * 32)
+    return [secrets.encode() for secrets in (added, added.switched(), added.switched().retired())]
+
+
+@pytest.fixture
+def copied(setup: Setup) -> None:
+    setup(CREATE)
+    scp("orders/n1")
+
+
+@pytest.fixture
+def installed(setup: Setup, copied: None) -> None:
+    setup("install copy")
+
+
+def assert_refused(setup: Setup, arguments: str, reason: str) -> None:
+    """Check that the command fails with `reason`, and changes no file."""
+    before = contents(Path())
+    with pytest.raises(Fatal, match=reason):
+        setup(arguments)
+    assert contents(Path()) == before
+
+
+def test_create_writes_the_settings_and_prints_the_commands_of_the_manual(setup: Setup) -> None:
+    output, blocks = setup(CREATE), of(ROOT / "docs" / "machines.md")
+    [printed] = (block.text for block in blocks if CREATE in block.text)
+    assert re.findall(r"^  (.*)", output, re.MULTILINE) == printed.splitlines()[1:]
+    [toml] = (block.text for block in blocks if block.language == "toml")
+    assert Path("orders/n1/raftq.toml").read_text().endswith(toml)
+    assert client_urls() == "https://10.0.0.1:7701,https://10.0.0.2:7701,https://10.0.0.3:7701"
+
+
+def test_the_folder_is_private_and_a_node_gets_neither_the_key_of_the_ca_nor_the_token(setup: Setup) -> None:
+    output = setup(CREATE)
+    assert [path for path in [Path("orders"), *Path("orders").rglob("*")] if path.stat().st_mode & 0o077] == []
+    [token] = re.findall(r"rq_\S+", Path("orders/client.env").read_text())
+    of_node = b"".join(contents(Path("orders/n1")).values()).decode()
+    assert token not in of_node + output
+    assert Path("orders/ca.key").read_text() not in of_node
+
+
+@pytest.mark.parametrize(
+    ("node", "api_listen", "peer_listen", "peer_address", "scp_target"),
+    [
+        ("n1=q1.example", "0.0.0.0:7701", "0.0.0.0:8701", "q1.example:8701", "q1.example:"),
+        ("n1=q1.example --ipv6", "[::]:7701", "[::]:8701", "q1.example:8701", "q1.example:"),
+        ("n1=fd00::1", "[::]:7701", "[::]:8701", "[fd00::1]:8701", "'[fd00::1]:'"),
+        ("n1=[fd00::1] --api-port 7702 --peer-port 8702", "[::]:7702", "[::]:8702", "[fd00::1]:8702", "'[fd00::1]:'"),
+        ("n1=10.0.0.1,fd00::1", "[::]:7701", "0.0.0.0:8701", "10.0.0.1:8701", "10.0.0.1:"),
+        ("n1=127.0.0.2", "127.0.0.2:7701", "127.0.0.2:8701", "127.0.0.2:8701", "127.0.0.2:"),
+    ],
+)
+def test_a_node_listens_where_its_hosts_reach_it(
+    setup: Setup, node: str, api_listen: str, peer_listen: str, peer_address: str, scp_target: str
+) -> None:
+    assert f"scp -r orders/n1 {scp_target}\n" in setup(f"create orders {node}")
+    config = settings("orders/n1")
+    assert (config.api_listen, config.peer_listen, config.members) == (api_listen, peer_listen, {"n1": peer_address})
+    assert {host.strip("[]") for host in node.split()[0][3:].split(",")} < certified_hosts("orders/n1/n1.crt")
+    assert client_urls() == config.api_url.split(",")[0]
+
+
+def test_a_node_may_be_named_like_its_host(setup: Setup) -> None:
+    setup("create orders q1.example=q1.example")
+    assert settings("orders/q1.example").members == {"q1.example": "q1.example:8701"}
+
+
+@pytest.mark.parametrize(
+    ("arguments", "reason"),
+    [
+        ("n1=10.0.0.1 n2=10.0.0.2", "name the cluster first"),
+        ("orders 10.0.0.1", "takes NODE=HOST"),
+        ("orders n1=10.0.0.1:8701", "without a port"),
+        ("orders n1=root@10.0.0.1", "takes host names and IP addresses"),
+        ("orders n1=10.0.0.256", "cannot reach n1 at 10.0.0.256"),
+        ("orders n1=0.0.0.0", "cannot reach n1"),
+        ("orders n1=a..b", "cannot reach n1"),
+        ("orders n1=10.0.0.1 N1=10.0.0.2", "there is already a node N1"),
+        ("orders n1=10.0.0.1 n2=10.0.0.1", "n1 and n2 are both at 10.0.0.1"),
+        ("orders ..=10.0.0.1", "give the node another name"),
+        ("orders secret=10.0.0.1", "give the node another name"),
+        ("orders n1=10.0.0.1 --api-port 8701", "choose two ports"),
+        ("or:ders n1=10.0.0.1", "the cluster's name is 'or:ders'"),
+    ],
+)
+def test_create_refuses_bad_arguments(setup: Setup, arguments: str, reason: str) -> None:
+    assert_refused(setup, f"create {arguments}", reason)
+
+
+@pytest.mark.usefixtures("copied")
+def test_create_does_not_replace_a_folder(setup: Setup) -> None:
+    assert_refused(setup, CREATE, "orders already exists")
+
+
+def test_a_failed_create_leaves_nothing(setup: Setup) -> None:
+    with mock.patch.object(CertificateAuthority, "sign", side_effect=OSError(28, "No space left on device")):
+        assert_refused(setup, CREATE, "No space left")
+
+
+@pytest.mark.usefixtures("copied")
+def test_install_makes_the_files_private_starts_the_service_and_deletes_the_copied_secrets(
+    setup: Setup, machine: FakeMachine
+) -> None:
+    assert "n1 of the cluster orders runs at https://10.0.0.1:7701" in setup("install copy")
+    expected = contents(Path("orders/n1"))
+    del expected["raftq.service"]
+    assert contents(machine.etc) == expected
+    assert {stat.S_IMODE(path.stat().st_mode) for path in machine.etc.iterdir()} == {0o600}
+    assert [stat.S_IMODE(path.stat().st_mode) for path in (machine.data, machine.unit)] == [0o700, 0o644]
+    assert 'ExecStart="/srv/my venv/bin/raftq" node --config /etc/raftq/raftq.toml\n' in machine.unit.read_text()
+    assert machine.states == {"enabled", "active"}
+    assert set(expected) - set(contents(Path("copy"))) == {"secret", "n1.key"}
+
+
+@pytest.mark.usefixtures("copied")
+def test_a_dry_run_prints_the_same_steps_and_changes_nothing(setup: Setup, machine: FakeMachine) -> None:
+    before = contents(Path())
+    planned = setup("install copy --dry-run").splitlines()[:-1]
+    assert (contents(Path()), machine.has_user, machine.states) == (before, False, set())
+    assert planned == [f"would {line}" for line in setup("install copy").splitlines()[:-1]]
+
+
+@pytest.mark.usefixtures("installed")
+def test_a_repeated_install_changes_nothing(setup: Setup) -> None:
+    before = contents(Path())
+    assert "there is nothing to change" in setup("install copy")
+    assert contents(Path()) == before
+
+
+@pytest.mark.usefixtures("copied")
+@pytest.mark.parametrize("writes", range(7))
+def test_an_interrupted_install_is_completed(setup: Setup, machine: FakeMachine, writes: int) -> None:
+    outcomes = [*[mock.DEFAULT] * writes, OSError(28, "No space left on device")]
+    with (
+        mock.patch.object(secret_file, "replace", wraps=secret_file.replace, side_effect=outcomes),
+        pytest.raises(Fatal, match="No space left"),
+    ):
+        setup("install copy")
+    setup("install copy")
+    assert contents(machine.etc) | {"raftq.service": node_folder.UNIT_TEXT.encode()} == contents(Path("orders/n1"))
+    assert machine.states == {"enabled", "active"}
+
+
+@pytest.mark.usefixtures("copied")
+def test_without_systemd_install_prints_the_start_command(setup: Setup, machine: FakeMachine) -> None:
+    shutil.rmtree(machine.root / "run")
+    assert setup("install copy").endswith(" '/srv/my venv/bin/raftq' node --config /etc/raftq/raftq.toml\n")
+    assert not machine.unit.exists()
+    assert not [command for command in machine.commands if command.startswith("systemctl")]
+
+
+@pytest.mark.usefixtures("copied")
+def test_no_start_leaves_the_service_disabled(setup: Setup, machine: FakeMachine) -> None:
+    assert "systemctl enable --now raftq" in setup("install copy --no-start")
+    assert (machine.unit.exists(), machine.states) == (True, set())
+
+
+@pytest.mark.usefixtures("copied")
+def test_install_needs_root(setup: Setup, machine: FakeMachine) -> None:
+    machine.superuser = False
+    assert_refused(setup, "install copy", "sudo raftq setup install copy")
+    assert "would create the user raftq" in setup("install copy --dry-run")
+
+
+@pytest.mark.usefixtures("copied")
+def test_a_program_that_the_service_user_cannot_run_is_refused(setup: Setup, machine: FakeMachine) -> None:
+    machine.failures["--version"] = "Permission denied"
+    assert_refused(setup, "install copy", r"the user raftq cannot run .*\(Permission denied\): install raftq")
+
+
+@pytest.mark.usefixtures("copied")
+def test_a_node_that_does_not_start_is_reported_and_its_copy_stays_complete(setup: Setup, machine: FakeMachine) -> None:
+    machine.failures["doctor"] = "raftq: the key is wrong"
+    with pytest.raises(Fatal, match="the node would not start: the key is wrong"):
+        setup("install copy")
+    machine.failures, machine.node_exits = {}, True
+    with pytest.raises(Fatal, match="n1 exited at its start: journalctl"):
+        setup("install copy")
+    assert contents(Path("copy")) == contents(Path("orders/n1"))
+
+
+def test_a_port_that_is_taken_is_found_before_the_start() -> None:
+    address = f"127.0.0.1:{free_port()}"
+    with listen_sockets.bind(address, "api_listen") as other:
+        other.listen()
+        assert Machine().accepts_connections(address)
+        with pytest.raises(Fatal, match="is taken by another program"):
+            Machine().check_ports(Config(node_id="n1", cluster_id="c", data=Path("/data"), api_listen=address))
+
+
+@pytest.mark.usefixtures("copied")
+@pytest.mark.parametrize("name", ["secret", "n1.key", "n1.crt", "ca.crt", "first-token.json", "raftq.toml"])
+def test_an_incomplete_copy_is_refused(setup: Setup, name: str) -> None:
+    Path("copy", name).write_bytes(Path("copy", name).read_bytes()[:20])
+    assert_refused(setup, "install copy", "node_id is not set" if name == "raftq.toml" else name)
+    Path("copy", name).unlink()
+    assert_refused(setup, "install copy", name)
+
+
+@pytest.mark.usefixtures("copied")
+def test_install_deletes_nothing_from_the_set_up_folder_itself(setup: Setup) -> None:
+    assert_refused(setup, "install orders", "name the folder of one node, such as orders/n1")
+    before = contents(Path("orders"))
+    assert "it is the whole set-up folder" in setup("install orders/n1")
+    assert contents(Path("orders")) == before
+
+
+@pytest.mark.usefixtures("installed")
+def test_the_folder_of_another_node_or_cluster_is_refused(setup: Setup) -> None:
+    setup("create billing n1=10.0.0.1")
+    setup("create again/orders n1=10.0.0.1")
+    assert_refused(setup, "install orders/n2", "this machine is n1 of the cluster orders .* is n2 of orders")
+    assert_refused(setup, "install billing/n1", "is n1 of billing")
+    assert_refused(setup, "install again/orders/n1", "is not signed by the CA in .*/etc/raftq/ca.crt")
+
+
+def write_data(folder: Path, cluster_id: str, node_id: str) -> None:
+    with closing(Environment(folder)) as environment:
+        identity.record_start(environment, cluster_id, node_id)
+
+
+@pytest.mark.usefixtures("copied")
+@pytest.mark.parametrize(("owner", "reason"), [("billing n1", "cluster billing"), ("orders n2", "node n2")])
+def test_the_data_of_another_node_is_refused(setup: Setup, machine: FakeMachine, owner: str, reason: str) -> None:
+    write_data(machine.data, *owner.split())
+    assert_refused(setup, "install copy", f"holds data of {reason}")
+
+
+@pytest.mark.usefixtures("copied")
+def test_the_data_of_the_same_node_is_kept(setup: Setup, machine: FakeMachine) -> None:
+    write_data(machine.data, "orders", "n1")
+    before, lock = contents(machine.data), FolderLock(machine.data)
+    assert_refused(setup, "install copy", "a node runs on this machine")
+    lock.unlock()
+    assert "keep the data in" in setup("install copy")
+    assert contents(machine.data) == before
+    assert f"chown -R raftq: {machine.data}" in machine.commands
+
+
+@pytest.mark.usefixtures("copied")
+def test_the_data_may_be_on_an_empty_disk_but_not_among_other_files(setup: Setup, machine: FakeMachine) -> None:
+    edit("copy/raftq.toml", "/var/lib/raftq", "/mnt/ssd")
+    (machine.root / "mnt/ssd/lost+found").mkdir(parents=True)
+    (machine.root / "mnt/ssd/notes").touch()
+    assert_refused(setup, "install copy", "contains files, but no data of a node")
+    (machine.root / "mnt/ssd/notes").unlink()
+    assert "make raftq the owner of" in setup("install copy")
+    assert "RequiresMountsFor=/mnt/ssd\n" in machine.unit.read_text()
+
+
+@pytest.mark.usefixtures("installed")
+def test_renewal_replaces_only_the_certificate_and_restarts_nothing(setup: Setup, machine: FakeMachine) -> None:
+    edit(machine.etc / "raftq.toml", '"1d"', '"7d"')
+    edit(machine.etc / "first-token.json", '"id"', ' "id"')
+    edit(machine.unit, "65536", "99999")
+    before = contents(machine.root)
+    assert "ssh 10.0.0.3 sudo raftq setup install n3" in setup("renew orders")
+    scp("orders/n1")
+    machine.commands.clear()
+    output = setup("install copy")
+    assert "differs in archive_seconds" in output
+    assert len(re.findall("^keep ", output, re.MULTILINE)) == 3
+    renewed = {f"etc/raftq/{name}": Path("orders/n1", name).read_bytes() for name in ("n1.crt", "n1.key")}
+    assert contents(machine.root) == before | renewed != before
+    assert not [command for command in machine.commands if "start" in command]
+
+
+@pytest.mark.usefixtures("copied")
+def test_renewal_keeps_edited_settings_and_certifies_their_hosts(setup: Setup) -> None:
+    edit("orders/n1/raftq.toml", "https://10.0.0.1", "https://q1.example")
+    setup("renew orders")
+    assert settings("orders/n1").api_url == "https://q1.example:7701"
+    assert {"10.0.0.1", "q1.example"} < certified_hosts("orders/n1/n1.crt")
+
+
+@pytest.mark.usefixtures("copied")
+def test_an_expired_certificate_is_refused(setup: Setup) -> None:
+    with mock.patch.object(certificate_authority, "datetime") as clock:
+        clock.now.return_value = datetime.now(UTC) - timedelta(days=400)
+        setup("renew orders")
+    assert_refused(setup, "install orders/n1", "expired on .*: run raftq setup renew")
+
+
+@pytest.mark.usefixtures("installed")
+def test_a_rotation_reaches_the_node_and_no_old_folder_undoes_it(setup: Setup, machine: FakeMachine) -> None:
+    scp("orders/n1", "step0")
+    for step, content in enumerate(rotation(Path("orders/secret")), 1):
+        Path("orders/secret").write_bytes(content)
+        setup("renew orders")
+        scp("orders/n1", f"step{step}")
+        scp("orders/n1")
+        setup("install copy")
+        assert (machine.etc / "secret").read_bytes() == content
+        for older in range(step):
+            assert_refused(setup, f"install step{older}", "is older than what is installed")
+
+
+@pytest.mark.usefixtures("installed")
+def test_a_secret_that_was_rotated_without_the_folder_is_kept(setup: Setup, machine: FakeMachine) -> None:
+    *_, new = rotation(Path("orders/secret"))
+    (machine.etc / "secret").write_bytes(new)
+    assert "differs, and may be older" in setup("install orders/n1")
+    setup("renew orders")
+    assert "is not the next step of a rotation" in setup("install orders/n1")
+    assert (machine.etc / "secret").read_bytes() == new
+
+
+def test_an_added_node_joins_with_the_ports_and_the_shared_settings_of_the_others(setup: Setup) -> None:
+    setup(f"{CREATE} --peer-port 8702")
+    for node in ("n1", "n2", "n3"):
+        edit(f"orders/{node}/raftq.toml", "[members]", 'body_bytes_max = "2MiB"\n[members]')
+    edit("orders/n1/raftq.toml", "[members]", 'log_level = "debug"\n[members]')
+    output = setup("add orders n4=10.0.0.4")
+    assert output.endswith("  raftq cluster add n4 --peer-address 10.0.0.4:8702\n")
+    config = settings("orders/n4")
+    assert (config.join, list(config.members), config.peer_listen) == (True, ["n1", "n2", "n3"], "0.0.0.0:8702")
+    assert (config.body_bytes_max, config.log_level) == (2 << 20, "info")
+    assert client_urls().endswith("3:7701,https://10.0.0.4:7701")
+    assert "n4 of the cluster orders runs" in setup("install orders/n4")
+
+
+@pytest.mark.usefixtures("copied")
+def test_clients_get_no_url_of_a_standby(setup: Setup) -> None:
+    before = client_urls()
+    assert "cluster add dr1 --standby --peer-address 10.9.0.1:8701\n" in setup("add orders dr1=10.9.0.1 --standby")
+    setup("add orders dr2=10.9.0.2 --replace dr1")
+    assert client_urls() == before
+
+
+@pytest.mark.usefixtures("copied")
+@pytest.mark.parametrize(("node", "host"), [("n4", "10.0.0.4"), ("n3", "10.0.0.3")])
+def test_a_node_replaces_another(setup: Setup, node: str, host: str) -> None:
+    output = setup(f"add orders {node}={host} --replace n3")
+    assert output.endswith(f"  raftq cluster replace n3 {node} --peer-address {host}:8701\n")
+    assert (settings(f"orders/{node}").join, list(settings(f"orders/{node}").members)) == (True, ["n1", "n2"])
+    assert client_urls() == f"https://10.0.0.1:7701,https://10.0.0.2:7701,https://{host}:7701"
+    assert f"certificates of n1, n2, {node} for" in setup("renew orders")
+
+
+@pytest.mark.usefixtures("copied")
+@pytest.mark.parametrize(
+    ("arguments", "reason"),
+    [
+        ("orders n3=10.0.0.4", "add --replace n3"),
+        ("orders n4=10.0.0.3", "n3 and n4 are both at"),
+        ("orders n4=10.0.0.4 --replace n9", "has no node n9"),
+        ("orders/n1 n4=10.0.0.4", "is not a set-up folder"),
+        ("ordres n4=10.0.0.4", "is not a set-up folder"),
+    ],
+)
+def test_add_refuses_bad_arguments(setup: Setup, arguments: str, reason: str) -> None:
+    assert_refused(setup, f"add {arguments}", reason)
+
+
+@pytest.mark.usefixtures("copied")
+def test_after_a_recovery_new_nodes_join_the_new_cluster(setup: Setup) -> None:
+    edit("orders/n1/raftq.toml", '"orders"', '"orders-2"')
+    assert_refused(setup, "add orders n4=10.0.0.4", "delete the folders of former members")
+    shutil.rmtree("orders/n2")
+    shutil.rmtree("orders/n3")
+    setup("add orders n4=10.0.0.4")
+    config = settings("orders/n4")
+    assert (config.cluster_id, config.node_id, config.members) == ("orders-2", "n4", {"n1": "10.0.0.1:8701"})
+
+
+@pytest.mark.usefixtures("copied")
+def test_certificates_of_another_ca_are_installed_and_never_overwritten(setup: Setup) -> None:
+    own = CertificateAuthority(Path("own"))
+    own.issue("n4", ["10.0.0.4"])
+    shutil.copy(own.certificate, "orders")
+    assert_refused(setup, "renew orders", "cannot sign with orders/ca.key")
+    Path("orders/ca.key").unlink()
+    assert_refused(setup, "renew orders", "certificates of your own CA")
+    assert "put n4.crt and n4.key from your own CA into orders/n4" in setup("add orders n4=10.0.0.4")
+    for file in (own.certificate_path("n4"), own.key_path("n4")):
+        shutil.copy(file, "orders/n4")
+    assert "n4 of the cluster orders runs" in setup("install orders/n4")

@@ -1,0 +1,138 @@
+"""The commands of docs/machines.md set up and maintain a secure cluster, with a container for each machine.
+
+This process is the operator's computer. Shell functions stand in for ssh and scp, and for systemd, which the image
+lacks: they run the start command that `raftq setup install` prints.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import ssl
+import subprocess
+import sys
+import uuid
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from raftq.node.polling import wait_until
+from tests.docker.composed import IMAGE
+from tests.docs.blocks import ROOT, of
+
+HOSTS = ("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.9.0.1")
+#: The state of a machine after the package was installed. The image has the user raftq, which a new machine lacks.
+NEW_MACHINE = "userdel raftq && ln -s /opt/raftq/bin/raftq /usr/local/bin/ && touch /booted && exec sleep infinity"
+REMOTE = r"""
+remote() { docker exec --interactive --workdir /root "$MACHINES-$1" env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin \
+  sh -c "until test -e /booted; do sleep 0.1; done; ${*:2}"; }
+scp() { tar -C "$(dirname "$2")" --mode=a+rX -c "$(basename "$2")" | remote "${3%:}" tar -x; }
+ssh() {
+  local command="${*:3}" output start
+  [[ $command != "systemctl kill"* ]] || command='kill -KILL $(cat /node.pid)'
+  output=$(remote "$1" "$command")
+  echo "$output"
+  if start=$(grep -o 'runuser .*' <<<"$output"); then
+    start=${start/-- /-- sh -c \'echo \$\$ >/node.pid; exec \"\$@\"\' sh }
+    remote "$1" "install -o raftq /dev/null /node.pid; (until $start; do sleep 1; done) >/node.log 2>&1 &"
+  fi
+}
+"""
+
+
+def block(text: str, page: str = "machines.md") -> str:
+    """Return the only code block of the page that contains `text`."""
+    [found] = (block.text for block in of(ROOT / "docs" / page) if text in block.text)
+    return found
+
+
+def docker(*arguments: str) -> str:
+    return subprocess.run(["docker", *arguments], stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
+
+
+class Computer:
+    def __init__(self, folder: Path, network: str, address_by_host: dict[str, str]) -> None:
+        self.folder, self.address_by_host = folder, address_by_host
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        self._environment = environment | {"PATH": path, "MACHINES": network}
+
+    def run(self, script: str) -> str:
+        """Run `script` with the containers' addresses instead of the manual's. Return its output."""
+        script = re.sub("|".join(map(re.escape, HOSTS)), lambda host: self.address_by_host[host[0]], script)
+        done = subprocess.run(
+            ["bash", "-euo", "pipefail", "-c", REMOTE + script],
+            cwd=self.folder,
+            env=self._environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
+        return done.stdout
+
+    def run_as_client(self, script: str) -> str:
+        return self.run(f"source orders/client.env\n{script}")
+
+
+@pytest.fixture
+def computer(cluster: object, tmp_path: Path) -> Iterator[Computer]:  # `cluster` builds the image
+    network = f"raftq-machines-{uuid.uuid4().hex[:8]}"
+    address_by_host = {}
+    with ExitStack() as cleanup:
+        docker("network", "create", network)
+        cleanup.callback(docker, "network", "rm", network)
+        for host in HOSTS:
+            options = (
+                "--detach",
+                "--init",
+                "--no-healthcheck",
+                "--user=root",
+                f"--network={network}",
+                "--entrypoint=sh",
+            )
+            container = docker("run", *options, IMAGE, "-c", NEW_MACHINE)
+            cleanup.callback(docker, "rm", "--force", "--volumes", container)
+            address = docker("inspect", "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", container)
+            docker("rename", container, f"{network}-{address}")
+            address_by_host[host] = address
+        yield Computer(tmp_path, network, address_by_host)
+
+
+def test_the_manual_sets_up_a_secure_cluster_and_maintains_it(computer: Computer) -> None:
+    setup = block("raftq setup create")
+    assert len(setup.splitlines()) <= 10
+    output = computer.run(setup)
+    assert (output.count("create the user raftq"), "warning" in output) == (3, False), output
+    assert re.search(r"n\d leads", output), output
+    assert computer.run("remote 10.0.0.1 'ls n1; stat -c \"%U %a\" /etc/raftq/n1.key /var/lib/raftq'").split("\n") == [
+        *("ca.crt", "first-token.json", "n1.crt", "raftq.service", "raftq.toml"),
+        *("raftq 600", "raftq 700", ""),
+    ]
+
+    [first] = re.findall(r"rq_\S+", (computer.folder / "orders" / "client.env").read_text())
+    tokens = block("raftq tokens revoke").replace("FIRST-ID", first.split("_")[1])
+    prometheus = block("raftq tokens create prometheus", "monitoring.md")
+    computer.run_as_client(tokens + block("raftq queues create") + prometheus)
+    assert "revoked" in computer.run_as_client(f"! RAFTQ_TOKEN={first} raftq cluster 2>&1")
+
+    unit = block("raftq backup").replace("\\\n", "").replace("%%", "%")
+    environment, [command] = (re.findall(f"^{key}=(.*)", unit, re.MULTILINE) for key in ("Environment", "ExecStart"))
+    backup = shlex.quote(f"{' '.join(environment)} runuser -u raftq -- {command}")
+    assert "saved cluster orders" in computer.run_as_client(f"{block('tokens create backup')}remote 10.0.0.2 {backup}")
+
+    [leader] = re.findall(r"n(\d) leads", computer.run_as_client("raftq cluster"))
+    failover = block("raftq stress").replace("--seconds 20", "--seconds 8").replace("10.0.0.1", f"10.0.0.{leader}")
+    assert "every acknowledged message was delivered" in computer.run_as_client(failover)
+
+    assert "n4 votes" in computer.run(block("raftq setup add orders n4"))
+    computer.run_as_client(block("raftq setup add orders dr1"))
+    assert re.search(r"dr1 .*standby", computer.run_as_client("raftq cluster"))
+
+    assert "n1 of the cluster orders keeps running" in computer.run(block("raftq setup renew"))
+    renewed, n1 = (computer.folder / "orders/n1/n1.crt").read_text(), computer.address_by_host["10.0.0.1"]
+    wait_until(lambda: ssl.get_server_certificate((n1, 7701)) == renewed, 60, "n1 to serve its new certificate")
