@@ -27,7 +27,7 @@ def test_every_page_has_one_place_in_the_menu() -> None:
 
 
 def test_no_two_menu_entries_share_a_title() -> None:
-    titles = Counter(page.read_text(encoding="utf-8").partition("\n")[0].lower() for page in PAGES)
+    titles = Counter(page.read_text(encoding="utf-8").lstrip().partition("\n")[0].lower() for page in PAGES)
     assert [title for title, count in titles.items() if count > 1 or not title.startswith("# ")] == []
 
 
