@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from raftq.cli.table_output import format_duration, format_utc
@@ -19,6 +20,18 @@ def backup_time_ms(head: SnapshotHead) -> int:
 
 def backup_warning(head: SnapshotHead) -> str:
     return data_age_warning("backup", backup_time_ms(head))
+
+
+def standby_warning(node: str, recovery_point_ms: int | None) -> str:
+    """Return the statement up to which time a standby has the data. The time is exact to the millisecond."""
+    if recovery_point_ms is None:
+        return f"The standby {node} has not received any data yet: restore a backup instead."
+    when = datetime.fromtimestamp(recovery_point_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S.%f")[:-3]
+    age = format_duration(max(time.time() - recovery_point_ms / 1000, 0))
+    return (
+        f"The standby {node} has every change that was acknowledged before {when} UTC ({age} ago).\n"
+        "Messages that were enqueued later may be missing, and work that was finished later may run again."
+    )
 
 
 def data_age_warning(source: str, wall_ms: int) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import sys
 import time
@@ -10,11 +11,13 @@ from pathlib import Path
 
 import click
 
-from raftq.cli.backup_age import data_age_warning
-from raftq.cli.option_types import FOLDER
+from raftq import text_files
+from raftq.cli.backup_age import data_age_warning, standby_warning
+from raftq.cli.option_types import FOLDER, PATH
 from raftq.cli.table_output import print_table
-from raftq.node import config_sources, recovery
+from raftq.node import config_file, config_sources, recovery
 from raftq.node.cluster_file import ClusterFile, LocalClusterState
+from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
 from raftq.node.recovery import FolderSummary
@@ -29,12 +32,33 @@ permanently lost: their disks are gone, not only their processes or the network.
 Choose the folder with the longest log: raftq recover --look FOLDER ...
 If there is room, copy the folder first.
 """
+_STANDBY_WARNING = """
+This turns the standby {node} into a new cluster of one node. It cannot be undone.
+  - If the main site still runs and only the link to it is cut, you get two clusters that both deliver the same
+    messages. Make sure that no client can reach the old site. For a planned move, use raftq cluster promote instead.
+  - All leases end, and their receipts return `gone`. Leased messages are delivered again.
+  - The cluster gets a new id. It refuses the other nodes if they come back. Their data stays in their folders.
+If you have several standbys, choose the one with the longest log: raftq recover --look FOLDER
+"""
+_NEXT_STEPS = """Next steps:
+  1. {start}
+  2. Point producers and workers at this node, and remove the URLs of the old nodes. Tokens stay valid.
+  3. Add two nodes, because a single node tolerates no failure. Start them with empty folders, join = true and
+     cluster_id = "{cluster_id}", then run: raftq cluster add NODE --peer-address HOST:PORT
+     If you use raftq setup, see "After a recovery" in docs/machines.md.
+  4. If the old nodes come back, stop them, and keep their folders until you are sure that nothing is missing."""
 
 
 @click.command()
 @click.option("--look", is_flag=True, help="Only compare the FOLDERs. This changes nothing in them.")
 @click.argument("folders", nargs=-1, type=FOLDER, metavar="[FOLDER]...")
 @click.option("--data", type=FOLDER, help="Data folder of the node to recover.")
+@click.option(
+    "--config",
+    "settings_file",
+    type=PATH,
+    help="Settings file of the node to recover, instead of --data. The command updates it for the new cluster.",
+)
 @click.option("--cluster-id", metavar="NAME", help="New id of the cluster.  [default: a generated one]")
 @click.option(
     "--peer-address", metavar="HOST:PORT", help="Address at which other nodes will reach it.  [default: unchanged]"
@@ -44,22 +68,30 @@ def recover(
     look: bool,
     folders: tuple[Path, ...],
     data: Path | None,
+    settings_file: Path | None,
     cluster_id: str | None,
     peer_address: str | None,
     yes: bool,
 ) -> None:
     """Make one node a new cluster after a majority of nodes is permanently lost.
 
-    Stop the node first. The new cluster has all entries of its data folder, committed or not. Entries that are missing
+    Use it on a surviving voter, or on a standby after the main site is lost. Stop the node first.
+    The new cluster has all entries of its data folder, committed or not. Entries that are missing
     there are lost. Add other nodes afterwards, with empty folders: raftq cluster add.
     """
     if look:
-        if data is not None or not folders:
-            raise click.UsageError("--look takes the data folders to compare, without --data")
+        if data is not None or settings_file is not None or not folders:
+            raise click.UsageError("--look takes the data folders to compare, without --data or --config")
         _compare_folders(folders)
         return
+    settings = None
+    if settings_file is not None:
+        if data is not None:
+            raise click.UsageError("--config already names the data folder: leave out --data")
+        settings = config_sources.load({}, os.environ, settings_file)
+        data, peer_address = settings.data, peer_address or settings.public_peer_address
     if data is None or folders:
-        raise click.UsageError("add --data FOLDER, the data folder of the node to recover, or --look FOLDER ...")
+        raise click.UsageError("add --data FOLDER or --config FILE of the node to recover, or --look FOLDER ...")
     if peer_address is not None:
         config_sources.parse_setting("peer_address", peer_address, "--peer-address")
     new_id = config_sources.parse_setting(
@@ -71,7 +103,33 @@ def recover(
         local.make_single_node(new_id)
     finally:
         local.unlock()
-    click.echo(local.next_steps(new_id))
+    is_updated = False
+    if settings_file is not None and settings is not None and peer_address is not None:
+        is_updated = _update_settings(settings_file, settings, new_id, peer_address)
+    click.echo(local.next_steps() or _next_steps(new_id, is_updated=is_updated))
+
+
+def _update_settings(file: Path, settings: Config, cluster_id: str, peer_address: str) -> bool:
+    """Change the settings file for the new cluster. If that is not possible, print why and return False."""
+    try:
+        text = config_file.with_single_member(text_files.read(file), cluster_id, settings.node_id, peer_address)
+        if text is None:
+            click.echo(f"{file} was not changed, because this command cannot edit its layout safely")
+            return False
+        file.write_text(text, encoding="utf-8")  # in place, which keeps the file's owner and mode
+    except OSError as error:
+        click.echo(f"cannot update {file}: {error.strerror}")
+        return False
+    click.echo(f"updated cluster_id, members and join in {file}")
+    return True
+
+
+def _next_steps(cluster_id: str, *, is_updated: bool) -> str:
+    start = "Start the node. With systemd: sudo systemctl start raftq"
+    if not is_updated:
+        edit = f'In the settings, set cluster_id = "{cluster_id}", list only this node in members, and remove join.'
+        start = f"{edit}\n     {start}"
+    return _NEXT_STEPS.format(start=start, cluster_id=cluster_id)
 
 
 def _recover(data: Path, cluster_id: str, peer_address: str | None, yes: bool) -> None:
@@ -80,9 +138,13 @@ def _recover(data: Path, cluster_id: str, peer_address: str | None, yes: bool) -
     _print_folders([summary])
     if summary.damage:
         raise Fatal(Exit.DAMAGED, summary.damage)
-    click.echo(data_age_warning("folder", summary.changed_ms))
+    if summary.is_standby:
+        click.echo(standby_warning(node, summary.recovery_point_ms))
+    else:
+        click.echo(data_age_warning("folder", summary.changed_ms))
     if not yes:
-        click.echo(_DATA_LOSS_WARNING.format(node=node, applied=summary.committed_index))
+        warning = _STANDBY_WARNING if summary.is_standby else _DATA_LOSS_WARNING
+        click.echo(warning.format(node=node, applied=summary.committed_index))
         try:
             typed_name = click.prompt(f"Type {node} to continue", default="", show_default=False)
         except click.Abort as error:
@@ -112,6 +174,9 @@ def _compare_folders(folders: tuple[Path, ...]) -> None:
                 refusals.append(refusal)
     if summaries:
         _print_folders(summaries)
+    for summary in summaries:
+        if summary.is_standby and not summary.damage:
+            click.echo(standby_warning(summary.identity.node_id, summary.recovery_point_ms))
     for line in lines:
         click.echo(line)
     if refusals:
@@ -166,14 +231,11 @@ class _LocalCluster:
         if self._node is not None:
             self._file.create(LocalClusterState(cluster_id, [self._node], self._secure))
 
-    def next_steps(self, cluster_id: str) -> str:
-        if self._node is not None:
-            folder = shlex.quote(str(self._data.parent))
-            return f"start it: raftq up --data {folder}. Then add other nodes: raftq cluster add NODE --data {folder}"
-        return (
-            f"set its cluster_id to {cluster_id} and its members to itself, and start it. Start other nodes with empty "
-            f"folders, --join and the same cluster_id, and add them: raftq cluster add NODE --peer-address HOST:PORT"
-        )
+    def next_steps(self) -> str | None:
+        if self._node is None:
+            return None
+        folder = shlex.quote(str(self._data.parent))
+        return f"start it: raftq up --data {folder}. Then add other nodes: raftq cluster add NODE --data {folder}"
 
     def unlock(self) -> None:
         if self._lock is not None:

@@ -1,4 +1,7 @@
-"""Reads a node's settings from a TOML file. Error messages name the faulty line and say how to fix it."""
+"""Reads a node's settings from a TOML file, and updates that file after a recovery.
+
+Error messages name the faulty line and say how to fix it.
+"""
 
 from __future__ import annotations
 
@@ -41,6 +44,24 @@ def read(file: Path, names: Collection[str]) -> dict[str, Any]:
                 line = f"{name} stands below [members], where each line is a node: move {setting} above [members]"
                 raise Fatal(Exit.CONFIG, f"{file}: {line}")
     return values
+
+
+def with_single_member(text: str, cluster_id: str, node_id: str, peer_address: str) -> str | None:
+    """Return the settings file `text`, changed for a node that is now the only member of the cluster `cluster_id`.
+
+    All other settings and their comments are kept. Return None if the file has a layout that cannot be edited safely.
+    """
+    top = re.split(r"^[ \t]*\[[ \t]*members[ \t]*\]", text, maxsplit=1, flags=re.MULTILINE)[0]
+    top = re.sub(r"^[ \t]*(cluster_id|peer_address|join|members)[ \t]*[=.].*\n?", "", top, flags=re.MULTILINE)
+    changed = {"cluster_id": cluster_id, "peer_address": peer_address}
+    lines = [f'{name} = "{value}"' for name, value in changed.items()]
+    edited = "\n".join([*lines, *top.strip().splitlines(), "", "[members]", f'"{node_id}" = "{peer_address}"', ""])
+    try:
+        expected = tomllib.loads(text) | changed | {"members": {node_id: peer_address}}
+        expected.pop("join", None)
+        return edited if tomllib.loads(edited) == expected else None
+    except tomllib.TOMLDecodeError:
+        return None
 
 
 def closest_name(name: str, names: Collection[str], similarity_min: float = 0.6) -> str | None:

@@ -24,7 +24,8 @@ from raftq.replication.entries import Clocks
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, REGULAR
 from raftq.replication.raft.membership import Configuration, Member
-from raftq.replication.raft.metadata_keys import FENCED, MEMBERSHIP, ROSTER, decode_clocks
+from raftq.replication.raft.metadata_keys import FENCED, MEMBERSHIP, RECOVERY_POINT, ROSTER, decode_clocks
+from raftq.replication.standby import recovery_point
 from raftq.storage import damage_record
 from raftq.storage.data_folder_reader import FolderReader
 from raftq.storage.database import from_u64, u64
@@ -61,6 +62,9 @@ class FolderSummary(NamedTuple):
     damage: str
     #: File and offset of a torn (incomplete) record at the end of the log, which is ignored.
     torn: tuple[Path, int] | None
+    is_standby: bool
+    #: For a standby: the Unix time in milliseconds before which it has every acknowledged change, if it has any data.
+    recovery_point_ms: int | None
 
     @property
     def last_log_position(self) -> tuple[int, int]:
@@ -126,7 +130,7 @@ def _summarize(reader: FolderReader) -> FolderSummary:
         raise Fatal(Exit.USAGE, f"{reader.folder} is empty: its node has never been in a cluster")
     stored = reader.value(MEMBERSHIP)
     configuration = membership.decode_base(stored)[1] if stored else None
-    clocks = decode_clocks(reader.value("clocks"))
+    clocks = applied_clocks = decode_clocks(reader.value("clocks"))
     changed_ms = clocks.wall_ms
     last_term = log.entries(log.last, 0, 1)[0][2]
     try:
@@ -140,6 +144,9 @@ def _summarize(reader: FolderReader) -> FolderSummary:
         damage_record.check(reader.folder)
     except EnvironmentDamaged as error:
         damage = damage or error
+    own = configuration.members.get(owner.node_id) if configuration else None
+    # A new standby that is still catching up may not have reached the entry that added it.
+    is_standby = own.standby if own else RECOVERY_POINT in log.named
     return FolderSummary(
         folder=reader.folder,
         identity=owner,
@@ -153,6 +160,8 @@ def _summarize(reader: FolderReader) -> FolderSummary:
         fenced=log.named.get(FENCED, b"").decode(),
         damage=str(damage or ""),
         torn=log.torn,
+        is_standby=is_standby,
+        recovery_point_ms=recovery_point.stored_ms(log.named, applied_clocks) if is_standby else None,
     )
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from raftq.chaos.simulation.reference.data_folder_check import read_log
 from raftq.cli.main import run
-from raftq.node import identity, recovery
+from raftq.node import config_sources, identity, recovery
 from raftq.node.cluster_file import ClusterFile, LocalClusterState, LocalNode
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.queues import commands
@@ -21,7 +21,7 @@ from raftq.replication.entries import Clocks
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, NO_OP, REGULAR
 from raftq.replication.raft.membership import Configuration, Member, Memberships
-from raftq.replication.raft.metadata_keys import CLOCKS, FENCED, MEMBERSHIP, ROSTER
+from raftq.replication.raft.metadata_keys import CLOCKS, FENCED, MEMBERSHIP, RECOVERY_POINT, ROSTER
 from raftq.storage import log_format
 from raftq.storage.database import u64
 from raftq.storage.environment import Environment
@@ -240,3 +240,51 @@ def test_a_second_recovery_prints_the_time_of_the_data(tmp_path: Path, capsys: p
     for _ in range(2):
         assert run(["recover", "--data", str(folder), "--yes"]) == 0
         assert "The folder has the state of 1970-01-02" in capsys.readouterr().out
+
+
+def standby_folder(path: Path) -> Path:
+    """Return the folder of a standby whose last entry is newer than its recovery point."""
+    members = Configuration({"n1": Member("h:1", voter=False, standby=True), "n2": Member("h:2")})
+    folder = folder_of(path, (2, CONFIGURATION + members.encode()), (2, regular(7, 90_000_000)))
+    environment = Environment(folder)
+    environment.append({RECOVERY_POINT: u64(86_400_250)})
+    environment.close()
+    return folder
+
+
+def test_the_recovery_of_a_standby_prints_its_recovery_point_and_the_next_steps(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    folder, point = standby_folder(tmp_path / "n1"), "acknowledged before 1970-01-02 00:00:00.250 UTC"
+    assert run(["recover", "--look", str(folder)]) == 0
+    assert point in capsys.readouterr().out
+    assert run(["recover", "--data", str(folder), "--cluster-id", "c2", "--yes"]) == 0
+    output = capsys.readouterr().out
+    assert point in output
+    assert 'set cluster_id = "c2"' in output
+    configuration = recovery.inspect_folder(folder).configuration
+    assert configuration is not None
+    assert (configuration.voters, configuration.standbys) == (("n1",), ())
+
+
+@pytest.mark.parametrize("members", ['[members]\nn2 = "h:2"', 'members = {n2 = "h:2"}', 'members = "n2=h:2"'])
+@pytest.mark.parametrize(("encoding", "newline"), [("utf-8", "\n"), ("utf-8-sig", "\r\n")])
+def test_a_recovery_updates_the_settings_file(tmp_path: Path, members: str, encoding: str, newline: str) -> None:
+    folder, file = standby_folder(tmp_path / "n1"), tmp_path / "raftq.toml"
+    text = f'node_id = "n1"  # mine\ncluster_id = "c1"\njoin = true\npeer_address = "h:1"\ndata = "{folder}"\n{members}'
+    file.write_text(text, encoding=encoding, newline=newline)
+    file.chmod(0o640)
+    assert run(["recover", "--config", str(file), "--cluster-id", "c2", "--yes"]) == 0
+    settings = config_sources.load({}, {}, file)
+    assert (settings.cluster_id, settings.join, settings.members, settings.data) == ("c2", False, {"n1": "h:1"}, folder)
+    assert ("# mine" in file.read_text(), file.stat().st_mode & 0o777) == (True, 0o640)
+
+
+def test_settings_that_cannot_be_edited_safely_are_left_to_the_operator(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    folder, file = standby_folder(tmp_path / "n1"), tmp_path / "raftq.toml"
+    text = f'node_id = "n1"\n"cluster_id" = "c1"\npeer_address = "h:1"\ndata = "{folder}"\n'
+    file.write_text(text)
+    assert run(["recover", "--config", str(file), "--cluster-id", "c2", "--yes"]) == 0
+    assert (file.read_text(), 'set cluster_id = "c2"' in capsys.readouterr().out) == (text, True)

@@ -10,8 +10,9 @@ from raftq.api.http import identifiers
 from raftq.api.sqs.aws_identifiers import sequence_number
 from raftq.node import restore
 from raftq.queues import commands
-from raftq.queues.commands import DeleteQueue, Enqueue, EnqueuePart, PurgeQueue
+from raftq.queues.commands import DefineQueue, DeleteQueue, Enqueue, EnqueuePart, PurgeQueue
 from raftq.queues.features.ids_after_restore import SKIPPED_QUEUE_NUMBER_MAX
+from raftq.queues.records import QueueSettings
 from raftq.replication import entries
 from raftq.replication.commands import SetVersion
 from raftq.replication.entries import Clocks
@@ -85,6 +86,22 @@ def test_the_first_id_after_the_restore_of_a_backup_of_any_version_is_new(made: 
     lost, cluster = copied(backup), restored(backup, 1_000)
     for queue in ("default/jobs", "default/created-later"):
         assert send(cluster, queue)[0][2] > send(lost, queue)[-1][2] + 1_000_000
+
+
+@pytest.mark.parametrize("clock_ms", [0, 5 * 3_600_000], ids=["stopped clock", "correct clock"])
+def test_a_standby_that_lags_by_hours_reuses_no_id_of_queues_that_it_never_saw(driver: Driver, clock_ms: int) -> None:
+    def work_on_new_queues(cluster: Driver) -> tuple[list[Id], int]:
+        cluster.do(DefineQueue("default/parts", QueueSettings(), partitions=2))
+        return work(cluster) + send(cluster, "default/parts.1") + send(cluster, "default/new"), cluster.lease().lease_id
+
+    driver.do(SetVersion(commands.VERSION_MAX))
+    send(driver)
+    standby = copied(driver)
+    driver.wall_ms += 4 * 3_600_000
+    lost_ids, lost_fence = work_on_new_queues(driver)
+    ids, fence = work_on_new_queues(restored(standby, clock_ms))
+    assert min(number for _, _, number in ids) > max(number for _, _, number in lost_ids)
+    assert fence > lost_fence
 
 
 def test_ids_are_skipped_even_if_the_clock_stands_still(driver: Driver) -> None:
