@@ -58,7 +58,7 @@ class Client:
         """
         self.name, self.folder = name, folder
         #: Node -> URL.
-        self.urls = {node: cluster.url(node) for node in cluster.nodes}
+        self.urls = {node: cluster.url(node) for node in (*cluster.nodes, *cluster.standbys)}
         self._patience, self.access, self._to_followers = patience, cluster.access, to_followers
         self.client = self._connect()
         self._history, self._ids = history, ids

@@ -97,6 +97,15 @@ class Phase(Line, kw_only=True):
     name: Literal["faults", "healed", "drain", "end"]
 
 
+class Recovery(Line, kw_only=True):
+    """All voters were lost, and a standby was recovered. The standby starts as a new cluster after this line."""
+
+    #: When the voters were killed, in seconds since the start of the run.
+    lost_at: float
+    #: The time up to which the standby has all acknowledged changes, as `raftq recover` reported it.
+    data_until: float
+
+
 class Final(Line, kw_only=True):
     """State of the nodes after the drain."""
 
@@ -109,8 +118,8 @@ class Final(Line, kw_only=True):
     errors: list[str] = []
 
 
-AnyLine = Run | Invoke | Complete | Fault | Sample | Phase | Final
-LineT = TypeVar("LineT", Run, Invoke, Complete, Fault, Sample, Phase, Final)
+AnyLine = Run | Invoke | Complete | Fault | Sample | Phase | Recovery | Final
+LineT = TypeVar("LineT", Run, Invoke, Complete, Fault, Sample, Phase, Recovery, Final)
 
 
 class Writer:

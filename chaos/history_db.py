@@ -104,6 +104,7 @@ class HistoryDb:
         self.faults: list[FaultSpan] = []
         #: Phase name -> its start, in seconds since the start of the run.
         self.phases: dict[str, float] = {}
+        self.recovery: history.Recovery | None = None
         self.final: history.Final | None = None
         #: Time of the history's last line, in seconds since the start of the run.
         self.ended = 0.0
@@ -189,6 +190,8 @@ class _Loader:
                 for queue, given in line.queues.items():
                     if limit := given.get("max_leased_per_group"):
                         self.rows["limited"].append((queue, limit))
+            case history.Recovery():
+                db.recovery = line
             case history.Final():
                 db.final = line
 

@@ -7,7 +7,7 @@ from typing import Literal
 
 import msgspec
 
-from raftq.chaos.checkers import WORKLOADS
+from raftq.chaos.checkers import WORKLOADS, standby
 from raftq.chaos.clusters.cluster import Capability, Cluster, Unsupported
 from raftq.chaos.nemeses import parse_nemesis
 from raftq.chaos.nemeses.nemesis import Nemesis, Target
@@ -61,6 +61,10 @@ def check_names(plan: Plan) -> None:
         raise ValueError(f"there is no workload {plan.workload}: there are {', '.join(WORKLOADS)}")
     if plan.messages and plan.workload == "schedules":
         raise ValueError("--messages takes a workload whose clients enqueue: schedules does it by itself")
+    if plan.workload == standby.NAME and (
+        plan.cluster != "local" or any(name not in ("kill", "pause") for name, _, _ in parse_nemeses(plan))
+    ):
+        raise ValueError("the workload standby runs on a local cluster, with --nemesis none, kill or pause")
     wanted = wanted_capabilities(plan)
     if (plan.cluster == "remote") != bool(plan.urls) or (plan.commands and not plan.urls):
         raise ValueError("--cluster remote and the commands for it take each node's URL: --node n1=https://...")

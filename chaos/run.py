@@ -22,7 +22,7 @@ import msgspec
 
 import raftq
 from raftq.chaos.alarms import find_alarms
-from raftq.chaos.checkers import get_workload
+from raftq.chaos.checkers import get_workload, standby
 from raftq.chaos.checkers.workload import Op, OpResult, Script
 from raftq.chaos.clients import SHORT_TIMEOUTS, Client, drain_queue
 from raftq.chaos.clusters import faketime
@@ -35,6 +35,7 @@ from raftq.chaos.nemeses import NEMESES
 from raftq.chaos.nemeses.nemesis import Nemesis, NemesisContext, Restarter, Target
 from raftq.chaos.plan import Plan, check_names, check_supported, parse_nemeses, wanted_capabilities
 from raftq.chaos.probes import Probes
+from raftq.chaos.standby_drill import StandbyDrill
 from raftq.client.errors import NotApplied, OutcomeUnknown
 from raftq.client.request_retries import Patience
 
@@ -77,7 +78,12 @@ def _cluster(plan: Plan, folder: Path) -> Cluster:
     if plan.cluster == "local":
         with_defects = "defects" in wanted_capabilities(plan)
         return LocalCluster(
-            folder, plan.nodes, with_clocks=with_clocks, with_defects=with_defects, older=plan.upgrade_from
+            folder,
+            plan.nodes,
+            with_clocks=with_clocks,
+            with_defects=with_defects,
+            with_standby=plan.workload == standby.NAME,
+            older=plan.upgrade_from,
         )
     from raftq.chaos.clusters.docker import DockerCluster  # imported late: it needs the docker library
 
@@ -94,6 +100,11 @@ class Runner:
         #: Number of messages that clients have enqueued successfully so far. Each line of a copied file counts as one.
         self._enqueued = 0
         self._probes = Probes(cluster)
+        #: All nodes of the run. After a recovery, `cluster.nodes` lacks the lost ones.
+        self._all_nodes = [*cluster.nodes, *cluster.standbys]
+        self._drill: StandbyDrill | None = None
+        if isinstance(cluster, LocalCluster) and cluster.standbys:
+            self._drill = StandbyDrill(cluster, self._probes, history, log)
         self._operations, self._faults = itertools.count(1), itertools.count(1)
         #: Name of a nemesis -> number of faults that it has injected.
         self._injected: Counter[str] = Counter()
@@ -112,6 +123,8 @@ class Runner:
         setup, drain = self._client("setup", _LONG_TIMEOUTS), self._client("drain", _LONG_TIMEOUTS)
         tasks = [asyncio.create_task(self._sample()), asyncio.create_task(self._restarter.run())]
         try:
+            if self._drill is not None:
+                await self._drill.add_standby()
             await self._define_queues(setup)
             await _invoke_all(setup, self._workload.first)
             self._enter_phase("faults")
@@ -122,12 +135,18 @@ class Runner:
                 self._history.write(LastLine(errors=[*self._errors, *self._defects()]))
                 return
             self._enter_phase("healed")
+            if self._drill is not None:
+                await self._drill.delay_links()  # healing has removed the delay
+                await asyncio.sleep(HEALED_SECONDS)
+                await self._drill.lose_site(next(self._faults))
             await asyncio.sleep(HEALED_SECONDS)
             self._is_stopping = True
             await asyncio.gather(*clients)
             self._enter_phase("drain")
             await _invoke_all(setup, self._workload.last)
             await self._drain(drain)
+            if self._drill is not None:
+                self._errors += await self._drill.return_old_site()
             self._enter_phase("end")
             await self._finish(drain)
             with suppress(NotApplied, OutcomeUnknown):  # if a queue remains, the next run on this cluster reports it
@@ -150,7 +169,7 @@ class Runner:
             command=plan.command,
             raftq=raftq.__version__,
             started_at_ms=int(time.time() * 1000),
-            nodes=list(self._cluster.nodes),
+            nodes=self._all_nodes,
             queues={queue: dict(settings) for queue, settings in self._workload.queues.items()},
         )
 
@@ -316,7 +335,7 @@ class Runner:
 
     async def _sample(self) -> None:
         while True:
-            for sample in await asyncio.gather(*map(self._probes.sample, self._cluster.nodes)):
+            for sample in await asyncio.gather(*map(self._probes.sample, self._all_nodes)):
                 self._history.write(sample)
             await asyncio.sleep(SAMPLE_SECONDS)
 
@@ -341,7 +360,7 @@ class Runner:
 
     def _defects(self) -> Iterator[str]:
         """Yield the first defects and unexpected alarms in each node's log."""
-        for node in self._cluster.nodes:
+        for node in self._all_nodes:
             log = self._cluster.log(node).read_bytes()
             for line in find_defects(log, older=self.plan.upgrade_from is not None):
                 yield f"{node}: {line.decode(errors='replace')}"

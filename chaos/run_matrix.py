@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from raftq.chaos.checkers import WORKLOADS, Analysis, analyze
+from raftq.chaos.checkers import WORKLOADS, Analysis, analyze, standby
 from raftq.chaos.clusters.cluster import Unsupported
 from raftq.chaos.history_db import HistoryDb
 from raftq.chaos.plan import Plan
@@ -47,10 +47,12 @@ def plans(seconds: float, clusters: tuple[str, ...] = ("local", "docker")) -> It
             ("queue", nemesis, 3) for nemesis in (_LOCAL_NEMESES if cluster == "local" else _DOCKER_NEMESES).split()
         ]
         combinations += [
-            (workload, _OTHER_WORKLOAD_NEMESES[cluster], 3) for workload in WORKLOADS if workload != "queue"
+            (workload, _OTHER_WORKLOAD_NEMESES[cluster], 3)
+            for workload in WORKLOADS
+            if workload not in ("queue", standby.NAME)
         ]
         if cluster == "local":
-            combinations.append(("queue", "ring", 5))
+            combinations += [("queue", "ring", 5), (standby.NAME, "kill,pause", 3)]
         for seed, (workload, nemesis, nodes) in enumerate(combinations, 1):
             nemeses = tuple(nemesis.split(","))
             yield Plan(workload=workload, nemeses=nemeses, cluster=cluster, seconds=seconds, seed=seed, nodes=nodes)

@@ -26,6 +26,7 @@ from raftq.chaos.checkers import (
     order,
     reads,
     schedules,
+    standby,
     total_queue,
 )
 from raftq.chaos.checkers.verdict import Outcome, Verdict, worst
@@ -47,6 +48,7 @@ WORKLOADS: Final[dict[str, Workload]] = {
     "chains": chains.WORKLOAD,
     "reads": reads.WORKLOAD,
     "files": file_copy.copy_workload(file_copy.LINES),
+    standby.NAME: standby.WORKLOAD,
 }
 CHECKERS: Final[dict[str, Callable[[HistoryDb], Verdict]]] = {
     "messages": total_queue.check,
@@ -67,6 +69,12 @@ CHECKERS: Final[dict[str, Callable[[HistoryDb], Verdict]]] = {
     "availability": cluster_health.check_availability,
     "growth": cluster_health.check_growth,
     "logs": cluster_health.check_logs,
+}
+#: The checkers of the standby drill. The others would report the changes that a recovery is allowed to lose.
+DRILL_CHECKERS: Final[dict[str, Callable[[HistoryDb], Verdict]]] = {
+    "messages": standby.check_messages,
+    "ids": standby.check_ids,
+    **{name: CHECKERS[name] for name in ("replicas", "availability", "growth", "logs")},
 }
 
 
@@ -89,7 +97,8 @@ class Analysis(msgspec.Struct):
 
 
 def analyze(db: HistoryDb) -> Analysis:
-    verdicts = {name: check(db) for name, check in CHECKERS.items()}
+    checkers = DRILL_CHECKERS if db.run.workload == standby.NAME else CHECKERS
+    verdicts = {name: check(db) for name, check in checkers.items()}
     outcome = worst(verdict.outcome for verdict in verdicts.values())
     return Analysis(outcome, db.run, db.scalar("SELECT count(*) FROM op"), len(db.faults), verdicts)
 

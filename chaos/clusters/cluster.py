@@ -68,6 +68,8 @@ class Cluster(ABC):
     kind: str
     #: Names of all nodes that were started, whether or not they are members now.
     nodes: list[str]
+    #: Names of the standbys, which are not in `nodes`. Nemeses leave them alone.
+    standbys: Sequence[str] = ()
     #: Nodes that run the older version. A node removed from this set runs the current version after its next start.
     old_version_nodes: set[str]
     #: The token and certificates that clients need.

@@ -37,6 +37,7 @@ class _Node:
         self.process: subprocess.Popen[bytes] | None = None
         self.opening: asyncio.Task[None] | None = None
         self.joins = False
+        self.cluster_id = "chaos"
         #: Number of calls that are killing or stopping the node.
         self.terminating_calls = 0
 
@@ -55,13 +56,14 @@ class LocalCluster(Cluster):
         *,
         with_clocks: bool = False,
         with_defects: bool = False,
+        with_standby: bool = False,
         older: str | None = None,
     ) -> None:
         """Prepare `size` nodes, without starting them.
 
-        `with_clocks` allows setting the nodes' clocks, and `with_defects` planting defects. `older` is the Python
-        interpreter of an older raftq installation, in which the nodes run until they are upgraded. Raises Unsupported
-        if that installation cannot run a node.
+        `with_clocks` allows setting the nodes' clocks, and `with_defects` planting defects. `with_standby` prepares one
+        more node, for `start_empty`. `older` is the Python interpreter of an older raftq installation, in which the
+        nodes run until they are upgraded. Raises Unsupported if that installation cannot run a node.
         """
         if older is not None:
             _check_installation(older)
@@ -70,6 +72,8 @@ class LocalCluster(Cluster):
         self.nodes = list(self._nodes)
         self.old_version_nodes, self._older = set(self.nodes if older else ()), older
         self._members = ",".join(f"{node.name}={node.peer_address}" for node in self._nodes.values())
+        self.standbys = ["dr1"] if with_standby else []
+        self._nodes |= {name: _Node(folder, name, self.network) for name in self.standbys}
         self._with_clocks = with_clocks
         self._defect_file = folder / "defect"
         self._raftq: tuple[str, ...] = RAFTQ
@@ -114,7 +118,7 @@ class LocalCluster(Cluster):
             await self.start(name)
 
     async def close(self) -> None:
-        for name in self.nodes:
+        for name in self._nodes:
             await self.kill(name)
         await self.network.close()
 
@@ -174,15 +178,22 @@ class LocalCluster(Cluster):
         await self.start(node)
         return state.peer_address
 
+    async def start_recovered(self, node: str, cluster_id: str) -> None:
+        """Start a node after `raftq recover`. From now on, the cluster consists of this node."""
+        self._nodes[node].cluster_id = cluster_id
+        self.nodes, self.standbys = [node], []
+        await self.start(node)
+
     def _settings(self, node: _Node) -> list[str]:
         settings = {
             "node-id": node.name,
-            "cluster-id": "chaos",
+            "cluster-id": node.cluster_id,
             "data": node.data,
             "members": self._members,
             "api-listen": f"127.0.0.1:{node.api_port}",
             "api-url": self.url(node.name),
             "peer-listen": f"127.0.0.1:{node.peer_port}",
+            "peer-address": node.peer_address,
             "log-format": "logfmt",
         }
         return [*(["--join"] if node.joins else []), *(f"--{name}={value}" for name, value in settings.items())]
