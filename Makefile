@@ -1,7 +1,7 @@
 # Development tasks. `make help` lists the common targets; CONTRIBUTING.md names the others.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench lint format types contracts check hostile fuzz lock audit release publish bench failover steady catchup archive verify stream scale client crowd overload fairness turns nodes peers sqs workers outbox dashboard stalls docker-test filecopy compared deadletters underfire power rolling upgrades simulate swarm teeth chaos soak chaos-teeth ci-cluster docs site test-site clean
+.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench lint format types contracts check hostile fuzz lock audit release publish bench failover steady catchup archive verify standby stream scale client crowd overload fairness turns nodes peers sqs workers outbox dashboard stalls docker-test filecopy compared deadletters underfire power rolling upgrades simulate swarm teeth chaos soak chaos-teeth ci-cluster docs site test-site clean
 
 # raftq and its tests start many processes: with cached bytecode, each starts in half the time.
 unexport PYTHONDONTWRITEBYTECODE
@@ -159,6 +159,10 @@ catchup: $(DEVELOP)
 # The latency of enqueues while all nodes verify MEGABYTES=1000 of data.
 verify: $(DEVELOP)
 	.venv/bin/python -m raftq.bench verify --data $(DATA) $(if $(MEGABYTES),--megabytes $(MEGABYTES))
+
+# Throughput, latency and disk use of a cluster whose standby is paused, full or behind a slow link.
+standby: $(DEVELOP)
+	.venv/bin/python -m raftq.bench standby --data $(DATA) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(ROUNDS),--rounds $(ROUNDS))
 
 # What the archive costs in throughput, and how long its latest page takes with 400,000 and 4,000,000 messages.
 archive: $(DEVELOP)

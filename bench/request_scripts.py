@@ -91,21 +91,33 @@ def _poll(queues: Sequence[str], connection_index: int) -> Conversation:
 
 
 def cycle(
-    queue: str, count: int, *, lease_max: int = 0, headers: Mapping[str, str] | None = None, groups: int = 0
+    queue: str,
+    count: int,
+    *,
+    lease_max: int = 0,
+    headers: Mapping[str, str] | None = None,
+    groups: int = 0,
+    characters: int = BODY_CHARACTERS,
 ) -> Script:
     """Repeatedly enqueue `count` messages, lease as many (or up to `lease_max`) and ack them. Only acked messages are
     counted.
 
     groups: see `messages`. Each connection starts with a different group.
     """
-    return partial(_cycle, f"/v1/queues/{queue}", count, groups, lease_max or count, headers)
+    return partial(_cycle, f"/v1/queues/{queue}", count, characters, groups, lease_max or count, headers)
 
 
 def _cycle(
-    path: str, count: int, groups: int, lease_max: int, headers: Mapping[str, str] | None, connection_index: int
+    path: str,
+    count: int,
+    characters: int,
+    groups: int,
+    lease_max: int,
+    headers: Mapping[str, str] | None,
+    connection_index: int,
 ) -> Conversation:
     enqueue = encode_request(
-        "POST", f"{path}/messages", messages(count, groups=groups, first=connection_index), headers
+        "POST", f"{path}/messages", messages(count, characters, groups, first=connection_index), headers
     )
     lease = encode_request("POST", f"{path}/lease", {"max": lease_max}, headers)
     while True:
