@@ -168,6 +168,9 @@ class Api:
         identifiers.current_namespace.set(namespace)
         if (node.stopping or connection.over_limit) and not route.always_served:
             raise problems.stopping() if node.stopping else self.listener.connection_limit_problem()
+        # The SQS endpoint refuses requests itself, in the error format of AWS.
+        if node.replica.is_standby and route.is_refused_by_standby and route is not sqs.ROUTE:
+            raise problems.standby()
         if self.shared.elected_term and route.leader:
             await reads.apply_earlier_terms(ctx)
         if node.tokens_required:

@@ -27,7 +27,7 @@ from raftq.cli.option_types import Number, PastTime, PeriodEnd, resolve_period_e
 from raftq.cli.restart_safety import check_restarts
 from raftq.cli.table_output import cluster_headline, format_duration, format_role, format_utc, format_value, print_table
 from raftq.client.errors import Refused
-from raftq.client.models import Action, Activity, Restart
+from raftq.client.models import Action, Activity, ClusterNode, Restart
 from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
@@ -66,7 +66,13 @@ def cluster(context: click.Context) -> None:
         reasons = {item.node: item.reason for item in restart_checks}
         rows = [
             (
-                *(node.id, node.api_url, format_role(node), format_value(node.applied_index), node.version or "-"),
+                *(
+                    node.id,
+                    node.api_url or "-",
+                    format_role(node),
+                    format_value(node.applied_index),
+                    node.version or "-",
+                ),
                 "-" if node.id not in reasons else "not now" if reasons[node.id] else "safe",
             )
             for node in state.nodes
@@ -75,6 +81,9 @@ def cluster(context: click.Context) -> None:
         for reason in dict.fromkeys(filter(None, reasons.values())):
             needed = ", ".join(node for node, item in reasons.items() if item == reason)
             click.echo(f"do not restart {needed} now: {reason}")
+        for node in state.nodes:
+            if node.standby:
+                click.echo(_describe_standby(node))
         for line in cluster_verify.status_lines(state):
             click.echo(line)
         if state.halt is not None:
@@ -84,6 +93,14 @@ def cluster(context: click.Context) -> None:
     if state.leader is None:
         advice = "start the nodes that are down. If they run, their logs say why they do not reach each other"
         raise Fatal(Exit.UNAVAILABLE, f"the cluster has no leader and accepts no requests: {advice}")
+
+
+def _describe_standby(node: ClusterNode) -> str:
+    if node.recovery_point_ms is None:
+        return f"standby {node.id}: no data yet"
+    lag = "unknown" if node.lag_seconds is None else format_duration(node.lag_seconds)
+    disk = "; its disk is almost full" if node.disk_low else ""
+    return f"standby {node.id}: lag {lag}, has all changes up to {format_utc(node.recovery_point_ms)}{disk}"
 
 
 @cluster.command("can-restart")

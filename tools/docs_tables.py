@@ -143,6 +143,12 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     },
     "disk": {"state": "900 MiB of free disk. Below its reserve, the cluster refuses enqueues"},
     "lagging-node": {"entries": "4,000 entries", "did": "come nearer", "length": "2 min"},
+    "lagging-standby": {
+        "node": "dr1",
+        "state": "lacks the changes of the last 5 min",
+        "advice": "Check its link, its disk and its process. See [monitor a standby](standby.md#monitor-the-lag).",
+    },
+    "outdated-standby": {"node": "dr1"},
     "reseed": {
         "state": "has damaged data, and waits to copy the data again: n4 is a learner, and does not vote yet",
         "advice": "It keeps asking. If the other nodes have the right data: `raftq cluster replace n2 n2`.",

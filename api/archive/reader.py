@@ -78,7 +78,9 @@ class ArchiveReader:
         if self.gaps(streams) and not self._has_asked_peers:
             self._has_asked_peers = True
             status = self._node.replica.status()
-            peers = [peer.id for peer in status.peers if peer.reachable and peer.id != status.node_id]
+            peers = [
+                peer.id for peer in status.peers if peer.reachable and not peer.standby and peer.id != status.node_id
+            ]
             await asyncio.gather(*map(self._load_peer_coverage, peers))
 
     async def _load_peer_coverage(self, peer: str) -> None:

@@ -58,6 +58,7 @@ KINDS = {
     "halted": (503, "The node has halted at a log entry that raised an exception"),
     "not-formed": (503, "The cluster has not formed yet"),
     "catching-up": (503, "The node has not copied all data yet"),
+    "standby": (503, "The node is a standby, and serves no clients"),
     "outcome-unknown": (503, "It is not known whether the request took effect"),
     "stopping": (503, "The node is stopping"),
     "too-many-connections": (503, "The node has too many connections"),
@@ -249,6 +250,14 @@ def halted(index: int) -> Problem:
 
 def if_halted(status: replica.Status) -> Problem | None:
     return next((halted(halt.index) for halt in status.halts if halt.node == status.node_id), None)
+
+
+def standby() -> Problem:
+    detail = (
+        "This node is a standby, which serves no writes, leases or acks. Send the request to a voter: GET /v1/cluster "
+        "lists their URLs."
+    )
+    return Problem("standby", detail, retry_after=1)
 
 
 def not_formed() -> Problem:

@@ -19,6 +19,7 @@ from aiohttp import WSCloseCode
 
 from raftq.api.http import identifiers, problems
 from raftq.api.interfaces import Node
+from raftq.api.request import advertised_urls
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
 from raftq.queues.commands import QueueSettings
 from raftq.queues.views.view import QueueInfo
@@ -248,7 +249,7 @@ def _queue_state(info: QueueInfo) -> _QueueState:
 def _describe_peer(peer: PeerStatus) -> dict[str, Any]:
     return {
         "id": peer.id,
-        "api_url": peer.api_url,
+        "api_url": advertised_urls.urls_for_clients(peer),
         "role": peer.role,
         "voter": peer.voter,
         "reachable": peer.reachable,

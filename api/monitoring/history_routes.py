@@ -172,7 +172,8 @@ async def _query_actions(shared: MonitoringState, limit: int, queue: str | None)
 
     With a queue key, return only actions about that queue.
     """
-    responses = await query_peers(shared.node, "activity", msgspec.msgpack.encode((queue, limit)))
+    # A standby that was a voter still has the actions that it served.
+    responses = await query_peers(shared.node, "activity", msgspec.msgpack.encode((queue, limit)), with_standbys=True)
     actions = shared.activity.recent(limit, queue)
     for data in responses.payloads:
         actions += msgspec.msgpack.decode(data, type=list[Action])

@@ -120,6 +120,14 @@ def _peer_lag_seconds(scrape: Scrape) -> Iterator[Sample]:
     return (((peer,), lag) for peer, lag in sorted(scrape.shared.node.replica.stages.peer_lags.items()))
 
 
+def _standby_lags(scrape: Scrape) -> Iterator[Sample]:
+    for peer in scrape.status.peers:
+        if peer.lag_seconds is not None:
+            yield (peer.id,), peer.lag_seconds
+        elif peer.standby and peer.recovery_point_ms is None:
+            yield (peer.id,), float("inf")
+
+
 def _reachable(scrape: Scrape) -> Iterator[Sample]:
     return (((peer.id,), peer.reachable) for peer in scrape.status.peers if peer.id != scrape.status.node_id)
 
@@ -233,7 +241,9 @@ def _node_families() -> Iterator[Family]:
         ("version",),
     )
     yield _gauge(
-        "raftq_ready", "1 if this node can serve writes, either itself or through the leader.", lambda s: s.status.ready
+        "raftq_ready",
+        "1 if this node can serve writes, either itself or through the leader.",
+        lambda s: s.status.ready and not s.shared.node.replica.is_standby,
     )
     text = "1 if this node has halted. The labels then show the failed log entry, its exception, the nodes that have "
     text += "not promised to skip the entry, and the command that voids it."
@@ -310,6 +320,8 @@ def _raft_families() -> Iterator[Family]:
     yield Family("raftq_raft_peer_lag_seconds", "histogram", text, _peer_lag_seconds, ("peer",))
     text = "1 if this node is connected to the peer, and has heard from it in the last 3 seconds."
     yield Family("raftq_raft_peer_reachable", "gauge", text, _reachable, ("peer",))
+    text = "Seconds of acknowledged changes that the standby lacks. The value is +Inf until the standby has any data."
+    yield Family("raftq_standby_lag_seconds", "gauge", text, _standby_lags, ("standby",))
 
 
 def _queue_families() -> Iterator[Family]:

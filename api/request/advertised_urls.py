@@ -13,7 +13,7 @@ from __future__ import annotations
 from functools import lru_cache
 from urllib.parse import urlsplit
 
-from raftq.replication.replica import Status
+from raftq.replication.replica import PeerStatus, Status
 
 _PORTS = {"http": 80, "https": 443}
 _WILDCARD_HOSTS = ("://0.0.0.0:", "://[::]:")
@@ -29,6 +29,11 @@ def url_for_client(urls: str, local_urls: str, host: str | None) -> str:
     if host and any(wildcard in urls for wildcard in _WILDCARD_HOSTS):
         return f"{urls.partition('://')[0]}://{host}"
     return _choose_url(urls, local_urls, host or "") if "," in urls else urls
+
+
+def urls_for_clients(peer: PeerStatus) -> str:
+    """Return the advertised URLs of a member, or "" for a standby. Clients of all releases skip such a node."""
+    return "" if peer.standby else peer.api_url
 
 
 def own_urls(status: Status) -> str:

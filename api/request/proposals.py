@@ -39,6 +39,8 @@ async def propose(
 
     Raises ReplicaError, or Problem if the state machine refuses the command.
     """
+    if ctx.node.replica.is_standby:  # the node was demoted while this request, such as a long poll, was waiting
+        raise problems.standby()
     if command.since > ctx.shared.version:
         await confirm_version(ctx, command.since)
         command = downgrade_command(ctx, command)

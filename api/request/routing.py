@@ -103,6 +103,11 @@ class Route:
         """Whether the route also serves HEAD, which is the case for a GET without side effects."""
         return self.method == "GET" and self.needs not in _NO_HEAD
 
+    @property
+    def is_refused_by_standby(self) -> bool:
+        """Whether a standby refuses the route. It serves reads, and forwards the requests that manage the cluster."""
+        return self.leader and not self.pattern.startswith("/v1/cluster")
+
     def is_decided_by_leader(self, query: Mapping[str, str]) -> bool:
         """Return whether a follower needs the leader to serve a request with this query."""
         return self.leader or ("consistency" in self.query and query.get("consistency") != "stale")

@@ -55,10 +55,13 @@ async def welcome(_ctx: RequestContext) -> Response:
 
 
 async def describe(ctx: RequestContext) -> Response:
-    """GET /v1/cluster: Describe the cluster as this node sees it. Any node responds."""
+    """GET /v1/cluster: Describe the cluster as this node sees it. Any node responds.
+
+    A standby is listed with an empty `api_url`, so that clients send it no requests.
+    """
     status, host = ctx.node.replica.status(), ctx.request.headers.get(hdrs.HOST)
     own = advertised_urls.own_urls(status)
-    urls = [advertised_urls.url_for_client(peer.api_url, own, host) for peer in status.peers]
+    urls = [advertised_urls.url_for_client(advertised_urls.urls_for_clients(peer), own, host) for peer in status.peers]
     nodes = [
         # Convert None to False for `stopping`, because clients of earlier releases cannot decode null there.
         response_schemas.PeerStatus(**msgspec.structs.asdict(peer) | {"api_url": url, "stopping": bool(peer.stopping)})
@@ -272,6 +275,8 @@ async def readiness(ctx: RequestContext) -> Response:
     node = ctx.node
     if node.stopping:
         raise problems.stopping()
+    if node.replica.is_standby:
+        raise problems.standby()
     status = node.replica.status()
     if (halted := problems.if_halted(status)) is not None:
         raise halted

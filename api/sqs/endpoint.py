@@ -226,6 +226,8 @@ async def handle(ctx: RequestContext) -> Response:
             raise SqsError("InvalidAction", f"The action {protocol.operation:.100} is not valid for this endpoint.")
         ctx.pattern = f"{_TARGET_PREFIX}{protocol.operation}"
         decoded = protocol.decode(body) if isinstance(protocol, _JsonProtocol) else protocol.decode(path)
+        if ctx.node.replica.is_standby:
+            raise problems.standby()
         ctx.leader_wait_seconds = leader_retries.LEADER_WAIT_SECONDS
         try:
             ctx.node.replica.stale()

@@ -128,7 +128,9 @@ class Stream(StreamWriter):
         self._subscriptions.end()
 
     def on_leader_change(self, leader: str | None) -> None:
-        if leader != self._leader:
+        if self.node.replica.is_standby:
+            self._restart("this node is now a standby: connect to a voter")
+        elif leader != self._leader:
             self._restart("the leader has changed: connect again")
 
     def _restart(self, reason: str) -> None:

@@ -26,6 +26,7 @@ MENU = {
         "docs/monitoring",
         "docs/runbooks",
         "docs/disaster-recovery",
+        "docs/standby",
         "docs/archive",
         "docs/security",
     ),

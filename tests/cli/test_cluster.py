@@ -20,6 +20,7 @@ from raftq.node.folder_lock import FolderLock
 from raftq.node.local_cluster import new_state
 from raftq.replication.replica import ChangeRefused, PeerStatus, Status
 from tests.api.monitoring.causes.test_node_rules import peer
+from tests.api.test_standby import standby
 from tests.cli.conftest import Raftq
 from tests.client.fake_nodes import Node, running
 
@@ -368,3 +369,9 @@ async def test_an_older_node_is_not_shown_as_stopping_null(raftq: Raftq) -> None
     raftq.node.replica.members = [peer("n2", stopping=None)]
     assert [node["stopping"] for node in (await raftq("cluster", "--json")).json["nodes"]] == [False, False]
     assert msgspec.convert({"id": "n2", "api_url": "", "stopping": None}, ClusterNode).stopping is None
+
+
+async def test_the_lag_of_a_standby_is_shown(raftq: Raftq) -> None:
+    raftq.node.replica.members = [standby(0.4), standby(None, node="dr2")]
+    output = (await raftq("cluster")).out
+    assert "\nstandby dr1: lag 0.4 s, has all changes up to 2023-11-14 22:13:19Z\nstandby dr2: no data yet\n" in output

@@ -254,3 +254,21 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftqMessagesWait", queue="jobs"}', value: 1}
           - {labels: '{alertname="RaftqMessagesWait", cluster="mail", queue="jobs"}', value: 1}
+
+  - name: A standby lags, and a follower that is cut off overestimates the lag of another
+    interval: 30s
+    input_series:
+      - {series: 'raftq_standby_lag_seconds{job="raftq", instance="n1", standby="dr1"}', values: "120x20"}
+      - {series: 'raftq_standby_lag_seconds{job="raftq", instance="n2", standby="dr1"}', values: "120x20"}
+      - {series: 'raftq_standby_lag_seconds{job="raftq", instance="n1", standby="dr2"}', values: "0.2x20"}
+      - {series: 'raftq_standby_lag_seconds{job="raftq", instance="n2", standby="dr2"}', values: "120x20"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: RaftqStandbyLags, exp_alerts: []}
+      - eval_time: 6m
+        alertname: RaftqStandbyLags
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq, standby: dr1}
+            exp_annotations:
+              runbook_url: docs/runbooks.md#raftqstandbylags
+              summary: The standby dr1 is 2m 0s behind.
+              description: If the main site were lost now, the changes of that period would be lost. `raftq why` says what to check.

@@ -22,7 +22,7 @@ const keyOf = (cause) => [cause.type, cause.queue, cause.schedule, cause.batch, 
 /** Cause types that the cluster detects only while all nodes respond, because a worker may be using the unreachable node. */
 const NEED_ALL_NODES = new Set(["no-consumer", "silent-worker", "blocked-group"]);
 
-const isUnknown = (cause) => NEED_ALL_NODES.has(cause.type) && live.nodes.some((node) => !node.reachable);
+const isUnknown = (cause) => NEED_ALL_NODES.has(cause.type) && live.nodes.some((node) => !node.reachable && node.role !== "standby");
 
 const kindOf = ({ type, level }) => `${type} ${level}`;
 

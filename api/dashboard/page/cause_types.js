@@ -53,6 +53,8 @@ const CAUSE_TYPES = {
   disk: { title: "Disk" },
   reseed: { title: "The node needs a new copy of the data" },
   "lagging-node": { title: "The node is behind" },
+  "lagging-standby": { title: "The standby is behind" },
+  "outdated-standby": { title: "An upgrade waits for the standby" },
   clock: { title: "Clock" },
 };
 

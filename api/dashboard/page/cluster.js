@@ -6,6 +6,7 @@ import { bytes, count, duration } from "./format.js";
 import { get, path } from "./http.js";
 import { live } from "./live_state.js";
 import { mayManageCluster } from "./permissions.js";
+import { standbyLag } from "./standby_lag.js";
 
 const POLL_MS = 3000;
 
@@ -33,8 +34,8 @@ export const cluster = () => {
       "tr",
       { "data-key": node.id },
       h("th", { scope: "row" }, node.id),
-      h("td", {}, node.reachable ? (node.id === live.leader ? "leader" : node.voter ? "follower" : "learner") : h("span", { class: "problem" }, "unreachable")),
-      h("td", { class: "number" }, info ? count(Math.max(maxApplied - info.applied_index, 0)) : "–"),
+      h("td", {}, node.reachable ? (node.id === live.leader ? "leader" : node.voter ? "follower" : node.role) : h("span", { class: "problem" }, "unreachable")),
+      h("td", { class: "number" }, node.standby ? standbyLag(node) : info ? count(Math.max(maxApplied - info.applied_index, 0)) : "–"),
       h("td", {}, info?.version ?? node.version ?? "–"),
       h("td", { class: "why" }, restart ? restart.safe ? "safe" : h("span", { class: "problem" }, `not now: ${restart.reason}`) : "–"),
       h("td", { class: "number" }, bytes(info?.disk_free_bytes)),
@@ -43,9 +44,17 @@ export const cluster = () => {
       mayManageCluster() && h("td", {}, actions),
     );
   };
+  /** Id of a standby -> its last report about itself. The table does not wait for a standby, whose link may be slow. */
+  const standbyInfos = new Map();
+  const infoOf = (node) => {
+    const request = get(path`v1/cluster/nodes/${node.id}`).catch(() => null);
+    if (!node.standby) return request;
+    request.then((info) => standbyInfos.set(node.id, info));
+    return standbyInfos.get(node.id);
+  };
   const load = async () => {
     const [status, restarts] = await Promise.all([get("v1/cluster"), get("v1/cluster/restarts").catch(() => null)]);
-    const infos = await Promise.all(status.nodes.map((node) => get(path`v1/cluster/nodes/${node.id}`).catch(() => null)));
+    const infos = await Promise.all(status.nodes.map(infoOf));
     const maxApplied = Math.max(...infos.map((info) => info?.applied_index ?? 0));
     const columns = { Node: "", Role: "", "Entries behind": "number", Version: "", Restart: "", "Free disk": "number", Data: "number", "Peer address": "" };
     if (mayManageCluster()) columns.Actions = "";

@@ -4,6 +4,7 @@ import { h, render } from "./dom.js";
 import { bytes, count, duration } from "./format.js";
 import { get, path } from "./http.js";
 import { live } from "./live_state.js";
+import { standbyLag } from "./standby_lag.js";
 
 const POLL_MS = 5000;
 /** A node that takes longer than this to respond is shown as slow. */
@@ -31,6 +32,8 @@ export const nodeCards = () => {
   const commits = new Map();
   /** Node id -> `stuck` if the node's disk is full, `look` if it is almost full. */
   let disks = new Map();
+  /** Id of a standby -> its status, with its lag. A standby is not queried itself, because its link may be slow. */
+  let standbys = new Map();
   let hasLoaded = false;
   const load = async () => {
     hasLoaded = live.nodes.length > 0;
@@ -39,7 +42,10 @@ export const nodeCards = () => {
       const info = await get(path`v1/cluster/nodes/${id}`).catch(() => null);
       return [id, info ? { ...info, seconds: (performance.now() - started) / 1000 } : infos.get(id)];
     };
-    const latest = new Map(await Promise.all(live.nodes.map(fetchInfo)));
+    const serving = live.nodes.filter((node) => node.role !== "standby");
+    const status = serving.length < live.nodes.length ? await get("v1/cluster").catch(() => null) : null;
+    standbys = new Map(status?.nodes.filter((node) => node.standby).map((node) => [node.id, node]));
+    const latest = new Map(await Promise.all(serving.map(fetchInfo)));
     for (const [id, info] of latest) commits.set(id, commitSeconds(info, infos.get(id)) ?? commits.get(id));
     infos = latest;
   };
@@ -47,7 +53,7 @@ export const nodeCards = () => {
     const info = infos.get(node.id);
     const maxApplied = Math.max(...[...infos.values()].map((item) => item?.applied_index ?? 0));
     const isLeader = node.id === live.leader;
-    const role = !node.reachable ? "does not answer" : isLeader ? "leader" : node.voter ? "follower" : "learner";
+    const role = !node.reachable ? "does not answer" : isLeader ? "leader" : node.voter ? "follower" : node.role;
     const behind = info && !isLeader && `${count(Math.max(maxApplied - info.applied_index, 0))} behind`;
     const commit = isLeader && commits.get(node.id) && `${duration(commits.get(node.id))} to commit`;
     const size = info && (info.disk_size_bytes ?? info.disk_used_bytes + info.disk_free_bytes);
@@ -57,6 +63,7 @@ export const nodeCards = () => {
       { "data-key": node.id, class: node.reachable ? null : "unreachable" },
       h("strong", {}, node.id),
       h("span", {}, ` ${[role, behind, commit, info && formatFreeSpace(info)].filter(Boolean).join(" · ")}`),
+      standbys.has(node.id) && h("span", {}, " · ", standbyLag(standbys.get(node.id))),
       isSlow && h("span", { class: "slow" }, ` · answers after ${duration(info.seconds)}`),
       info && h("progress", { class: disks.get(node.id), max: size, value: size - info.disk_free_bytes, "aria-label": "Disk" }),
     );

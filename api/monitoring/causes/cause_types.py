@@ -49,6 +49,8 @@ CauseType = Literal[
     "halted",
     "disk",
     "lagging-node",
+    "lagging-standby",
+    "outdated-standby",
     "reseed",
     "clock",
 ]
@@ -365,6 +367,21 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "Check the load, the disk and the network of its machine. If they are healthy, restart the node.",
         "A reachable node is behind the leader. It has not reduced its lag for a minute, or has not caught up within "
         "5 minutes.",
+    ),
+    "lagging-standby": CauseTemplate(
+        "look",
+        "The standby `{node}` {state}.",
+        "",
+        "{advice}",
+        "A standby lags by more than 30 seconds, has not responded for 30 seconds, has no data yet, or is short of "
+        "disk space. A standby also reports this when it has seen no leader for 5 seconds.",
+    ),
+    "outdated-standby": CauseTemplate(
+        "look",
+        "The features of the new release stay off until the standby `{node}` runs that release too.",
+        "",
+        "Upgrade and start `{node}`, or remove it with `raftq cluster remove {node}`.",
+        "All other nodes support a newer machine version, and a standby runs an older release or has not connected.",
     ),
     "reseed": CauseTemplate(
         "look",

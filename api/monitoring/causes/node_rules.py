@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from raftq.api.monitoring.causes import reseed_rules, verification_rules
+from raftq.api.monitoring.causes import reseed_rules, standby_rules, verification_rules
 from raftq.api.monitoring.causes.cause_types import Finding, format_count, format_duration, format_list, make_finding
 from raftq.replication.replica import HaltSummary, MemberProblem, PeerStatus, Status
 
@@ -38,9 +38,11 @@ def find(status: Status, now_ms: int) -> Iterator[Finding]:
     is_waiting = any(own.node == status.node_id for own in status.reseeds)
     is_leaderless = status.leaderless_seconds > LEADERLESS_SECONDS and not is_waiting
     if is_leaderless:
-        yield _no_majority_cause(status, now_ms)
+        is_standby = any(peer.standby for peer in status.peers if peer.id == status.node_id)
+        yield standby_rules.no_leader_cause(status, now_ms) if is_standby else _no_majority_cause(status, now_ms)
     if status.halt is not None:
-        yield _halt_cause(status.halt, status.leader)
+        standbys = {peer.id for peer in status.peers if peer.standby}
+        yield _halt_cause(status.halt, status.leader, stops_work=not standbys.issuperset(status.halt.halted))
     repairing = {reseed.node for reseed in status.reseeds if reseed.state in ("waiting", "copying")}
     yield from verification_rules.find(status.verification, now_ms, repairing, is_leaderless=is_leaderless)
     if status.leader is None:
@@ -49,15 +51,16 @@ def find(status: Status, now_ms: int) -> Iterator[Finding]:
     asking = {reseed.node for reseed in status.reseeds if reseed.state == "waiting"}
     for peer in (peer for peer in status.peers if peer.id not in asking and peer.id not in status.verification.damaged):
         grace_seconds = SILENT_SECONDS if peer.stopping is False else STOPPING_SECONDS
-        if not peer.reachable and peer.silent_seconds is not None and peer.silent_seconds > grace_seconds:
+        if not peer.standby and peer.silent_seconds is not None and peer.silent_seconds > grace_seconds:
             yield _silent_node_cause(peer, peer.silent_seconds, now_ms)
+    yield from standby_rules.find(status, now_ms)
     for issue in status.troubles:
         if issue.seconds >= _GRACE_SECONDS[issue.kind]:
             yield _health_cause(issue, now_ms)
 
 
 def _no_majority_cause(status: Status, now_ms: int) -> Finding:
-    missing = [f"`{peer.id}`" for peer in status.peers if not peer.reachable]
+    missing = [f"`{peer.id}`" for peer in status.peers if not peer.reachable and not peer.standby]
     others = f", and does not reach {format_list(missing)}" if missing else ", although it reaches all others"
     duration_ms = round(1000 * status.leaderless_seconds)
     since_ms = now_ms - duration_ms
@@ -67,13 +70,14 @@ def _no_majority_cause(status: Status, now_ms: int) -> Finding:
     )
 
 
-def _halt_cause(halt: HaltSummary, leader: str | None) -> Finding:
+def _halt_cause(halt: HaltSummary, leader: str | None, *, stops_work: bool) -> Finding:
     decision = f" If you cannot wait for that, run `{halt.command}`. {halt.risk}" if halt.command else ""
     return make_finding(
         "halted",
         None,
         None,
-        headline=None if leader in halt.passed else "The cluster has halted",
+        level=None if stops_work else "look",
+        headline=None if leader in halt.passed or not stops_work else "The cluster has halted",
         entry=halt.index,
         error=halt.error,
         place=halt.place,

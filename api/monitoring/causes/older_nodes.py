@@ -30,6 +30,8 @@ OLDER_TYPES: Final[Mapping[CauseType, CauseType]] = {
     "held-messages": "no-consumer",
     "lease-limit": "rate-limit",
     "reseed": "silent-node",
+    "lagging-standby": "lagging-node",
+    "outdated-standby": "lagging-node",
 }
 
 

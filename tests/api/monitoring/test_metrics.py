@@ -22,6 +22,7 @@ from raftq.replication.commands import SetVersion, Void
 from raftq.replication.replica import NotLeader, PeerStatus
 from tests.api.conftest import Client, Reply, Serve
 from tests.api.routes.messages.test_leases import until
+from tests.api.test_standby import standby
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 
@@ -283,6 +284,7 @@ def scrape_jobs() -> dict[str, str]:
 @pytest.mark.parametrize("rule", rules(), ids=lambda rule: rule["alert"])
 async def test_alerts_use_existing_metrics(client: Client, rule: dict[str, Any]) -> None:
     """Each alert uses metrics that its job scrapes."""
+    client.replica.members = [standby()]
     await client.enqueue("a")
     client.replica.apply(SetVersion(VERSION_MAX))
     client.replica.apply(Void(1, "topic default/news", "KeyError", ""))
