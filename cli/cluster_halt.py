@@ -21,14 +21,20 @@ def print_halt(halt: Halt) -> None:
 
 
 @click.command()
-@click.option("--without", metavar="NODE", multiple=True, help="Remove this node, which has not promised to skip it.")
+@click.option(
+    "--without",
+    metavar="NODE",
+    multiple=True,
+    help="Continue without this node, which has not promised to skip the entry. The node is removed from the cluster.",
+)
 @yes_option
 @connection_options
 def void(without: Sequence[str], yes: bool) -> None:
-    """End a halt by skipping the failed log entry.
+    """Resume a halted cluster by skipping the log entry that failed.
 
-    The commands after the entry are skipped too. The cluster does that by itself where it is safe and helps. This
-    command is for the other cases, and can lose acknowledged messages: it says what it risks, and asks.
+    The commands after the entry are skipped too. The cluster does this automatically when it is safe and useful. This
+    command is for the other cases, and can lose acknowledged messages. It explains the risk, and prompts for
+    confirmation.
     """
     halt = call_cluster(lambda client: client.cluster(of_leader=True)).halt
     if halt is None:

@@ -55,20 +55,23 @@ def _member_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _joining_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    address = click.option("--peer-address", metavar="HOST:PORT", help="Address at which other nodes reach it.")
+    address = click.option(
+        "--peer-address", metavar="HOST:PORT", help="Address at which other nodes reach the new node."
+    )
     wait = click.option("--wait/--no-wait", default=True, help="Wait until the node has caught up.  [--wait]")
     return address(wait(_member_options(command)))
 
 
 @click.command()
 @click.argument("node")
-@click.option("--standby", is_flag=True, help="Add a standby: it stores all data, and does not vote.")
+@click.option("--standby", is_flag=True, help="Add the node as a standby, which stores all data but does not vote.")
 @_joining_options
 def add(node: str, standby: bool, peer_address: str | None, wait: bool, data: Path | None) -> None:
     """Add a node to the cluster.
 
-    Start the node with an empty folder, before or after this command: raftq node --join. It votes once it has caught
-    up, unless it is a standby. With --data, this command creates and starts the node on this machine.
+    Before or after this command, start the new node with an empty data folder and raftq node --join. The node becomes a
+    voter when it has caught up, unless it is a standby. With --data, this command creates and starts the node on this
+    machine.
     """
     config_sources.parse_setting("node_id", node, "NODE")
     if data is not None:
@@ -86,9 +89,10 @@ def add(node: str, standby: bool, peer_address: str | None, wait: bool, data: Pa
 def replace(old: str, new: str, peer_address: str | None, wait: bool, data: Path | None) -> None:
     """Replace a node by a new one. OLD may be down.
 
-    Once NEW has caught up, it votes and OLD is removed. NEW may be the same name as OLD, if it starts with an empty
-    folder: stop OLD first, then start the new node with raftq node --join. With --data, this command does both. A
-    node that replaces a standby is a standby.
+    When NEW has caught up, it becomes a voter and OLD is removed. If OLD is a standby, NEW becomes a standby too.
+
+    NEW can have the same name as OLD. In that case, stop OLD first, and then start the new node with an empty data
+    folder and raftq node --join. With --data, this command stops and starts the nodes for you.
     """
     config_sources.parse_setting("node_id", new, "NEW")
     if data is not None:
@@ -108,8 +112,8 @@ def replace(old: str, new: str, peer_address: str | None, wait: bool, data: Path
 def remove(node: str, data: Path | None) -> None:
     """Remove a node from the cluster.
 
-    Its process exits by itself, and the cluster does not accept its data folder again. If the node is the leader, it
-    transfers leadership first.
+    The node's process exits automatically, and the cluster never accepts its data folder again. If the node is the
+    leader, it transfers leadership first.
     """
     if data is not None:
         _LocalCluster(data).remove(node)

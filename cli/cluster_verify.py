@@ -35,8 +35,9 @@ _OUTCOMES: Final = {
 def verify() -> None:
     """Verify the checksums of all nodes, and compare their data.
 
-    The nodes keep serving meanwhile. A node that is damaged, or that differs from a majority, leaves the cluster and is
-    repaired. The exit code is 0 if the verification passed, 38 if it failed, and 39 if not all nodes finished.
+    The nodes keep serving clients during the verification. A node whose data is damaged, or differs from the data of a
+    majority, leaves the cluster and is repaired. The exit code is 0 if the verification passed, 38 if it failed, and 39
+    if not all nodes finished.
     """
     verification = call_cluster(_run)
     if not print_if_json(verification):

@@ -56,7 +56,10 @@ class SecretStatus(msgspec.Struct):
 
 
 _force_option = click.option(
-    "--force", is_flag=True, help="Do not ask the cluster. Nodes and AWS clients that are behind may be cut off."
+    "--force",
+    is_flag=True,
+    help="Skip the checks of the cluster. Nodes and AWS clients that have not completed the previous step may be "
+    "cut off.",
 )
 
 
@@ -99,7 +102,7 @@ def switch(file: Path, force: bool) -> None:
     type=Duration(0),
     default="5m",
     show_default=True,
-    help="Refuse if an AWS client has used old keys within this time.",
+    help="Refuse to continue if an AWS client has used old keys within this time.",
 )
 @_force_option
 @connection_options

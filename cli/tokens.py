@@ -55,21 +55,29 @@ def tokens() -> None:
 
 @tokens.command()
 @click.argument("name")
-@click.option("--grant", "grants", callback=_parse_grants, multiple=True, required=True, metavar="SCOPE:NAMES")
+@click.option(
+    "--grant",
+    "grants",
+    callback=_parse_grants,
+    multiple=True,
+    required=True,
+    metavar="SCOPE:NAMES",
+    help="A scope and the names that it applies to. May be repeated.",
+)
 @click.option("--namespace", default="default", help="Namespace of the grants, or * for all.  [default]")
 @click.option(
     "--expires",
     type=DurationOrTime(0, min_open=True),
-    help="Lifetime, such as 30d, or its end (UTC).  [until it is revoked]",
+    help="The token expires after this duration, such as 30d, or at this time (UTC).  [until it is revoked]",
 )
 @connection_options
 def create(name: str, grants: list[Grant], namespace: str, expires: float | None) -> None:
     """Create a token and print it. It is shown only once.
 
-    A grant allows a scope on one queue, topic or schedule, or on all whose names begin with a prefix:
-    --grant consume:invoices --grant 'produce:orders.*'. The scopes are produce, consume, read (show counts and messages
-    without leasing them) and admin. To manage the cluster and its tokens, a token needs --grant 'admin:*' and
-    --namespace '*'. NAME is only a label.
+    A grant allows a scope on one queue, topic or schedule, or on all names with a prefix. For example: --grant
+    consume:invoices --grant 'produce:orders.*'. The scopes are produce, consume, read (show counts and messages without
+    leasing them) and admin. To manage the cluster and its tokens, a token needs --grant 'admin:*' and --namespace '*'.
+    NAME is only a label.
     """
     created = call_cluster(
         lambda client: client.create_token(name, grants, namespace=namespace, expires_seconds=expires),
@@ -111,10 +119,11 @@ def revoke(token_id: str) -> None:
 @tokens.command()
 @connection_options
 def aws() -> None:
-    """Print the keys with which AWS clients sign as this token.
+    """Print the AWS access keys of a token, for SQS and SNS clients.
 
-    The token is read from RAFTQ_TOKEN. Set the printed variables where the client runs, and AWS_ENDPOINT_URL_SQS to the
-    URL of a node. aws-cli 1 ignores that variable: add --endpoint-url to each call.
+    The token is read from RAFTQ_TOKEN. Set the printed variables in the environment of the AWS client, and set
+    AWS_ENDPOINT_URL_SQS to the URL of a node. Version 1 of the AWS CLI ignores that variable, so it needs
+    --endpoint-url in each call.
     """
     keys = call_cluster(lambda client: client.read("/v1/token/aws", AwsKeys))
     print_result(keys, f"AWS_ACCESS_KEY_ID={keys.access_key_id}\nAWS_SECRET_ACCESS_KEY={keys.secret_access_key}")
@@ -127,8 +136,9 @@ def aws() -> None:
 def first(file: Path, replace: bool) -> None:
     """Create the first token of a cluster and print it. It is shown only once.
 
-    The token has all rights. FILE, which must not exist, gets its id and digest. Copy FILE to every node and set
-    first_token_file to it. The leader then adds the token to the cluster, but not again after it was revoked.
+    The token has all rights. The command writes the token's id and hash to FILE, which must not exist. Copy FILE to
+    every node and set first_token_file to it. The leader then adds the token to the cluster. If you revoke the token
+    later, the file does not bring it back.
 
     If you have lost the admin token, run this command with --replace on the first_token_file of one node. The node
     reloads the file, and the new token works a few seconds later. Other tokens stay valid.

@@ -181,8 +181,9 @@ class Config(Struct, frozen=True, kw_only=True):
     peer_secret_file: Annotated[
         OptionalFile,
         about(
-            "File with the secret that all nodes of the cluster share (`raftq secret new`). Anyone who has it can"
-            " act as a node."
+            "File with the secret that all nodes of the cluster share (`raftq secret new`). Anyone who has the "
+            "secret can act as a node. The node reloads the file every 2 seconds, so you can rotate the secret "
+            "without a restart (`raftq secret add`)."
         ),
     ] = ""
     peer_tls_cert: Annotated[
@@ -209,8 +210,9 @@ class Config(Struct, frozen=True, kw_only=True):
     first_token_file: Annotated[
         OptionalFile,
         about(
-            "File with the id and digest of the cluster's first token (`raftq tokens first`). It does not contain"
-            " the secret."
+            "File with the id and hash of the cluster's first token (`raftq tokens first`), without the token's "
+            "secret. The node reloads the file every 2 seconds, so you can replace a lost admin token by changing "
+            "the file on any node (`raftq tokens first --replace`)."
         ),
     ] = ""
     insecure: Annotated[

@@ -23,7 +23,7 @@ class Exit(enum.IntEnum):
         member.meaning = meaning
         return member
 
-    STOPPED = 0, "stopped as asked"
+    STOPPED = 0, "success, or a requested stop"
     UNEXPECTED = 1, "an unexpected error; the log has its traceback"
     USAGE = 2, "the command line is wrong"
     CONFIG = 10, "the configuration is wrong, or the data folder cannot be used"
@@ -40,12 +40,12 @@ class Exit(enum.IntEnum):
     )
     NOT_READY = 19, "the cluster had no leader in time, or one of its nodes did not start"
     TOUR_FAILED = 20, "a step of the tour failed"
-    FENCED = 21, "the data folder can no longer take part: its node was removed, or it was emptied or is an old copy"
+    FENCED = 21, "the cluster refuses the data folder: its node was removed, or the folder is emptied or outdated"
     DIVERGED = 22, "the other nodes have lost acknowledged data that this folder has"
-    NO_MEMORY = 23, "the system gave the node no memory"
+    NO_MEMORY = 23, "the node ran out of memory"
     UNAVAILABLE = 30, "no node accepted the request in time; it had no effect"
     OUTCOME_UNKNOWN = 31, "the response was lost: the request may have taken effect"
-    UNFINISHED = 32, "`raftq write` was stopped before the end of the file, and goes on from there"
+    UNFINISHED = 32, "`raftq write` was stopped before the end of the file; run it again to resume"
     REFUSED = 33, "the cluster refused the request; the message says why"
     NOT_ALL = 34, "there was nothing to lease, a receipt was gone, or `raftq stress` missed a message"
     FILE_REFUSED = 35, "the file cannot be written or read as it is"

@@ -66,8 +66,8 @@ def create(
     FOLDER must not exist. HOST is the host name or IP address at which other nodes and clients reach the node. If
     clients also use other hosts, append them: n1=10.0.0.1,n1.example.com.
 
-    Keep FOLDER, and keep it private. It has the key of the cluster's CA, which `add` and `renew` need, and a token with
-    all rights.
+    Keep FOLDER, and keep it private. It contains the key of the cluster's CA, which `add` and `renew` need, and a token
+    with all rights.
     """
     from raftq.cli.setup import cluster_folder
 
@@ -89,15 +89,19 @@ def create(
 @setup.command()
 @click.argument("folder", type=FOLDER)
 @click.option("--dry-run", is_flag=True, help="Only show what would change.")
-@click.option("--no-start", is_flag=True, help="Do not enable or start the service, as before `raftq restore`.")
+@click.option(
+    "--no-start",
+    is_flag=True,
+    help="Do not enable or start the service. Use this if you want to run `raftq restore` first.",
+)
 def install(folder: Path, dry_run: bool, no_start: bool) -> None:
     """Install the folder of one node on this machine, and start the node.
 
     Run it as root. It creates the user raftq, /etc/raftq, the data folder and the systemd service raftq. Without
     systemd, it prints the command that starts the node. Then it deletes the node's key and the secret from FOLDER.
 
-    You can repeat it, also while the node runs. It installs renewed certificates and a rotated secret, and never
-    overwrites data or different settings.
+    You can repeat the command, even while the node runs. It installs renewed certificates and a rotated secret, and
+    never overwrites data or different settings.
     """
     from raftq.cli.setup.installation import Installation
 
@@ -126,7 +130,9 @@ def install(folder: Path, dry_run: bool, no_start: bool) -> None:
 @click.option(
     "--standby", is_flag=True, help="The node will be a standby: it does not vote, and clients do not use it."
 )
-@click.option("--replace", "replaces", metavar="OLD", help="The node takes the place of OLD, and may have its name.")
+@click.option(
+    "--replace", "replaces", metavar="OLD", help="The new node replaces the node OLD, and may have the same name."
+)
 @_network_options
 def add(
     folder: Path,
