@@ -150,6 +150,7 @@ class Cycle(Generic[View]):
             raft,
             members.peers,
             reachable=reachable,
+            low_disks=self._disks.low_nodes,
             on_ready=self._schedule,
             on_failure=self.fail,
         )

@@ -13,8 +13,10 @@ from raftq.chaos.simulation.faults import CALM_SECONDS, Fault, FaultGenerator
 
 DEFECTS: Final = "defects"
 DAMAGE: Final = "damage"
-#: The weathers of short runs that concentrate on these faults. With "containment", the seed picks one of the other two.
-WEATHERS: Final = ("containment", DEFECTS, DAMAGE)
+#: Defects in a cluster with standbys, see `standby_faults`.
+STANDBYS: Final = "standbys"
+#: The weathers of short runs that concentrate on these faults. With "containment", the seed picks defects or damage.
+WEATHERS: Final = ("containment", DEFECTS, DAMAGE, STANDBYS)
 #: A short run has this share of the usual time and operations.
 SHORT_SHARE: Final = 0.15
 #: Share of the other seeds that get these faults in addition to their own.
@@ -52,6 +54,8 @@ def choose_kind(rng: Random, weather: str | None, *, may_lose_data: bool) -> str
     """Return DEFECTS, DAMAGE, or None for a run without either. Damage never adds to another loss of data."""
     if weather in (DEFECTS, DAMAGE):
         return weather
+    if weather == STANDBYS:
+        return DEFECTS
     if weather not in WEATHERS and rng.random() >= ADDED_SHARE:
         return None
     return DAMAGE if rng.random() < 0.35 and not may_lose_data else DEFECTS

@@ -60,7 +60,9 @@ class ContainmentNemesis:
 
     def _defect(self, node: str, place: Place, queue: str | None, command: str | None, once: bool) -> None:
         defect = Defect(place, queue, command, self._target.checkers.history.last + 1, once)
-        for machine in self._target.nodes.values() if node == "all" else [self._nemesis.resolve_node(node)]:
+        spared = self._target.standbys() if node == "voters" else []
+        everywhere = [machine for machine in self._target.nodes.values() if machine.id not in spared]
+        for machine in everywhere if node in ("all", "voters") else [self._nemesis.resolve_node(node)]:
             machine.defects.append(defect)
 
     def _damage(self, node: str, how: str, queue: str) -> None:

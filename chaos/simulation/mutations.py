@@ -418,6 +418,31 @@ _ALL: Final = (
         weather="defects",
     ),
     _mutation(
+        "standby-applies-at-commit",
+        "A standby applies an entry as soon as it is committed, although the voters may still void it.",
+        _leader("commit = min(self.settled_index(), end)", "commit = min(self.commit_index, end)"),
+        weather="standbys",
+    ),
+    _mutation(
+        "standby-overlooks-a-void",
+        "A standby applies a voided range, because it has made no promise about it.",
+        _applier("if not raft.is_settled_voter:", "if raft.term < 0:"),
+        seed=8,
+        weather="standbys",
+    ),
+    _mutation(
+        "standby-is-asked-to-vote",
+        "Candidates ask the standbys for their votes.",
+        Edit("replication.raft.state", "for node in self.voters if node != self.id]", "for node in self.others]"),
+        weather="standbys",
+    ),
+    _mutation(
+        "recovery-point-without-the-entries",
+        "A standby that is catching up claims to have everything that was acknowledged.",
+        Edit("replication.standby.recovery_point", '["entries"]) < commit_index:', '["entries"]) < 0:'),
+        weather="standbys",
+    ),
+    _mutation(
         "receipts-without-a-check",
         "The ack of a message from a damaged replica removes another message.",
         Swap("queues.receipt_checks", "check_of", _always(1)),

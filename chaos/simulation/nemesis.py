@@ -60,6 +60,10 @@ class NemesisTarget(Protocol):
         """Return the names of the members that are voters."""
         ...
 
+    def standbys(self) -> list[str]:
+        """Return the names of the members that are standbys."""
+        ...
+
     def is_member(self, name: str, uuid: str) -> bool:
         """Return whether the node `name`, with the data folder `uuid`, is a member."""
         ...
@@ -148,6 +152,8 @@ class Nemesis:
         leader = self._target.leader()
         if which == "leader" and leader is not None:
             return leader
+        if which == "standby" and (standbys := self._target.standbys()):
+            return nodes[self._rng.choice(standbys)]
         if which in nodes and nodes[which].name_in_use:
             return nodes[which]
         others = [node for name in self._target.members() if (node := nodes[name]) is not leader]
@@ -323,7 +329,7 @@ class Nemesis:
     def _wrong_clocks(self, seconds: float) -> None:
         """Set the wall clocks of a minority wrong, and replace the leader once those nodes have detected it."""
         voters, leader = self._target.voters(), self._target.leader()
-        lacks_spare = self._spare() is None
+        lacks_spare = self.spare() is None
         if lacks_spare:  # Remove a follower, so that its machine becomes the spare that replaces the leader.
             self._shrink("follower")
         followers = sorted(name for name in voters if leader is None or name != leader.id)
@@ -337,7 +343,7 @@ class Nemesis:
 
     def _replace_leader_after(self, seconds: float) -> None:
         def replace() -> None:
-            if self._spare() is None or self.pending_tasks:
+            if self.spare() is None or self.pending_tasks:
                 self._replace_leader_after(0.2)
             else:
                 self._swap("leader")
@@ -448,7 +454,7 @@ class Nemesis:
             self.later(after, self._isolate, "leader", lasts, False, "both")
 
     def _grow(self, *, alone: bool = True) -> None:
-        spare = self._spare()
+        spare = self.spare()
         if spare is not None and not (alone and self.pending_tasks):
             self.join(spare, replaces=None)
 
@@ -475,12 +481,12 @@ class Nemesis:
     def _swap(self, node: str, *, alone: bool = True) -> None:
         """Replace a healthy node, often the leader, with a spare machine."""
         machine = self.resolve_node(node)
-        spare = self._spare()
+        spare = self.spare()
         if spare is not None and not (alone and self.pending_tasks) and machine.id in self._target.members():
             self.join(spare, replaces=machine.id)
             self._scheduler.after(4.0, self._retire, machine, machine.uuid)
 
-    def _spare(self) -> SimNode | None:
+    def spare(self) -> SimNode | None:
         """Return an unused machine, or None.
 
         A machine that was switched off may still be a member until it is replaced, so its name cannot be reused yet.
@@ -498,18 +504,24 @@ class Nemesis:
             node.kill()
             node.name_in_use = False
 
-    def join(self, node: SimNode, replaces: str | None) -> None:
+    def join(self, node: SimNode, replaces: str | None, *, standby: bool = False) -> None:
         """Wipe the machine, and add it to the cluster under its name, optionally replacing the member `replaces`."""
+        self.start_empty(node)
+        self._start_operator_task(
+            f"add {node.id} replacing {replaces}",
+            lambda replica: (replica.add_standby if standby else replica.add)(
+                node.id, node.address, replaces=self._name_if_member(replaces)
+            ),
+            lambda: self._target.is_member(node.id, node.uuid),
+            lambda: None,
+        )
+
+    @staticmethod
+    def start_empty(node: SimNode) -> None:
         node.kill()
         node.wipe()
         node.exclusion, node.join, node.name_in_use, node.version = None, True, True, VERSION_MAX
         node.start()
-        self._start_operator_task(
-            f"add {node.id} replacing {replaces}",
-            lambda replica: replica.add(node.id, node.address, replaces=self._name_if_member(replaces)),
-            lambda: self._target.is_member(node.id, node.uuid),
-            lambda: None,
-        )
 
     def _name_if_member(self, name: str | None) -> str | None:
         """Return `name` if that node is still a member, and None otherwise."""
@@ -601,7 +613,7 @@ class Nemesis:
 
     def _exchange_now(self, name: str) -> None:
         node = self.resolve_node(name)
-        spare = self._spare()
+        spare = self.spare()
         if self._is_cluster_healthy() and spare is not None:
             self.fault_counts["data lost"] += 1
             node.kill(power=True)

@@ -36,6 +36,7 @@ from raftq.chaos.simulation.trace import Trace
 from raftq.queues.commands import VERSION_MAX, Command
 from raftq.queues.views.view import View
 from raftq.replication.clock_and_io_providers import Dependencies
+from raftq.replication.entries import Clocks
 from raftq.replication.halts.failures import EntryFailed
 from raftq.replication.network.peers import Peers
 from raftq.replication.network.wire import ReseedRequest
@@ -45,6 +46,7 @@ from raftq.replication.replica import Committed, Halt, NotLeader, OutcomeUnknown
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.reseed import conditions
 from raftq.replication.reseed.damaged_node import DamagedNode, ReseedRefused
+from raftq.replication.standby import recovery_point
 from raftq.replication.state_machine import Tables
 from raftq.storage import damage_record, digest, reseed_marker
 from raftq.storage.environment import Environment
@@ -609,6 +611,11 @@ class SimNode(Process, NodeView):
     def void_index(self) -> int:
         """Index of the last `Void` that this node has appended, or found in its log when it was elected."""
         return self._raft.void_index
+
+    @property
+    def recovery_point_ms(self) -> int:
+        """The time up to which this node's log claims to have all acknowledged data, or 0."""
+        return recovery_point.stored_ms(self._running_replica.environment.log.named, Clocks(0, 0)) or 0
 
     def alarm(self, *, after_damage: bool) -> str:
         """Return what this node reports as wrong with the state machine or the data, or "".

@@ -24,7 +24,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from raftq.chaos.simulation import containment_faults
+from raftq.chaos.simulation import containment_faults, standby_faults
 from raftq.chaos.simulation.checkers import Checkers, RecoveryChecker, StabilityChecker
 from raftq.chaos.simulation.checkers.liveness import converged
 from raftq.chaos.simulation.clients import BYSTANDER, JOBS, Clients
@@ -116,6 +116,7 @@ class Simulation:
     def __init__(self, seed: int, options: Options, folder: Path, write: Callable[[str], None] | None) -> None:
         self.options, self.folder = options, folder
         self._is_short = options.weather in containment_faults.WEATHERS
+        self._has_standbys = options.weather == containment_faults.STANDBYS
         share = containment_faults.SHORT_SHARE if self._is_short else 1.0
         self._seconds, self._operations = share * options.seconds, share * options.operations
         self.scheduler = scheduler = Scheduler(seed)
@@ -147,7 +148,11 @@ class Simulation:
         # Half of the seeds begin with the newest version of the state machine's rules, the others with an earlier one.
         version = min(1 + int(2 * (VERSION_MAX - 1) * rng.random()), VERSION_MAX)
         # Only the newest versions void entries and check receipts. A few defects strike before those.
-        if self._contained == containment_faults.DAMAGE or (self._contained and own_rng.random() < 0.8):
+        if (
+            self._contained == containment_faults.DAMAGE
+            or (self._contained and own_rng.random() < 0.8)
+            or self._has_standbys
+        ):
             version = VERSION_MAX
         # Runs with large bodies need the newest version, because nodes of early versions do not forward commands to the
         # leader.
@@ -184,6 +189,11 @@ class Simulation:
                 own_rng, self._names, self._seconds, self._contained, is_short=self._is_short
             )
             self.faults = sorted(self.faults + added, key=lambda fault: fault.at)
+        if self._has_standbys:
+            standby_faults.StandbyOperator(self)
+            self.faults = standby_faults.schedule(
+                scheduler.rng_for("standbys"), self._names, self._seconds, self.faults
+            )
         self.failure: Failure | None = None
 
     def run(self) -> None:
@@ -350,6 +360,9 @@ class Simulation:
     def voters(self) -> list[str]:
         return list(self._known_configuration().voters)
 
+    def standbys(self) -> list[str]:
+        return list(self._known_configuration().standbys)
+
     def is_member(self, name: str, uuid: str) -> bool:
         member = self._known_configuration().members.get(name)
         return member is not None and member.uuid == uuid
@@ -381,6 +394,9 @@ class Simulation:
         if node.up:
             self.run_check(self.checkers.stepped, node)
             self.run_check(self._containment.stepped, node)
+            if self._has_standbys and not self.nemesis.fault_counts["step_clock"]:
+                point, now = node.recovery_point_ms / 1000, node.true_wall_time()
+                self.run_check(self.checkers.standbys.check_recovery_point, node, point, now)
             if self._contained is not None and not self.workload.checks_receipts and node.has_tables:
                 self.workload.checks_receipts = node.view().version >= receipt_checks.VERSION
 

@@ -148,14 +148,19 @@ class Decisions:
     def _obstacles(self, halt: Halt, since: int) -> Obstacles:
         """Return the obstacles to voiding the entry of `halt`. Only promises after the `Retry` at `since` count."""
         raft, halts, index = self._raft, self._halts, halt.index
-        members = {node: member for node, member in raft.configuration.members.items() if self._must_promise(node)}
         same = [other for other in halts.members() if other.index == index]
         promised = {other.node for other in same if other.promised and other.since == since}
-        applied = {node: max(halts.applied.get(node, 0), raft.applied_index_of(node) or 0) for node in members}
+        applied = {node: max(halts.applied.get(node, 0), raft.applied_index_of(node) or 0) for node in raft.others}
         applied[raft.id] = raft.applied_index
         if not halt.voidable and raft.leader and raft.leader != raft.id and raft.leader not in halts.applied:
             # A leader of 0.4.0 or older reports nothing. It applies each committed entry, or exits.
             applied[raft.leader] = raft.commit_index
+        # A standby has passed the entry only if the voters had, for example before they restarted with another release.
+        members = {
+            node: member
+            for node, member in raft.configuration.members.items()
+            if self._must_promise(node) or applied[node] >= index
+        }
         hour_ago_ms = self._wall_ms() - HOUR_MS
         return Obstacles(
             halt=halt,

@@ -29,6 +29,7 @@ class Snapshots:
         peers: Peers,
         *,
         reachable: Callable[[str], bool],
+        low_disks: Callable[[], list[str]],
         on_ready: Callable[[], None],
         on_failure: Callable[[BaseException], None],
     ) -> None:
@@ -57,7 +58,7 @@ class Snapshots:
             reserve_bytes=config.disk_reserve_bytes,
             chunk_bytes=config.chunk_bytes,
         )
-        self._retention = LogRetention(raft, reachable, environment.tables_bytes)
+        self._retention = LogRetention(raft, reachable, environment.tables_bytes, low_disks)
         self.backup = self._sender.backup
         #: Returns the received snapshot that should be installed now and its directory, or None.
         self.ready = self._receiver.ready

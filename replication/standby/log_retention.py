@@ -23,7 +23,15 @@ _log = structlog.get_logger("raftq.replica")
 
 
 class LogRetention:
-    def __init__(self, raft: Raft, reachable: Callable[[str], bool], tables_bytes: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        raft: Raft,
+        reachable: Callable[[str], bool],
+        tables_bytes: Callable[[], int],
+        low_disks: Callable[[], list[str]],
+    ) -> None:
+        """`low_disks` returns the voters and learners that have no disk space for new messages."""
+        self._low_disks = low_disks
         self._raft, self._reachable, self._measure_tables = raft, reachable, tables_bytes
         self._tables_bytes, self._measured_at = 0, float("-inf")
         self._pause, self._paused_until = PAUSE_SECONDS_MIN, float("-inf")
@@ -34,6 +42,8 @@ class LogRetention:
 
         A link that is faster than the writes delivers a snapshot before the log has grown by the size of the tables.
         """
+        if self._low_disks():
+            return False
         raft = self._raft
         needed = raft.journal.bytes_after(index)
         if needed > raft.flow.lag_bytes and raft.clock() - self._measured_at >= _MEASURE_SECONDS:
@@ -62,6 +72,9 @@ class LogRetention:
             _log.warning("a standby has not loaded its snapshot in time", peers=standbys, retry_seconds=self._pause)
             self._paused_until, self._pause = now + self._pause, min(2 * self._pause, PAUSE_SECONDS_MAX)
         self._had_snapshot = snapshot_index is not None
-        # A snapshot has what this leader has applied, which can still be voided until a majority has applied it too.
-        is_due = now >= self._paused_until if snapshot_index is None else snapshot_index <= raft.settled_index()
+        if snapshot_index is not None:
+            # A snapshot has what this leader has applied, which can be voided until a majority has applied it too.
+            is_due = snapshot_index <= raft.settled_index()
+        else:
+            is_due = now >= self._paused_until and not self._low_disks()
         return [node for node in candidates if node not in standbys or (is_due and self._is_receiving(node))]

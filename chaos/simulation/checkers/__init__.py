@@ -1,8 +1,8 @@
 """Checkers that verify a simulated run. They observe every step of every node and every operation of every client.
 
-Start with `Checkers`, which forwards each event to the others: `raft`, `majority` and `members` check the nodes,
-`linearizable` checks what clients see, `table_digests` compares the nodes' tables, and `liveness` checks recovery after
-the faults. `containment` checks acks and re-seeds, which matter when a replica is damaged.
+Start with `Checkers`, which forwards each event to the others: `raft`, `majority`, `members` and `standbys` check the
+nodes, `linearizable` checks what clients see, `table_digests` compares the nodes' tables, and `liveness` checks
+recovery after the faults. `containment` checks acks and re-seeds, which matter when a replica is damaged.
 Invariants that need the whole log or all tables are checked at the end of the run.
 """
 
@@ -18,6 +18,7 @@ from raftq.chaos.simulation.checkers.liveness import RecoveryChecker, StabilityC
 from raftq.chaos.simulation.checkers.majority import MajorityChecker
 from raftq.chaos.simulation.checkers.members import MembershipChecker
 from raftq.chaos.simulation.checkers.raft import RaftChecker
+from raftq.chaos.simulation.checkers.standbys import StandbyChecker
 from raftq.chaos.simulation.history import History, NodeView, Op, Violation
 
 __all__ = ["Checkers", "RecoveryChecker", "StabilityChecker", "Violation"]
@@ -37,6 +38,7 @@ class Checkers:
         self._raft = RaftChecker(self.history)
         self._majorities = MajorityChecker(self._raft, self.history)
         self._members = MembershipChecker(self._raft, self.history)
+        self.standbys = StandbyChecker(self._raft, self.history)
         self._linearizable = LinearizabilityChecker(self.history)
         self._folders = FolderChecker(self.history)
         #: The nodes whose data folder is damaged. Their tables are compared only at the end of the run.
@@ -54,6 +56,7 @@ class Checkers:
         self._raft.stepped(node)
         self._majorities.stepped(node)
         self._members.stepped(node)
+        self.standbys.stepped(node)
         if self.history.known != known:
             self._linearizable.advance()
         self._folders.advance()
@@ -68,9 +71,11 @@ class Checkers:
         """Called when `node` sends a Raft message to `target`."""
         self._raft.sent(node, target, message)
         self._majorities.sent(node, target, message)
+        self.standbys.sent(node, target, message)
 
     def entry_applied(self, node: str, index: int, term: int, command: bytes) -> None:
         self._raft.entry_applied(node, index, term, command)
+        self.standbys.entry_applied(node, index, command)
 
     def before_folder_moved(self, node: str, uuid: str) -> None:
         """Called when a damaged node is about to give up its data folder, which has this uuid."""

@@ -64,7 +64,8 @@ def test_a_chosen_weather_repeats_exactly(weather: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("weather", "seed", "event"), [("defects", 236, "void"), ("defects", 6, "entry failed"), ("damage", 21, "damaged")]
+    ("weather", "seed", "event"),
+    [("defects", 236, "void"), ("defects", 6, "entry failed"), ("damage", 21, "damaged"), ("standbys", 8, "void")],
 )
 def test_a_defect_or_damage_is_contained(weather: str, seed: int, event: str) -> None:
     result = simulation.run(seed, Options(weather=weather))

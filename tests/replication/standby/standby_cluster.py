@@ -22,6 +22,7 @@ class StandbyCluster(Cluster):
         """Add and start a standby, and wait until it has caught up. Its name must begin with "dr"."""
         self.voters[name] = free_addresses(1)[0]
         leader = await self.leader()
+        await until(lambda: not leader._raft.awaits_first_responses)
         await leader.add_standby(name, self.voters[name])
         standby = await self.start(name, **changed)
         await until(standby.has_rejoined)

@@ -102,6 +102,7 @@ async def test_a_move_to_another_site_and_back_loses_nothing_and_fails_no_comman
             for new, old in ((("dr1", "dr2"), ("n1", "n2", "n3")), (("n1", "n2", "n3"), ("dr1", "dr2"))):
                 for name in new:
                     await until(lambda name=name: any(node._lags.keeps_up(name) for node in cluster.running.values()))
+                await until(cluster.running[new[0]].accepts_commands)
                 await cluster.running[new[0]].promote(new)
                 await cluster.demote(*old)
                 leader = await cluster.leader()
