@@ -407,7 +407,7 @@ _ALL: Final = (
         "forget-the-promise",
         "A node that restarts with a fix applies an entry that it has promised to skip.",
         Edit("replication.halts.halt_state", "for promise in promises.stored(named)}", "for promise in ()}"),
-        seed=236,
+        seed=8,
         weather="defects",
     ),
     _mutation(
