@@ -43,6 +43,7 @@ class NewMessage(MessageFields, omit_defaults=True, repr_omit_defaults=True, kw_
 
     # `body` has no default, since msgspec would omit a body that equals the default.
     body: Any
+    #: Named strings, numbers and booleans that travel with the body.
     attributes: dict[str, Attribute] = msgspec.field(default_factory=dict)
     #: "json": the body is JSON text, and is stored unchanged.
     encoding: Literal["json"] | None = None
@@ -71,6 +72,7 @@ class NextMessage(NewMessage, kw_only=True):
     Create it with `handler.message(body)`. Inside `then`, it cannot have an eta, a dedup id or a replace key.
     """
 
+    #: The queue that receives the message.
     queue: str
     body: Any = msgspec.UNSET
     #: If true, the body will be the result of the preceding job.
@@ -113,6 +115,7 @@ class Model(msgspec.Struct):
 class EnqueuedMessage(Model, kw_only=True):
     """The result of enqueuing one message."""
 
+    #: The id of the message.
     id: str
     #: True if the message was dropped as a duplicate. `id` is then the id of the earlier message with the same dedup
     #: id.
@@ -131,14 +134,18 @@ class Enqueued(Model, kw_only=True):
 class DeadLetter(Model, kw_only=True):
     """Where a dead-lettered message came from, and why."""
 
+    #: The source queue.
     queue: str
     #: Id that the message had in its source queue.
     id: str
     #: Why it was dead-lettered: max_failures, rejected (followed by ": " and the worker's reason), or retention.
     reason: str
+    #: Number of failures in the source queue.
     failures: int = 0
+    #: Number of deliveries in the source queue.
     deliveries: int = 0
     enqueued_at_ms: int = 0
+    #: When the message was dead-lettered.
     dead_at_ms: int = 0
     #: Number of times that the message was redriven from a dead-letter queue.
     redriven: int = 0
@@ -166,8 +173,9 @@ class Message(Model, kw_only=True):
     state: str | None = None
     #: Wall time at which a delayed message becomes ready.
     due_ms: int | None = None
-    #: The worker that has leased the message, and the wall time of the lease. None if unknown.
+    #: The worker that has leased the message. None if unknown.
     worker: str | None = None
+    #: When the lease began. None if unknown.
     leased_at_ms: int | None = None
     #: Set only if the message is a dead letter from another queue.
     dead_letter: DeadLetter | None = None
@@ -313,12 +321,15 @@ class BatchState(Model, kw_only=True):
     #: `open`: more parts may be added. `closed`: the batch waits for its parts. `done`: its follow-up messages were
     #: sent. `failed`: it was not closed in time, so nothing was sent.
     state: Literal["open", "closed", "done", "failed"] | str
-    #: Number of messages added to the batch so far (`parts`), how many of them have not completed (`left`), and how
-    #: many of the latter are dead letters.
+    #: Number of messages that were added to the batch so far.
     parts: int = 0
+    #: Number of parts that have not completed.
     left: int = 0
+    #: Number of the parts in `left` that are dead letters.
     dead_letters: int = 0
+    #: Number of parts that have succeeded.
     acked: int = 0
+    #: Number of parts that were cancelled.
     cancelled: int = 0
     #: Number of the batch's messages that ended without success: deleted, purged, discarded, replaced, or acked as dead
     #: letters.
@@ -412,8 +423,9 @@ class Quarantine(Model, kw_only=True):
     name: str
     #: Index of the log entry that failed.
     entry: int
-    #: Class of the exception, and where in raftq it was raised.
+    #: The class of the exception.
     error: str
+    #: Where in the source of raftq the exception was raised.
     place: str
     #: The release of raftq in which the entry failed.
     release: str
@@ -421,6 +433,7 @@ class Quarantine(Model, kw_only=True):
     #: The queue that has received dead letters, follow-ups, published messages or ticks in place of the quarantined
     #: queue, or None if there is no such message.
     holding_queue: str | None = None
+    #: Number of messages in `holding_queue`.
     held_messages: int = 0
 
 
@@ -438,6 +451,7 @@ class Cause(Model, kw_only=True):
     type: str
     #: Severity. `stuck`: work waits until a person acts. `look`: worth checking, but may be intended.
     level: Literal["stuck", "look"] | str
+    #: What is wrong, in a sentence.
     text: str
     #: Advice, with the commands that help.
     help: str = ""
@@ -453,10 +467,11 @@ class Cause(Model, kw_only=True):
     batch: str | None = None
     node: str | None = None
     worker: str | None = None
-    #: Id of the affected message, its group key, and the reason of its last failure. Set only for tokens with the
-    #: `read` scope.
+    #: Id of the affected message. Set only for tokens with the `read` scope.
     message: str | None = None
+    #: The group key of that message. Set only for tokens with the `read` scope.
     group: str | None = None
+    #: The reason of that message's last failure. Set only for tokens with the `read` scope.
     reason: str | None = None
     #: Number of messages that are waiting because of this problem.
     waiting: int | None = None
@@ -628,8 +643,9 @@ class Purged(Model, kw_only=True):
 class MoveStep(Model, kw_only=True):
     """One step of moving all messages of a queue to another queue."""
 
-    #: Number of messages that this step has moved, and that are not moved yet.
+    #: Number of messages that this step has moved.
     moved: int = 0
+    #: Number of messages that are not moved yet.
     left: int = 0
     #: False if another step has work to do.
     done: bool = False
@@ -655,9 +671,11 @@ class Redrive(Model, kw_only=True):
     messages_per_second: int | None = None
     max_redrives: int | None = None
     limit: int | None = None
-    #: Number of messages that were moved, that were examined but not moved, and that remain (an estimate).
+    #: Number of messages that were moved.
     moved: int = 0
+    #: Number of messages that were examined but not moved.
     skipped: int = 0
+    #: Estimated number of messages that remain.
     left: int = 0
     begun_at_ms: int = 0
     ended_at_ms: int | None = None
@@ -802,6 +820,7 @@ class Grant(msgspec.Struct, kw_only=True, frozen=True):
     """
 
     scope: Literal["produce", "consume", "read", "admin"] | str
+    #: A name, or a prefix followed by `*`.
     names: str
 
 

@@ -55,8 +55,9 @@ class QueueSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     max_failures: int | None = None
     #: Retry delay after a nack. None: a failed message is ready again at once.
     backoff: Backoff | None = None
-    #: Size limits of the queue. An enqueue that would exceed them raises `Busy`.
+    #: Maximum number of messages in the queue. An enqueue that would exceed it raises `Busy`.
     max_messages: int | None = None
+    #: Maximum size of the queue in bytes. An enqueue that would exceed it raises `Busy`.
     max_bytes: int | None = None
     #: Maximum number of messages that are leased at once, by all workers together.
     max_leased: int | None = None

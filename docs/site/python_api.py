@@ -53,7 +53,7 @@ def members(owner: Any) -> dict[str, Any]:
     if not inspect.isclass(owner) or owner.__module__ == "raftq.client.sync":
         return {}
     found: dict[str, Any] = {}
-    for base in (owner,) if issubclass(owner, Exception) else owner.__mro__:
+    for base in (owner,) if issubclass(owner, Exception) else (owner, *reversed(owner.__mro__[1:])):
         if base.__module__.startswith("raftq.") and base.__name__ != "Model":
             documented = re.findall(r"#:.*\n +self\.(\w+)\b[^,=]*=", inspect.getsource(base)) if _is_plain(base) else []
             for name in (*inspect.get_annotations(base), *documented, *vars(base)):
@@ -150,7 +150,8 @@ def _to_rst(docstring: str) -> list[str]:
 
 def _link_classes(line: str) -> str:
     """Turn the exported classes that a line names in backticks, such as `Queue.enqueue`, into links."""
-    return re.sub(rf"(?<![`:])`((?:{_EXPORTED})(?:\.\w+)?)`", r":py:obj:`\1 <raftq.\1>`", line)
+    line = re.sub(rf"(?<![`:])`((?:{_EXPORTED})(?:\.\w+)?)`", r":py:obj:`\1 <raftq.\1>`", line)
+    return line.replace("`HandlerFunction`", ":py:class:`.HandlerFunction`")
 
 
 def _process_docstring(_app: Any, what: str, _name: str, _value: Any, _options: Any, lines: list[str]) -> None:
