@@ -156,7 +156,7 @@ class ArchiveOperations(Operations):
             message_id: Only the message with this id.
             order: Whether the newest or the oldest messages come first.
             limit: Maximum number of messages on the page.
-            cursor: The `cursor` of the previous page; None: the first page.
+            cursor: The `cursor` of the previous page. Omit it for the first page.
             until_index: Exclude messages that left the queue after this log index.
         """
         query = {

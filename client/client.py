@@ -69,11 +69,11 @@ class AsyncClient(ReplayOperations):
             leader. With None, the environment variables RAFTQ_URL, RAFTQ_TOKEN, RAFTQ_CA and RAFTQ_NAMESPACE are
             read at the first operation, for all arguments that are not given. Without RAFTQ_URL, the URL is
             http://127.0.0.1:7701.
-        namespace: The namespace to use; None: the token's namespace, or else `default`.
+        namespace: The namespace to use. The default is the token's namespace, or else `default`.
         patience: The timeouts of operations.
         transport: A replacement for the HTTP layer, for tests.
         token: Sent only to these nodes, and to nodes that they list as members of their cluster.
-        ca_file: CA certificates of the nodes, in PEM; None: the system's certificates.
+        ca_file: CA certificates of the nodes, in PEM. The default is the system's certificates.
         batching: How `Queue.enqueue` combines calls into requests.
         codec: Encrypts bodies, results, progress and failure reasons, so that only programs with its key can read
             them.
@@ -226,8 +226,9 @@ class AsyncClient(ReplayOperations):
         Args:
             name: The name of the batch. Each run needs a name of its own.
             then: Up to 10 follow-up messages, each made with `handler.message()`.
-            open_seconds: The batch fails unless it is closed within this time; None: an hour.
-            result_seconds: How long the results of the parts are stored after the batch has completed; None: a day.
+            open_seconds: The batch fails unless it is closed within this time. The default is an hour.
+            result_seconds: How long the results of the parts are stored after the batch has completed. The default
+                is a day.
             dead: With "wait", a dead-lettered part keeps the batch from completing until it is redriven or removed.
                 With "count", it counts as a lost part.
 
@@ -328,12 +329,12 @@ class Queue:
             attributes: Named strings, numbers and booleans that travel with the body. Filters can match them.
             group: The group key, for queues with `max_leased_per_group` or `fair`.
             priority: From 0 to 9. Messages with a higher priority are delivered first.
-            delay_seconds: How long the message is delayed; None: the queue's default delay.
+            delay_seconds: How long the message is delayed. The default is the queue's default delay.
             eta: Instead of a delay, the time at which the message becomes ready: a datetime with a time zone. A
                 time in the past means at once.
             dedup_id: An idempotency key. The queue drops a later message with the same id as a duplicate.
             dedup_until: `done` or `leased`: until this message reaches that state, further messages with the same
-                `dedup_id` are dropped as duplicates. None: the queue's dedup window applies.
+                `dedup_id` are dropped as duplicates. By default, the queue's dedup window applies.
             replace_key: The message replaces the queue's earlier message with the same key.
             expires_seconds: If the message is still ready after this time, it is dead-lettered or discarded.
             batch: The batch that the message is a part of.
@@ -380,7 +381,8 @@ class Queue:
         Args:
             request_id: Your own idempotency key, which makes it safe to repeat the call after OutcomeUnknown, or
                 from another program.
-            request_seconds: How long the node remembers the response for that key; None: the node's default.
+            request_seconds: How long the node remembers the response for that key. The default is the node's
+                default.
 
         Example::
 
@@ -394,9 +396,9 @@ class Queue:
         """Iterate over messages as they arrive. Many tasks may share one iterator.
 
         Args:
-            prefetch: Number of messages to lease before a task asks for them. None: as many as the tasks start
-                within a tenth of a second, so that short jobs are fast and long jobs stay in the queue for other
-                workers.
+            prefetch: Number of messages to lease before a task asks for them. By default, it is as many as the
+                tasks start within a tenth of a second, so that short jobs are fast and long jobs stay in the queue
+                for other workers.
             lease_seconds: How long other consumers wait for a message if this program dies. The work itself may
                 take longer.
             groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
@@ -432,7 +434,7 @@ class Queue:
         Args:
             state: "ready", "delayed" or "leased".
             limit: Maximum number of messages on the page.
-            cursor: The `cursor` of the previous page; None: the first page.
+            cursor: The `cursor` of the previous page. Omit it for the first page.
 
         Raises:
             NotFound: The queue does not exist.

@@ -199,7 +199,7 @@ class Delivery:
         """Return the message to the queue and count a failure. Raises the same errors as `ack`.
 
         Args:
-            delay_seconds: Time until the message is ready again; None: the queue's `backoff`.
+            delay_seconds: Time until the message is ready again. The default is the queue's `backoff`.
             reason: Why the work failed. The first 1,024 bytes are stored with the message until its next failure.
         """
         check_seconds(delay_seconds=delay_seconds)

@@ -156,7 +156,7 @@ class SettleOperations(ABC):
 
         Args:
             receipts: The receipts of the leases.
-            delay_seconds: Time until the messages are ready again; None: the queue's `backoff`.
+            delay_seconds: Time until the messages are ready again. The default is the queue's `backoff`.
             reason: Why the work failed. It is stored with each message until its next failure.
         """
         options = {"delay_seconds": delay_seconds, "reason": reason}
@@ -281,7 +281,7 @@ class Operations(SettleOperations):
 
         Args:
             max: Maximum number of messages.
-            lease_seconds: Duration of the leases; None: the queue's `lease_seconds`.
+            lease_seconds: Duration of the leases. The default is the queue's `lease_seconds`.
             wait_seconds: If no message is ready, wait up to this long for the first one.
             groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
 
@@ -334,7 +334,7 @@ class Operations(SettleOperations):
         Args:
             state: "ready", "delayed" or "leased".
             limit: Maximum number of messages on the page.
-            cursor: The `cursor` of the previous page; None: the first page.
+            cursor: The `cursor` of the previous page. Omit it for the first page.
             text: Only messages with this text in their body, attributes, group key, batch name or failure reason.
             filter: Only messages whose attributes match, as in a subscription.
             reason: Only messages that failed for this reason, as `reasons` returns it. Numbers and ids in the
@@ -801,7 +801,8 @@ class Operations(SettleOperations):
         """Create a topic, unless it exists.
 
         Args:
-            partitions: Number of partitions of each queue that a subscription creates from now on; None: unchanged.
+            partitions: Number of partitions of each queue that a subscription creates from now on. If omitted, the
+                number is unchanged.
         """
         return await self._put(_topic(topic), {"partitions": partitions} if partitions else {}, TopicState)
 
@@ -827,7 +828,7 @@ class Operations(SettleOperations):
         """Subscribe a queue to a topic, or change its filter. The queue is created if it is missing.
 
         Args:
-            filter: The values that each attribute may have; None: all messages.
+            filter: The values that each attribute may have. Without a filter, the queue gets all messages.
 
         Raises:
             NotFound: The topic does not exist.
@@ -1046,7 +1047,7 @@ class Operations(SettleOperations):
             name: A name for the token, which the audit log shows.
             grants: The permissions of the token.
             namespace: Namespace of the grants; `*`: all namespaces.
-            expires_seconds: Lifetime of the token; None: until it is revoked.
+            expires_seconds: Lifetime of the token. By default, the token is valid until it is revoked.
 
         Raises:
             OutcomeUnknown: The response was lost. Revoke the token if `tokens` lists it, and create another one.

@@ -104,8 +104,8 @@ class Recorder:
             follow_failures: Instead of raising the errors of handlers, retry their messages, move them to the
                 dead-letter queue, and send error callbacks, as a real worker and cluster do. Circuit breakers
                 release failed messages, but do not slow their handlers down.
-            seconds: How much simulated time passes. Messages that are due later wait for the next call. None: as
-                much as all delays need. The call never really sleeps.
+            seconds: How much simulated time passes. Messages that are due later wait for the next call. By default,
+                it is as much as all delays need. The call never really sleeps.
 
         Raises:
             RuntimeError: A job never finishes.

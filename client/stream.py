@@ -143,7 +143,7 @@ class Stream(SettleOperations):
         """Lease up to `max` messages. If none is ready, wait up to `wait_seconds` for the first.
 
         Args:
-            lease_seconds: Duration of the leases; None: the queue's `lease_seconds`.
+            lease_seconds: Duration of the leases. The default is the queue's `lease_seconds`.
             groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
         """
         fields = _without_none(lease_seconds=lease_seconds, groups=None if groups is None else list(groups))
@@ -154,7 +154,7 @@ class Stream(SettleOperations):
 
         Args:
             credit: Maximum number of pushed messages that are not yet settled.
-            lease_seconds: Duration of the leases; None: the queue's `lease_seconds`.
+            lease_seconds: Duration of the leases. The default is the queue's `lease_seconds`.
         """
         name = self._last_id + 1  # a subscription is named by the id of its operation, which `ask` assigns next
         subscription = self._subscriptions[name] = Subscription(self, name)

@@ -100,11 +100,11 @@ class Client(SyncClient[AsyncClient]):
             leader. With None, the environment variables RAFTQ_URL, RAFTQ_TOKEN, RAFTQ_CA and RAFTQ_NAMESPACE are
             read at the first operation, for all arguments that are not given. Without RAFTQ_URL, the URL is
             http://127.0.0.1:7701.
-        namespace: The namespace to use; None: the token's namespace, or else `default`.
+        namespace: The namespace to use. The default is the token's namespace, or else `default`.
         patience: The timeouts of operations.
         transport: A replacement for the HTTP layer, for tests.
         token: Sent only to these nodes, and to nodes that they list as members of their cluster.
-        ca_file: CA certificates of the nodes, in PEM; None: the system's certificates.
+        ca_file: CA certificates of the nodes, in PEM. The default is the system's certificates.
         batching: How `SyncQueue.enqueue` combines calls into requests.
         codec: Encrypts bodies, results, progress and failure reasons, so that only programs with its key can read
             them.
@@ -167,8 +167,9 @@ class Client(SyncClient[AsyncClient]):
         Args:
             name: The name of the batch. Each run needs a name of its own.
             then: Up to 10 follow-up messages, each made with `handler.message()`.
-            open_seconds: The batch fails unless it is closed within this time; None: an hour.
-            result_seconds: How long the results of the parts are stored after the batch has completed; None: a day.
+            open_seconds: The batch fails unless it is closed within this time. The default is an hour.
+            result_seconds: How long the results of the parts are stored after the batch has completed. The default
+                is a day.
             dead: With "wait", a dead-lettered part keeps the batch from completing until it is redriven or removed.
                 With "count", it counts as a lost part.
 
@@ -322,7 +323,7 @@ class Client(SyncClient[AsyncClient]):
             message_id: Only the message with this id.
             order: Whether the newest or the oldest messages come first.
             limit: Maximum number of messages on the page.
-            cursor: The `cursor` of the previous page; None: the first page.
+            cursor: The `cursor` of the previous page. Omit it for the first page.
             until_index: Exclude messages that left the queue after this log index.
         """
         return self._loop.run(
@@ -409,7 +410,7 @@ class Client(SyncClient[AsyncClient]):
 
         Args:
             max: Maximum number of messages.
-            lease_seconds: Duration of the leases; None: the queue's `lease_seconds`.
+            lease_seconds: Duration of the leases. The default is the queue's `lease_seconds`.
             wait_seconds: If no message is ready, wait up to this long for the first one.
             groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
 
@@ -454,7 +455,7 @@ class Client(SyncClient[AsyncClient]):
         Args:
             state: "ready", "delayed" or "leased".
             limit: Maximum number of messages on the page.
-            cursor: The `cursor` of the previous page; None: the first page.
+            cursor: The `cursor` of the previous page. Omit it for the first page.
             text: Only messages with this text in their body, attributes, group key, batch name or failure reason.
             filter: Only messages whose attributes match, as in a subscription.
             reason: Only messages that failed for this reason, as `reasons` returns it. Numbers and ids in the
@@ -888,7 +889,8 @@ class Client(SyncClient[AsyncClient]):
         """Create a topic, unless it exists.
 
         Args:
-            partitions: Number of partitions of each queue that a subscription creates from now on; None: unchanged.
+            partitions: Number of partitions of each queue that a subscription creates from now on. If omitted, the
+                number is unchanged.
         """
         return self._loop.run(self._wrapped.define_topic(topic, partitions=partitions))
 
@@ -913,7 +915,7 @@ class Client(SyncClient[AsyncClient]):
         """Subscribe a queue to a topic, or change its filter. The queue is created if it is missing.
 
         Args:
-            filter: The values that each attribute may have; None: all messages.
+            filter: The values that each attribute may have. Without a filter, the queue gets all messages.
 
         Raises:
             NotFound: The topic does not exist.
@@ -1107,7 +1109,7 @@ class Client(SyncClient[AsyncClient]):
             name: A name for the token, which the audit log shows.
             grants: The permissions of the token.
             namespace: Namespace of the grants; `*`: all namespaces.
-            expires_seconds: Lifetime of the token; None: until it is revoked.
+            expires_seconds: Lifetime of the token. By default, the token is valid until it is revoked.
 
         Raises:
             OutcomeUnknown: The response was lost. Revoke the token if `tokens` lists it, and create another one.
@@ -1194,7 +1196,7 @@ class Client(SyncClient[AsyncClient]):
 
         Args:
             receipts: The receipts of the leases.
-            delay_seconds: Time until the messages are ready again; None: the queue's `backoff`.
+            delay_seconds: Time until the messages are ready again. The default is the queue's `backoff`.
             reason: Why the work failed. It is stored with each message until its next failure.
         """
         return self._loop.run(
@@ -1291,12 +1293,12 @@ class SyncQueue(SyncObject[Queue]):
             attributes: Named strings, numbers and booleans that travel with the body. Filters can match them.
             group: The group key, for queues with `max_leased_per_group` or `fair`.
             priority: From 0 to 9. Messages with a higher priority are delivered first.
-            delay_seconds: How long the message is delayed; None: the queue's default delay.
+            delay_seconds: How long the message is delayed. The default is the queue's default delay.
             eta: Instead of a delay, the time at which the message becomes ready: a datetime with a time zone. A
                 time in the past means at once.
             dedup_id: An idempotency key. The queue drops a later message with the same id as a duplicate.
             dedup_until: `done` or `leased`: until this message reaches that state, further messages with the same
-                `dedup_id` are dropped as duplicates. None: the queue's dedup window applies.
+                `dedup_id` are dropped as duplicates. By default, the queue's dedup window applies.
             replace_key: The message replaces the queue's earlier message with the same key.
             expires_seconds: If the message is still ready after this time, it is dead-lettered or discarded.
             batch: The batch that the message is a part of.
@@ -1336,7 +1338,8 @@ class SyncQueue(SyncObject[Queue]):
         Args:
             request_id: Your own idempotency key, which makes it safe to repeat the call after OutcomeUnknown, or
                 from another program.
-            request_seconds: How long the node remembers the response for that key; None: the node's default.
+            request_seconds: How long the node remembers the response for that key. The default is the node's
+                default.
 
         Example::
 
@@ -1352,9 +1355,9 @@ class SyncQueue(SyncObject[Queue]):
         """Iterate over messages as they arrive. Many tasks may share one iterator.
 
         Args:
-            prefetch: Number of messages to lease before a task asks for them. None: as many as the tasks start
-                within a tenth of a second, so that short jobs are fast and long jobs stay in the queue for other
-                workers.
+            prefetch: Number of messages to lease before a task asks for them. By default, it is as many as the
+                tasks start within a tenth of a second, so that short jobs are fast and long jobs stay in the queue
+                for other workers.
             lease_seconds: How long other consumers wait for a message if this program dies. The work itself may
                 take longer.
             groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
@@ -1392,7 +1395,7 @@ class SyncQueue(SyncObject[Queue]):
         Args:
             state: "ready", "delayed" or "leased".
             limit: Maximum number of messages on the page.
-            cursor: The `cursor` of the previous page; None: the first page.
+            cursor: The `cursor` of the previous page. Omit it for the first page.
 
         Raises:
             NotFound: The queue does not exist.
@@ -1738,7 +1741,7 @@ class SyncDelivery(SyncObject[Delivery]):
         """Return the message to the queue and count a failure. Raises the same errors as `ack`.
 
         Args:
-            delay_seconds: Time until the message is ready again; None: the queue's `backoff`.
+            delay_seconds: Time until the message is ready again. The default is the queue's `backoff`.
             reason: Why the work failed. The first 1,024 bytes are stored with the message until its next failure.
         """
         self._loop.run(self._wrapped.nack(delay_seconds=delay_seconds, reason=reason))
@@ -1838,7 +1841,7 @@ class SyncStream(SyncObject[Stream]):
         """Lease up to `max` messages. If none is ready, wait up to `wait_seconds` for the first.
 
         Args:
-            lease_seconds: Duration of the leases; None: the queue's `lease_seconds`.
+            lease_seconds: Duration of the leases. The default is the queue's `lease_seconds`.
             groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
         """
         return self._loop.run(
@@ -1850,7 +1853,7 @@ class SyncStream(SyncObject[Stream]):
 
         Args:
             credit: Maximum number of pushed messages that are not yet settled.
-            lease_seconds: Duration of the leases; None: the queue's `lease_seconds`.
+            lease_seconds: Duration of the leases. The default is the queue's `lease_seconds`.
         """
         return SyncSubscription(
             self._loop.run(self._wrapped.subscribe(queue, credit=credit, lease_seconds=lease_seconds)), self._loop
@@ -1889,7 +1892,7 @@ class SyncStream(SyncObject[Stream]):
 
         Args:
             receipts: The receipts of the leases.
-            delay_seconds: Time until the messages are ready again; None: the queue's `backoff`.
+            delay_seconds: Time until the messages are ready again. The default is the queue's `backoff`.
             reason: Why the work failed. It is stored with each message until its next failure.
         """
         return self._loop.run(

@@ -54,18 +54,19 @@ class Worker:
     """Calls handlers with messages until it is stopped. Start it with `raftq worker tasks:worker`, or with `run`.
 
     Args:
-        urls: As for AsyncClient. None: RAFTQ_URL at the time of `run`, or else http://127.0.0.1:7701. RAFTQ_TOKEN,
-            RAFTQ_CA and RAFTQ_NAMESPACE are used in both cases. You may also pass an AsyncClient, which the worker
-            does not close.
+        urls: As for AsyncClient. The default is RAFTQ_URL at the time of `run`, or else http://127.0.0.1:7701.
+            RAFTQ_TOKEN, RAFTQ_CA and RAFTQ_NAMESPACE are used in both cases. You may also pass an AsyncClient,
+            which the worker does not close.
         concurrency: Number of messages that each handler processes at once, unless the handler sets its own.
         total_concurrency: Number of messages that all handlers together process at once, not counting handlers in
-            processes; None: no limit. Handlers take turns, and the other messages stay in their queues.
+            processes. By default, there is no limit. Handlers take turns, and the other messages stay in their
+            queues.
         processes: Run synchronous handlers in this many processes, to use all cores. Each process handles one
-            message at a time. None: only handlers with `process=True` run in processes, one process per usable
-            core.
+            message at a time. By default, only handlers with `process=True` run in processes, one process per
+            usable core.
         grace_seconds: How long running handlers may continue after the first SIGTERM or SIGINT. Their messages are
             then released. The default fits into Kubernetes' grace period of 30 seconds.
-        health_port: Port for /healthz and /metrics; None: no server.
+        health_port: Port for /healthz and /metrics. By default, the worker serves neither.
         health_host: Address for /healthz and /metrics.
         patience: The timeouts of requests, including those of a handler's `enqueue`. A web server needs less than
             the default of 30 seconds: `Patience(timeout_seconds=2)`.
@@ -157,28 +158,29 @@ class Worker:
         The decorator returns the same function, with added methods such as `enqueue`: see `HandlerFunction`.
 
         Args:
-            concurrency: Number of messages that the function processes at once. None: the worker's setting, as also
-                for `retries`, `timeout_seconds`, `dead_letter_queue` and `circuit_breaker_seconds`.
-            retries: Number of attempts after the first; None: the queue's `max_failures` decides.
-            backoff_seconds: Delay before the first retry, which doubles for each further retry; None: the queue's
-                `backoff`.
+            concurrency: Number of messages that the function processes at once. The default is the worker's
+                setting, as also for `retries`, `timeout_seconds`, `dead_letter_queue` and
+                `circuit_breaker_seconds`.
+            retries: Number of attempts after the first. By default, the queue's `max_failures` decides.
+            backoff_seconds: Delay before the first retry, which doubles for each further retry. The default is the
+                queue's `backoff`.
             dead_letter_queue: Queue for messages that have used up their retries. If the handler's queue has no
                 dead-letter queue, the worker sets this one. If it has a different one, the worker keeps that and
-                logs a warning. None: the queue's setting.
+                logs a warning. The default is the queue's setting.
             timeout_seconds: A job that runs longer is cancelled and counts as failed. In a process, the job gets a
                 TimeoutError. A job that keeps running, as in a thread, is abandoned.
             prefetch, lease_seconds, groups: As for `Queue.consume`.
-            process: Whether the function runs in one of the worker's processes; None: it does if the worker has
-                `processes` and the function is not async.
+            process: Whether the function runs in one of the worker's processes. By default, it does if the worker
+                has `processes` and the function is not async.
             result_seconds: Store the function's return value, a JSON value of up to 64 KiB, for this long: see
                 `result` of `HandlerFunction`. If the queue already has a different `result_seconds`, that is kept.
-                None: only batches and follow-up messages get the result.
-            kind: The kind of message that the function handles, if the queue has several handlers; None: the name
-                of its body type.
+                By default, only batches and follow-up messages get the result.
+            kind: The kind of message that the function handles, if the queue has several handlers. The default is
+                the name of its body type.
             circuit_breaker_seconds: The longest outage that uses up no retries. When 5 messages in a row fail at
                 their first attempt, the worker starts only 10 jobs a second and releases failed messages, until a
-                job succeeds or this time has passed. So the function may run more often than `retries` allows. 0:
-                no circuit breaker.
+                job succeeds or this time has passed. So the function may run more often than `retries` allows. 0
+                disables the circuit breaker.
 
         Raises:
             TypeError: The function cannot be a handler, or an option has the wrong type.
