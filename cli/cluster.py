@@ -107,9 +107,10 @@ def _describe_standby(node: ClusterNode) -> str:
 @click.argument("node")
 @connection_options
 def can_restart(node: str) -> None:
-    """Say whether a node can be restarted now.
+    """Check whether a node can be restarted now without interrupting the cluster.
 
-    The exit code is 0 if the cluster keeps working without the node, and 37 if not. For scripts:
+    The exit code is 0 if the cluster keeps working without the node, and 37 otherwise. In a script, wait for a safe
+    restart like this:
 
     until raftq cluster can-restart n2; do sleep 5; done
     """

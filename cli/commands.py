@@ -64,7 +64,7 @@ COMMANDS = {
     "backup": CommandEntry("raftq.cli.backup", "Save a backup of the cluster while it runs."),
     "restore": CommandEntry("raftq.cli.backup", "Create a new cluster from a backup."),
     "recover": CommandEntry(
-        "raftq.cli.recover", "Make one node a new cluster after a majority of nodes is permanently lost."
+        "raftq.cli.recover", "Turn one node into a new cluster after a majority of nodes is permanently lost."
     ),
     "tokens": CommandEntry("raftq.cli.tokens", "Create, list, show and revoke tokens."),
     "tls": CommandEntry("raftq.cli.tls", "Create certificates for tests."),

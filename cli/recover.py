@@ -50,7 +50,11 @@ _NEXT_STEPS = """Next steps:
 
 
 @click.command()
-@click.option("--look", is_flag=True, help="Only compare the FOLDERs. This changes nothing in them.")
+@click.option(
+    "--look",
+    is_flag=True,
+    help="Only compare the data FOLDERs, to choose the node to recover. This does not change them.",
+)
 @click.argument("folders", nargs=-1, type=FOLDER, metavar="[FOLDER]...")
 @click.option("--data", type=FOLDER, help="Data folder of the node to recover.")
 @click.option(
@@ -61,9 +65,11 @@ _NEXT_STEPS = """Next steps:
 )
 @click.option("--cluster-id", metavar="NAME", help="New id of the cluster.  [default: a generated one]")
 @click.option(
-    "--peer-address", metavar="HOST:PORT", help="Address at which other nodes will reach it.  [default: unchanged]"
+    "--peer-address",
+    metavar="HOST:PORT",
+    help="Address at which other nodes will reach the recovered node.  [default: unchanged]",
 )
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
 def recover(
     look: bool,
     folders: tuple[Path, ...],
@@ -73,11 +79,12 @@ def recover(
     peer_address: str | None,
     yes: bool,
 ) -> None:
-    """Make one node a new cluster after a majority of nodes is permanently lost.
+    """Turn one node into a new cluster after a majority of nodes is permanently lost.
 
     Use it on a surviving voter, or on a standby after the main site is lost. Stop the node first.
-    The new cluster has all entries of its data folder, committed or not. Entries that are missing
-    there are lost. Add other nodes afterwards, with empty folders: raftq cluster add.
+
+    The new cluster contains all log entries in the node's data folder, whether they were committed or not. Entries that
+    this folder lacks are lost. Afterwards, add other nodes with empty data folders, using raftq cluster add.
     """
     if look:
         if data is not None or settings_file is not None or not folders:

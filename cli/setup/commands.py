@@ -24,7 +24,7 @@ from raftq.node.secret_file import UnusableFile
 
 
 def _network_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    port, default = Number(1024, 65535), "as the other nodes, else"
+    port, default = Number(1024, 65535), "the same as on the other nodes, or"
     api = click.option("--api-port", type=port, help=f"Port for clients.  [default: {default} 7701]")
     peer = click.option("--peer-port", type=port, help=f"Port for the other nodes.  [default: {default} 8701]")
     ipv6 = click.option("--ipv6", is_flag=True, help="Listen on IPv6, for host names that have only IPv6 addresses.")
