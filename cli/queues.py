@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
+from raftq.cli.archive.output import warn_if_dead_letters_are_archived
 from raftq.cli.archive.replays import confirm_purge, undelete
 from raftq.cli.command_group import CommandGroup
 from raftq.cli.confirmation import yes_option
@@ -207,7 +208,12 @@ async def _with_archive_mode(
     client: AsyncClient, queue: str, settings: Mapping[str, Any], mode: ArchiveMode | None
 ) -> Mapping[str, Any]:
     """Set the queue's archive mode, if one is given, and return the settings with it."""
-    return settings if mode is None else {**settings, "archive": (await client.set_archive_mode(queue, mode)).mode}
+    if mode is None:
+        return settings
+    result = await client.set_archive_mode(queue, mode)
+    if mode != "on" and (dead_letter_queue := settings.get("dead_letter_queue")):
+        await warn_if_dead_letters_are_archived(client, dead_letter_queue, mode)
+    return {**settings, "archive": result.mode}
 
 
 @queues.command()

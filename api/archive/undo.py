@@ -98,7 +98,8 @@ def _choose(name: str, purges: list[Purge], request: UndoRequest) -> Purge:
         )
     else:
         listed = [
-            f"--purge {purge.events[0].purge_id} ({runs.time_text(purge.events[0].at_ms)}, {purge.messages:,} messages)"
+            f"--purge {purge.events[0].purge_id} ({runs.time_text(purge.events[0].at_ms)}, "
+            f"{purge.messages:,} {'message' if purge.messages == 1 else 'messages'})"
             for purge in (found or purges)[:10]
         ]
         detail = f"{'Several purges' if found else 'No purge'} of {name} matched. Choose one: {', '.join(listed)}."

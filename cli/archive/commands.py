@@ -4,22 +4,22 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, time
-from typing import TYPE_CHECKING, Any, get_args
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
 
 from raftq.cli.archive import output
 from raftq.cli.archive.replays import replay
+from raftq.cli.archive.selection import selection_options
 from raftq.cli.command_group import CommandGroup
 from raftq.cli.confirmation import confirm, yes_option
 from raftq.cli.connection import ErrorHints, call_cluster, print_if_json, print_result, queue_options
 from raftq.cli.message_output import escape_unprintable
 from raftq.cli.name_arguments import queue_argument
-from raftq.cli.option_types import Number, PastTime, PeriodEnd, resolve_period_end
+from raftq.cli.option_types import Number, resolve_period_end
 from raftq.cli.paged_lists import Columns, print_pages
 from raftq.cli.table_output import format_duration, format_utc, print_table
-from raftq.requests import ArchiveOutcome
 
 if TYPE_CHECKING:
     from raftq.client.archive import ArchivedMessage, ArchivePage
@@ -66,7 +66,8 @@ def archive() -> None:
         rows = [(queue.name, f"{queue.messages:,}", _size(queue.bytes)) for queue in overview.queues[:_QUEUES_SHOWN]]
         print_table([("queue", "messages", "size"), *rows], head=True)
     if len(overview.queues) > _QUEUES_SHOWN:
-        click.echo(f"and {len(overview.queues) - _QUEUES_SHOWN:,} smaller queues: --json lists them")
+        others = output.format_count(len(overview.queues) - _QUEUES_SHOWN, "smaller queue")
+        click.echo(f"and {others}: --json lists all queues")
 
 
 def _size(size: int) -> str:
@@ -76,24 +77,7 @@ def _size(size: int) -> str:
 
 @archive.command("list")
 @queue_argument()
-@click.option(
-    "--since",
-    type=PastTime(),
-    help="Only messages that left the queue at or after this time, such as 14:00 (UTC) or 2h ago.",
-)
-@click.option("--until", "end", type=PeriodEnd(), help="Only messages that left the queue up to this time.")
-@click.option(
-    "--text", help="Only messages with this text in the body, an attribute, the group key or a failure reason."
-)
-@click.option(
-    "--outcome",
-    "outcomes",
-    type=click.Choice(get_args(ArchiveOutcome)),
-    metavar="OUTCOME",
-    multiple=True,
-    help=f"Only messages with this outcome: {', '.join(get_args(ArchiveOutcome))}. May be repeated.",
-)
-@click.option("--worker", help="Only messages that were last leased by this worker.")
+@selection_options(for_replay=False)
 @click.option("--limit", type=Number(1), default=100, help="Maximum number of messages.  [100]")
 @click.option("--all", "lists_all", is_flag=True, help="List all messages, without a limit.")
 @queue_options

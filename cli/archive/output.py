@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -10,11 +11,12 @@ import click
 from raftq.cli.connection import print_if_json
 from raftq.cli.message_output import as_json, escape_unprintable, one_line, print_body
 from raftq.cli.table_output import format_duration, format_utc, format_value, print_table
-from raftq.client.errors import Forbidden, NotFound, Refused
+from raftq.client.errors import Forbidden, NotFound, RaftqError, Refused
 
 if TYPE_CHECKING:
     from raftq.client.archive import ArchiveCompleteness, ArchivedMessage, ArchivePage
     from raftq.client.client import AsyncClient
+    from raftq.requests import ArchiveMode
 
 OFF = "the archive is off: to keep finished messages, start the nodes with RAFTQ_ARCHIVE_SECONDS=1d"
 _PAGE_MESSAGES = 500
@@ -57,6 +59,10 @@ def to_json(message: ArchivedMessage) -> dict[str, Any]:
     return fields | {"state": message.outcome}
 
 
+def format_count(count: int, noun: str = "message") -> str:
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
 def format_ms(ms: int | None) -> str:
     return "-" if ms is None else f"{ms} ms" if ms < 1000 else format_duration(ms / 1000)
 
@@ -75,6 +81,15 @@ def completeness_lines(response: ArchiveCompleteness) -> list[str]:
         *(f"gap: messages from {format_utc(gap.from_ms)} to {format_utc(gap.to_ms)} may be missing" for gap in gaps),
         f"the archive is complete since {since}",
     ]
+
+
+async def warn_if_dead_letters_are_archived(client: AsyncClient, dead_letter_queue: str, mode: ArchiveMode) -> None:
+    """Warn unless the dead-letter queue is known to archive no more than a queue with this mode."""
+    with suppress(RaftqError):  # the dead-letter queue may not exist yet, or the token may have no rights on it
+        if (await client.archive_settings(dead_letter_queue)).mode in (mode, "off"):
+            return
+    advice = f"raftq queues set {dead_letter_queue} --archive {mode}"
+    click.echo(f"warning: the dead-letter queue does not inherit this archive mode: run {advice}", err=True)
 
 
 def print_message(queue: str, message: ArchivedMessage) -> None:

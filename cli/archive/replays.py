@@ -7,21 +7,22 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime, time, timedelta
-from typing import TYPE_CHECKING, Any, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from raftq.cli.archive.output import format_count
+from raftq.cli.archive.selection import selection_options
 from raftq.cli.confirmation import confirm, yes_option
 from raftq.cli.connection import ErrorHints, call_cluster, print_result, queue_options
 from raftq.cli.interruption import reporting_interruption
 from raftq.cli.left_out import left_out_lines
 from raftq.cli.name_arguments import queue_argument
-from raftq.cli.option_types import Number, PastTime, PeriodEnd, Rate, resolve_period_end
+from raftq.cli.option_types import Number, PastTime, Rate, resolve_period_end
 from raftq.cli.progress import progress_bar
 from raftq.cli.table_output import format_duration, format_utc
 from raftq.client.errors import NotFound
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.requests import ArchiveOutcome
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
@@ -57,26 +58,7 @@ def _run_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 @click.command()
 @queue_argument()
-@click.option(
-    "--since",
-    type=PastTime(keeps_duration=True),
-    help="Only messages that left the queue at or after this time, such as 14:00 (UTC) or 2h ago.",
-)
-@click.option(
-    "--until", "end", type=PeriodEnd(keeps_duration=True), help="Only messages that left the queue up to this time."
-)
-@click.option(
-    "--text", help="Only messages with this text in the body, an attribute, the group key or a failure reason."
-)
-@click.option(
-    "--outcome",
-    "outcomes",
-    type=click.Choice(get_args(ArchiveOutcome)),
-    metavar="OUTCOME",
-    multiple=True,
-    help=f"Only messages with this outcome: {', '.join(get_args(ArchiveOutcome))}. May be repeated.  [acked]",
-)
-@click.option("--worker", help="Only messages that were last leased by this worker.")
+@selection_options(for_replay=True)
 @click.option("--id", "message_id", help="Only the message with this id.")
 @_run_options
 def replay(
@@ -109,24 +91,25 @@ def replay(
     period = (f"from {format_utc(plan.since_ms)} " if plan.since_ms else "") + f"until {format_utc(plan.until_ms)}"
     if plan.since_ms:  # the length reveals a local time that was read as yesterday's time in UTC
         period += f" ({format_duration((plan.until_ms - plan.since_ms) / 1000)})"
-    found = f"{plan.left:,} {' or '.join(options['outcomes'] or ['acked'])} messages that left {queue} {period}"
+    outcomes = " or ".join(options["outcomes"] or ["acked"])
+    found = f"{format_count(plan.left, f'{outcomes} message')} that left {queue} {period}"
     if plan.done:
         _report(
             plan,
-            f"this replay has finished before, with {plan.enqueued:,} messages {period}: to repeat it, add --again",
+            f"this replay has finished before, with {format_count(plan.enqueued)} {period}: to repeat it, add --again",
         )
     elif dry_run or not plan.left + plan.enqueued:
-        _report(plan, f"there are {found} to replay")
+        _report(plan, f"the replay would enqueue {found}")
     else:
         earlier = f"An earlier run has enqueued {plan.enqueued:,}. " if plan.enqueued else ""
-        skipped = f" {plan.skipped:,} others cannot be replayed." if plan.skipped else ""
+        skipped = f" {format_count(plan.skipped, 'other')} cannot be replayed." if plan.skipped else ""
         confirm(f"{earlier}Enqueue {found} again?{skipped}", yes)
         result = _run(
             f"the replay of {queue}",
             plan,
             lambda client, show: client.replay_archived(queue, counted=plan, on_progress=show, **options),
         )
-        _report(result, f"replayed {result.enqueued:,} messages of {queue}{_earlier_part(plan)}\nthey left it {period}")
+        _report(result, f"replayed {format_count(result.enqueued)} of {queue}{_earlier_part(plan)}\nrange: {period}")
 
 
 @click.command()
@@ -152,18 +135,19 @@ def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
     if plan.done or not purge.messages:  # the operator probably looks for other messages
         _name_previous_purge(queue, purge.id)
     if plan.done:
-        _report(plan, f"{event} was undone before, with {plan.enqueued:,} messages: to repeat it, add --again")
+        _report(plan, f"{event} was undone before, with {format_count(plan.enqueued)}: to repeat it, add --again")
         return
     earlier = f" An earlier run has enqueued {plan.enqueued:,}." if plan.enqueued else ""
     if dry_run:
-        _report(plan, f"{event} removed {purge.messages:,} messages, and can be undone.{earlier}")
+        _report(plan, f"{event} removed {format_count(purge.messages)}, and can be undone.{earlier}")
         return
-    confirm(f"Undo {event}, which removed {purge.messages:,} messages?{earlier}", yes)
+    confirm(f"Undo {event}, which removed {format_count(purge.messages)}?{earlier}", yes)
     options |= {"purge_id": purge.id}
     result = _run(
         f"the undo of {queue}", plan, lambda client, show: client.undelete_queue(queue, on_progress=show, **options)
     )
-    lines = [f"undid {event}: {result.enqueued:,} messages are back{_earlier_part(plan)}"]
+    verb = "is" if result.enqueued == 1 else "are"
+    lines = [f"undid {event}: {format_count(result.enqueued)} {verb} back{_earlier_part(plan)}"]
     lines += [f"{queue} has its old settings"] if result.defines_queue else []
     _report(result, "\n".join(lines + [f"subscribed {queue} to the topic {topic}" for topic in result.subscribed]))
 
@@ -172,8 +156,8 @@ def _name_previous_purge(queue: str, purge_id: int) -> None:
     purges = call_cluster(lambda client: client.archived_purges(queue)).purges
     previous = next((purge for purge in purges if purge.id < purge_id and purge.messages), None)
     if previous is not None:
-        removed = f"{previous.messages:,} messages of {queue} were removed earlier, at {format_utc(previous.at_ms)}"
-        click.echo(f"{removed}: --purge {previous.id} chooses them", err=True)
+        removed = f"{format_count(previous.messages)} of {queue} at {format_utc(previous.at_ms)}"
+        click.echo(f"an earlier purge or deletion removed {removed}: to undo it, add --purge {previous.id}", err=True)
 
 
 def _run(name: str, plan: P, call: Callable[[AsyncClient, Callable[[RunProgress], None]], Awaitable[P]]) -> P:
@@ -189,7 +173,7 @@ def _run(name: str, plan: P, call: Callable[[AsyncClient, Callable[[RunProgress]
 
 
 def _earlier_part(plan: RunProgress) -> str:
-    return f", {plan.enqueued:,} of them by an earlier run" if plan.enqueued else ""
+    return f", including {plan.enqueued:,} by an earlier run" if plan.enqueued else ""
 
 
 def _report(progress: RunProgress, text: str) -> None:

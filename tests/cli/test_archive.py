@@ -70,7 +70,7 @@ async def test_without_an_archive_the_commands_say_how_to_turn_it_on(raftq: Raft
 async def test_a_replay_asks_first_and_a_relative_time_is_the_same_replay(raftq: Raftq) -> None:
     command = ("archive", "replay", "mails", "--since", "2h ago")
     assert "Enqueue 2 acked messages that left mails from" in (await raftq(*command)).error
-    assert (await raftq(*command, "--yes")).out.startswith("replayed 2 messages of mails\nthey left it from ")
+    assert (await raftq(*command, "--yes")).out.startswith("replayed 2 messages of mails\nrange: from ")
     assert "add --again" in (await raftq(*command, "--yes")).out
     assert (await raftq("stats", "mails", "--json")).json["ready"] == 2
     assert "undelete can undo this" in (await raftq("queues", "purge", "mails")).error
@@ -103,4 +103,26 @@ async def test_the_undo_of_an_empty_deletion_names_the_purge_before_it(raftq: Ra
     await raftq("queues", "purge", "mails", "--yes")
     await raftq("queues", "delete", "mails", "--yes")
     undo = await raftq("queues", "undelete", "mails", "--dry-run")
-    assert "2 messages of mails were removed earlier" in undo.error
+    assert "an earlier purge or deletion removed 2 messages of mails" in undo.error
+
+
+@pytest.mark.usefixtures("archived")
+async def test_one_message_is_counted_in_the_singular(raftq: Raftq) -> None:
+    replay, undo = ("archive", "replay", "other"), ("queues", "undelete", "other")
+    assert "would enqueue 1 acked message that" in (await raftq(*replay, "--dry-run")).out
+    assert "replayed 1 message of" in (await raftq(*replay, "--yes")).out
+    assert "with 1 message until" in (await raftq(*replay, "--yes")).out
+    await raftq("queues", "purge", "other", "--yes")
+    assert "removed 1 message, and" in (await raftq(*undo, "--dry-run")).out
+    assert "removed 1 message?" in (await raftq(*undo)).error
+    assert "UTC, 1 message)" in (await raftq(*undo, "--purge", "999")).error
+
+
+@pytest.mark.usefixtures("archived")
+async def test_a_stricter_archive_mode_warns_until_the_dead_letter_queue_has_it_too(raftq: Raftq) -> None:
+    created = await raftq("queues", "create", "cards", "--dead-letter-queue", "dead", "--archive", "no-bodies")
+    assert (created.code, "raftq queues set dead --archive no-bodies" in created.error) == (0, True)
+    await raftq("queues", "create", "dead", "--if-missing")
+    assert (await raftq("queues", "set", "dead", "--archive", "no-bodies")).error == ""
+    assert (await raftq("queues", "set", "cards", "--archive", "no-bodies")).error == ""
+    assert "raftq queues set dead --archive off" in (await raftq("queues", "set", "cards", "--archive", "off")).error
