@@ -28,7 +28,7 @@ class ArchiveSettings(ResponseStruct):
     enabled: bool
     keep_seconds: float
     #: The purge or deletion of a queue with more bytes than this is not recorded, and cannot be undone. It is
-    #: lower while the disk is nearly full.
+    #: lower while the disk is nearly full, and 0 while the node cannot write its archive.
     purge_bytes_max: Count
 
 

@@ -25,6 +25,7 @@ from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import PAGE_MAX, linearizable_view
 from raftq.api.routes.queues import queue_response
+from raftq.queues.archive.queries import Span
 from raftq.queues.archive.records import PURGED
 from raftq.queues.commands import QueueSettings
 from raftq.queues.features.batches.follow_ups import has_failure_message
@@ -69,7 +70,8 @@ async def undo(ctx: RequestContext) -> Response:
         raise problems.invalid("queue", f"is a partition: name {identifiers.queue_name(key)}, which has their purges")
     reader, mode = ArchiveReader(ctx.node, archive, view, key), view.archive_mode(key)
     with ctx.shared.scanner.permit(ctx):
-        purge = _choose(ctx.parameters[0], await reader.purges(PAGE_MAX), request)
+        purges = await reader.purges(PAGE_MAX)
+        purge = _choose(ctx.parameters[0], purges, reader.gaps([PURGED]), request)
         event = purge.events[0]
         was_off = mode.mode == "off" or mode.off_until_ms > event.at_ms
         is_named = request.purge is not None or request.at_ms is not None
@@ -81,7 +83,7 @@ async def undo(ctx: RequestContext) -> Response:
         return ctx.respond(await _Step(ctx, request, reader, purge).take())
 
 
-def _choose(name: str, purges: list[Purge], request: UndoRequest) -> Purge:
+def _choose(name: str, purges: list[Purge], gaps: list[Span], request: UndoRequest) -> Purge:
     """Return the purge that the request means. Raises Problem 409 if there is none, or more than one."""
     if request.purge is not None:
         found = [purge for purge in purges if purge.events[0].purge_id == request.purge]
@@ -93,9 +95,10 @@ def _choose(name: str, purges: list[Purge], request: UndoRequest) -> Purge:
     if len(found) == 1:
         return found[0]
     if not purges:
-        detail = (
-            f"The archive has no purge or deletion of {name}. A backup may have it: raftq restore FILE --queue {name}."
-        )
+        detail = f"The archive has no purge or deletion of {name}. "
+        if gaps:
+            detail += f"It is complete only since {runs.time_text(gaps[-1].last_ms)}: if nodes are down, start them. "
+        detail += f"A backup may have the queue: raftq restore FILE --queue {name}."
     else:
         listed = [
             f"--purge {purge.events[0].purge_id} ({runs.time_text(purge.events[0].at_ms)}, "

@@ -79,6 +79,8 @@ class Archive:
         #: The forgotten queues as of the last erasure.
         self._erased: Mapping[str, Forgotten] = {}
         self._has_unsynced_data = self._is_closed = False
+        #: Whether the latest write failed. The gap is then still growing, and the files do not show it yet.
+        self._is_failing = False
         self._warned_at = float("-inf")
         self.lost_entries = 0
 
@@ -145,12 +147,14 @@ class Archive:
     def _write(self, batch: Batch | None, size: int, forgotten: Mapping[str, Forgotten], sync: bool) -> None:
         """Runs in the writer thread."""
         if batch is not None:
-            is_whole = not batch.lost
+            has_failed = False
             for stream in (FINISHED, PURGED):
                 if not self._attempt(self._store.write, batch, stream, forgotten):
-                    is_whole = False
+                    has_failed = True
                     self._attempt(self._store.close, stream)
-            self.lost_entries += 0 if is_whole else batch.span.last - batch.span.after
+            self._is_failing = has_failed
+            if has_failed or batch.lost:
+                self.lost_entries += batch.span.last - batch.span.after
             self._has_unsynced_data = True
         if forgotten is not self._erased and self._attempt(self._erase, forgotten):
             self._erased = forgotten
@@ -242,6 +246,8 @@ class Archive:
         return ArchiveUsage(self.size(FINISHED), budget.finished_bytes, self.size(PURGED), budget.purged_bytes, queues)
 
     def purge_room(self) -> int:
+        if self._is_failing:
+            return 0
         spare = self._free_bytes() - self._budget.free_bytes_min + self.size(FINISHED) + self.size(PURGED)
         return min(self.purge_bytes_max, max(int(spare * _PURGE_SHARE), 0))
 
@@ -249,8 +255,9 @@ class Archive:
         return self._store.size(stream)
 
     def gap_count(self) -> int:
-        """Return the number of holes between the oldest and the newest entry that this node has archived."""
-        return max(len(self._store.coverage(FINISHED)), len(self._store.coverage(PURGED)), 1) - 1
+        """Return the number of holes after the oldest entry that this node has archived, including one that grows."""
+        spans = max(len(self._store.coverage(FINISHED)), len(self._store.coverage(PURGED)), 1)
+        return spans - 1 + self._is_failing
 
 
 class _CheckpointWriter(Writer[Checkpoint]):

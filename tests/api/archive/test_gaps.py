@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import shutil
 import threading
 from collections.abc import Callable
@@ -128,6 +129,22 @@ async def test_a_full_disk_takes_the_archive_and_not_the_acks(cluster: Cluster) 
     member.free_bytes, full_until_ms = 1 << 40, cluster.client.replica.clock_ms
     await cluster.run_jobs("later")
     assert (await cluster.bodies(), (await cluster.page())["complete_since_ms"]) == (["later"], full_until_ms + 1)
+
+
+async def test_writes_that_fail_show_as_a_gap_at_once_and_promise_no_undo(cluster: Cluster) -> None:
+    client = await cluster.start()
+    [member], path = cluster.members, "/v1/queues/jobs"
+    await six_jobs(cluster)
+    with patch.object(segment.Segment, "append", side_effect=OSError(errno.ENOSPC, "No space left on device")):
+        await client.enqueue("purged")
+        await cluster.flush()
+        assert (member.archive.gap_count(), (await client("GET", f"{path}/archive")).json["purge_bytes_max"]) == (1, 0)
+        await client("POST", f"{path}/purge")
+        cluster.expire()
+        await cluster.flush()
+    await six_jobs(cluster)
+    assert (member.archive.gap_count(), member.archive.purge_room()) == (1, member.archive.purge_bytes_max)
+    assert "complete only since" in (await client("POST", f"{path}/archive/undo", {})).json["detail"]
 
 
 async def test_acks_evict_old_acks_but_no_purge_and_age_evicts_both(cluster: Cluster) -> None:
