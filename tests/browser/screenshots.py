@@ -9,6 +9,7 @@ import sys
 import tempfile
 import threading
 from pathlib import Path
+from unittest.mock import patch
 
 from playwright.sync_api import Page, sync_playwright
 
@@ -45,7 +46,9 @@ SIZES = {"wide": (1280, 900), "narrow": (390, 800)}
 
 
 def keep_busy(cluster: PastCluster, ended: threading.Event) -> None:
-    with Client(cluster.url(cluster.wait_ready()), token=cluster.token) as client:
+    with patch("socket.gethostname", return_value="worker"):  # the pictures show the client's host name
+        client = Client(cluster.url(cluster.wait_ready()), token=cluster.token)
+    with client:
         while not ended.wait(0.5):
             try:
                 for name in QUEUES:

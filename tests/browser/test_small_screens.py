@@ -73,3 +73,12 @@ def test_the_keyboard_goes_on_where_it_was(page: Any, url: str, client: Client) 
     assert page.evaluate("document.activeElement.id") == "content"
     page.get_by_role("button", name="Show more").press("Enter")
     page.locator(".messages a", has_text=ids[50]).and_(page.locator(":focus")).wait_for()
+
+
+def test_a_tablet_shows_the_names_and_whole_headings_in_the_queue_list(page: Any, url: str, client: Client) -> None:
+    client.define_queue("tablet")
+    page.set_viewport_size({"width": 820, "height": 1000})
+    page.goto(f"{url}/#/queues?name=tablet")
+    page.get_by_role("link", name="tablet").wait_for()
+    cut_off = "cells => cells.filter(cell => cell.scrollWidth > cell.clientWidth).map(cell => cell.textContent)"
+    assert page.locator(".table :is(th, td)").evaluate_all(cut_off) == []

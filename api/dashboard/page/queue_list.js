@@ -41,7 +41,7 @@ export const queues = (params) => {
       { name: "oldest", label: "Oldest", number: true, kind: "lead", unit: "oldest", value: (queue) => -(queue.oldest_ready_ms ?? Infinity), cell: (queue) => age(queue.oldest_ready_ms) },
       speed("enqueued", "In"),
       speed("acked", "Acked"),
-      number("dead", "Dead letters", deadLetterCount),
+      { ...number("dead", "Dead letters", deadLetterCount), kind: "long-label" },
       { name: "hour", label: "Last hour", kind: "line-cell", cell: (queue) => sparklines.cell(queue.name) },
     ],
     { sort: params.filter.sort, descending: params.filter.order === "down", change: () => saveFilter() },

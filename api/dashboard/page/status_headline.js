@@ -67,7 +67,7 @@ export const statusHeadline = (causes) => {
       warnings > 0 && `${pluralize(warnings, "deserves", "deserve")} a look. `,
       waiting > 0 && [`${pluralize(waiting, "message waits", "messages wait")} in `, where, " for a worker. "],
       `${speed("enqueued")} in, ${speed("acked")} done, ${compactCount(sum((item) => item.leased))} leased`,
-      oldest < Infinity && `, oldest ${age(oldest)}`,
+      oldest < Infinity && `, oldest ${age(oldest)}${others.length < queues.length ? " in the other queues" : ""}`,
       ".",
     ),
   ];
