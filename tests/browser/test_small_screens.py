@@ -81,4 +81,4 @@ def test_a_tablet_shows_the_names_and_whole_headings_in_the_queue_list(page: Any
     page.goto(f"{url}/#/queues?name=tablet")
     page.get_by_role("link", name="tablet").wait_for()
     cut_off = "cells => cells.filter(cell => cell.scrollWidth > cell.clientWidth).map(cell => cell.textContent)"
-    assert page.locator(".table :is(th, td)").evaluate_all(cut_off) == []
+    assert page.locator(".table :is(th, td):visible").evaluate_all(cut_off) == []
