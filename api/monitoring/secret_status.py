@@ -46,7 +46,7 @@ class SecretStatus(ResponseStruct):
 
 async def read_secrets(ctx: RequestContext) -> Response:
     """GET /v1/cluster/secrets: Read which cluster secrets each node has loaded, as fingerprints."""
-    responses = await query_peers(ctx.node, PEER_CALL, b"")
+    responses = await query_peers(ctx.node, PEER_CALL, b"", with_standbys=True)
     nodes = [describe(ctx.shared), *(msgspec.msgpack.decode(data, type=NodeSecrets) for data in responses.payloads)]
     return ctx.respond(SecretStatus(sorted(nodes, key=lambda node: node.node), sorted(responses.silent)))
 

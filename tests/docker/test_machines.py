@@ -84,7 +84,7 @@ def computer(cluster: object, tmp_path: Path) -> Iterator[Computer]:  # `cluster
     network = f"raftq-machines-{uuid.uuid4().hex[:8]}"
     address_by_host = {}
     with ExitStack() as cleanup:
-        docker("network", "create", network)
+        docker("network", "create", "--internal", network)
         cleanup.callback(docker, "network", "rm", network)
         for host in HOSTS:
             options = (
@@ -108,7 +108,7 @@ def test_the_manual_sets_up_a_secure_cluster_and_maintains_it(computer: Computer
     assert len(setup.splitlines()) <= 10
     output = computer.run(setup)
     assert (output.count("create the user raftq"), "warning" in output) == (3, False), output
-    assert re.search(r"n\d leads", output), output
+    assert re.search(r"^cluster orders: .*\nnode .*(\nn\d +https://.*){3}", output, re.MULTILINE), output
     assert computer.run("remote 10.0.0.1 'ls n1; stat -c \"%U %a\" /etc/raftq/n1.key /var/lib/raftq'").split("\n") == [
         *("ca.crt", "first-token.json", "n1.crt", "raftq.service", "raftq.toml"),
         *("raftq 600", "raftq 700", ""),
@@ -125,14 +125,16 @@ def test_the_manual_sets_up_a_secure_cluster_and_maintains_it(computer: Computer
     backup = shlex.quote(f"{' '.join(environment)} runuser -u raftq -- {command}")
     assert "saved cluster orders" in computer.run_as_client(f"{block('tokens create backup')}remote 10.0.0.2 {backup}")
 
-    [leader] = re.findall(r"n(\d) leads", computer.run_as_client("raftq cluster"))
-    failover = block("raftq stress").replace("--seconds 20", "--seconds 8").replace("10.0.0.1", f"10.0.0.{leader}")
-    assert "every acknowledged message was delivered" in computer.run_as_client(failover)
-
     assert "n4 votes" in computer.run(block("raftq setup add orders n4"))
     computer.run_as_client(block("raftq setup add orders dr1"))
     assert re.search(r"dr1 .*standby", computer.run_as_client("raftq cluster"))
+    secrets = computer.run_as_client("raftq secret status orders/secret --wait 1m")
+    assert re.search(r"dr1 +single", secrets), "a rotation of the secret must wait for the standby"
 
     assert "n1 of the cluster orders keeps running" in computer.run(block("raftq setup renew"))
     renewed, n1 = (computer.folder / "orders/n1/n1.crt").read_text(), computer.address_by_host["10.0.0.1"]
     wait_until(lambda: ssl.get_server_certificate((n1, 7701)) == renewed, 60, "n1 to serve its new certificate")
+
+    [leader] = computer.run_as_client(r"until raftq cluster | grep -oP 'n\K\d(?= leads)'; do sleep 1; done").split()
+    failover = block("raftq stress").replace("--seconds 20", "--seconds 8").replace("10.0.0.1", f"10.0.0.{leader}")
+    assert "every acknowledged message was delivered" in computer.run_as_client(failover)
