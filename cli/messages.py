@@ -434,7 +434,7 @@ def _print_outcome(job: Job, history: MessageStory | None) -> None:
 @yes_option
 @queue_options
 def cancel(queue: str, message_id: str, yes: bool) -> None:
-    """Remove a waiting message, or tell the worker of a leased message to stop."""
+    """Cancel a job: remove its message, or ask its worker to stop if the message is leased."""
     confirm(f"Cancel the message {message_id} of {queue}?", yes)
     is_removed = call_cluster(lambda client: client.cancel_message(queue, message_id))
     if not print_if_json({"id": message_id, "state": "dead" if is_removed else "leased"}):
@@ -450,7 +450,7 @@ def cancel(queue: str, message_id: str, yes: bool) -> None:
 @yes_option
 @queue_options
 def delete(queue: str, message_id: tuple[str, ...], reason: str | None, yes: bool) -> None:
-    """Delete a ready message, or cancel a delayed one."""
+    """Delete ready or delayed messages. Unlike cancel, this does not affect leased messages."""
     if bool(message_id) == (reason is not None):
         raise click.UsageError("give either ids of messages, or --reason")
     if reason is not None:

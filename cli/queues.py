@@ -132,7 +132,9 @@ def producers(queue: str | None) -> None:
 @queue_argument()
 @queue_options
 def groups(queue: str) -> None:
-    """Show the groups of a queue that has --fair or --max-leased-per-group, blocked groups first.
+    """Show the message groups of a queue that uses --fair or --max-leased-per-group.
+
+    Groups that have reached their limit of leased messages are listed first.
 
     For each group key, the list shows the number of messages, how long the next message has waited, and which worker
     holds the first leased message.

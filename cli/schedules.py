@@ -122,7 +122,7 @@ def run(schedule: str) -> None:
 @schedule_argument()
 @queue_options
 def pause(schedule: str) -> None:
-    """Pause a schedule until it is resumed, even if a program defines it again."""
+    """Pause a schedule. It stays paused even if a program restarts and defines it again."""
     advice = "Until then, pause it with raftq schedules set --paused"
     paused = call_cluster(lambda client: _require_0_5(client.pause_schedule(schedule), advice), hints=_HINTS)
     print_result(paused, f"{schedule} is paused")

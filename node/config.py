@@ -144,9 +144,9 @@ class Config(Struct, frozen=True, kw_only=True):
     reseed_empty: Annotated[
         Switch,
         about(
-            "Together with `join`, lets a member whose data folder is empty copy the data from the other nodes "
-            "automatically, after a minute. The cluster then refuses the old folder forever, even if its disk was "
-            "merely not mounted."
+            "If this setting and `join` are true, and a member starts with an empty data folder, it automatically "
+            "copies the data from the other nodes after a minute. The cluster then refuses the old folder forever, "
+            "even if its disk was merely not mounted."
         ),
     ] = False
     api_listen: Annotated[
@@ -160,8 +160,8 @@ class Config(Struct, frozen=True, kw_only=True):
         about(
             "URL at which clients reach this node. Redirects point to it. If empty, it is built from `api_listen`, "
             "with `https://` if the API has a certificate. If clients come from several networks, give one URL per "
-            "network, separated by commas, in the same order on all nodes. A client that used this node's second "
-            "URL is then redirected to the other node's second URL."
+            "network, separated by commas, in the same order on all nodes. A redirect then keeps a client in its "
+            "network: for example, it leads from the second URL of one node to the second URL of another."
         ),
     ] = ""
     peer_listen: Annotated[
@@ -237,8 +237,8 @@ class Config(Struct, frozen=True, kw_only=True):
     disk_reserve_bytes: Annotated[
         Size,
         about(
-            "Disk space to keep free. While any node has less space left for new messages, enqueues are refused "
-            "with 507. Leases and acks keep working."
+            "Disk space to keep free. While the space for new messages on any node is below this value, enqueues are "
+            "refused with 507. Leases and acks keep working."
         ),
     ] = ByteCount(256 << 20)
     archive_seconds: Annotated[
@@ -288,8 +288,8 @@ class Config(Struct, frozen=True, kw_only=True):
     held_bytes_max: Annotated[
         Size,
         about(
-            "Maximum memory for large requests, and for large responses until clients have read them. Above this "
-            "limit, leases and reads are refused with 429, and no message is leased."
+            "Maximum memory for large requests in progress, and for large responses that clients have not read yet. "
+            "Above this limit, leases and reads are refused with 429, and no message is leased."
         ),
     ] = ByteCount(256 << 20)
     streams_max: Annotated[Count, about("Maximum number of WebSocket connections.")] = 2_000
@@ -300,7 +300,7 @@ class Config(Struct, frozen=True, kw_only=True):
         ),
     ] = 10_000
     forwards_max: Annotated[
-        Count, about("Maximum number of forwarded commands and reads for which a follower waits for the leader.")
+        Count, about("Maximum number of writes and reads that a follower can be forwarding to the leader at once.")
     ] = 4_000
     target_bytes_max: Annotated[Size, about("Maximum length of a request's path and query.")] = ByteCount(8 << 10)
     field_bytes_max: Annotated[Size, about("Maximum length of a header's value.")] = ByteCount(16 << 10)

@@ -50,7 +50,7 @@ def _metrics() -> Iterator[Metric]:
     yield Metric("raftq_archive_bytes", "gauge", text, lambda node: node.archive.size(FINISHED))
     text = "Size of this node's archive of purged and deleted queues."
     yield Metric("raftq_archive_purge_bytes", "gauge", text, lambda node: node.archive.size(PURGED))
-    text = "Known gaps in this node's archive. Other nodes may have the missing messages."
+    text = "Number of known gaps in this node's archive. Other nodes may have the missing messages."
     yield Metric("raftq_archive_gaps", "gauge", text, lambda node: node.archive.gap_count())
     text = "Log entries that this node could not archive because its disk was full or slow, or an error occurred."
     yield Metric("raftq_archive_lost_entries_total", "counter", text, lambda node: node.archive.lost_entries)

@@ -155,7 +155,7 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     },
     "clock": {
         "state": "The clock of `n2` is 3 s ahead of the cluster's, so `n2` cannot lead",
-        "advice": "Set it, and let NTP keep it.",
+        "advice": "Correct the clock, and enable NTP.",
     },
 }
 

@@ -246,10 +246,10 @@ def _node_families() -> Iterator[Family]:
         lambda s: s.status.ready and not s.shared.node.replica.is_standby,
     )
     text = "1 if this node has halted. The labels then show the failed log entry, its exception, the nodes that have "
-    text += "not promised to skip the entry, and the command that voids it."
+    text += "not promised to skip the entry, and the command that skips it."
     yield Family("raftq_halted", "gauge", text, _halted, ("entry", "error", "missing", "command"))
-    text = "Exceptions raised by the state machine on this node. The method `apply` means that a log entry failed, "
-    text += "`admit` and `weight_of` that a request was refused, and `due` that timers run late."
+    text = "Exceptions raised by the state machine on this node. The method `apply` means that a log entry failed. "
+    text += "`admit` and `weight_of` mean that a request was refused. `due` means that timers run late."
     yield Family("raftq_machine_errors_total", "counter", text, _machine_errors, ("method",))
     yield Family(
         "raftq_role", "gauge", "1 for the current role of this node, 0 for the others.", _roles, ("node", "role")

@@ -122,8 +122,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "Start a worker. `raftq queues consumers {queue}` lists the workers that have requested messages.",
         "Messages have been available for 5 minutes, and no consumer has tried to lease them. If workers poll the "
-        "queue only occasionally, the threshold is twice the longest pause so far. This cause is not reported for "
-        "dead letters, or while a node does not respond.",
+        "queue only occasionally, for example once an hour, the threshold is twice the longest time that messages "
+        "have waited for them before. This cause is not reported for dead letters, or while a node does not respond.",
     ),
     "silent-worker": CauseTemplate(
         "stuck",
@@ -131,8 +131,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "Restart that worker. `raftq leases end {queue} --worker {worker}` gives its messages to other workers. The "
         "worker may still be running, so the work may be done twice.",
-        "A worker holds a lease, but has neither extended it nor requested messages for half of the lease duration, "
-        "and for at least 5 minutes.",
+        "A worker holds a lease, but has neither extended it nor requested messages for half of the lease duration or "
+        "for 5 minutes, whichever is longer.",
     ),
     "long-lease": CauseTemplate(
         "look",
@@ -141,9 +141,9 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "Its handler may hang: check the log of that worker, and restart it. `raftq leases end {queue} --worker "
         "{worker}` gives its messages to other workers. The worker may still be running, so the work may be done "
         "twice.",
-        "A live worker has spent ten times the queue's average on one message, and at least 5 minutes (1 minute with "
-        "`raftq why QUEUE`). The level becomes `stuck` when all running jobs take that long and other messages are "
-        "waiting.",
+        "A worker is alive, but one of its jobs has run ten times as long as the queue's average job. The job must "
+        "also have run for at least 5 minutes, or for 1 minute if you run `raftq why QUEUE`. The level becomes "
+        "`stuck` when all running jobs take that long and other messages are waiting.",
     ),
     "blocked-group": CauseTemplate(
         "stuck",
@@ -151,17 +151,17 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "A message of `{queue}` blocks its group: `{worker}` has leased it since {since}, {until}. {wait}.",
         "Restart that worker. `raftq leases end {queue} --group {group}` gives the message to another worker. The "
         "first worker may still be running, so the work may be done twice.",
-        "A silent or slow worker holds a message of a group that has reached `max_leased_per_group`, and other "
-        "messages of that group are waiting.",
+        "A silent or slow worker holds a message of a group. The group has reached `max_leased_per_group`, so its "
+        "other messages must wait for that worker.",
     ),
     "failing-message": CauseTemplate(
         "look",
         "{message} has failed {failures}{last}. {next}.",
         "A message of `{queue}` has failed {failures}. {next}.",
-        "`raftq messages show {queue} {message}` shows it. Fix its worker, or delete the message. With `max_failures` "
-        "and a dead-letter queue, such messages leave the queue by themselves.",
-        "A message has failed 10 times. `raftq why QUEUE` reports it earlier if the queue cannot deliver any other "
-        "message before the next attempt.",
+        "`raftq messages show {queue} {message}` shows it. Fix its worker, or delete the message. If you set "
+        "`max_failures` and a dead-letter queue, such messages leave the queue automatically.",
+        "A message has failed 10 times. If the queue has nothing else to deliver while the message waits for its "
+        "retry, `raftq why QUEUE` reports the message after fewer failures.",
     ),
     "failing-queue": CauseTemplate(
         "stuck",
@@ -170,20 +170,20 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "Check what the jobs depend on, and the last deployment. Meanwhile, `raftq queues pause {queue} --for 30m` "
         "keeps the messages from using up their retries. Python workers can also back off with "
         "`circuit_breaker_seconds`, or by raising `PauseQueue`. Afterwards, redrive the dead letters.",
-        "Every job has failed for 10 seconds, including at least 5 messages that had never failed before. Nacks, "
-        "rejects, expired leases and releases by a circuit breaker all count as failures. If there are only delayed "
-        "releases, the cause is reported at the level `look`, after 50 releases and one minute. The first ack "
-        "resolves the cause.",
+        "For 10 seconds, every job has failed, and at least 5 of these jobs had never failed before. Nacks, rejects, "
+        "expired leases and releases by a circuit breaker all count as failures. If the workers do nothing but "
+        "release messages with a delay, the cause is reported at the level `look`, after 50 releases and one minute. "
+        "The first ack resolves the cause.",
     ),
     "failing-worker": CauseTemplate(
         "look",
         "{who} fails in `{queue}`, while the others succeed: all its {jobs} jobs have {failed} {since}{last}.{how}",
         "{who} fails in `{queue}`, while the others succeed: all its {jobs} jobs have {failed} {since}.{how}",
-        "Stop `{worker}`, then compare its version, settings and machine with the others. With "
-        "`circuit_breaker_seconds`, such a Python worker does not use up the retries of good messages.",
-        "The jobs of one worker meet the condition of `failing-queue`, and the other workers succeed so often that "
-        "bad messages cannot be the reason. Workers are identified by the header `Raftq-Worker`, or else by their "
-        "token or address, so these must differ.",
+        "Stop `{worker}`, then compare its version, settings and machine with the others. In a Python worker, set "
+        "`circuit_breaker_seconds`, so that a broken worker does not use up the retries of good messages.",
+        "Every job of one worker fails, with the same thresholds as for `failing-queue`. The other workers succeed so "
+        "often that bad messages cannot be the reason. raftq can tell workers apart only if they send different "
+        "`Raftq-Worker` headers, or else use different tokens or addresses.",
     ),
     "all-delayed": CauseTemplate(
         "look",
@@ -227,7 +227,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "look",
         "`{group}` has {has} of the {ready} waiting messages. The {others} served in turn.",
         "A group has {has} of the {ready} waiting messages of `{queue}`. The {others} served in turn.",
-        "Nothing: the other groups do not wait for it. More workers empty the queue earlier.",
+        "No action is needed, because the large group does not delay the other groups. More workers would empty the "
+        "queue sooner.",
         "In a fair queue with up to 500 groups, one group has more than half of the messages. Only `raftq why QUEUE` "
         "reports this cause.",
     ),
@@ -243,8 +244,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`{queue}` is at its concurrency limit: `max_leased` allows {most} to be leased at once. {wait}.",
         "",
         "Wait. More workers do not help. `raftq queues set {whole_queue} --max-leased NUMBER` raises the limit.",
-        "The queue has reached `max_leased`. `raftq why QUEUE` always reports this. Without a queue name, the cause "
-        "is reported only if the backlog is growing, or if a worker of the queue is also reported.",
+        "The queue has reached `max_leased`. `raftq why QUEUE` always reports this cause. Without a queue name, "
+        "`raftq why` reports it only if the backlog is growing, or if one of the queue's workers has a problem too.",
     ),
     "dead-letters": CauseTemplate(
         "look",
@@ -274,32 +275,34 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "{wait} in `{queue}`, which stood in for `{target}` during a quarantine.",
         "",
         "`raftq move {queue} --to {target}` delivers them.",
-        "A quarantine has been lifted, but the messages that arrived during it are still in the holding queue.",
+        "A quarantine has been lifted, but the messages that arrived during it are still in the *holding queue*, "
+        "where they were set aside.",
     ),
     "failing-schedule": CauseTemplate(
         "stuck",
         "`{schedule}` has failed {failures}: {failure}.",
         "",
-        "Fix the error, and the next tick enqueues its message. To enqueue it now, run `raftq schedules run "
-        "{schedule}`.",
+        "Fix the error. The schedule then enqueues its message at the next scheduled time. To enqueue the message "
+        "now, run `raftq schedules run {schedule}`.",
         "The last message of a schedule was refused.",
     ),
     "waiting-batch": CauseTemplate(
         "stuck",
         "`{batch}` waits for {letters} in {queues}.",
         "",
-        "Fix the reason, then `raftq queues redrive {dead_letter_queue}`. Or delete them there: the batch then counts "
-        "them as lost.",
-        "A part of a batch has become a dead letter. The level is `look` until the batch is closed and all of its "
-        "other parts have finished.",
+        "Fix the reason why they failed, then run `raftq queues redrive {dead_letter_queue}`. Alternatively, delete "
+        "the dead letters, and the batch counts them as lost.",
+        "A *part* (one message) of a batch has become a dead letter, so the batch cannot complete. The level is "
+        "`look` at first. It becomes `stuck` when the batch is closed and all of its other parts have finished.",
     ),
     "open-batch": CauseTemplate(
         "look",
         "`{batch}` has been open since {since}, with {parts}. It fails in {length} unless its program closes it.",
         "",
-        "Check the program that adds the parts. If it has exited, run it again: the same definition continues the "
-        "batch. If no part is missing, run `raftq batches close {batch}`.",
-        "A batch is still open after half of its `open_seconds`.",
+        "Check the program that adds the parts. If it has exited, run it again with the same batch name and options, "
+        "and it continues the batch. If no part is missing, run `raftq batches close {batch}`.",
+        "A program must close its batch within `open_seconds`, after it has added all parts. Half of that time has "
+        "passed, and the batch is still open.",
     ),
     "failed-batch": CauseTemplate(
         "look",
@@ -314,7 +317,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "Start it again, or look at its machine. If it is lost, replace it: `raftq cluster replace {node} NEW`.",
         "A node has been down or unresponsive for 10 seconds. The threshold is 2 minutes if the node was stopped "
-        "gracefully, or if it has yet to be upgraded.",
+        "gracefully, or if it still runs the old release during an upgrade.",
     ),
     "damaged-node": CauseTemplate(
         "stuck",
@@ -327,8 +330,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "stuck",
         "The data of {nodes} differs, and no majority says which is right.",
         "",
-        "Start the nodes that are down, then `raftq cluster verify`. If all run, save a backup from each, and replace "
-        "the nodes that you do not trust.",
+        "Start the nodes that are down, then run `raftq cluster verify`. If all nodes are running, save a backup from "
+        "each, and replace the nodes that you do not trust.",
         "The last verification found different data on nodes that run the same release, and no majority agrees.",
     ),
     "unverified": CauseTemplate(
@@ -342,7 +345,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "stuck",
         "`{node}` has seen no leader for {length}{others}. Nothing is enqueued, leased or acked.",
         "",
-        "Start the nodes that are down: more than half of them must reach each other. If they run, read their logs.",
+        "Start the nodes that are down: more than half of them must reach each other. If they are running, read their "
+        "logs.",
         "The node that handles your request has seen no leader for 5 seconds.",
     ),
     "halted": CauseTemplate(
@@ -357,8 +361,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`{node}` has {state}.",
         "",
         "Ack or delete messages, purge a queue, free other files there, or use a larger disk.",
-        "The free disk space of a node has been close to the reserve for 5 minutes. When the cluster starts to refuse "
-        "enqueues, the cause is reported immediately, at the level `stuck`.",
+        "The free disk space of a node has been close to `disk_reserve_bytes` for 5 minutes. When the cluster starts "
+        "to refuse enqueues, the cause is reported immediately, at the level `stuck`.",
     ),
     "lagging-node": CauseTemplate(
         "look",
@@ -374,31 +378,34 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "{advice}",
         "A standby lags by more than 30 seconds, has not responded for 30 seconds, has no data yet, or is short of "
-        "disk space. A standby also reports this when it has seen no leader for 5 seconds.",
+        "disk space. If you query the standby itself, it also reports this cause when it has seen no leader for 5 "
+        "seconds.",
     ),
     "outdated-standby": CauseTemplate(
         "look",
         "The features of the new release stay off until the standby `{node}` runs that release too.",
         "",
         "Upgrade and start `{node}`, or remove it with `raftq cluster remove {node}`.",
-        "All other nodes support a newer machine version, and a standby runs an older release or has not connected.",
+        "All other nodes have been upgraded to a release with new features, but a standby still runs an older release "
+        "or has not connected.",
     ),
     "reseed": CauseTemplate(
         "look",
         "`{node}` {state}.",
         "",
         "{advice}",
-        "A node with damaged data or an empty folder is waiting to copy the data again, is copying it, or has copied "
-        "it in the last hour. The level becomes `stuck` after 90 seconds of waiting, or immediately if an operator "
-        "must decide.",
+        "A node has damaged data or an empty folder, and must copy the data from the other nodes (a *re-seed*). The "
+        "cause is reported while the node waits for permission, while it copies, and for an hour afterwards. The "
+        "level becomes `stuck` after 90 seconds of waiting, or immediately if an operator must decide.",
     ),
     "clock": CauseTemplate(
         "look",
         "{state}.",
         "",
         "{advice}",
-        "The clock of a node has been off by more than a second for 5 minutes, or cluster time has been more than a "
-        "minute ahead of the clocks.",
+        "For 5 minutes, the clock of a node has been off by more than a second. The cause is also reported if the "
+        "nodes' clocks were set back, and the cluster's own clock has been more than a minute ahead of them for 5 "
+        "minutes.",
     ),
 }
 assert set(TEMPLATES) == set(get_args(CauseType))

@@ -115,7 +115,9 @@ def _health_cause(issue: MemberProblem, now_ms: int) -> Finding:
         case "clock":
             off = f"{format_duration(abs(amount))} {'ahead of' if amount > 0 else 'behind'}"
             state = f"The clock of `{node}` is {off} the cluster's, so `{node}` cannot lead"
-            return make_finding("clock", None, since_ms, node=node, state=state, advice="Set it, and let NTP keep it.")
+            return make_finding(
+                "clock", None, since_ms, node=node, state=state, advice="Correct the clock, and enable NTP."
+            )
         case "ahead":
             state = (
                 f"Cluster time is {format_duration(amount)} ahead of the nodes' clocks, because these were ahead. "
