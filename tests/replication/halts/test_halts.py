@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
+from raftq.queues.commands import VERSION_MAX
 from raftq.replication import commands, entries
 from raftq.replication.commands import Incarnate, UnknownCommand
 from raftq.replication.halts import promises
@@ -123,7 +124,11 @@ async def test_a_failed_entry_is_voided_as_a_whole_and_none_of_its_commands_is_a
             assert replica._applier.machine.is_quarantined("jobs")
             assert cluster.defects[name].effects == ["first", "after"]
         line = next(line for line in logs if line["event"].startswith("halted"))
-        assert (line["entry"], line["error"], line["machine_version"]) == (voided(node)[0].start, "KeyError", 13)
+        assert (line["entry"], line["error"], line["machine_version"]) == (
+            voided(node)[0].start,
+            "KeyError",
+            VERSION_MAX,
+        )
         assert "faulty_machine.py" in line["traceback"]
         assert BAD not in repr(logs)
 

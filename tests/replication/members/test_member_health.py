@@ -16,7 +16,7 @@ class Leader:
         self.reachable, self.loads = True, False
         self.disks = SimpleNamespace(near_reserve={}, low_nodes=list, shortage=lambda _node: "little room")
         self.clocks = {"a": 0.0, "b": 0.0}
-        raft: Any = SimpleNamespace(id="a", others=["b"], match_index=lambda _node: self.match)
+        raft: Any = SimpleNamespace(id="a", others=["b"], standbys=(), match_index=lambda _node: self.match)
         raft.applied_index_of = lambda _node: self.applied
         raft.configuration = SimpleNamespace(members=["a", "b"])
         raft.journal = self.raft = raft
