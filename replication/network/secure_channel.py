@@ -16,6 +16,8 @@ from typing import Any, Final, Protocol
 from raftq.replication.network import wire
 from raftq.replication.network.security import (
     MAC_BYTES,
+    OFFER_BYTES,
+    OFFER_PREFIX,
     SWITCH,
     AuthenticationFailed,
     FrameMacs,
@@ -60,8 +62,10 @@ class Channel:
         self._security = security
         #: The secret that the other end has proved last, or must prove in the handshake that this node has opened.
         self._peer_secret: Secret | None = None
-        #: The secret that this node used when it dialed, or when it last switched this connection.
-        self._followed_secret = security.secret
+        #: The secret from which the MACs of outgoing frames are derived.
+        self._own_secret: Secret | None = None
+        #: The dialer's latest offer. The handshake counts as an offer of its secret.
+        self._offer = b""
         self._admitted = False
         self._address: object = None
         context = security.context(accepted=accepted)
@@ -105,20 +109,27 @@ class Channel:
                 self._transport.abort()
 
     def _follow_secret(self) -> None:
-        """As the dialer, switch the connection if this node has changed to another secret."""
-        secret = self._security.secret
-        if not self._accepted and secret is not None and secret != self._followed_secret:
-            self._followed_secret = secret
-            self._send_switch(secret)
+        """As the dialer, offer the secret that this node uses. As the acceptor, switch to the offered secret."""
+        if self._accepted:
+            for secret in self._security.accepted:
+                if secret.offer == self._offer:
+                    self._switch_to(secret)
+        elif (used := self._security.secret) is not None and used.offer != self._offer:
+            self._offer = used.offer
+            self.write(wire.framed(used.offer))
 
-    def _send_switch(self, secret: Secret) -> None:
+    def _switch_to(self, secret: Secret) -> None:
+        """Derive the MACs of outgoing frames from `secret`, beginning with a switch frame."""
         assert self._macs is not None
+        if secret == self._own_secret:
+            return
         outgoing = secret.derive_macs(self._nonces, accepted=self._accepted).outgoing
         self._macs = self._macs._replace(outgoing=outgoing.continue_from(self._macs.outgoing))
+        self._own_secret = secret
         self.write(wire.framed(SWITCH))
 
     def _receive_switch(self, payload: memoryview) -> None:
-        """Verify a switch frame with each accepted secret. The acceptor responds with its own switch frame."""
+        """Verify a switch frame with each accepted secret. The dialer responds with its own switch frame."""
         assert self._macs is not None
         for secret in self._security.accepted:
             incoming = secret.derive_macs(self._nonces, accepted=self._accepted).incoming
@@ -127,8 +138,8 @@ class Channel:
             except AuthenticationFailed:
                 continue
             self._macs, self._peer_secret = self._macs._replace(incoming=incoming), secret
-            if self._accepted:
-                self._send_switch(secret)
+            if not self._accepted:
+                self._switch_to(secret)
             return
         raise AuthenticationFailed("it has switched to a cluster secret that this node lacks")
 
@@ -181,7 +192,6 @@ class Channel:
         elif not self._accepted:
             if len(self._security.accepted) > 1:
                 self._address = self._transport.get_extra_info("peername")
-            self._followed_secret = self._security.secret
             self._peer_secret = self._security.secret_for_dial(self._address)
             nonce, opening = self._peer_secret.open()
             self._nonces = Nonces(nonce, b"")
@@ -195,13 +205,18 @@ class Channel:
     def _verify_payload(self, payload: memoryview) -> memoryview | None:
         """Verify a received frame and return its content.
 
-        Return None if the frame was part of the authentication handshake, or switched the secret.
+        Return None if the frame was part of the authentication handshake, or of a change of the secret.
         """
         if self._macs is not None:
-            if len(payload) != _SWITCH_BYTES or bytes(payload[:-MAC_BYTES]) != SWITCH:
-                return self._macs.incoming.verify(payload)
-            self._receive_switch(payload)
-            return None
+            if len(payload) == _SWITCH_BYTES and bytes(payload[:-MAC_BYTES]) == SWITCH:
+                self._receive_switch(payload)
+                return None
+            content = self._macs.incoming.verify(payload)
+            if len(content) == OFFER_BYTES and self._accepted and bytes(content).startswith(OFFER_PREFIX):
+                self._offer = bytes(content)
+                self._follow_secret()
+                return None
+            return content
         if self._accepted:
             self._peer_secret, response, self._nonces = self._security.accept(payload)
             self._write_raw(wire.framed(response))
@@ -210,6 +225,7 @@ class Channel:
             self._nonces = self._peer_secret.verify_response(self._nonces.dialer, payload)
             self._security.on_dial_verified(self._address)
         self._macs = self._peer_secret.derive_macs(self._nonces, accepted=self._accepted)
+        self._own_secret, self._offer = self._peer_secret, self._peer_secret.offer
         self._splitter.trailer = MAC_BYTES
         self._mark_ready()
         return None

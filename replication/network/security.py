@@ -18,11 +18,14 @@ once, unmodified, in its original order and direction, on its own connection.
 
 During a rotation, a node accepts two secrets, and an open connection changes from one to the other without closing:
 
-    dialer to acceptor   a switch frame, with a MAC whose key is derived from the other secret and the same (d, a)
-    acceptor to dialer   a switch frame, likewise
+    dialer to acceptor   an offer with the fingerprint of the secret that the dialer uses now
+    acceptor to dialer   as soon as it accepts that secret: a switch frame, with a MAC whose key is derived from that
+                         secret and the same (d, a)
+    dialer to acceptor   a switch frame, likewise
 
-Each side thereby proves that it has the other secret. The frames keep their sequence numbers. When a node stops
-accepting a secret, it closes every connection whose other end has last proved that secret.
+With its switch frame, each side proves that it has the other secret. The frames keep their sequence numbers. When a
+node stops accepting a secret, it closes every connection whose other end has last proved that secret. An offer is
+encoded as a message of an unknown type, so that a release without rotation ignores it.
 """
 
 from __future__ import annotations
@@ -37,6 +40,8 @@ from hashlib import blake2b, sha256
 from typing import Any, Final, NamedTuple, Protocol
 from weakref import WeakSet
 
+import msgspec
+
 from raftq.replication.network.wire import Buffer, Malformed, Refusal
 
 #: Minimum length of the cluster secret. A shorter one could be guessed.
@@ -49,6 +54,8 @@ _NONCE_BYTES: Final = 32
 _MAGIC: Final = b"\xc1raftq 1"
 #: Content of the frame with which one side of a connection changes to another secret.
 SWITCH: Final = b"\xc1raftq switch"
+_OFFER_TYPE: Final = "secret_offer"
+_FINGERPRINT_BYTES: Final = 6
 _PROOF_BYTES: Final = len(_MAGIC) + _NONCE_BYTES + 32
 #: For a frame longer than this, the MAC is computed over the frame's SHA-256 hash. A frame that goes to several peers
 #: is then hashed only once, although each connection has its own MAC key.
@@ -167,7 +174,9 @@ class Secret:
         if len(material) < SECRET_BYTES_MIN:
             raise ValueError(f"a cluster secret of less than {SECRET_BYTES_MIN} bytes")
         #: Identifies the secret in logs and for operators, without revealing it.
-        self.fingerprint = hmac.digest(material, b"raftq fingerprint 1", "sha256")[:6].hex()
+        self.fingerprint = hmac.digest(material, b"raftq fingerprint 1", "sha256")[:_FINGERPRINT_BYTES].hex()
+        #: Content of the frame with which a dialer asks to change a connection to this secret.
+        self.offer = _offer(self.fingerprint)
         #: Master key from which the secret keys of AWS (SQS) clients are derived. A client that has it can sign as any
         #: other client.
         self.aws_key = hmac.digest(material, b"raftq sqs 1", "sha256")
@@ -255,6 +264,15 @@ def mac_input(payload: memoryview) -> Buffer:
     The MAC also covers the length, which tells the two cases apart.
     """
     return payload if len(payload) <= _LONG_BYTES else sha256(payload).digest()
+
+
+def _offer(fingerprint: str) -> bytes:
+    return msgspec.msgpack.encode({"type": _OFFER_TYPE, "fingerprint": fingerprint})
+
+
+OFFER_BYTES: Final = len(_offer("00" * _FINGERPRINT_BYTES))
+#: The part that all offers have in common.
+OFFER_PREFIX: Final = _offer("00" * _FINGERPRINT_BYTES)[: -2 * _FINGERPRINT_BYTES]
 
 
 def is_proof(payload: Buffer) -> bool:

@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from raftq.replication.network import wire
 from raftq.replication.network.secure_channel import Channel
-from raftq.replication.network.security import AuthenticationFailed, PeerSecurity, PeerTls
+from raftq.replication.network.security import MAC_BYTES, AuthenticationFailed, PeerSecurity, PeerTls
 from tests.replication.certificates import Authority
 from tests.replication.peer_nodes import Cluster, Node, mark, until
 
@@ -63,7 +63,10 @@ class End:
 
 
 def ends(*, admitted: bool = True) -> tuple[End, End]:
-    dialer, acceptor = End(accepted=False), End(accepted=True)
+    return connect(End(accepted=False), End(accepted=True), admitted=admitted)
+
+
+def connect(dialer: End, acceptor: End, *, admitted: bool = True) -> tuple[End, End]:
     dialer.channel.begin()
     dialer.deliver_to(acceptor)
     acceptor.deliver_to(dialer)
@@ -71,6 +74,21 @@ def ends(*, admitted: bool = True) -> tuple[End, End]:
         acceptor.channel.allow_large_frames()
         dialer.channel.allow_large_frames()
     return dialer, acceptor
+
+
+def exchange(dialer: End, acceptor: End) -> None:
+    """Deliver frames until both ends are idle. None of these frames may reach the node."""
+    while dialer.written or acceptor.written:
+        assert dialer.deliver_to(acceptor) == acceptor.deliver_to(dialer) == []
+
+
+def assert_survives_the_retirement(dialer: End, acceptor: End) -> None:
+    exchange(dialer, acceptor)
+    for end in (dialer, acceptor):
+        end.security.set_secrets([NEW])
+        assert not end.closed
+    dialer.channel.write(wire.framed(b"next"))
+    assert dialer.deliver_to(acceptor) == [b"next"]
 
 
 @pytest.mark.parametrize("tls", [False, True])
@@ -91,12 +109,12 @@ async def test_a_rotation_closes_no_connection_and_loses_no_message(
     assert not any(event[0] == "work_lost" for event in a.events + b.events)
 
 
-async def test_a_node_that_switches_too_early_reconnects_with_the_old_secret(cluster: Cluster) -> None:
-    a, _ = await connected_pair(cluster)
-    with capture_logs() as logs:
-        a.peers.security.set_secrets([NEW, OLD])
-        await a.saw("connected", "b", times=2)
-    assert any("switched to a cluster secret that this node lacks" in line.get("reason", "") for line in logs)
+async def test_a_node_that_switches_too_early_stays_connected(cluster: Cluster) -> None:
+    a, b = await connected_pair(cluster)
+    a.peers.security.set_secrets([NEW, OLD])
+    a.peers.send(["b"], mark(1))
+    await b.saw("message", "a", mark(1))
+    assert (a.changes(), b.changes()) == ([("connected", "b")], [("connected", "a")])
 
 
 async def test_a_peer_with_only_the_retired_secret_is_disconnected_and_refused(cluster: Cluster) -> None:
@@ -126,17 +144,51 @@ def test_a_secret_that_changes_during_the_handshake_is_followed_after_it() -> No
     assert dialer.written == b""
     acceptor.channel.allow_large_frames()
     dialer.channel.allow_large_frames()
-    assert dialer.deliver_to(acceptor) == acceptor.deliver_to(dialer) == []
-    for end in (dialer, acceptor):
-        end.security.set_secrets([NEW])
-        assert not end.closed
-    dialer.channel.write(wire.framed(b"next"))
-    assert dialer.deliver_to(acceptor) == [b"next"]
+    assert_survives_the_retirement(dialer, acceptor)
+
+
+def test_a_connection_that_fell_back_to_the_old_secret_survives_its_retirement() -> None:
+    dialer = End(accepted=False)
+    dialer.security.set_secrets([NEW, OLD])
+    dialer.security.secret_for_dial("peername")  # a handshake that was interrupted
+    assert_survives_the_retirement(*connect(dialer, End(accepted=True)))
+
+
+def test_a_connection_changes_to_the_new_secret_as_soon_as_a_late_node_has_it() -> None:
+    dialer, acceptor = ends()
+    acceptor.security.set_secrets([OLD])
+    dialer.security.set_secrets([NEW, OLD])
+    exchange(dialer, acceptor)
+    acceptor.security.set_secrets([OLD, NEW])
+    assert_survives_the_retirement(dialer, acceptor)
+
+
+def test_a_released_node_ignores_the_offer_of_another_secret() -> None:
+    dialer, _ = ends()
+    dialer.security.set_secrets([NEW, OLD])
+    assert wire.message(memoryview(dialer.written)[wire.PREFIX_BYTES : -MAC_BYTES]) is None
+
+
+def test_an_offer_does_not_prove_the_new_secret() -> None:
+    dialer, acceptor = ends()
+    dialer.security.set_secrets([NEW, OLD])
+    dialer.deliver_to(acceptor)
+    acceptor.security.set_secrets([NEW])
+    assert acceptor.closed
+
+
+def test_a_switch_frame_is_not_accepted_by_its_sender() -> None:
+    dialer, acceptor = ends()
+    dialer.security.set_secrets([NEW, OLD])
+    dialer.deliver_to(acceptor)
+    with pytest.raises(AuthenticationFailed):
+        acceptor.deliver_to(acceptor)
 
 
 def test_a_switch_frame_is_accepted_only_once() -> None:
     dialer, acceptor = ends()
     dialer.security.set_secrets([NEW, OLD])
-    assert acceptor.channel.frames(dialer.written) == []
+    dialer.deliver_to(acceptor)
+    assert dialer.channel.frames(acceptor.written) == []
     with pytest.raises(AuthenticationFailed):
-        dialer.deliver_to(acceptor)
+        acceptor.deliver_to(dialer)
