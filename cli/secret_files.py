@@ -28,7 +28,6 @@ def replace_secret_file(file: Path, data: bytes) -> None:
     try:
         target = file.resolve(strict=True)
         before = target.stat()
-        secret_file.replace(target, data, (before.st_uid, before.st_gid))
-        target.chmod(stat.S_IMODE(before.st_mode))
+        secret_file.replace(target, data, (before.st_uid, before.st_gid), stat.S_IMODE(before.st_mode))
     except OSError as error:
         raise Fatal(Exit.FILE_REFUSED, disk_errors.format_write_error(file, error)) from error

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from raftq.node.cluster_secrets import ClusterSecrets
 
 _POLL_SECONDS = 0.5
+#: Maximum number of tokens that an error message names.
+_TOKENS_NAMED_MAX = 5
 _NEXT_COMMAND = {"single": "add", "added": "switch", "switched": "retire"}
 _NEXT_STEP = {
     "single": "all nodes accept only this secret",
@@ -115,9 +117,12 @@ def retire(file: Path, aws_idle: float, force: bool) -> None:
     if not force:
         in_use = [key for key in _old_aws_keys(_require_loaded(file, secrets)) if key.seconds_ago < aws_idle]
         if in_use:
+            named = "; ".join(map(_describe, in_use[:_TOKENS_NAMED_MAX]))
+            if (more := len(in_use) - _TOKENS_NAMED_MAX) > 0:
+                named += f"; and {more:,} more, which raftq secret status lists"
             raise Fatal(
                 Exit.REFUSED,
-                f"{file} was not changed, because AWS clients still use old keys: {'; '.join(map(_describe, in_use))}. "
+                f"{file} was not changed, because AWS clients still use old keys: {named}. "
                 f"Give them new keys with raftq tokens aws, and try again {aws_idle:g} s later (--aws-idle)",
             )
     _write_step(file, secrets.retired(), f"removed the old secret from {file}")
@@ -209,6 +214,8 @@ def _obstacles(file: Path, secrets: ClusterSecrets, found: SecretStatus) -> list
 
 
 def _obstacle(file: Path, secrets: ClusterSecrets, node: NodeSecrets) -> str:
+    from raftq.node.cluster_secrets import is_later_step  # imported lazily because it is slow to import
+
     if node.problem:
         return node.problem
     if not node.fingerprints:
@@ -217,22 +224,9 @@ def _obstacle(file: Path, secrets: ClusterSecrets, node: NodeSecrets) -> str:
         return f"no secret in common with {file}. Check --url, or fetch the file from a node"
     if (node.stage, node.fingerprints) == (secrets.stage, secrets.fingerprints):
         return ""
-    if _is_ahead(node, secrets):
+    if is_later_step(node.stage, node.fingerprints, secrets):
         return f"already at a later step than {file}. Fetch the file from there, and continue with that copy"
     return f"copy {file} to peer_secret_file, and wait until it is loaded"
-
-
-def _is_ahead(node: NodeSecrets, secrets: ClusterSecrets) -> bool:
-    """Return whether the node is at a later step than `secrets`, which are then an outdated copy."""
-    if secrets.stage == "single":
-        return _old_and_new(node.stage, node.fingerprints)[0] == secrets.fingerprints[0]
-    old, new = _old_and_new(secrets.stage, secrets.fingerprints)
-    return node.fingerprints == [new, old] or _old_and_new(node.stage, node.fingerprints)[0] == new
-
-
-def _old_and_new(stage: str, fingerprints: list[str]) -> tuple[str, str]:
-    """Return the fingerprints of the older and the newer secret. Outside a rotation, they are the same."""
-    return (fingerprints[-1], fingerprints[0]) if stage == "switched" else (fingerprints[0], fingerprints[-1])
 
 
 def _old_aws_keys(found: SecretStatus) -> list[OldAwsKey]:

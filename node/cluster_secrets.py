@@ -91,6 +91,16 @@ def parse(data: bytes, path: Path, setting: str = _SETTING) -> ClusterSecrets:
     return added if match[3] == "old" else added.switched()
 
 
+def is_later_step(stage: str, fingerprints: list[str], other: ClusterSecrets) -> bool:
+    """Return whether the secrets with this stage and these fingerprints come after `other` in a rotation."""
+    if (stage, fingerprints) == (other.stage, other.fingerprints):
+        return False
+    oldest = fingerprints[-1 if stage == "switched" else 0]
+    if other.stage == "added":
+        return oldest == other.fingerprints[1] or (stage, fingerprints) == ("switched", other.fingerprints[::-1])
+    return oldest == other.fingerprints[0]
+
+
 class SecretWatcher:
     """The cluster secrets of a running node, reloaded when their file changes."""
 
@@ -114,6 +124,8 @@ class SecretWatcher:
 
     def poll(self) -> None:
         """Load the file if it has changed. If it is unusable, keep the previous secrets and log why."""
+        if secret_file.is_stream(self._path):
+            return
         try:
             found = read(self._path)
         except UnusableFile as error:

@@ -10,6 +10,7 @@ does not come back.
 from __future__ import annotations
 
 import asyncio
+import stat
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Protocol
@@ -20,7 +21,7 @@ import structlog
 from raftq import text_files
 from raftq.api.http import token_format
 from raftq.api.http.response_schemas import Action
-from raftq.node.secret_file import UnusableFile
+from raftq.node.secret_file import UnusableFile, is_stream
 from raftq.queues.commands import CreateToken, Grant
 from raftq.queues.features.tokens import FIRST_TOKENS_UNLIMITED_VERSION
 from raftq.queues.replies import Refused
@@ -69,6 +70,22 @@ def read(path: Path) -> CreateToken:
     return _command(stored.id, digest)
 
 
+def _reload(path: Path, current: CreateToken) -> CreateToken:
+    """Return the token that the file of a running node contains now. Raises UnusableFile."""
+    if is_stream(path) or (found := read(path)) == current:
+        return current
+    try:
+        is_public = path.stat().st_mode & stat.S_IWOTH
+    except OSError as error:
+        raise UnusableFile(f"first_token_file: cannot read {path}: {error.strerror}") from error
+    if is_public:
+        raise UnusableFile(
+            f"first_token_file: every user of this machine can change {path}, so its new token is ignored: "
+            f"run raftq tokens first --replace {path} && chmod o-w {path}"
+        )
+    return found
+
+
 def _command(token_id: str, digest: bytes) -> CreateToken:
     grants = [Grant("produce", "*"), Grant("consume", "*"), Grant("admin", "*")]
     return CreateToken(token_id, digest, NAME, "*", grants, first=True)
@@ -88,7 +105,7 @@ class FirstTokens:
         while True:
             await asyncio.sleep(await self._ensure(command))
             try:
-                command = read(path)
+                command = _reload(path, command)
             except UnusableFile as error:
                 self._log_once("first token not reloaded", command.id, str(error))
 

@@ -40,6 +40,15 @@ def read(path: Path, setting: str) -> bytes:
         raise UnusableFile(f"{setting}: cannot read {path}: {error.strerror}") from error
 
 
+def is_stream(path: Path) -> bool:
+    """Return whether `path` is a pipe or a device. A node reads such a file only once: another read may block."""
+    try:
+        mode = path.stat().st_mode
+    except OSError:
+        return False
+    return stat.S_ISFIFO(mode) or stat.S_ISCHR(mode)
+
+
 def permission_problem(path: Path, file_stat: os.stat_result) -> str | None:
     """Return an error message if the file is world-readable or world-writable, otherwise None."""
     if not file_stat.st_mode & (stat.S_IROTH | stat.S_IWOTH):
@@ -82,14 +91,14 @@ def write(path: Path, data: bytes) -> None:
         os.link(temporary, path)  # unlike rename, link fails if the target exists
 
 
-def replace(path: Path, data: bytes, owner: tuple[int, int] | None = None) -> None:
+def replace(path: Path, data: bytes, owner: tuple[int, int] | None = None, mode: int = 0o600) -> None:
     """Like `write`, but replace the file if it exists. `owner` is the user id and group id that the file gets."""
-    with _temporary_file(path, data, owner) as temporary:
+    with _temporary_file(path, data, owner, mode) as temporary:
         temporary.replace(path)
 
 
 @contextmanager
-def _temporary_file(path: Path, data: bytes, owner: tuple[int, int] | None = None) -> Iterator[Path]:
+def _temporary_file(path: Path, data: bytes, owner: tuple[int, int] | None = None, mode: int = 0o600) -> Iterator[Path]:
     """Yield a synced file with `data` in the folder of `path`, and delete it afterwards."""
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -97,6 +106,8 @@ def _temporary_file(path: Path, data: bytes, owner: tuple[int, int] | None = Non
         with open(descriptor, "wb") as file:  # noqa: PTH123 - a descriptor, so that it never had another mode
             if owner is not None:
                 os.fchown(descriptor, *owner)
+            if mode != 0o600:
+                os.fchmod(descriptor, mode)  # not by name, which the folder's owner could turn into a link
             file.write(data)
             file.flush()
             os.fsync(file.fileno())

@@ -1,6 +1,6 @@
 """The audit log: which token changed queues, topics, schedules, members and tokens, and which requests were refused.
 
-The logger `raftq.audit` writes one line for each operation, on the node that executed or refused it. A node that only
+The log has one line for each operation, on the node that executed or refused that operation. A node that only
 redirected the request writes none. A line contains the method, the route and names, but never the secret of a token,
 even if a client put one into a path. Operations that succeeded and changed something are also added to the node's
 activity log, which `GET /v1/activity` returns.

@@ -1,7 +1,8 @@
 """Decides which of a node's credentials a copied node folder may install or replace.
 
 A node only moves forward: an old copy must not bring back an expiring certificate or a retired secret. Every command
-that writes a node folder also issues a new certificate, so the certificate's date is the date of the whole folder.
+that writes a node folder also issues a new certificate, so the certificate's date is the date of the whole folder. A
+new folder can still have an outdated secret, if the operator has rotated another copy of the secret file.
 """
 
 from __future__ import annotations
@@ -39,8 +40,12 @@ def select(source: Path, installed: Path, node: str) -> tuple[list[str], list[st
             notes.append(f"keep {old}: {new} differs")
         elif not is_renewed:
             notes.append(f"keep {old}: {new} differs, and may be older. raftq setup renew updates the node folders")
-        elif _is_rotation(new, old):
+        elif _is_later_step(new, old):
             names.append(name)
+        elif _is_later_step(old, new):
+            notes.append(
+                f"keep {old}: {new} is at an earlier step of a rotation. Copy the current secret to the set-up folder"
+            )
         else:
             notes.append(
                 f"keep {old}: {new} differs, and is not the next step of a rotation. If this node missed a rotation, "
@@ -83,9 +88,9 @@ def _check_key(key_file: Path, certificate_file: Path) -> None:
         raise Fatal(Exit.FILE_REFUSED, f"{key_file} is not the key of {certificate_file}: copy the folder again")
 
 
-def _is_rotation(new: Path, old: Path) -> bool:
-    new_secrets, old_secrets = (cluster_secrets.parse(file.read_bytes(), file) for file in (new, old))
-    return new_secrets.shares_secret_with(old_secrets)
+def _is_later_step(file: Path, other_file: Path) -> bool:
+    secrets, other = (cluster_secrets.parse(path.read_bytes(), path) for path in (file, other_file))
+    return cluster_secrets.is_later_step(secrets.stage, secrets.fingerprints, other)
 
 
 def _read_certificates(file: Path) -> list[x509.Certificate]:

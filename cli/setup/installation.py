@@ -3,12 +3,15 @@
 Planning changes nothing, so a refused installation leaves the machine as it was. Each step is planned from the state of
 the machine, and each file is replaced atomically, so a repeated installation completes an interrupted one. Data, and
 settings or a unit that differ, are never overwritten.
+
+Root runs these steps, so neither the service user nor another user of the machine may control what they change.
 """
 
 from __future__ import annotations
 
 import os
 import shlex
+import stat
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -42,13 +45,14 @@ class Installation:
         self.warnings: list[str] = []
         self._is_first = not (self._etc / SETTINGS).exists()
         #: The settings that the node will use: the installed ones, if there are any.
-        self.config = self._choose_settings()
+        self.config, copied = self._choose_settings()
         self._data = machine.path(self.config.data)
         self._is_service_active = machine.has_systemd() and machine.service_is("active")
         self._is_running = self._is_service_active or folder_lock.is_locked(self._data)
         self._starts = start and machine.has_systemd() and not self._is_running
         self._plan_user()
-        self._plan_data()
+        if self.config.data == copied.data:  # the service user can write any path into the installed settings
+            self._plan_data()
         self._plan_files()
         if machine.has_systemd():
             self._plan_service(start)
@@ -66,13 +70,15 @@ class Installation:
         command = self._machine.as_service_user(*self._machine.program(), "node", "--config", str(ETC / SETTINGS))
         return f"{node} is installed. This machine has no systemd, so start the node with:\n  {command}"
 
-    def _choose_settings(self) -> Config:
+    def _choose_settings(self) -> tuple[Config, Config]:
+        """Return the settings that the node will use, and the settings in the copied folder."""
         if not (self._source / SETTINGS).is_file():
             nodes = sorted(str(file.parent) for file in self._source.glob(f"*/{SETTINGS}"))
             advice = f"name the folder of one node, such as {nodes[0]}" if nodes else "copy a node's folder here first"
             raise Fatal(Exit.USAGE, f"there is no {self._source / SETTINGS}: {advice}")
         if self._source.resolve() == self._etc.resolve():
             raise Fatal(Exit.USAGE, f"{ETC} is where the files are installed: copy the node's folder somewhere else")
+        _check_private(self._source)
         copied = node_folder.load_settings(self._source)
         config = copied if self._is_first else node_folder.load_settings(self._etc)
         if (config.cluster_id, config.node_id) != (copied.cluster_id, copied.node_id):
@@ -91,7 +97,7 @@ class Installation:
                 f"keep {ETC / SETTINGS}: {self._source / SETTINGS} differs in {', '.join(different)}. "
                 "To change settings, edit the installed file and restart the node"
             )
-        return config
+        return config, copied
 
     def _plan_user(self) -> None:
         machine, program = self._machine, self._machine.program()
@@ -113,7 +119,10 @@ class Installation:
             if self._is_first and not _is_empty(data):
                 line = f"{data} contains files, but no data of a node: empty it, or set another data in {SETTINGS}"
                 raise Fatal(Exit.CONFIG, line)
-            self._plan_folder(data)
+            if not data.exists():
+                self.steps.append(Step(f"create {data}", self._create_data_folder))
+            elif _is_empty(data) and not self._is_owned(data):
+                self.steps.append(Step(f"make {USER} the owner of {data}", self._create_data_folder))
             return
         if self._is_first:  # later, the lock of a reader could make a restarting node exit
             with data_folders.open_read_only(data) as reader:
@@ -123,14 +132,9 @@ class Installation:
             chown = partial(self._machine.must_run, "chown", "-R", f"{USER}:", str(data.resolve()))
             self.steps.append(Step(f"make {USER} the owner of the data in {data}", chown))
 
-    def _plan_folder(self, folder: Path) -> None:
-        if not folder.exists():
-            self.steps.append(Step(f"create {folder}", partial(self._create_folder, folder)))
-        elif _is_empty(folder) and not self._is_owned(folder):
-            self.steps.append(Step(f"make {USER} the owner of {folder}", partial(self._create_folder, folder)))
-
     def _plan_files(self) -> None:
-        self._plan_folder(self._etc)
+        if _is_empty(self._etc):
+            self.steps.append(Step(f"create {self._etc}", self._create_settings_folder))
         names, notes = credentials.select(self._source, self._etc, self.config.node_id)
         self.notes += notes
         for name in [*names, *([SETTINGS] if self._is_first else [])]:
@@ -168,25 +172,23 @@ class Installation:
         user = self._machine.service_user()
         return path.name == "lost+found" or (user is not None and path.stat().st_uid == user[0])
 
-    def _create_folder(self, folder: Path) -> None:
+    def _create_data_folder(self) -> None:
         user = self._machine.service_user()
         assert user is not None
-        for parent in reversed(folder.parents):
-            if not parent.exists():
-                parent.mkdir()
-                parent.chmod(0o755)  # whatever root's umask is, the service user must pass through
-        folder.mkdir(exist_ok=True)
-        folder.chmod(0o700)
-        os.chown(folder, *user)
-        sync_folder(folder.parent)
+        _create_folder(self._data, user, 0o700)
+
+    def _create_settings_folder(self) -> None:
+        """Root keeps the folder, so that the service user cannot replace a file that root writes by a link."""
+        user = self._machine.service_user()
+        assert user is not None
+        _create_folder(self._etc, (os.geteuid(), user[1]), 0o750)
 
     def _write_private(self, file: Path, content: bytes) -> None:
         secret_file.replace(file, content, self._machine.service_user())
         sync_folder(file.parent)
 
     def _write_unit(self, file: Path, text: str) -> None:
-        secret_file.replace(file, text.encode())
-        file.chmod(0o644)
+        secret_file.replace(file, text.encode(), mode=0o644)
         sync_folder(file.parent)
 
     def _run_doctor(self) -> None:
@@ -200,6 +202,30 @@ class Installation:
             file.unlink()
         except OSError as error:
             self.warnings.append(f"cannot delete {file} ({error.strerror}): delete it yourself, since it is secret")
+
+
+def _check_private(source: Path) -> None:
+    """Raise Fatal if another user can change the copied folder. Whoever writes its unit can run commands as root."""
+    folder, caller = source.resolve(), os.environ.get("SUDO_UID", "")
+    is_reachable = all(path.stat().st_mode & stat.S_IXOTH for path in (folder, *folder.parents))
+    advice = "copy the node's folder to your home folder, and make it private with chmod -R go= FOLDER"
+    for path in (source, *filter(Path.exists, source.iterdir())):
+        found = path.stat()
+        if is_reachable and found.st_mode & stat.S_IWOTH:
+            raise Fatal(Exit.FILE_REFUSED, f"every user of this machine can change {path}: {advice}")
+        if caller.isdecimal() and int(caller) != 0 and found.st_uid not in (0, int(caller)):
+            raise Fatal(Exit.FILE_REFUSED, f"{path} belongs to another user, who could have changed it: {advice}")
+
+
+def _create_folder(folder: Path, owner: tuple[int, int], mode: int) -> None:
+    for parent in reversed(folder.parents):
+        if not parent.exists():
+            parent.mkdir()
+            parent.chmod(0o755)  # whatever root's umask is, the service user must pass through
+    folder.mkdir(exist_ok=True)
+    folder.chmod(mode)
+    os.chown(folder, *owner)
+    sync_folder(folder.parent)
 
 
 def _is_empty(folder: Path) -> bool:

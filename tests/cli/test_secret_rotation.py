@@ -65,3 +65,14 @@ async def test_a_silent_node_blocks_a_step_unless_it_is_forced(raftq: Raftq, mon
     assert "n2: no response" in (await raftq("secret", "switch", "secret")).error
     assert (await raftq("secret", "switch", "secret", "--force")).code == 0
     assert cluster_secrets.read(path) == SWITCHED
+
+
+async def test_retire_names_only_some_of_many_tokens_with_old_keys(
+    raftq: Raftq, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keys = [secret_status.OldAwsKey(f"{number:012x}", "shop", 1.0) for number in range(10_000)]
+    node = secret_status.NodeSecrets("n1", "switched", SWITCHED.fingerprints, "", keys)
+    monkeypatch.setattr(secret_status, "describe", lambda _shared: node)
+    prepare(raftq, SWITCHED, SWITCHED)
+    error = (await raftq("secret", "retire", "secret")).error
+    assert (error.count("(shop)"), "9,995 more" in error) == (5, True)

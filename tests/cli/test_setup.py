@@ -10,6 +10,7 @@ import re
 import shutil
 import stat
 import subprocess
+import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
@@ -88,6 +89,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeMachine:
 def setup(machine: FakeMachine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Any) -> Setup:
     """Run `raftq setup` in the test's folder, and return the output. Each command runs one minute after the last."""
     monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("SUDO_UID", raising=False)
     clock = mock.Mock(wraps=datetime)
     clock.now.return_value = datetime.now(UTC)
     monkeypatch.setattr(certificate_authority, "datetime", clock)
@@ -441,6 +443,61 @@ def test_a_secret_that_was_rotated_without_the_folder_is_kept(setup: Setup, mach
     setup("renew orders")
     assert "is not the next step of a rotation" in setup("install orders/n1")
     assert (machine.etc / "secret").read_bytes() == new
+
+
+@pytest.mark.usefixtures("installed")
+@pytest.mark.parametrize(("in_folder", "on_node"), [(0, 1), (0, 2), (1, 2), (1, 3), (2, 3)])
+def test_a_renewed_folder_with_an_outdated_secret_does_not_undo_a_rotation(
+    setup: Setup, machine: FakeMachine, in_folder: int, on_node: int
+) -> None:
+    steps = [Path("orders/secret").read_bytes(), *rotation(Path("orders/secret"))]
+    Path("orders/secret").write_bytes(steps[in_folder])
+    (machine.etc / "secret").write_bytes(steps[on_node])
+    setup("renew orders")
+    assert "is at an earlier step of a rotation" in setup("install orders/n1")
+    assert (machine.etc / "secret").read_bytes() == steps[on_node]
+
+
+@pytest.mark.usefixtures("installed")
+def test_the_service_user_cannot_make_root_give_it_another_folder(setup: Setup, machine: FakeMachine) -> None:
+    edit(machine.etc / "raftq.toml", "/var/lib/raftq", "/etc/sudoers.d")
+    assert "differs in data" in setup("install copy")
+    assert not (machine.root / "etc/sudoers.d").exists()
+
+
+@pytest.mark.usefixtures("copied")
+def test_the_service_user_cannot_put_links_into_the_folder_in_which_root_writes(
+    setup: Setup, machine: FakeMachine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine.has_user = True
+    monkeypatch.setattr(machine, "service_user", lambda: (4321, 8765))
+    with mock.patch.object(os, "chown") as chown, mock.patch.object(os, "fchown"):
+        setup("install copy")
+    assert chown.call_args_list == [mock.call(machine.data, 4321, 8765), mock.call(machine.etc, os.geteuid(), 8765)]
+    assert stat.S_IMODE(machine.etc.stat().st_mode) == 0o750
+
+
+@pytest.mark.usefixtures("copied")
+@pytest.mark.parametrize("name", [".", "raftq.service"])
+def test_a_copy_that_every_user_can_change_is_refused(setup: Setup, name: str) -> None:
+    with tempfile.TemporaryDirectory(dir="/tmp") as public:  # other users cannot reach the test's own folder
+        shutil.copytree("orders/n1", public, dirs_exist_ok=True)
+        Path(public).chmod(0o755)
+        Path(public, name).chmod(0o777)
+        assert_refused(setup, f"install {public}", "every user of this machine can change")
+        Path(public, name).chmod(0o755)
+        assert "runs at" in setup(f"install {public}")
+
+
+@pytest.mark.usefixtures("copied")
+def test_a_copy_that_belongs_to_another_user_is_refused(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
+    if os.getuid() == 0:
+        os.chown("copy", 4321, -1)
+    owner = Path("copy").stat().st_uid
+    monkeypatch.setenv("SUDO_UID", str(owner + 1))
+    assert_refused(setup, "install copy", "belongs to another user")
+    monkeypatch.setenv("SUDO_UID", str(owner))
+    assert "runs at" in setup("install copy")
 
 
 def test_an_added_node_joins_with_the_ports_and_the_shared_settings_of_the_others(setup: Setup) -> None:

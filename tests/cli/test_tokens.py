@@ -141,6 +141,24 @@ def test_a_first_token_replaces_only_another_first_token_and_keeps_the_mode_of_i
     assert sorted(tmp_path.iterdir()) == [file, secret]
 
 
+def test_a_replaced_token_file_does_not_pass_its_mode_to_a_link_that_takes_its_place(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Root runs the command, and the node's user may own the folder."""
+    file, other, rename = tmp_path / "first-token.json", tmp_path / "other", Path.replace
+    run(["tokens", "first", str(file)])
+    file.chmod(0o664)
+    other.touch(0o600)
+
+    def rename_and_link(source: Path, target: Path) -> None:
+        rename(source, target).unlink()
+        target.symlink_to(other)
+
+    monkeypatch.setattr(Path, "replace", rename_and_link)
+    run(["tokens", "first", "--replace", str(file)])
+    assert other.stat().st_mode & 0o777 == 0o600
+
+
 def test_a_secret_is_random_and_readable_only_by_its_owner(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     found = set()
     for name in ("a", "b"):

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from structlog.testing import capture_logs
@@ -73,3 +75,12 @@ def test_a_node_keeps_its_secret_while_the_file_is_unusable(tmp_path: Path, cont
     file.write_bytes(OLD.encode())
     watcher.poll()
     assert not watcher.state.problem
+
+
+def test_a_node_does_not_reopen_a_named_pipe_which_would_block_it(tmp_path: Path) -> None:
+    file = tmp_path / "secret"
+    os.mkfifo(file, 0o600)
+    with mock.patch.object(secret_file, "read", return_value=OLD.encode()) as read:
+        watcher = SecretWatcher(file, None)
+        watcher.poll()
+    assert (read.call_count, watcher.state.problem) == (1, "")
