@@ -14,7 +14,7 @@ from raftq.api.monitoring.action_aggregation import merge_actions
 from raftq.api.monitoring.activity_log import ACTIONS_MAX
 from raftq.api.monitoring.causes.cause_history import as_action
 from raftq.api.monitoring.monitoring_state import MonitoringState, monitoring_state
-from raftq.api.monitoring.peer_client import query_peers
+from raftq.api.monitoring.peer_client import STANDBY_TIMEOUT_SECONDS, query_peers
 from raftq.api.monitoring.stats_history import MINUTE_MS, HistoryMark, Samples
 from raftq.api.monitoring.time_series import HOUR_MS
 from raftq.api.request.context import RequestContext
@@ -173,7 +173,8 @@ async def _query_actions(shared: MonitoringState, limit: int, queue: str | None)
     With a queue key, return only actions about that queue.
     """
     # A standby that was a voter still has the actions that it served.
-    responses = await query_peers(shared.node, "activity", msgspec.msgpack.encode((queue, limit)), with_standbys=True)
+    request = msgspec.msgpack.encode((queue, limit))
+    responses = await query_peers(shared.node, "activity", request, standby_seconds=STANDBY_TIMEOUT_SECONDS)
     actions = shared.activity.recent(limit, queue)
     for data in responses.payloads:
         actions += msgspec.msgpack.decode(data, type=list[Action])

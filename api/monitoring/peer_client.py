@@ -10,7 +10,7 @@ from raftq.replication.replica import PeerStatus, ReplicaError
 
 #: How long to wait for another node's response.
 TIMEOUT_SECONDS = 2.0
-#: How long to wait for a standby, whose link may be congested for hours.
+#: How long monitoring waits for a standby, whose link may be congested for hours.
 STANDBY_TIMEOUT_SECONDS = 0.3
 
 
@@ -20,12 +20,15 @@ class PeerResponses(NamedTuple):
     silent: list[str]
 
 
-async def query_peers(node: Node, name: str, data: bytes, *, with_standbys: bool = False) -> PeerResponses:
-    """Standbys serve no clients, so they are left out unless `with_standbys` is set."""
+async def query_peers(node: Node, name: str, data: bytes, *, standby_seconds: float | None = None) -> PeerResponses:
+    """Standbys serve no clients, so they are left out unless `standby_seconds` gives a timeout for them."""
     status = node.replica.status()
+    with_standbys = standby_seconds is not None
     peers = [peer for peer in status.peers if peer.id != status.node_id and (with_standbys or not peer.standby)]
     reachable = [peer for peer in peers if peer.reachable]
-    requests = (node.replica.call_peer(peer.id, name, data, _timeout_seconds(peer)) for peer in reachable)
+    requests = (
+        node.replica.call_peer(peer.id, name, data, _timeout_seconds(peer, standby_seconds)) for peer in reachable
+    )
     responses = PeerResponses([], [peer.id for peer in peers if not peer.reachable])
     for peer, result in zip(reachable, await asyncio.gather(*requests, return_exceptions=True), strict=True):
         if isinstance(result, bytes):
@@ -37,5 +40,5 @@ async def query_peers(node: Node, name: str, data: bytes, *, with_standbys: bool
     return responses
 
 
-def _timeout_seconds(peer: PeerStatus) -> float:
-    return STANDBY_TIMEOUT_SECONDS if peer.standby else TIMEOUT_SECONDS
+def _timeout_seconds(peer: PeerStatus, standby_seconds: float | None) -> float:
+    return standby_seconds if peer.standby and standby_seconds is not None else TIMEOUT_SECONDS

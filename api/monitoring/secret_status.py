@@ -14,6 +14,8 @@ from raftq.api.request.context import RequestContext
 from raftq.api.request.shared_state import SharedState
 
 PEER_CALL = "secrets"
+#: A rotation needs every standby's response. The first request opens two connections, which takes ten round trips.
+_STANDBY_TIMEOUT_SECONDS = 5.0
 
 
 class OldAwsKey(ResponseStruct, forbid_unknown_fields=False):
@@ -46,7 +48,7 @@ class SecretStatus(ResponseStruct):
 
 async def read_secrets(ctx: RequestContext) -> Response:
     """GET /v1/cluster/secrets: Read which cluster secrets each node has loaded, as fingerprints."""
-    responses = await query_peers(ctx.node, PEER_CALL, b"", with_standbys=True)
+    responses = await query_peers(ctx.node, PEER_CALL, b"", standby_seconds=_STANDBY_TIMEOUT_SECONDS)
     nodes = [describe(ctx.shared), *(msgspec.msgpack.decode(data, type=NodeSecrets) for data in responses.payloads)]
     return ctx.respond(SecretStatus(sorted(nodes, key=lambda node: node.node), sorted(responses.silent)))
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from raftq.api.monitoring import peer_client
 from raftq.api.monitoring.causes import node_rules
 from raftq.api.monitoring.restart_safety import restart_blocker
+from raftq.api.monitoring.secret_status import NodeSecrets
 from raftq.replication.replica import Halt, HaltSummary, NotLeader, PeerStatus
 from tests.api.conftest import Client
 from tests.api.monitoring.causes.test_node_rules import NOW_MS, peer, status, texts
@@ -105,6 +107,20 @@ async def test_only_the_activity_log_queries_a_standby_and_waits_briefly(
     ):
         assert (await client("GET", f"/v1/{path}")).status == 200
     assert calls == [("dr1", "activity", peer_client.STANDBY_TIMEOUT_SECONDS)]
+
+
+async def test_a_rotation_of_the_secret_waits_for_a_distant_standby(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def call_peer(node: str, _name: str, _data: bytes, within: float) -> bytes:
+        if within < 1:  # ten round trips of 100 ms
+            raise NotLeader(None)
+        return msgspec.msgpack.encode(NodeSecrets(node, "single", [], "", []))
+
+    client.replica.members = [standby()]
+    monkeypatch.setattr(client.replica, "call_peer", call_peer)
+    reply = await client("GET", "/v1/cluster/secrets")
+    assert [node["node"] for node in reply.json["nodes"]] == ["dr1", "n1"]
 
 
 async def test_the_lag_is_a_metric(client: Client) -> None:

@@ -56,8 +56,7 @@ async def test_a_step_in_the_wrong_order_changes_nothing(
 
 
 async def test_a_silent_node_blocks_a_step_unless_it_is_forced(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def silent(*_request: object, with_standbys: bool) -> PeerResponses:
-        assert with_standbys
+    async def silent(*_request: object, **_options: object) -> PeerResponses:
         return PeerResponses([], ["n2"])
 
     monkeypatch.setattr(secret_status, "query_peers", silent)
