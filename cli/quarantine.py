@@ -35,7 +35,7 @@ def list_quarantines() -> None:
         click.echo("nothing is quarantined")
         return
     print_table([("kind", "name", "since", "entry", "error", "release", "held"), *map(_row, found)], head=True)
-    click.echo("raftq why says what helps")
+    click.echo("To see what to do, run: raftq why")
 
 
 @quarantine.command()

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
-from raftq.cli.archive.output import warn_if_dead_letters_are_archived
+from raftq.cli.archive.output import format_count, warn_if_dead_letters_are_archived
 from raftq.cli.archive.replays import confirm_purge, undelete
 from raftq.cli.command_group import CommandGroup
 from raftq.cli.confirmation import yes_option
@@ -265,7 +265,7 @@ def purge(queue: str, yes: bool) -> None:
     """Delete all messages of a queue, including leased and delayed ones."""
     confirm_purge(queue, f"Delete all messages of {queue}?", yes)
     count = call_cluster(lambda client: client.purge_queue(queue), hints=ErrorHints(unknown="check with raftq stats"))
-    print_result({"messages": count}, f"deleted {count:,} messages of {queue}")
+    print_result({"messages": count}, f"deleted {format_count(count)} of {queue}")
 
 
 @queues.command()

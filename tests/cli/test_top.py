@@ -136,7 +136,7 @@ def test_the_screen_has_no_colors_after_no_color(top: Top, monkeypatch: pytest.M
 
 async def test_a_purge_asks_at_a_terminal(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "a")
-    for answer, said in (("n", "nothing was changed"), ("y", "deleted 1 messages of jobs")):
+    for answer, said in (("n", "nothing was changed"), ("y", "deleted 1 message of jobs")):
         async with Terminal(raftq, "queues", "purge", "jobs") as terminal:
             await terminal.shows("of jobs? [y/N]")
             terminal.press(f"{answer}\n")
