@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 from raftq.bench import cluster, load_generator, request_scripts
 from raftq.bench.report import BenchmarkResult, Table, mib, print_progress, with_range
@@ -115,7 +115,10 @@ def _standby(nodes: cluster.Cluster, condition: str) -> Iterator[None]:
         cluster.wait_until(partial(cluster.is_listening, port), "the standby listens")
         add = {"id": _NAME, "peer_address": address, "standby": True}
         index = cluster.wait_until(lambda: nodes.request("POST", "/v1/cluster/nodes", add), "it is added")["index"]
-        cluster.wait_until(lambda: _applied_index(nodes) >= index, "the standby has caught up")
+        if condition == FULL:
+            cluster.wait_until(lambda: _status(nodes)["disk_low"], "the leader knows that the standby is full")
+        else:
+            cluster.wait_until(lambda: (_status(nodes)["applied_index"] or 0) >= index, "the standby has caught up")
         # A real standby has its own processors.
         os.setpriority(os.PRIO_PGRP, process.pid, 19)
         if condition == PAUSED:
@@ -125,8 +128,8 @@ def _standby(nodes: cluster.Cluster, condition: str) -> Iterator[None]:
         cluster.wait_until(lambda: nodes.request("DELETE", f"/v1/cluster/nodes/{_NAME}"), "the standby is removed")
 
 
-def _applied_index(nodes: cluster.Cluster) -> int:
-    return next(node["applied_index"] or 0 for node in nodes.view(nodes.leader())["nodes"] if node["id"] == _NAME)
+def _status(nodes: cluster.Cluster) -> dict[str, Any]:
+    return next(node for node in nodes.view(nodes.leader())["nodes"] if node["id"] == _NAME)
 
 
 class _Link(socketserver.ThreadingTCPServer):
