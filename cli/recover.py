@@ -38,7 +38,7 @@ This turns the standby {node} into a new cluster of one node. It cannot be undon
     messages. Make sure that no client can reach the old site. For a planned move, use raftq cluster promote instead.
   - All leases end, and their receipts return `gone`. Leased messages are delivered again.
   - The cluster gets a new id. It refuses the other nodes if they come back. Their data stays in their folders.
-If you have several standbys, choose the one with the longest log: raftq recover --look FOLDER
+If you have several standbys, choose the one with the latest time: raftq recover --look FOLDER
 """
 _NEXT_STEPS = """Next steps:
   1. {start}

@@ -167,7 +167,7 @@ def test_why_names_the_standby_that_an_upgrade_waits_for() -> None:
 def test_a_standby_without_a_leader_does_not_claim_that_the_cluster_is_down() -> None:
     [found] = node_rules.find(status(standby(), node_id="dr1", leader=None, leaderless_seconds=60.0), NOW_MS)
     assert "or the link to them is cut" in found.cause.text
-    assert "raftq recover" in found.cause.help
+    assert (found.cause.level, "raftq recover" in found.cause.help) == ("stuck", True)
 
 
 def test_a_halted_standby_is_not_reported_as_stuck_work() -> None:

@@ -1,6 +1,7 @@
 """Diagnostic rules for standbys: report one that lags, is down, is short of disk space, or delays an upgrade.
 
-A standby never holds up work, so none of these causes has the level `stuck`.
+A standby never holds up work, so these causes have the level `look`. The exception is a standby that reaches no leader:
+the main site may be lost.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ def no_leader_cause(status: Status, now_ms: int) -> Finding:
         "lagging-standby",
         None,
         now_ms - duration_ms,
+        level="stuck",
         headline=headline,
         node=status.node_id,
         state=state,
