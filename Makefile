@@ -1,7 +1,7 @@
 # Development tasks. `make help` lists the common targets; CONTRIBUTING.md names the others.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench lint format types contracts check hostile fuzz lock audit release publish bench failover steady catchup archive verify standby stream scale client crowd overload fairness turns nodes peers sqs workers outbox dashboard stalls docker-test filecopy compared deadletters underfire power rolling upgrades simulate swarm teeth chaos soak chaos-teeth ci-cluster docs site test-site clean
+.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench lint format types contracts check hostile fuzz lock audit release publish bench failover steady catchup archive verify standby stream scale client crowd overload fairness turns nodes peers sqs workers outbox dashboard stalls docker-test filecopy compared deadletters underfire power rolling upgrades openapi simulate swarm teeth chaos soak chaos-teeth ci-cluster docs site test-site clean
 
 # raftq and its tests start many processes: with cached bytecode, each starts in half the time.
 unexport PYTHONDONTWRITEBYTECODE
@@ -245,6 +245,10 @@ rolling: $(DEVELOP)
 # Upgrade a cluster under load from every release, with the commands of the manual. Needs the history of the repository.
 upgrades: $(DEVELOP)
 	UPGRADE_TESTS=all .venv/bin/pytest tests/released/test_upgrade.py
+
+# Test a real cluster with schemathesis, including the boundary values of every field.
+openapi: $(DEVELOP)
+	OPENAPI_TESTS=all .venv/bin/pytest tests/cluster/test_openapi.py
 
 # Demonstrate each feature that other queues have with one command; WORD=redrive selects features by name.
 compared: $(DEVELOP)

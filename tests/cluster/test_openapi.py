@@ -24,6 +24,8 @@ WAYS = (
     "messages_enqueue|leases_lease|transactions_transact",
     "topics_(define|subscribe|publish)",
 )
+#: The coverage phase sends 16,000 boundary values and takes minutes, so only `make openapi` runs it.
+PHASES = "examples,fuzzing,stateful" + ",coverage" * (os.environ.get("OPENAPI_TESTS") == "all")
 
 
 def schemathesis(url: str, folder: Path, *options: str) -> None:
@@ -51,7 +53,7 @@ def test_schemathesis_finds_nothing(cluster: LocalCluster, tmp_path: Path) -> No
     assert totals["acked"] + totals["nacked"] + totals["released"] > 0, "the links lead from an enqueue to there"
     topics = ask("GET", f"{cluster.url(follower)}/v1/topics?limit=500").json()["topics"]
     assert any(one["published"] for one in topics), "and from a topic to what is published"
-    schemathesis(url, tmp_path, "--exclude-path-regex", EXCLUDED)
+    schemathesis(url, tmp_path, f"--phases={PHASES}", "--exclude-path-regex", EXCLUDED)
     assert enqueue(cluster, follower, "after").status == 201
     nodes = ask("GET", f"{cluster.url(follower)}/v1/cluster/digest").json()["nodes"]
     assert len(set(nodes.values())) == 1
