@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Annotated, Any, Final
 
 from raftq.bench import cluster, load_generator, request_scripts
-from raftq.bench.report import BenchmarkResult, Table, mib, print_progress, with_range
+from raftq.bench.report import BenchmarkResult, Table, describe_rounds, mib, print_progress, with_range
 from raftq.bench.thresholds import Threshold, at_least, at_most
 from raftq.free_ports import free_port
 
@@ -170,15 +170,11 @@ def _link_to(port: int) -> Iterator[_Link]:
 
 def build_result(samples: Mapping[str, Sequence[Sample]], disks: Mapping[str, DiskUse]) -> BenchmarkResult:
     rows, thresholds = [], list[Threshold]()
-    for condition, measured in samples.items():
-        pairs = list(zip(measured, samples[NONE], strict=True))
+    for condition in (PAUSED, FULL, SLOW):
+        pairs = list(zip(samples[condition], samples[NONE], strict=True))
         rates = [sample.rate / baseline.rate for sample, baseline in pairs]
         p99s = [sample.p99_ms / baseline.p99_ms for sample, baseline in pairs]
-        rate, p99_ms = (statistics.median(getattr(one, name) for one in measured) for name in ("rate", "p99_ms"))
-        if condition == NONE:
-            rows.append((condition, rate, "-", p99_ms, "-"))
-            continue
-        rows.append((condition, rate, with_range(rates), p99_ms, with_range(p99s)))
+        rows.append((condition, with_range(rates), with_range(p99s)))
         unit = "times that without a standby"
         thresholds.append(at_least(f"throughput, standby {condition}", statistics.median(rates), 0.9, unit))
         thresholds.append(at_most(f"p99, standby {condition}", statistics.median(p99s), 1.1, unit))
@@ -187,11 +183,10 @@ def build_result(samples: Mapping[str, Sequence[Sample]], disks: Mapping[str, Di
         thresholds.append(at_most(f"peak disk use, standby {condition}", growth, 1.25, "times that of the first half"))
     disk_rows = [(name, mib(disk.written_bytes), *map(mib, disk.peak_bytes)) for name, disk in disks.items()]
     parts: list[Table | str] = [
-        Table(("standby", "messages/s", "ratio to none", "p99 ms", "ratio to none"), rows),
+        Table(("standby", "throughput with / without the standby", "p99 with / without the standby"), rows),
         f"{CONNECTIONS} connections enqueue, lease and ack {BULK} messages at a time; p99 is the latency of all three "
-        f"requests together. Values are medians of {len(samples[NONE])} alternating rounds, with the lowest and the "
-        "highest ratio of a round in parentheses. The standby shares the machine with the cluster, at the lowest CPU "
-        "priority. Its disk is full in the sense that the free space is below `disk_reserve_bytes`.",
+        f"requests together. {describe_rounds(len(samples[NONE]))} The standby shares the machine with the cluster, at "
+        "the lowest CPU priority. Its disk is full in the sense that the free space is below `disk_reserve_bytes`.",
         Table(("standby", "MiB enqueued and acked", "leader's peak MiB, first half", "second half"), disk_rows),
         "The second table shows the size of the leader's data folder while the standby falls behind.",
     ]
