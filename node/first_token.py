@@ -10,6 +10,7 @@ does not come back.
 from __future__ import annotations
 
 import asyncio
+import hmac
 import stat
 from collections.abc import Callable
 from pathlib import Path
@@ -96,16 +97,27 @@ class FirstTokens:
         """`add_action` adds an action to the node's activity log."""
         self._node, self._add_action = node, add_action
         self._logged: set[str] = set()
+        #: The token in the file, unless the cluster has refused it.
+        self._expected: CreateToken | None = None
+
+    def is_pending(self, token_id: str, digest: bytes) -> bool:
+        """Return whether this token is in the node's file, and the cluster has yet to create it."""
+        expected = self._expected
+        if expected is None or not hmac.compare_digest(digest, expected.digest) or token_id != expected.id:
+            return False
+        return not self._node.replica.stale().had_first_token(token_id)
 
     async def watch(self, path: Path, command: CreateToken) -> None:
         """Make sure that the cluster has had the token in the file, until the task is cancelled.
 
         `command` is the content of the file at startup.
         """
+        self._expected = command
         while True:
             await asyncio.sleep(await self._ensure(command))
             try:
-                command = _reload(path, command)
+                if (found := _reload(path, command)) != command:
+                    self._expected = command = found
             except UnusableFile as error:
                 self._log_once("first token not reloaded", command.id, str(error))
 
@@ -124,6 +136,7 @@ class FirstTokens:
                 request = msgspec.msgpack.encode((status.node_id, command.id, command.digest))
                 await replica.call_peer(status.leader, PEER_CALL, request)
         except ChangeRefused as error:
+            self._expected = None
             self._log_once("the first token was refused", command.id, str(error))
         except ReplicaError:
             return RETRY_SECONDS

@@ -80,6 +80,7 @@ class Node:
         )
         self.reseed = ReseedUpkeep(config, identity, self.replica, self._api.shared.activity.add)
         self._first_tokens = first_token.FirstTokens(self, self._api.shared.activity.add)
+        self._api.shared.is_first_token_pending = self._first_tokens.is_pending
         self.replica.fail_if_folder_is_empty()
         self._background_tasks: list[asyncio.Future[None]] = []
         self._backups = Backups(environment.folder, self.replica.backup, self._spare_bytes)

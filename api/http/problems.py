@@ -261,7 +261,7 @@ def standby() -> Problem:
 
 
 def not_formed() -> Problem:
-    detail = "The cluster has no token yet: it gets the first one when all its nodes run. Start them, and retry."
+    detail = "The cluster has not created its first token yet. Make sure that all its nodes run, and retry."
     return Problem("not-formed", detail, retry_after=1)
 
 

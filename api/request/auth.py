@@ -92,7 +92,7 @@ def refuse_cross_origin(ctx: RequestContext, route: Route) -> None:
 async def authorize(ctx: RequestContext, route: Route, *, needs_leader: bool) -> None:
     """Check that the token has the permission that the route needs, and select the token's namespace.
 
-    Raises Problem 401 or 403, or 503 before the cluster has any token.
+    Raises Problem 401 or 403, or 503 before the cluster has created its first token.
     """
     if _needs_nothing(ctx, route) or route.needs is Permission.SIGNATURE:
         return
@@ -104,7 +104,7 @@ async def authorize(ctx: RequestContext, route: Route, *, needs_leader: bool) ->
         authenticate(ctx, route)
     record = ctx.token
     if record is None:
-        raise problems.unknown_credentials() if ctx.node.replica.stale().had_tokens() else problems.not_formed()
+        raise _missing_token_problem(ctx, route)
     enter_namespace(ctx, record)
     needs = route.needs
     if needs in _SCOPES:
@@ -155,6 +155,15 @@ def check_token_still_valid(ctx: RequestContext) -> None:
     """Raises Problem 401 if the token was revoked or has expired while the request was waiting."""
     if ctx.token is not None and not grants.is_valid(ctx.node, ctx.token):
         raise problems.unknown_credentials()
+
+
+def _missing_token_problem(ctx: RequestContext, route: Route) -> Problem:
+    """Return 401, or 503 if the client should retry. A restored cluster has other tokens before its first token."""
+    token = _token_from_headers(ctx, route)
+    is_pending = ctx.shared.is_first_token_pending(token.id, token_format.digest(token.secret))
+    if is_pending or not ctx.node.replica.stale().had_tokens():
+        return problems.not_formed()
+    return problems.unknown_credentials()
 
 
 def _needs_nothing(ctx: RequestContext, route: Route) -> bool:

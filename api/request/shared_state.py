@@ -56,6 +56,8 @@ class SharedState:
         self.node = node
         #: The node's archive files. The node sets this before the API starts.
         self.archive: Archive | None = None
+        #: Whether the token with this id and digest is in the node's `first_token_file`, and is about to be created.
+        self.is_first_token_pending: Callable[[str, bytes], bool] = lambda _id, _digest: False
         #: The version of the cluster's state machine when it was last read, which decides which commands may be
         #: proposed. It never decreases.
         self.version = 1

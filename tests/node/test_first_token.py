@@ -13,6 +13,7 @@ from structlog.testing import capture_logs
 
 from raftq.node import first_token
 from raftq.node.first_token import FirstTokens
+from raftq.replication.replica import ChangeRefused
 
 
 async def checked_ids(path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
@@ -45,3 +46,22 @@ async def test_a_node_does_not_reopen_a_named_pipe_which_would_block_it(
     os.mkfifo(tmp_path / "pipe", 0o600)
     monkeypatch.setattr(first_token, "read", mock.Mock(side_effect=AssertionError))
     assert await checked_ids(tmp_path / "pipe", monkeypatch) == ["initial", "initial"]
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+async def test_a_token_is_pending_until_the_cluster_has_created_or_refused_it(tmp_path: Path, is_refused: bool) -> None:
+    file = tmp_path / "first-token.json"
+    file.write_bytes(first_token.generate()[1])
+    token, node = first_token.read(file), mock.Mock()
+    node.leads.return_value = False
+    node.replica.status().node_id = "n1"
+    node.replica.stale().had_first_token.return_value = False
+    node.replica.call_peer = mock.AsyncMock(side_effect=ChangeRefused("too many") if is_refused else None)
+    tokens = FirstTokens(node, mock.Mock())
+    watching = asyncio.create_task(tokens.watch(file, token))
+    await asyncio.sleep(0)
+    watching.cancel()
+    assert tokens.is_pending(token.id, token.digest) is not is_refused
+    assert not tokens.is_pending(token.id, bytes(32))
+    node.replica.stale().had_first_token.return_value = True
+    assert not tokens.is_pending(token.id, token.digest)

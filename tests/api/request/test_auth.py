@@ -198,6 +198,16 @@ async def test_before_the_first_token_clients_are_told_to_retry(client: Client) 
     assert (await client("GET", "/v1/queues", headers=first)).status == 401
 
 
+async def test_after_a_restore_the_holder_of_the_new_first_token_is_told_to_retry(client: Client) -> None:
+    made(client, *ALL)
+    first = token_format.new()
+    expected = first.id, token_format.digest(first.secret)
+    client.node.api.shared.is_first_token_pending = lambda *token: token == expected
+    for path in ("/v1/queues", "/v1/cluster"):
+        assert kind(await client("GET", path, headers=header(first))) == "not-formed"
+        assert (await client("GET", path, headers=header(token_format.new()))).status == 401
+
+
 async def test_the_authorization_scheme_ignores_case_and_blanks(client: Client) -> None:
     text = bearer(client, "produce:jobs")["Authorization"].partition(" ")[2]
     for given in (f"bearer {text}", f"BEARER {text}", f"Bearer   {text}", f"Bearer {text} "):
