@@ -28,6 +28,8 @@ _HANDSHAKE_SECONDS = 5.0
 _HEARTBEAT_SECONDS = 20.0
 #: OpenSSL's errors when a server responds to a TLS handshake in plain HTTP.
 _PLAIN_HTTP_ERRORS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+#: OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED.
+_CERTIFICATE_EXPIRED = 10
 
 
 class NotSent(Exception):
@@ -264,9 +266,11 @@ async def _chunks(body: bytes) -> AsyncIterator[bytes]:
 
 def _distrusted(url: str, error: Exception) -> Distrusted:
     underlying = getattr(error, "certificate_error", None)
-    advice = (
-        isinstance(underlying, ssl.SSLError) and extension_hint(underlying)
-    ) or "check the CA file and the host name"
+    if getattr(underlying, "verify_code", None) == _CERTIFICATE_EXPIRED:
+        advice = "renew the node's certificate, or check this machine's clock"
+    else:
+        hint = extension_hint(underlying) if isinstance(underlying, ssl.SSLError) else None
+        advice = hint or "check the CA file and the host name"
     return Distrusted(f"the certificate of {url} is not trusted ({_cause(error)}): {advice}")
 
 

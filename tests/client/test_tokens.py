@@ -188,6 +188,19 @@ async def test_a_running_client_follows_a_change_of_the_authority(
         await client.enqueue("jobs", HELLO)
 
 
+async def test_an_expired_certificate_is_not_blamed_on_the_ca_file(
+    served: ssl.SSLContext, authority: CertificateAuthority
+) -> None:
+    authority.issue("n1", [], days=0)
+    served.load_cert_chain(authority.certificate_path("n1"), authority.key_path("n1"))
+    async with (
+        running(served) as node,
+        AsyncClient(node.url, ca_file=authority.certificate, patience=IMPATIENT) as client,
+    ):
+        with pytest.raises(Unavailable, match="renew the node's certificate"):
+            await client.enqueue("jobs", HELLO)
+
+
 async def test_plain_http_to_a_node_with_a_certificate_is_named(served, monkeypatch):
     async with running(served) as node:
         Clock(monkeypatch)
