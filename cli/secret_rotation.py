@@ -7,6 +7,7 @@ secret is sent to the cluster: nodes report fingerprints.
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
 _POLL_SECONDS = 0.5
 #: Maximum number of tokens that an error message names.
 _TOKENS_NAMED_MAX = 5
+#: Matches the files next to a secret file: keys, certificates, the first token, client.env and settings.
+_OTHER_FILE = re.compile(rb'^(-----BEGIN |\{"id":|export RAFTQ_|node_id ?=)', re.MULTILINE)
 _NEXT_COMMAND = {"single": "add", "added": "switch", "switched": "retire"}
 _NEXT_STEP = {
     "single": "all nodes accept only this secret",
@@ -78,6 +81,9 @@ def add(file: Path, force: bool) -> None:
     secrets = _read_for_step(file, "add")
     if not force:
         _require_loaded(file, secrets)
+    elif _OTHER_FILE.search(secrets.accepted[0]):  # any bytes can be a secret, so a wrong name would destroy the file
+        line = f"{file} was not changed, because it does not look like a cluster secret"
+        raise Fatal(Exit.FILE_REFUSED, f"{line}: name a copy of peer_secret_file, or leave out --force")
     _write_step(file, secrets.added(new_secret().strip()), f"added a new secret to {file}")
 
 

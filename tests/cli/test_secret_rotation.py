@@ -66,6 +66,17 @@ async def test_a_silent_node_blocks_a_step_unless_it_is_forced(raftq: Raftq, mon
     assert cluster_secrets.read(path) == SWITCHED
 
 
+@pytest.mark.parametrize(
+    "start", [b"-----BEGIN PRIVATE KEY-----\n", b'{"id":"', b"export RAFTQ_URL=", b"#\nnode_id = "]
+)
+async def test_a_forced_rotation_does_not_destroy_another_file(raftq: Raftq, start: bytes) -> None:
+    secret_file.write(raftq.folder / "other", start + b"x" * 40)
+    assert "does not look like a cluster secret" in (await raftq("secret", "add", "other", "--force")).error
+    assert (raftq.folder / "other").read_bytes() == start + b"x" * 40
+    prepare(raftq, OLD, OLD)
+    assert (await raftq("secret", "add", "secret", "--force")).code == 0
+
+
 async def test_retire_names_only_some_of_many_tokens_with_old_keys(
     raftq: Raftq, monkeypatch: pytest.MonkeyPatch
 ) -> None:
