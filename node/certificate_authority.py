@@ -50,6 +50,11 @@ class CertificateAuthority:
     def certificate(self) -> Path:
         return self.folder / "ca.crt"
 
+    @property
+    def expires(self) -> datetime:
+        """The time after which no certificate of this CA is accepted."""
+        return self._ca_certificate.not_valid_after_utc
+
     def certificate_path(self, node: str) -> Path:
         return self.folder / f"{node}.crt"
 

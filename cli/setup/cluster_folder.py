@@ -12,6 +12,7 @@ import shutil
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,7 @@ from raftq.node.local_credentials import new_secret
 
 CA_KEY = "ca.key"
 CLIENT_ENV = "client.env"
+CHANGE_CA = 'follow "Change the certificate authority" in docs/security.md'
 
 _URL_LINE = re.compile(r"^((?:export )?RAFTQ_URL=)(\S*)", re.MULTILINE)
 
@@ -98,22 +100,27 @@ class ClusterFolder:
             self._update_client_urls(removed, [] if standby else network.api_urls(node)[:1])
             return self._move_aside(replaces) if replaces else None
 
-    def renew(self) -> None:
-        """Give each node a new key and certificate, and the current secret."""
+    def renew(self) -> datetime:
+        """Give each node a new key and certificate, and the current secret. Return the time when the CA expires."""
         if not self.can_sign:
             line = f"{self.path / CA_KEY} is missing: restore it, or put certificates of your own CA into the folders"
             raise Fatal(Exit.FILE_REFUSED, line)
         authority = self._authority()
         for name, config in self.nodes.items():
             _complete_node(self.path, self.path / name, config, authority)
+        return authority.expires
 
     def _authority(self) -> CertificateAuthority:
         if not (self.path / CA).exists():  # `CertificateAuthority` would create a new CA
             raise Fatal(Exit.FILE_REFUSED, f"{self.path / CA} is missing: copy it from the folder of a node")
         try:
-            return CertificateAuthority(self.path)
+            authority = CertificateAuthority(self.path)
         except (ValueError, TypeError) as error:  # TypeError: the key has a passphrase
             raise Fatal(Exit.FILE_REFUSED, f"cannot sign with {self.path / CA_KEY}: {error}") from error
+        if authority.expires < datetime.now(UTC):
+            line = f"the CA in {self.path / CA} expired on {authority.expires:%Y-%m-%d}: {CHANGE_CA}"
+            raise Fatal(Exit.FILE_REFUSED, line)
+        return authority
 
     def _cluster_id(self) -> str:
         ids = {config.cluster_id for config in self.nodes.values()}
@@ -146,7 +153,7 @@ class ClusterFolder:
 
 
 def _check_new_nodes(nodes: Sequence[NewNode], existing: Mapping[str, Config]) -> None:
-    """Raise Fatal(USAGE) if a name cannot be a folder, or if two nodes have the same name or machine."""
+    """Raise Fatal(USAGE) if a name cannot be a folder, or if two nodes share a name or machine, or cannot connect."""
     names = {name.lower() for name in existing}
     node_by_host = {host: name for name, config in existing.items() for host in node_folder.hosts(config)}
     for node in nodes:
@@ -160,6 +167,12 @@ def _check_new_nodes(nodes: Sequence[NewNode], existing: Mapping[str, Config]) -
             if (other := node_by_host.setdefault(host.lower(), node.name)) != node.name:
                 line = f"{other} and {node.name} are both at {host}: give each node a machine of its own"
                 raise Fatal(Exit.USAGE, f"{line}. raftq up runs a cluster on one machine")
+    peers = {name: node_folder.hosts(config)[0] for name, config in existing.items()}
+    peers |= {node.name: node.hosts[0] for node in nodes}
+    local = [name for name, host in peers.items() if addresses.is_loopback(node_folder.host_and_port(host, 1))]
+    if 0 < len(local) < len(peers):
+        line = f"other machines cannot reach {local[0]} at {peers[local[0]]}: give its host name or IP address"
+        raise Fatal(Exit.USAGE, line)
 
 
 @contextmanager

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -173,13 +174,17 @@ def renew(folder: Path) -> None:
     The node folders also get the current FOLDER/secret, so this command is part of a rotation of the secret. Nodes load
     the installed files while they run.
     """
-    from raftq.cli.setup.cluster_folder import ClusterFolder
+    from raftq.cli.setup.cluster_folder import CHANGE_CA, ClusterFolder
     from raftq.node.certificate_authority import NODE_DAYS
 
     with _file_errors():
         cluster = ClusterFolder(folder)
-        cluster.renew()
+        ca_expires = cluster.renew()
     click.echo(f"renewed the certificates of {', '.join(cluster.nodes)} for {NODE_DAYS} days")
+    if ca_expires < datetime.now(UTC) + timedelta(days=NODE_DAYS):
+        click.echo(
+            f"warning: they stop working on {ca_expires:%Y-%m-%d}, when the CA expires. Before that, {CHANGE_CA}"
+        )
     _print_install_steps(folder, {name: node_folder.hosts(config)[0] for name, config in cluster.nodes.items()})
 
 

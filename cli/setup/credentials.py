@@ -19,6 +19,7 @@ from raftq.cli.setup import node_folder
 from raftq.cli.setup.node_folder import CA, FIRST_TOKEN, SECRET
 from raftq.node import cluster_secrets, first_token
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.secret_file import UnusableFile
 
 
 def select(source: Path, installed: Path, node: str) -> tuple[list[str], list[str]]:
@@ -34,7 +35,7 @@ def select(source: Path, installed: Path, node: str) -> tuple[list[str], list[st
         new, old = source / name, installed / name
         if not old.exists() or (is_renewed and name in (key, certificate)):
             names.append(name)
-        elif not new.exists() or new.read_bytes() == old.read_bytes():
+        elif not new.exists() or _is_same(new, old):
             continue
         elif name != SECRET:
             notes.append(f"keep {old}: {new} differs")
@@ -54,7 +55,7 @@ def select(source: Path, installed: Path, node: str) -> tuple[list[str], list[st
     if FIRST_TOKEN in names:
         first_token.read(source / FIRST_TOKEN)
     if SECRET in names:
-        cluster_secrets.parse((source / SECRET).read_bytes(), source / SECRET)
+        _read_secrets(source / SECRET)
     if key in names:
         _check_key(source / key, source / certificate)
     return names, notes
@@ -88,9 +89,27 @@ def _check_key(key_file: Path, certificate_file: Path) -> None:
         raise Fatal(Exit.FILE_REFUSED, f"{key_file} is not the key of {certificate_file}: copy the folder again")
 
 
+def _is_same(file: Path, other_file: Path) -> bool:
+    """Return whether a node reads the same from both files. An editor may have added a byte-order mark or CRLF."""
+    if file.name == SECRET:
+        return _read_secrets(file) == _read_secrets(other_file)
+    try:
+        return text_files.read(file).split() == text_files.read(other_file).split()
+    except ValueError:
+        return False
+
+
 def _is_later_step(file: Path, other_file: Path) -> bool:
-    secrets, other = (cluster_secrets.parse(path.read_bytes(), path) for path in (file, other_file))
-    return cluster_secrets.is_later_step(secrets.stage, secrets.fingerprints, other)
+    secrets = _read_secrets(file)
+    return cluster_secrets.is_later_step(secrets.stage, secrets.fingerprints, _read_secrets(other_file))
+
+
+def _read_secrets(file: Path) -> cluster_secrets.ClusterSecrets:
+    try:
+        return cluster_secrets.parse(file.read_bytes(), file)
+    except UnusableFile as error:  # its advice to create a new secret would cut this node off
+        line = f"{file} has no complete cluster secret: replace it with the secret in the set-up folder"
+        raise Fatal(Exit.FILE_REFUSED, line) from error
 
 
 def _read_certificates(file: Path) -> list[x509.Certificate]:

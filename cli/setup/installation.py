@@ -22,7 +22,7 @@ from raftq.cli.setup import credentials, node_folder
 from raftq.cli.setup.cluster_folder import CA_KEY, CLIENT_ENV
 from raftq.cli.setup.machine import Machine, last_line
 from raftq.cli.setup.node_folder import ETC, SECRET, SETTINGS, UNIT, UNITS, USER
-from raftq.node import config_sources, data_folders, folder_lock, identity, secret_file
+from raftq.node import addresses, config_sources, data_folders, folder_lock, identity, secret_file
 from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.storage.fsync import sync_folder
@@ -41,7 +41,7 @@ class Installation:
         self.steps: list[Step] = []
         #: What the installation leaves as it is, although the operator may expect a change.
         self.notes: list[str] = []
-        #: Warnings of `raftq doctor`, once the steps have run.
+        #: Warnings to print after the steps, which add those of `raftq doctor`.
         self.warnings: list[str] = []
         self._is_first = not (self._etc / SETTINGS).exists()
         #: The settings that the node will use: the installed ones, if there are any.
@@ -50,6 +50,7 @@ class Installation:
         self._is_service_active = machine.has_systemd() and machine.service_is("active")
         self._is_running = self._is_service_active or folder_lock.is_locked(self._data)
         self._starts = start and machine.has_systemd() and not self._is_running
+        self._check_address()
         self._plan_user()
         if self.config.data == copied.data:  # the service user can write any path into the installed settings
             self._plan_data()
@@ -98,6 +99,15 @@ class Installation:
                 "To change settings, edit the installed file and restart the node"
             )
         return config, copied
+
+    def _check_address(self) -> None:
+        """Warn about a folder that was copied to the wrong machine. Behind NAT, the folder may still be right."""
+        host = node_folder.hosts(self.config)[0]
+        if self._is_first and addresses.is_ip(host) and not self._machine.has_address(host):
+            self.warnings.append(
+                f"other nodes reach {self.config.node_id} at {host}, but this machine does not have that address. "
+                "Unless the machine is behind NAT, this is the folder of another machine"
+            )
 
     def _plan_user(self) -> None:
         machine, program = self._machine, self._machine.program()

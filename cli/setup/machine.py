@@ -93,6 +93,13 @@ class Machine:
         """Return whether the service is "active" or "enabled"."""
         return self.run("systemctl", f"is-{state}", "--quiet", UNIT).returncode == 0
 
+    def has_address(self, ip: str) -> bool:
+        """Return whether one of the machine's interfaces has this IP address."""
+        with suppress(OSError), socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET) as probe:
+            probe.bind((ip, 0))
+            return True
+        return False
+
     def check_ports(self, config: Config) -> None:
         """Raise Fatal if the node could not listen on its addresses."""
         for setting in ("api_listen", "peer_listen"):

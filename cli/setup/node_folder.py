@@ -65,15 +65,15 @@ class Network(NamedTuple):
     ipv6: bool
 
     def peer_address(self, node: NewNode) -> str:
-        return _address(node.hosts[0], self.peer_port)
+        return host_and_port(node.hosts[0], self.peer_port)
 
     def api_urls(self, node: NewNode) -> list[str]:
-        return [f"https://{_address(host, self.api_port)}" for host in node.hosts]
+        return [f"https://{host_and_port(host, self.api_port)}" for host in node.hosts]
 
     def listen_address(self, hosts: Sequence[str], port: int) -> str:
         """Return an address that accepts connections to `hosts`. Behind NAT, a machine cannot bind the hosts."""
-        if len(hosts) == 1 and addresses.is_loopback(address := _address(hosts[0], port)):
-            return address
+        if len(hosts) == 1 and addresses.is_loopback(own := host_and_port(hosts[0], port)):
+            return own
         has_ipv6 = any(":" in host if addresses.is_ip(host) else self.ipv6 for host in hosts)
         return f"[::]:{port}" if has_ipv6 else f"0.0.0.0:{port}"
 
@@ -147,5 +147,5 @@ def _quote(word: str) -> str:
     return word if re.fullmatch(r"[\w./-]+", word) else json.dumps(word.replace("%", "%%"), ensure_ascii=False)
 
 
-def _address(host: str, port: int) -> str:
+def host_and_port(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

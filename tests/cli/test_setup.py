@@ -61,6 +61,9 @@ class FakeMachine(Machine):
     def program(self) -> Sequence[str]:
         return ["/srv/my venv/bin/raftq"]
 
+    def has_address(self, ip: str) -> bool:
+        return ip != "10.0.0.2"
+
     def check_ports(self, config: Config) -> None:
         pass
 
@@ -214,6 +217,7 @@ def test_a_node_may_be_named_like_its_host(setup: Setup) -> None:
         ("orders n1=root@10.0.0.1", "takes host names and IP addresses"),
         ("orders n1=10.0.0.256", "cannot reach n1 at 10.0.0.256"),
         ("orders n1=0.0.0.0", "cannot reach n1"),
+        ("orders n1=localhost n2=10.0.0.2", "cannot reach n1 at localhost"),
         ("orders n1=a..b", "cannot reach n1"),
         ("orders n1=10.0.0.1 N1=10.0.0.2", "there is already a node N1"),
         ("orders n1=10.0.0.1 n2=10.0.0.1", "n1 and n2 are both at 10.0.0.1"),
@@ -414,6 +418,43 @@ def test_renewal_keeps_edited_settings_and_certifies_their_hosts(setup: Setup) -
 
 
 @pytest.mark.usefixtures("copied")
+def test_the_folder_of_another_machine_is_installed_with_a_warning(setup: Setup) -> None:
+    assert "warning" not in setup("install orders/n1 --dry-run")
+    assert "reach n2 at 10.0.0.2, but this machine does not have that address" in setup("install orders/n2")
+    assert Machine().has_address("127.0.0.1")
+
+
+@pytest.mark.usefixtures("copied")
+def test_a_truncated_secret_is_not_to_be_replaced_by_a_new_one(setup: Setup) -> None:
+    Path("copy/secret").write_bytes(b"")
+    assert_refused(setup, "install copy", "replace it with the secret in the set-up folder")
+
+
+@pytest.mark.usefixtures("installed")
+def test_files_saved_on_windows_do_not_differ_from_the_installed_ones(setup: Setup) -> None:
+    setup("renew orders")
+    scp("orders/n1")
+    for file in Path("copy").iterdir():
+        file.write_text(file.read_text(), encoding="utf-8-sig", newline="\r\n")
+    assert not re.findall("^keep .*", setup("install copy"), re.MULTILINE)
+
+
+def test_renewal_warns_if_the_ca_expires_before_the_certificates(setup: Setup) -> None:
+    with mock.patch.object(certificate_authority, "CA_DAYS", 100):
+        setup(CREATE)
+    assert "when the CA expires" in setup("renew orders")
+    setup("create other n1=10.0.0.1")
+    assert "warning" not in setup("renew other")
+
+
+def test_an_expired_ca_signs_nothing(setup: Setup) -> None:
+    with mock.patch.object(certificate_authority, "datetime") as clock:
+        clock.now.return_value = datetime.now(UTC) - timedelta(days=4000)
+        setup(CREATE)
+    assert_refused(setup, "renew orders", "the CA in orders/ca.crt expired on")
+
+
+@pytest.mark.usefixtures("copied")
 def test_an_expired_certificate_is_refused(setup: Setup) -> None:
     with mock.patch.object(certificate_authority, "datetime") as clock:
         clock.now.return_value = datetime.now(UTC) - timedelta(days=400)
@@ -539,6 +580,7 @@ def test_a_node_replaces_another(setup: Setup, node: str, host: str) -> None:
         ("orders n3=10.0.0.4", "add --replace n3"),
         ("orders n4=10.0.0.3", "n3 and n4 are both at"),
         ("orders n4=10.0.0.4 --replace n9", "has no node n9"),
+        ("orders n4=127.0.0.1", "cannot reach n4 at 127.0.0.1"),
         ("orders/n1 n4=10.0.0.4", "is not a set-up folder"),
         ("ordres n4=10.0.0.4", "is not a set-up folder"),
     ],
