@@ -366,7 +366,17 @@ ROUTES: tuple[Route, ...] = (
     ),
     post("cluster", "/v1/cluster/void", cluster.void, CLUSTER, req.VOID, resp.VoidResponse, "voided entries on"),
     post("cluster", "/v1/cluster/nodes", cluster.add, CLUSTER, req.NODE, {202: resp.AddNodeResponse}, "added"),
-    post("cluster", "/v1/cluster/promote", cluster.promote, CLUSTER, req.ROLES, resp.RoleChangeResponse, "promoted"),
+    # Not redirected, so that a node without a leader can explain the way to `raftq recover`.
+    post(
+        "cluster",
+        "/v1/cluster/promote",
+        cluster.promote,
+        CLUSTER,
+        req.ROLES,
+        resp.RoleChangeResponse,
+        "promoted",
+        proxied=True,
+    ),
     post("cluster", "/v1/cluster/demote", cluster.demote, CLUSTER, req.ROLES, resp.RoleChangeResponse, "demoted"),
     get("cluster", "/v1/cluster/nodes/{node}", peer_handlers.read_node, TOKEN, peer_handlers.NodeInfo),
     get("cluster", "/v1/cluster/restarts", restart_safety.read, TOKEN, restart_safety.Restarts, leader=True),

@@ -12,6 +12,9 @@ from raftq.replication.raft.metadata_keys import decode_clocks
 if TYPE_CHECKING:
     from raftq.storage.snapshot import SnapshotHead
 
+#: The clocks of two sites may differ by this much without a warning.
+_CLOCK_TOLERANCE_SECONDS = 2.0
+
 
 def backup_time_ms(head: SnapshotHead) -> int:
     """Return the wall time of the last change in a backup, or 0 if the backup contains no change."""
@@ -27,10 +30,18 @@ def standby_warning(node: str, recovery_point_ms: int | None) -> str:
     if recovery_point_ms is None:
         return f"The standby {node} has not received any data yet: restore a backup instead."
     when = datetime.fromtimestamp(recovery_point_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S.%f")[:-3]
-    age = format_duration(max(time.time() - recovery_point_ms / 1000, 0))
+    age_seconds = time.time() - recovery_point_ms / 1000
+    clock_warning = (
+        f"\nWarning: this machine's clock is {format_duration(-age_seconds)} behind that time. Correct the clock "
+        "before you recover, because new message ids and fences are derived from it."
+        if age_seconds < -_CLOCK_TOLERANCE_SECONDS
+        else ""
+    )
+    age = f" ({format_duration(age_seconds)} ago)" if age_seconds >= 0 else ""
     return (
-        f"The standby {node} has every change that was acknowledged before {when} UTC ({age} ago).\n"
+        f"The standby {node} has every change that was acknowledged before {when} UTC{age}.\n"
         "Messages that were enqueued later may be missing, and work that was finished later may run again."
+        f"{clock_warning}"
     )
 
 

@@ -36,7 +36,7 @@ from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local_cluster import new_joining_node
 
 POLL_SECONDS = 0.3
-#: Give up when the joining node has been unreachable, or not a member, for this long.
+#: Give up when the joining node has been unreachable, short of disk space, or not a member, for this long.
 STALL_TIMEOUT_SECONDS = 60.0
 #: A new standby has caught up when its lag is at most this.
 _CAUGHT_UP_SECONDS = 2.0
@@ -208,7 +208,7 @@ class _JoinProgress:
     async def follow(self, client: AsyncClient) -> None:
         """Poll until the membership change is complete.
 
-        Raises Fatal(NOT_READY) if the node is unreachable for too long.
+        Raises Fatal(NOT_READY) if the node is unreachable or short of disk space for too long.
         """
         while not self._is_complete(await client.cluster(of_leader=True)):
             await asyncio.sleep(POLL_SECONDS)
@@ -225,7 +225,7 @@ class _JoinProgress:
             self._show(f"{self._node} {state}" + (f", and {self._replaces} is removed" if self._replaces else ""))
             return True
         self._show(self._status_line(member, leader))
-        if member.reachable:  # never time out a reachable node: loading a snapshot may take long
+        if member.reachable and not member.disk_low:  # no timeout, because loading a snapshot may take long
             self._reachable_at = time.monotonic()
         self._check_stall_timeout()
         return False
@@ -233,6 +233,8 @@ class _JoinProgress:
     def _status_line(self, member: ClusterNode, leader: ClusterNode) -> str:
         if not member.reachable:
             return f"waiting for {self._node} at {member.peer_address}: start it with raftq node --join"
+        if member.disk_low:
+            return f"{self._node} is short of disk space: free some, or enlarge its disk"
         if member.voter:
             return f"{self._node} votes; waiting for the removal of {self._replaces}"
         if leader.match_index is None:  # a follower responded: only the leader knows the match indexes

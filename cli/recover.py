@@ -106,7 +106,7 @@ def recover(
     )
     local = _LocalCluster(data)
     try:
-        _recover(data, new_id, peer_address or local.peer_address, yes)
+        _recover(data, new_id, peer_address or local.peer_address, settings, yes)
         local.make_single_node(new_id)
     finally:
         local.unlock()
@@ -139,12 +139,13 @@ def _next_steps(cluster_id: str, *, is_updated: bool) -> str:
     return _NEXT_STEPS.format(start=start, cluster_id=cluster_id)
 
 
-def _recover(data: Path, cluster_id: str, peer_address: str | None, yes: bool) -> None:
+def _recover(data: Path, cluster_id: str, peer_address: str | None, settings: Config | None, yes: bool) -> None:
     summary = recovery.inspect_folder(data)
     node = summary.identity.node_id
     _print_folders([summary])
     if summary.damage:
         raise Fatal(Exit.DAMAGED, summary.damage)
+    _refuse_useless_recovery(summary, settings)
     if summary.is_standby:
         click.echo(standby_warning(node, summary.recovery_point_ms))
     else:
@@ -163,6 +164,24 @@ def _recover(data: Path, cluster_id: str, peer_address: str | None, yes: bool) -
             raise Fatal(Exit.USAGE, "nothing was changed")
     recovery.recover(data, cluster_id, peer_address, time.time_ns() // 1_000_000)
     click.echo(f"{node} is now the only node of the new cluster {cluster_id}")
+
+
+def _refuse_useless_recovery(summary: FolderSummary, settings: Config | None) -> None:
+    """Raise Fatal if the recovery would create an empty cluster, or has already been completed."""
+    owner = summary.identity
+    if summary.is_standby:
+        has_no_data = summary.recovery_point_ms is None
+    else:  # a standby does not know its role until it has received data
+        has_no_data = settings is not None and settings.join and not summary.last_term
+    if has_no_data:
+        raise Fatal(
+            Exit.USAGE,
+            f"{owner.node_id} has not received any data, so the new cluster would be empty: "
+            "recover another node, or restore a backup",
+        )
+    is_configured = settings is not None and settings.cluster_id == owner.cluster_id
+    if is_configured and not owner.boot and summary.configuration and len(summary.configuration.members) == 1:
+        raise Fatal(Exit.USAGE, f"{owner.node_id} was already recovered or restored as {owner.cluster_id}: start it")
 
 
 def _compare_folders(folders: tuple[Path, ...]) -> None:

@@ -13,7 +13,7 @@ from raftq.api.monitoring import peer_client
 from raftq.api.monitoring.causes import node_rules
 from raftq.api.monitoring.restart_safety import restart_blocker
 from raftq.api.monitoring.secret_status import NodeSecrets
-from raftq.replication.replica import Halt, HaltSummary, NotLeader, PeerStatus
+from raftq.replication.replica import Halt, HaltSummary, NotLeader, PeerStatus, Reseed
 from tests.api.conftest import Client
 from tests.api.monitoring.causes.test_node_rules import NOW_MS, peer, status, texts
 from tests.api.routes.messages.test_leases import until
@@ -142,6 +142,7 @@ def test_a_standby_that_is_down_prevents_no_restart() -> None:
     [
         (standby(90), "lacks the changes of the last 1 min 30 s"),
         (standby(0, silent=40), "has not responded for 40 s"),
+        (standby(45, silent=6), "lacks the changes of the last 45 s, and has not responded for 6 s"),
         (standby(None), "has no copy of the data yet"),
         (
             standby(45, disk_low=True),
@@ -175,3 +176,10 @@ def test_a_halted_standby_is_not_reported_as_stuck_work() -> None:
     seen = status(standby(), halts=[Halt("dr1", 7, "KeyError", "a.py:1", None)], halt=summary)
     [found] = node_rules.find(seen, NOW_MS)
     assert (found.cause.type, found.cause.level, found.cause.headline) == ("halted", "look", None)
+
+
+@pytest.mark.parametrize("state", ["waiting", "copying", "done"])
+def test_a_wiped_standby_is_not_reported_as_stuck_work_or_as_a_voter(state: Any) -> None:
+    reseed = Reseed("dr1", state, "empty", 5.0, "raftq cluster replace dr1 dr1", automatic=False)
+    [found] = node_rules.find(status(standby(), reseeds=[reseed]), NOW_MS)
+    assert (found.cause.level, "votes" in found.cause.text + found.cause.help) == ("look", False)

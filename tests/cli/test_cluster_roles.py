@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
+import click
 import pytest
 
 from raftq.api.request import leader_retries
-from raftq.node.exit_codes import Exit
+from raftq.cli import cluster_members
+from raftq.client.models import Cluster, ClusterNode
+from raftq.node.exit_codes import Exit, Fatal
 from raftq.replication.replica import ChangeRefused
 from tests.cli.conftest import Raftq
 
@@ -39,7 +44,17 @@ async def test_without_a_quorum_promote_refuses_and_names_recover(
     raftq: Raftq, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leader_retries, "LEADER_WAIT_SECONDS", 0.0)
-    raftq.node.replica.leader = None
+    raftq.node.follow(None)
+    raftq.node.replica.is_standby = True
     ended = await raftq("cluster", "promote", "dr1")
     assert (ended.code, raftq.node.replica.asked) == (Exit.REFUSED, [])
     assert "raftq recover --data FOLDER" in ended.error
+
+
+async def test_the_wait_for_a_standby_without_disk_space_ends_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
+    full = ClusterNode(id="dr1", api_url="", voter=False, standby=True, reachable=True, disk_low=True)
+    seen = Cluster(cluster_id="c", leader="n1", nodes=[ClusterNode(id="n1", api_url=""), full])
+    monkeypatch.setattr(cluster_members, "STALL_TIMEOUT_SECONDS", -1.0)
+    with click.Context(cluster_members.add), pytest.raises(Fatal, match="dr1 is short of disk space") as caught:
+        await cluster_members._JoinProgress("dr1", None).follow(mock.Mock(cluster=mock.AsyncMock(return_value=seen)))
+    assert caught.value.code is Exit.NOT_READY

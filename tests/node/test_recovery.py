@@ -242,12 +242,12 @@ def test_a_second_recovery_prints_the_time_of_the_data(tmp_path: Path, capsys: p
         assert "The folder has the state of 1970-01-02" in capsys.readouterr().out
 
 
-def standby_folder(path: Path) -> Path:
+def standby_folder(path: Path, recovery_point_ms: int = 86_400_250) -> Path:
     """Return the folder of a standby whose last entry is newer than its recovery point."""
     members = Configuration({"n1": Member("h:1", voter=False, standby=True), "n2": Member("h:2")})
     folder = folder_of(path, (2, CONFIGURATION + members.encode()), (2, regular(7, 90_000_000)))
     environment = Environment(folder)
-    environment.append({RECOVERY_POINT: u64(86_400_250)})
+    environment.append({RECOVERY_POINT: u64(recovery_point_ms)})
     environment.close()
     return folder
 
@@ -288,3 +288,45 @@ def test_settings_that_cannot_be_edited_safely_are_left_to_the_operator(
     file.write_text(text)
     assert run(["recover", "--config", str(file), "--cluster-id", "c2", "--yes"]) == 0
     assert (file.read_text(), 'set cluster_id = "c2"' in capsys.readouterr().out) == (text, True)
+
+
+def joining_settings(folder: Path) -> Path:
+    file = folder.with_name("raftq.toml")
+    file.write_text(
+        f'node_id = "n1"\ncluster_id = "c1"\njoin = true\npeer_address = "h:1"\ndata = "{folder}"\nmembers = "n2=h:2"'
+    )
+    return file
+
+
+def test_a_standby_that_has_received_nothing_is_not_recovered(tmp_path: Path) -> None:
+    folder = folder_of(tmp_path / "n1")
+    before = stored(folder)
+    with pytest.raises(Fatal, match="the new cluster would be empty"):
+        run(["recover", "--config", str(joining_settings(folder)), "--yes"])
+    assert stored(folder) == before
+
+
+def test_a_repeated_recovery_with_a_settings_file_keeps_the_new_cluster_id(tmp_path: Path) -> None:
+    file = joining_settings(standby_folder(tmp_path / "n1"))
+    assert run(["recover", "--config", str(file), "--yes"]) == 0
+    before = file.read_text(), stored(tmp_path / "n1")
+    with pytest.raises(Fatal, match="already recovered"):
+        run(["recover", "--config", str(file), "--yes"])
+    assert (file.read_text(), stored(tmp_path / "n1")) == before
+
+
+def test_a_recovery_that_did_not_update_the_settings_file_can_be_repeated(tmp_path: Path) -> None:
+    folder = standby_folder(tmp_path / "n1")
+    file = joining_settings(folder)
+    recovery.recover(folder, "c2", None, wall_ms=0)
+    assert run(["recover", "--config", str(file), "--yes"]) == 0
+    assert config_sources.load({}, {}, file).cluster_id == recovery.inspect_folder(folder).identity.cluster_id
+
+
+@pytest.mark.parametrize(("recovery_point_ms", "is_behind"), [(86_400_250, False), (8_000_000_000_000, True)])
+def test_a_recovery_warns_if_the_clock_is_behind_the_data(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], recovery_point_ms: int, is_behind: bool
+) -> None:
+    assert run(["recover", "--data", str(standby_folder(tmp_path / "n1", recovery_point_ms)), "--yes"]) == 0
+    output = capsys.readouterr().out
+    assert ("Correct the clock" in output, " ago)" in output) == (is_behind, not is_behind)

@@ -33,7 +33,8 @@ _GRACE_SECONDS: Final = {
 
 def find(status: Status, now_ms: int) -> Iterator[Finding]:
     """Yield the causes that concern nodes or the whole cluster. `now_ms` is the cluster's wall time."""
-    yield from (reseed_rules.finding(reseed, now_ms) for reseed in status.reseeds)
+    standbys = {peer.id for peer in status.peers if peer.standby}
+    yield from (reseed_rules.finding(reseed, now_ms, is_standby=reseed.node in standbys) for reseed in status.reseeds)
     # A node that waits with an empty folder sees no leader, even if the cluster has one.
     is_waiting = any(own.node == status.node_id for own in status.reseeds)
     is_leaderless = status.leaderless_seconds > LEADERLESS_SECONDS and not is_waiting
@@ -41,7 +42,6 @@ def find(status: Status, now_ms: int) -> Iterator[Finding]:
         is_standby = any(peer.standby for peer in status.peers if peer.id == status.node_id)
         yield standby_rules.no_leader_cause(status, now_ms) if is_standby else _no_majority_cause(status, now_ms)
     if status.halt is not None:
-        standbys = {peer.id for peer in status.peers if peer.standby}
         yield _halt_cause(status.halt, status.leader, stops_work=not standbys.issuperset(status.halt.halted))
     repairing = {reseed.node for reseed in status.reseeds if reseed.state in ("waiting", "copying")}
     yield from verification_rules.find(status.verification, now_ms, repairing, is_leaderless=is_leaderless)

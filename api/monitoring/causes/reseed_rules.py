@@ -11,14 +11,16 @@ from raftq.replication.replica import Reseed
 STUCK_SECONDS: Final = 90.0
 
 
-def finding(reseed: Reseed, now_ms: int) -> Finding:
+def finding(reseed: Reseed, now_ms: int, *, is_standby: bool) -> Finding:
     since_ms, node = now_ms - round(1000 * reseed.seconds), reseed.node
     is_empty = reseed.cause == "empty"
     # The description of the damage may contain a key, so it is left to the node's log.
     what = "an empty data folder" if is_empty else "damaged data"
     if reseed.state != "waiting":
-        did = "is copying the data again" if reseed.state == "copying" else "has copied the data again, and votes"
-        advice = "Stop no other node until it votes." if reseed.state == "copying" else "Nothing is to be done."
+        is_copying = reseed.state == "copying"
+        role = "is a standby" if is_standby else "votes"
+        did = "is copying the data again" if is_copying else f"has copied the data again, and {role}"
+        advice = "Stop no other node until it votes." if is_copying and not is_standby else "Nothing is to be done."
         if not is_empty:
             advice += " Its log names the damage: check the disk and the memory of its machine."
         return make_finding("reseed", None, since_ms, node=node, state=f"had {what}. It {did}", advice=advice)
@@ -30,5 +32,5 @@ def finding(reseed: Reseed, now_ms: int) -> Finding:
         state = f"has {what}, and waits to copy the data again: {reseed.reason}"
     else:
         state = f"runs with {what}, and takes no part until it is replaced"
-    level: Level = "look" if reseed.automatic and reseed.seconds < STUCK_SECONDS else "stuck"
+    level: Level = "look" if is_standby or (reseed.automatic and reseed.seconds < STUCK_SECONDS) else "stuck"
     return make_finding("reseed", None, since_ms, level=level, node=node, state=state, advice=advice)

@@ -57,7 +57,7 @@ def _lag_cause(peer: PeerStatus, now_ms: int) -> Finding | None:
     if peer.disk_low:
         states.append("has less free disk space than its reserve")
         advice = "Free disk space on its machine. A standby with a full disk receives no more changes."
-    if peer.silent_seconds is not None and peer.silent_seconds > LAG_SECONDS:
+    if peer.silent_seconds is not None and (states or peer.silent_seconds > LAG_SECONDS):
         silent_ms = round(1000 * peer.silent_seconds)
         states.append(f"has not responded for {format_duration(silent_ms)}")
         since_ms = since_ms or now_ms - silent_ms
