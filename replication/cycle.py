@@ -625,7 +625,8 @@ class Cycle(Generic[View]):
             if node in self._raft.voters:
                 self._clock.on_follower_time(node, message["wall"], sent_at, received_at)
         if node in self._raft.standbys:
-            self._lags.on_response(node, message)
+            has_wrong_clock = sent_at is not None and self._clock.is_reading_wrong(message["wall"], sent_at)
+            self._lags.on_response(node, message, has_wrong_clock=has_wrong_clock)
         else:
             self._disks.on_report(node, message)
         if "replies" in message and self._applier.reply_hashes.differs(node, message["replies"]):

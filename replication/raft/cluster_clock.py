@@ -208,6 +208,16 @@ class ClusterClock:
             return None
         return self._follower_offsets[node] + self._monotonic() * 1000 - median_ms
 
+    def is_reading_wrong(self, wall_ms: int, sent_at: float) -> bool:
+        """Leader: return whether a clock that read `wall_ms` is certainly too far from the cluster's.
+
+        The clock was read at some time between the monotonic time `sent_at` and now.
+        """
+        if not (now_ms := self.median_ms()):
+            return False
+        earliest_ms = now_ms - (self._monotonic() - sent_at) * 1000
+        return not earliest_ms - OFFSET_MS_MAX <= wall_ms <= now_ms + OFFSET_MS_MAX
+
     def is_in_sync(self, node: str) -> bool:
         """Leader: return whether the clock of `node` is accurate enough for it to lead.
 

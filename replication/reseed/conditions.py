@@ -165,9 +165,10 @@ def is_halted_alone(status: Status) -> bool:
     """
     if status.halt is None or status.halt.halted != [status.node_id] or status.leader not in status.halt.passed:
         return False
-    if any(halt.restarted for halt in status.halts):  # this process only keeps a promise, and has not tried the entry
-        return False
     peers = [peer for peer in status.peers if not peer.standby or peer.id == status.node_id]
+    counted = {peer.id for peer in peers}
+    if any(halt.restarted and halt.node in counted for halt in status.halts):
+        return False  # that process only keeps a promise, and has not tried the entry
     return (
         len(peers) >= VOTERS_MIN
         and all((peer.voter or peer.standby) and peer.reachable for peer in peers)

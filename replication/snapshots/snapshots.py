@@ -115,9 +115,14 @@ class Snapshots:
         raft, index = self._raft, self._sender.pinned_index
         if index is not None and not self._retention.is_affordable(index):
             others = (node for node in raft.others if node not in raft.standbys and self._reachable(node))
-            if all((raft.match_index(node) or 0) + LAG_ENTRIES_MAX >= raft.commit_index for node in others):
+            if not any(node in followers or self._catches_up_from_snapshot(node) for node in others):
                 self._sender.abandon()
         return self._retention.snapshot_recipients(followers, self._sender.pinned_index)
+
+    def _catches_up_from_snapshot(self, node: str) -> bool:
+        """Return whether `node` has recently downloaded a snapshot, and still needs the log after it."""
+        raft = self._raft
+        return self._sender.serves(node) and (raft.match_index(node) or 0) + LAG_ENTRIES_MAX < raft.commit_index
 
     def request_stop(self) -> None:
         """Ask all snapshot threads to stop, because the process cannot exit before they do."""

@@ -48,6 +48,8 @@ class Lags:
         self.changed = False
         #: The standbys whose disk is below its reserve, as far as the leader knows.
         self.low_disks: set[str] = set()
+        #: Leader: the standbys whose last response showed a wrong clock.
+        self.wrong_clocks: set[str] = set()
         #: Log index -> the time of the committed entry at that index, or None if it has none. Cleared once a second.
         self._entry_times: dict[int, int | None] = {}
 
@@ -73,7 +75,9 @@ class Lags:
             return None
         match = max(raft.match_index(node) or 0, remembered.match if remembered and remembered.uuid == uuid else 0)
         known = self._known(node)
-        point_ms = max(self._complete_until_ms(match, now_ms), known.recovery_point_ms if known else 0)
+        # A known point in the future is from clocks that were ahead, and would hide the lag until then.
+        known_ms = known.recovery_point_ms if known and known.recovery_point_ms <= now_ms else 0
+        point_ms = max(self._complete_until_ms(match, now_ms), known_ms)
         return Lag(uuid, point_ms, max(now_ms - point_ms, 0)) if point_ms else None
 
     def _complete_until_ms(self, index: int, now_ms: int) -> int:
@@ -104,15 +108,19 @@ class Lags:
             return False
         return now_ms - self._complete_until_ms(applied, now_ms) <= KEEP_UP_MS
 
-    def on_response(self, node: str, message: PeerMessage) -> None:
-        """Record a standby's disk space. Stop sending entries before the disk is full, because recovery needs room."""
+    def on_response(self, node: str, message: PeerMessage, *, has_wrong_clock: bool) -> None:
+        """Record the state of a standby's disk and clock.
+
+        Stop sending entries before the disk is full, because recovery needs room.
+        """
         disk = Disk(*message["disk"]) if "disk" in message else None
         is_full = disk is not None and disk.free + min(disk.pages, 0) < min_free_bytes(disk.reserve)
         self._raft.pause_replication(node, paused=is_full)
-        if message["low"]:
-            self.low_disks.add(node)
-        else:
-            self.low_disks.discard(node)
+        for nodes, is_affected in ((self.low_disks, message["low"]), (self.wrong_clocks, has_wrong_clock)):
+            if is_affected:
+                nodes.add(node)
+            else:
+                nodes.discard(node)
 
     def report(self) -> None:
         """Send the lags to all members. Call this once a second."""

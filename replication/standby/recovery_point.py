@@ -47,7 +47,8 @@ class RecoveryPoint:
             # Later entries are missing, but none of them was appended before the last one that has arrived.
             timed = (command for _, command in reversed(message["entries"]) if command[:1] == REGULAR)
             wall_ms = next((entries.clocks(command, 1).wall_ms - 1 for command in timed), 0)
-        if wall_ms > self._wall_ms:
+        # An earlier time also counts: the stored one may be from clocks that were ahead, and have been corrected.
+        if wall_ms and wall_ms != self._wall_ms:
             self._wall_ms, self.changed = wall_ms, True
             self.dirty = self._monotonic() - self._saved_at >= _IDLE_WRITE_SECONDS
 

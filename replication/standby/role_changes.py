@@ -100,6 +100,8 @@ class RoleChanges:
             raise ChangeRefused(f"{node} has halted, so it cannot become a voter: see `raftq why`")
         if node in self._lags.low_disks:
             raise ChangeRefused(f"the disk of {node} is almost full, which would stop all enqueues: free space there")
+        if node in self._lags.wrong_clocks:
+            raise ChangeRefused(f"the clock of {node} is wrong, and would affect the cluster time: synchronize it")
         if not self._lags.keeps_up(node):
             raise ChangeRefused(f"{node} has not caught up yet: watch its lag in `raftq cluster`, and try again")
         return after

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftq.replication.entries import Clocks
+from raftq.replication.members.member_changes import LAG_ENTRIES_MAX
 from raftq.replication.network import peers
 from raftq.replication.network.wire import ReseedRequest
 from raftq.replication.raft.progress import Flow
@@ -117,3 +118,57 @@ async def test_a_standby_is_reseeded_as_a_standby_and_does_not_delay_the_reseed_
             await DamagedNode(config, {}, lambda own=own: own, lambda _reason: None).wait_for_approval()
         members = cluster.running["n1"]._raft.configuration.members
         assert (members["dr1"].standby, members["dr1"].void, members["n3"].is_learner) == (True, "uuid-dr1", True)
+
+
+async def test_the_recovery_point_follows_a_clock_that_was_ahead_and_is_corrected(tmp_path: Path) -> None:
+    ahead_seconds = 0
+    async with cluster_with_standby(tmp_path, 1, wall=lambda _name: wall_time() + ahead_seconds) as cluster:
+        standby = cluster.running["dr1"]
+        ahead_seconds, future_ms = 3600, (wall_time() + 1800) * 1000
+        await until(lambda: stored_point_ms(standby) > future_ms)
+        ahead_seconds = 0
+        await until(lambda: stored_point_ms(standby) < future_ms)
+
+
+async def test_a_clock_that_was_ahead_does_not_hide_the_lag_of_a_standby_that_is_down(tmp_path: Path) -> None:
+    ahead_seconds = 0
+    async with cluster_with_standby(tmp_path, 1, wall=lambda _name: wall_time() + ahead_seconds) as cluster:
+        leader = cluster.running["n1"]
+        await cluster.kill("dr1")
+        ahead_seconds = 3600
+        leader._lags.report()
+        ahead_seconds = 0
+        missed = await leader.propose(Put("jobs", "missed"))
+        assert peer(leader, "dr1").recovery_point_ms == missed.wall_ms - 1
+        assert peer(leader, "dr1").lag_seconds
+
+
+async def test_a_voter_that_lacks_only_a_few_entries_gets_its_snapshot_while_a_disk_is_low(tmp_path: Path) -> None:
+    async with cluster_with_standby(tmp_path, flow=Flow(lag_bytes=LAG_BYTES), checkpoint_pause=0.02) as cluster:
+        leader = cluster.running["n1"]
+        await cluster.kill("n3")
+        missed = await leader.propose(Put("jobs", "missed"))
+        for _ in range(8):
+            await leader.propose(Put("jobs", "x" * LAG_BYTES))
+        await until(lambda: leader._raft.compactable > missed.index + 4)
+        await leader.propose(Put("jobs", "starts a checkpoint"))
+        await until(lambda: leader.status().first_index > missed.index)
+        leader._snapshots._retention._low_disks = lambda: ["n2"]
+        voter = await cluster.start("n3")
+        await until(lambda: voter.snapshots_installed == 1)
+
+
+async def test_a_voter_that_lags_does_not_retain_the_snapshot_of_a_standby(tmp_path: Path) -> None:
+    async with cluster_with_standby(tmp_path, flow=Flow(lag_bytes=LAG_BYTES), checkpoint_pause=0.02) as cluster:
+        leader = cluster.running["n1"]
+        await cluster.kill("dr1")
+        await write_until_compacted(leader, leader.status().last_index + 1)
+        standby = await cluster.start("dr1")
+        standby._snapshots._receiver.on_chunk = lambda _node, _message: None  # type: ignore[method-assign]
+        await until(lambda: leader.snapshot_bytes_sent > 0)
+        cluster.running["n3"]._raft._send_append_response = lambda *_, **__: None  # type: ignore[method-assign]
+        leader._snapshots._reachable = lambda _node: True
+        for _ in range(LAG_ENTRIES_MAX + 1):
+            await leader.propose(Put("jobs", "x"))
+        leader._snapshots._retention._low_disks = lambda: ["n2"]
+        await until(lambda: leader._snapshots._sender.pinned_index is None)

@@ -144,3 +144,16 @@ async def test_the_clock_of_a_demoted_voter_no_longer_counts(tmp_path: Path) -> 
         await until(lambda: not leader._clock._follower_offsets)
         before_ms = int(wall_time() * 1000)
         assert (await leader.propose(Put("jobs", "second"))).wall_ms >= before_ms - 100
+
+
+@pytest.mark.parametrize("seconds", [3600, -3600])
+async def test_a_standby_with_a_wrong_clock_is_not_promoted(tmp_path: Path, seconds: int) -> None:
+    async with cluster_with_standby(tmp_path, 1, wall=lambda name: wall_time() + seconds * (name == "dr1")) as cluster:
+        leader = cluster.running["n1"]
+        with pytest.raises(ChangeRefused, match="clock of dr1"):
+            await leader.promote(["dr1"])
+        seconds = 0
+        await leader.propose(Put("jobs", "second"))
+        await cluster.caught_up("dr1")
+        await leader.promote(["dr1"])
+        assert leader._raft.voters == ("dr1", "n1")

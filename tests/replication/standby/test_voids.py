@@ -6,6 +6,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from raftq.replication import commands, entries
 from raftq.replication.commands import Incarnate, Void
@@ -13,6 +14,7 @@ from raftq.replication.halts import promises
 from raftq.replication.raft.journal import CONFIGURATION, REGULAR
 from raftq.replication.raft.membership import Configuration, Member
 from raftq.replication.replica import NotLeader, OutcomeUnknown
+from raftq.replication.reseed import conditions
 from tests.replication.halts.faulty_machine import Put
 from tests.replication.halts.test_halts import BAD, voided
 from tests.replication.replicas import until
@@ -152,3 +154,14 @@ async def test_recovery_applies_the_acknowledged_entries_of_a_standby_and_skips_
         recovered = await cluster.start("dr1")
         await cluster.agree_on("first", "acknowledged", "incarnate")
         assert recovered._raft.void_index == voided(recovered)[0].stop, "a new member must not get the voided entries"
+
+
+async def test_a_standby_that_is_halted_elsewhere_does_not_delay_the_repair_of_a_halted_voter(tmp_path: Path) -> None:
+    async with cluster_with_standby(tmp_path) as cluster:
+        leader, voter = cluster.running["n1"], cluster.running["n3"]
+        cluster.plant("n3")
+        await leader.propose(Put("jobs", BAD))
+        await until(lambda: conditions.is_halted_alone(voter.status()))
+        status = voter.status()
+        of_standby = replace(status.halts[0], node="dr1", index=status.halts[0].index - 1, restarted=True)
+        assert conditions.is_halted_alone(replace(status, halts=[*status.halts, of_standby]))
