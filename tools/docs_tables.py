@@ -69,8 +69,8 @@ _DEFAULT_FACTS = {
 _FAILURE_FACTS = {"failed": "failed", "since": "since 14:02 UTC", "last": ', last with "503"', "how": ""}
 _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     "no-consumer": {"since": "since 00:30 UTC", "wait": "1,961 messages wait"},
-    "silent-worker": {"leased": "5 messages", "seen": ""},
-    "long-lease": {"message": "9-0-1", "usual": "Others take about 2 s", "wait": "1,961 messages wait"},
+    "silent-worker": {"leased": "5 messages", "seen": " then"},
+    "long-lease": {"message": "9-0-1", "usual": "Other jobs take about 2 s", "wait": "1,961 messages wait"},
     "blocked-group": {"message": "9-0-1", "group": "customer-4711", "until": "until 01:30 UTC"},
     "failing-message": {
         "message": "8-9-1",
@@ -139,10 +139,10 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "place": "queues/leases.py:120 in lease",
         "nodes": "`n1` and `n2`",
         "obstacle": "n3 did not promise to skip the entry",
-        "advice": "Start `n3`, or [decide without it](operations.md#when-the-cluster-has-halted).",
+        "advice": "Start `n3`, or [skip the entry without that node](operations.md#when-the-cluster-has-halted).",
     },
     "disk": {"state": "900 MiB of free disk. Below its reserve, the cluster refuses enqueues"},
-    "lagging-node": {"entries": "4,000 entries", "did": "come nearer", "length": "2 min"},
+    "lagging-node": {"entries": "4,000 entries", "did": "reduced its lag", "length": "2 min"},
     "lagging-standby": {
         "node": "dr1",
         "state": "lacks the changes of the last 5 min",
@@ -151,7 +151,8 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     "outdated-standby": {"node": "dr1"},
     "reseed": {
         "state": "has damaged data, and waits to copy the data again: n4 is a learner, and does not vote yet",
-        "advice": "It keeps asking. If the other nodes have the right data: `raftq cluster replace n2 n2`.",
+        "advice": "The node keeps asking the leader. If you know that the other nodes have the right data, run "
+        "`raftq cluster replace n2 n2`.",
     },
     "clock": {
         "state": "The clock of `n2` is 3 s ahead of the cluster's, so `n2` cannot lead",

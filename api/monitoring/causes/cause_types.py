@@ -121,29 +121,31 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "No consumer has asked for messages of `{queue}` {since}. {wait}.",
         "",
         "Start a worker. `raftq queues consumers {queue}` lists the workers that have requested messages.",
-        "Messages have been available for 5 minutes, and no consumer has tried to lease them. If workers poll the "
-        "queue only occasionally, for example once an hour, the threshold is twice the longest time that messages "
-        "have waited for them before. This cause is not reported for dead letters, or while a node does not respond.",
+        "Messages have been available for 5 minutes, and no consumer has tried to lease them. The threshold is higher "
+        "if workers poll the queue only occasionally: it is twice the longest wait so far. For a worker that runs "
+        "once an hour, it is two hours. This cause is never reported for dead letters. It is also not reported while "
+        "a node is unreachable.",
     ),
     "silent-worker": CauseTemplate(
         "stuck",
-        "`{worker}` has leased {leased} of `{queue}` since {since}, and has not extended or asked since{seen}.",
+        "`{worker}` has leased {leased} of `{queue}` since {since}, and has not extended a lease or requested "
+        "messages since{seen}.",
         "",
         "Restart that worker. `raftq leases end {queue} --worker {worker}` gives its messages to other workers. The "
         "worker may still be running, so the work may be done twice.",
-        "A worker holds a lease, but has neither extended it nor requested messages for half of the lease duration or "
-        "for 5 minutes, whichever is longer.",
+        "A worker holds a lease, but has been silent for 5 minutes: it has neither extended the lease nor requested "
+        "messages. For leases longer than 10 minutes, the threshold is half of the lease duration.",
     ),
     "long-lease": CauseTemplate(
         "look",
         "`{worker}` has worked on {message} of `{queue}` since {since}. {usual}. {wait}.",
         "`{worker}` has worked on a message of `{queue}` since {since}. {usual}. {wait}.",
-        "Its handler may hang: check the log of that worker, and restart it. `raftq leases end {queue} --worker "
-        "{worker}` gives its messages to other workers. The worker may still be running, so the work may be done "
-        "twice.",
-        "A worker is alive, but one of its jobs has run ten times as long as the queue's average job. The job must "
-        "also have run for at least 5 minutes, or for 1 minute if you run `raftq why QUEUE`. The level becomes "
-        "`stuck` when all running jobs take that long and other messages are waiting.",
+        "The handler may be hanging. Check the log of that worker, and restart the worker. `raftq leases end {queue} "
+        "--worker {worker}` gives its messages to other workers. The worker may still be running, so the work may be "
+        "done twice.",
+        "A worker is alive, but one of its jobs has run ten times as long as the queue's average job. Jobs are "
+        "reported only after 5 minutes, but `raftq why QUEUE` reports them after 1 minute. The level becomes `stuck` "
+        "if every running job is this slow and messages are waiting.",
     ),
     "blocked-group": CauseTemplate(
         "stuck",
@@ -151,29 +153,29 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "A message of `{queue}` blocks its group: `{worker}` has leased it since {since}, {until}. {wait}.",
         "Restart that worker. `raftq leases end {queue} --group {group}` gives the message to another worker. The "
         "first worker may still be running, so the work may be done twice.",
-        "A silent or slow worker holds a message of a group. The group has reached `max_leased_per_group`, so its "
-        "other messages must wait for that worker.",
+        "A silent or slow worker holds a message that has a group key. The setting `max_leased_per_group` allows no "
+        "further lease in this group, so the group's other messages must wait.",
     ),
     "failing-message": CauseTemplate(
         "look",
         "{message} has failed {failures}{last}. {next}.",
         "A message of `{queue}` has failed {failures}. {next}.",
-        "`raftq messages show {queue} {message}` shows it. Fix its worker, or delete the message. If you set "
-        "`max_failures` and a dead-letter queue, such messages leave the queue automatically.",
-        "A message has failed 10 times. If the queue has nothing else to deliver while the message waits for its "
-        "retry, `raftq why QUEUE` reports the message after fewer failures.",
+        "`raftq messages show {queue} {message}` shows the message. Fix the worker's code, or delete the message. If "
+        "you set `max_failures` and a dead-letter queue, such messages leave the queue automatically.",
+        "A message has failed 10 times. `raftq why QUEUE` also reports a message with fewer failures, if the message "
+        "is waiting for a retry and the queue has nothing else to deliver.",
     ),
     "failing-queue": CauseTemplate(
         "stuck",
         "All {jobs} jobs of `{queue}` have {failed} {since}{workers}{last}.{how}",
         "All {jobs} jobs of `{queue}` have {failed} {since}{workers}.{how}",
-        "Check what the jobs depend on, and the last deployment. Meanwhile, `raftq queues pause {queue} --for 30m` "
-        "keeps the messages from using up their retries. Python workers can also back off with "
+        "Check the last deployment, and the services that the jobs depend on. Meanwhile, run `raftq queues pause "
+        "{queue} --for 30m`, so that the messages do not use up their retries. Python workers can also back off with "
         "`circuit_breaker_seconds`, or by raising `PauseQueue`. Afterwards, redrive the dead letters.",
-        "For 10 seconds, every job has failed, and at least 5 of these jobs had never failed before. Nacks, rejects, "
-        "expired leases and releases by a circuit breaker all count as failures. If the workers do nothing but "
-        "release messages with a delay, the cause is reported at the level `look`, after 50 releases and one minute. "
-        "The first ack resolves the cause.",
+        "Every job has failed for 10 seconds, including at least 5 jobs that had never failed before. Nacks, rejects, "
+        "expired leases and releases with a delay all count as failures. Workers may release messages on purpose, so "
+        "releases alone are reported only at the level `look`. This takes at least 50 releases and one minute. The "
+        "cause disappears as soon as a job is acked.",
     ),
     "failing-worker": CauseTemplate(
         "look",
@@ -181,9 +183,9 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "{who} fails in `{queue}`, while the others succeed: all its {jobs} jobs have {failed} {since}.{how}",
         "Stop `{worker}`, then compare its version, settings and machine with the others. In a Python worker, set "
         "`circuit_breaker_seconds`, so that a broken worker does not use up the retries of good messages.",
-        "Every job of one worker fails, with the same thresholds as for `failing-queue`. The other workers succeed so "
-        "often that bad messages cannot be the reason. raftq can tell workers apart only if they send different "
-        "`Raftq-Worker` headers, or else use different tokens or addresses.",
+        "Every job of one worker fails, with the same thresholds as for `failing-queue`. The other workers mostly "
+        "succeed, so the messages are not the problem. raftq identifies a worker by its `Raftq-Worker` header. "
+        "Without that header, it uses the worker's token or address.",
     ),
     "all-delayed": CauseTemplate(
         "look",
@@ -215,11 +217,11 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
     ),
     "group-limit": CauseTemplate(
         "look",
-        "All {ready} ready messages of `{queue}` wait for others of their groups: at most {most} of a group can be "
-        "leased at once.{first}",
-        "All {ready} ready messages of `{queue}` wait for others of their groups: at most {most} of a group can be "
-        "leased at once.",
-        "Wait until the leased messages are done. More workers do not help; more group keys do.",
+        "All {ready} ready messages of `{queue}` must wait, because each group can have at most {most} leased at "
+        "once.{first}",
+        "All {ready} ready messages of `{queue}` must wait, because each group can have at most {most} leased at once.",
+        "Wait until the leased messages are done. More workers do not help. To run more jobs in parallel, use more "
+        "group keys.",
         "Every ready message belongs to a group that has reached `max_leased_per_group`. Only `raftq why QUEUE` "
         "reports this cause.",
     ),
@@ -229,8 +231,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "A group has {has} of the {ready} waiting messages of `{queue}`. The {others} served in turn.",
         "No action is needed, because the large group does not delay the other groups. More workers would empty the "
         "queue sooner.",
-        "In a fair queue with up to 500 groups, one group has more than half of the messages. Only `raftq why QUEUE` "
-        "reports this cause.",
+        "One group has more than half of the messages of a fair queue (a queue that serves its groups in turn). "
+        "Queues with more than 500 groups are not checked. Only `raftq why QUEUE` reports this cause.",
     ),
     "rate-limit": CauseTemplate(
         "look",
@@ -245,7 +247,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "Wait. More workers do not help. `raftq queues set {whole_queue} --max-leased NUMBER` raises the limit.",
         "The queue has reached `max_leased`. `raftq why QUEUE` always reports this cause. Without a queue name, "
-        "`raftq why` reports it only if the backlog is growing, or if one of the queue's workers has a problem too.",
+        "`raftq why` reports it in only two cases: the backlog is growing, or one of the queue's workers also has a "
+        "problem.",
     ),
     "dead-letters": CauseTemplate(
         "look",
@@ -272,11 +275,11 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
     ),
     "held-messages": CauseTemplate(
         "stuck",
-        "{wait} in `{queue}`, which stood in for `{target}` during a quarantine.",
+        "{wait} in `{queue}`, because they arrived while `{target}` was quarantined.",
         "",
         "`raftq move {queue} --to {target}` delivers them.",
-        "A quarantine has been lifted, but the messages that arrived during it are still in the *holding queue*, "
-        "where they were set aside.",
+        "While a queue was [quarantined](#quarantined), messages from topics, schedules and other queues were stored "
+        "in a separate *holding queue*. The quarantine has ended, but the messages are still there.",
     ),
     "failing-schedule": CauseTemplate(
         "stuck",
@@ -284,31 +287,33 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "Fix the error. The schedule then enqueues its message at the next scheduled time. To enqueue the message "
         "now, run `raftq schedules run {schedule}`.",
-        "The last message of a schedule was refused.",
+        "The last time that a schedule ran, it could not enqueue its message.",
     ),
     "waiting-batch": CauseTemplate(
         "stuck",
         "`{batch}` waits for {letters} in {queues}.",
         "",
-        "Fix the reason why they failed, then run `raftq queues redrive {dead_letter_queue}`. Alternatively, delete "
-        "the dead letters, and the batch counts them as lost.",
-        "A *part* (one message) of a batch has become a dead letter, so the batch cannot complete. The level is "
-        "`look` at first. It becomes `stuck` when the batch is closed and all of its other parts have finished.",
+        "Fix the error of these jobs, then run `raftq queues redrive {dead_letter_queue}`. Alternatively, delete the "
+        "dead letters. The batch then counts them as lost, and no longer waits for them.",
+        "A [batch](api.md#batches) is a set of jobs, called *parts*, that is tracked together. One part has become a "
+        "dead letter, so the batch cannot complete. The level is `look` at first. It becomes `stuck` when the batch "
+        "is closed (accepts no more parts) and all other parts have finished.",
     ),
     "open-batch": CauseTemplate(
         "look",
         "`{batch}` has been open since {since}, with {parts}. It fails in {length} unless its program closes it.",
         "",
-        "Check the program that adds the parts. If it has exited, run it again with the same batch name and options, "
-        "and it continues the batch. If no part is missing, run `raftq batches close {batch}`.",
-        "A program must close its batch within `open_seconds`, after it has added all parts. Half of that time has "
-        "passed, and the batch is still open.",
+        "Check the program that adds the parts. If it has exited, run it again with the same batch name and options "
+        "to continue the batch. If no part is missing, run `raftq batches close {batch}`.",
+        "A program opens a batch, adds the parts (jobs), and then closes the batch. It must finish within "
+        "`open_seconds`. Half of that time has passed, and the batch is still open.",
     ),
     "failed-batch": CauseTemplate(
         "look",
-        "`{batch}` failed at {since}: its program did not close it within {length}. What should follow was not sent.",
+        "`{batch}` failed at {since}: its program did not close it within {length}. Its follow-up messages were not "
+        "sent.",
         "",
-        "Check the program that adds the parts, and run it again with another name for the batch.",
+        "Check the program that adds the parts, and run it again with a new batch name.",
         "In the last 24 hours, a batch failed because it was not closed within its `open_seconds`.",
     ),
     "silent-node": CauseTemplate(
@@ -316,14 +321,14 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`{node}` has not answered for {length}{stopped}.",
         "",
         "Start it again, or look at its machine. If it is lost, replace it: `raftq cluster replace {node} NEW`.",
-        "A node has been down or unresponsive for 10 seconds. The threshold is 2 minutes if the node was stopped "
-        "gracefully, or if it still runs the old release during an upgrade.",
+        "A node has been down or unresponsive for 10 seconds. In two cases, the threshold is 2 minutes instead: after "
+        "a graceful stop, and during an upgrade if the node still runs the old release.",
     ),
     "damaged-node": CauseTemplate(
         "stuck",
         "`{node}` has left the cluster, because its data is damaged.",
         "",
-        "Its log says what is damaged, and whether it repairs itself. {advice} Check its disk and memory.",
+        "Its log says what is damaged, and whether the node repairs itself. {advice} Check its disk and memory.",
         "A node has found a wrong checksum, or its data differs from the data of a majority.",
     ),
     "differing-nodes": CauseTemplate(
@@ -332,14 +337,16 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "Start the nodes that are down, then run `raftq cluster verify`. If all nodes are running, save a backup from "
         "each, and replace the nodes that you do not trust.",
-        "The last verification found different data on nodes that run the same release, and no majority agrees.",
+        "The last verification found different data on nodes that run the same release. No majority of the nodes has "
+        "the same data, so raftq cannot tell which node is damaged.",
     ),
     "unverified": CauseTemplate(
         "look",
         "No verification of the data has passed for {length}.",
         "",
         "`raftq cluster verify` runs one now, and names the nodes that do not finish. Their logs say why.",
-        "No verification has passed for twice `verify_interval_seconds`, and for at least 2 hours.",
+        "The nodes regularly verify their data, but no verification has succeeded for two days. The threshold is "
+        "twice `verify_interval_seconds`, but never less than 2 hours.",
     ),
     "no-majority": CauseTemplate(
         "stuck",
@@ -360,7 +367,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "look",
         "`{node}` has {state}.",
         "",
-        "Ack or delete messages, purge a queue, free other files there, or use a larger disk.",
+        "Ack or delete messages, purge a queue, delete other files on that disk, or use a larger disk.",
         "The free disk space of a node has been close to `disk_reserve_bytes` for 5 minutes. When the cluster starts "
         "to refuse enqueues, the cause is reported immediately, at the level `stuck`.",
     ),
@@ -369,17 +376,17 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`{node}` is {entries} behind the leader, and has not {did} for {length}.",
         "",
         "Check the load, the disk and the network of its machine. If they are healthy, restart the node.",
-        "A reachable node is behind the leader. It has not reduced its lag for a minute, or has not caught up within "
-        "5 minutes.",
+        "A node responds, but lags behind the leader. Either its lag has not shrunk for a minute, or it is still "
+        "behind after 5 minutes.",
     ),
     "lagging-standby": CauseTemplate(
         "look",
         "The standby `{node}` {state}.",
         "",
         "{advice}",
-        "A standby lags by more than 30 seconds, has not responded for 30 seconds, has no data yet, or is short of "
-        "disk space. If you query the standby itself, it also reports this cause when it has seen no leader for 5 "
-        "seconds.",
+        "A standby (a non-voting node at another site) lags by more than 30 seconds, or has not responded for 30 "
+        "seconds. The cause is also reported if the standby has no data yet, or is low on disk space. If you run "
+        "`raftq why` against the standby itself, 5 seconds without a leader are enough.",
     ),
     "outdated-standby": CauseTemplate(
         "look",
@@ -395,17 +402,18 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "{advice}",
         "A node has damaged data or an empty folder, and must copy the data from the other nodes (a *re-seed*). The "
-        "cause is reported while the node waits for permission, while it copies, and for an hour afterwards. The "
-        "level becomes `stuck` after 90 seconds of waiting, or immediately if an operator must decide.",
+        "node first waits for the leader's permission. The cause is reported from then until one hour after the copy. "
+        "The level becomes `stuck` if the node has waited for 90 seconds. If the node needs your approval, the level "
+        "is `stuck` from the start.",
     ),
     "clock": CauseTemplate(
         "look",
         "{state}.",
         "",
         "{advice}",
-        "For 5 minutes, the clock of a node has been off by more than a second. The cause is also reported if the "
-        "nodes' clocks were set back, and the cluster's own clock has been more than a minute ahead of them for 5 "
-        "minutes.",
+        "For 5 minutes, the clock of a node has been off by more than a second. The cause is also reported after the "
+        "clocks of the nodes were set back by more than a minute. The cluster's own clock never goes backwards, so it "
+        "is then ahead. This too is reported after 5 minutes.",
     ),
 }
 assert set(TEMPLATES) == set(get_args(CauseType))

@@ -109,7 +109,7 @@ def _health_cause(issue: MemberProblem, now_ms: int) -> Finding:
         case "lag" | "behind":
             entries, did = (
                 format_count(amount, "entry", "entries"),
-                "come nearer" if issue.kind == "lag" else "caught up",
+                "reduced its lag" if issue.kind == "lag" else "caught up",
             )
             return make_finding("lagging-node", None, since_ms, node=node, entries=entries, did=did, length=length)
         case "clock":

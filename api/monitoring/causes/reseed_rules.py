@@ -27,7 +27,10 @@ def finding(reseed: Reseed, now_ms: int, *, is_standby: bool) -> Finding:
     if is_empty:
         advice = f"If its volume is only not mounted, mount it. If the old folder is lost: `{reseed.command}`."
     else:
-        advice = f"It keeps asking. If you know that the other nodes have the right data: `{reseed.command}`."
+        advice = (
+            "The node keeps asking the leader. If you know that the other nodes have the right data, run "
+            f"`{reseed.command}`."
+        )
     if reseed.automatic:
         state = f"has {what}, and waits to copy the data again: {reseed.reason}"
     else:

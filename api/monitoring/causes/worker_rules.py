@@ -77,7 +77,7 @@ def find(
     for worker, worker_leases in silent.items():
         since_ms = min(item.since_ms for item in worker_leases)
         seen_ms = max(_last_seen_ms(item, consumers.workers) for item in worker_leases)
-        seen = "" if seen_ms - since_ms < _SAME_TIME_MS else f" {format_time(seen_ms, now_ms)}"
+        seen = " then" if seen_ms - since_ms < _SAME_TIME_MS else f" {format_time(seen_ms, now_ms)}"
         yield make_finding(
             "silent-worker",
             queue,
@@ -107,7 +107,7 @@ def _is_slow(lease: ActiveLease, workload: Workload, now_ms: int, *, detailed: b
 def _long_lease_cause(queue: str, lease: ActiveLease, workload: Workload, now_ms: int, level: Level) -> Finding:
     usual = "No other was acked lately"
     if (average_ms := workload.average_lease_ms) is not None:
-        usual = f"Others take {f'about {format_duration(average_ms)}' if average_ms >= 1000 else 'less than 1 s'}"
+        usual = f"Other jobs take {f'about {format_duration(average_ms)}' if average_ms >= 1000 else 'less than 1 s'}"
     return make_finding(
         "long-lease",
         queue,

@@ -330,7 +330,7 @@ async def test_a_worker_that_hangs_is_silent_until_it_extends(client: Client) ->
     assert await types(client) == ["silent-worker stuck"]
     text = (await client("GET", CAUSES)).json["causes"][0]["text"]
     assert text.startswith("`worker-3` has leased 5 messages of `jobs` since ")
-    assert text.endswith(" UTC, and has not extended or asked since.")
+    assert text.endswith(" UTC, and has not extended a lease or requested messages since then.")
     receipts = [one["receipt"] for one in leased.json["messages"]]
     await client("POST", "/v1/queues/jobs/extend", {"receipts": receipts, "lease_seconds": 600})
     assert await types(client) == []
@@ -360,7 +360,7 @@ async def test_a_worker_that_is_alive_and_takes_much_longer_than_others_is_named
     [found] = (await client("GET", CAUSES)).json["causes"]
     assert (found["type"], found["worker"], found["message"]) == ("long-lease", "worker-3", message["id"])
     assert found["text"].startswith(f"`worker-3` has worked on {message['id']} of `jobs` since ")
-    assert found["text"].endswith(" UTC. Others take less than 1 s. 2 messages wait.")
+    assert found["text"].endswith(" UTC. Other jobs take less than 1 s. 2 messages wait.")
     await go_on(240)
     assert await types(client) == ["long-lease stuck"], "no other message is in work"
     await client.lease()
@@ -385,7 +385,7 @@ async def test_a_worker_that_hangs_in_the_first_minute_of_a_queue_is_named(clien
         )
     [found] = (await client("GET", CAUSES)).json["causes"]
     assert found["type"] == "long-lease"
-    assert found["text"].endswith("Others take less than 1 s. 6 messages wait.")
+    assert found["text"].endswith("Other jobs take less than 1 s. 6 messages wait.")
 
 
 async def test_a_queue_names_the_group_that_waits_its_message_and_worker(client: Client) -> None:

@@ -61,7 +61,7 @@ async def test_a_batch_that_nobody_closes_is_a_cause_before_and_after_it_fails(c
     client.replica.later(1500)
     [found] = await causes(client)
     assert (found["type"], found["level"]) == ("failed-batch", "look")
-    assert found["text"].endswith(" did not close it within 1 h. What should follow was not sent.")
+    assert found["text"].endswith(" did not close it within 1 h. Its follow-up messages were not sent.")
 
 
 async def test_a_batch_that_is_closed_in_time_is_no_cause(client: Client) -> None:

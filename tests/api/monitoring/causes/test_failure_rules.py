@@ -343,7 +343,7 @@ async def test_a_job_that_runs_far_longer_than_others_is_named_although_no_messa
         await settle(client, "extend", message, lease_seconds=60)
     [cause] = (await client("GET", "/v1/causes")).json["causes"]
     assert (cause["type"], cause["level"], cause["worker"]) == ("long-lease", "look", "worker-3")
-    assert cause["text"].endswith("Others take less than 1 s. No message waits.")
+    assert cause["text"].endswith("Other jobs take less than 1 s. No message waits.")
 
 
 async def test_a_queue_that_fails_every_job_comes_before_an_older_and_larger_backlog(client: Client) -> None:

@@ -82,7 +82,7 @@ def test_every_node_can_say_that_it_sees_no_leader_and_whom_it_misses() -> None:
             1234,
             60,
             "lagging-node look",
-            "`n2` is 1,234 entries behind the leader, and has not come nearer for 1 min",
+            "`n2` is 1,234 entries behind the leader, and has not reduced its lag for 1 min",
         ),
         (
             "behind",
