@@ -77,16 +77,25 @@ Name = Annotated[str, Meta(pattern=r"^[A-Za-z0-9._-]{1,128}$", title="name (lett
 Address = Annotated[str, Meta(pattern=addresses.PATTERN, title="host:port", extra=_parsed_by(addresses.validate))]
 Members = Annotated[dict[Name, Address], Meta(title="n1=host:port,...", extra=_parsed_by(addresses.parse_members))]
 Folder = Annotated[Path, Meta(title="folder", extra=_parsed_by(_folder))]
-Size = Annotated[ByteCount, Meta(title="bytes, 16MB or 16MiB", extra=_parsed_by(_size))]
+Size = Annotated[ByteCount, Meta(title="bytes, or a size such as 16MiB", extra=_parsed_by(_size))]
 Milliseconds = Annotated[
-    int, Meta(ge=5, le=600_000, title="milliseconds, 5 to 600000, or 2s", extra=_parsed_by(_milliseconds))
+    int,
+    Meta(
+        ge=5, le=600_000, title="milliseconds (5 to 600000), or a duration such as 2s", extra=_parsed_by(_milliseconds)
+    ),
 ]
-Seconds = Annotated[float, Meta(ge=0, le=3600, title="seconds, 0 to 3600, or 5m", extra=_parsed_by(units.seconds))]
+Seconds = Annotated[
+    float, Meta(ge=0, le=3600, title="seconds (0 to 3600), or a duration such as 5m", extra=_parsed_by(units.seconds))
+]
 Duration = Annotated[
-    float, Meta(ge=0.01, le=3600, title="seconds, 0.01 to 3600, or 5m", extra=_parsed_by(units.seconds))
+    float,
+    Meta(ge=0.01, le=3600, title="seconds (0.01 to 3600), or a duration such as 5m", extra=_parsed_by(units.seconds)),
 ]
 LongSeconds = Annotated[
-    float, Meta(ge=0, le=366 * 86_400, title="seconds, or 12h or 7d, up to 366d", extra=_parsed_by(units.seconds))
+    float,
+    Meta(
+        ge=0, le=366 * 86_400, title="seconds, or a duration such as 12h (up to 366d)", extra=_parsed_by(units.seconds)
+    ),
 ]
 Count = Annotated[int, Meta(ge=1, le=1_000_000, title="a number, 1 to 1000000", extra=_parsed_by(_count))]
 CountOrNone = Annotated[int, Meta(ge=0, le=1_000_000, title="a number, 0 to 1000000", extra=_parsed_by(_count))]
@@ -102,7 +111,7 @@ OptionalUrls = Annotated[
     str,
     Meta(
         pattern=r"^https?://[^\s/,]+(,https?://[^\s/,]+)*$|^$",
-        title="URL, as http://host:7701",
+        title="URL, such as http://host:7701",
         extra=_parsed_by(_urls),
     ),
 ]
@@ -120,33 +129,34 @@ class Config(Struct, frozen=True, kw_only=True):
     members: Annotated[
         Members,
         about(
-            "Initial members of the cluster, with their peer addresses. Use the same value on every node. With "
-            "`join`, list some of the current members instead. If a member later cannot be reached at its stored "
-            "address, the node also tries the address given here. In TOML, write a table. If empty, the cluster "
-            "consists of this node only."
+            "Initial members of the cluster, with their peer addresses. Use the same list on all initial members. On "
+            "a node that joins later, list some of the current members. If the list is empty, this node forms a "
+            "cluster by itself. The node also tries these addresses if it cannot reach a member at the address that "
+            "the cluster has stored. In TOML, write the list as a table named `[members]`."
         ),
     ] = {}
     join: Annotated[
         Switch,
         about(
-            "Join the existing cluster that `members` belong to. The node starts with an empty data folder, and "
-            "waits until you run `raftq cluster add`."
+            "Never create a new cluster, but join the existing cluster of the nodes in `members`. A new node starts "
+            "with an empty data folder, and waits until you run `raftq cluster add`."
         ),
     ] = False
     reseed_damaged: Annotated[
         Literal["auto", "off"],
         Word,
         about(
-            "What the node does if its data is damaged. With `auto`, it copies the data from the other nodes, if "
-            "the leader considers that safe. With `off`, it exits with code 13."
+            "What the node does if its data is damaged. With `auto`, it replaces its data with a copy from the other "
+            "nodes, once the leader has checked that they are healthy. With `off`, it exits with code 13."
         ),
     ] = "auto"
     reseed_empty: Annotated[
         Switch,
         about(
-            "If this setting and `join` are true, and a member starts with an empty data folder, it automatically "
-            "copies the data from the other nodes after a minute. The cluster then refuses the old folder forever, "
-            "even if its disk was merely not mounted."
+            "Automatically copy the data from the other nodes if this member has lost it. The copy begins a minute "
+            "after the member has started with an empty data folder. This needs `join = true`. Afterwards, the old "
+            "folder can never be used again, so enable this only if the node cannot start while its disk is not "
+            "mounted."
         ),
     ] = False
     api_listen: Annotated[
@@ -158,10 +168,10 @@ class Config(Struct, frozen=True, kw_only=True):
     api_url: Annotated[
         OptionalUrls,
         about(
-            "URL at which clients reach this node. Redirects point to it. If empty, it is built from `api_listen`, "
-            "with `https://` if the API has a certificate. If clients come from several networks, give one URL per "
-            "network, separated by commas, in the same order on all nodes. A redirect then keeps a client in its "
-            "network: for example, it leads from the second URL of one node to the second URL of another."
+            "URL at which clients reach this node. Other nodes use it in redirects. If empty, it is built from "
+            "`api_listen`, with `https://` if the API has a certificate. If clients come from several networks, give "
+            "one URL per network, separated by commas. Use the same order on all nodes: a client that calls the "
+            "second URL of one node is redirected to the second URL of another node."
         ),
     ] = ""
     peer_listen: Annotated[
@@ -174,16 +184,16 @@ class Config(Struct, frozen=True, kw_only=True):
     peer_address: Annotated[
         OptionalAddress,
         about(
-            "Address at which other nodes reach this node. If empty, it is this node's address in `members`, or "
-            "otherwise `peer_listen`."
+            "Address at which other nodes reach this node. If empty, the node uses its own entry in `members`. If it "
+            "has no entry there, it uses `peer_listen`."
         ),
     ] = ""
     peer_secret_file: Annotated[
         OptionalFile,
         about(
-            "File with the secret that all nodes of the cluster share (`raftq secret new`). Anyone who has the "
-            "secret can act as a node. The node reloads the file every 2 seconds, so you can rotate the secret "
-            "without a restart (`raftq secret add`)."
+            "File with the secret that all nodes of the cluster share. Create it with `raftq secret new`. Anyone who "
+            "has the secret can act as a node. The node reloads the file every 2 seconds, so you can rotate the "
+            "secret without a restart."
         ),
     ] = ""
     peer_tls_cert: Annotated[
@@ -206,20 +216,20 @@ class Config(Struct, frozen=True, kw_only=True):
         OptionalFile,
         about("Has no effect. It is accepted so that existing configurations keep working."),
     ] = ""
-    tokens: Annotated[Switch, about("Require a token for every request (`raftq tokens`).")] = False
+    tokens: Annotated[Switch, about("Require a token for every request. Manage tokens with `raftq tokens`.")] = False
     first_token_file: Annotated[
         OptionalFile,
         about(
-            "File with the id and hash of the cluster's first token (`raftq tokens first`), without the token's "
-            "secret. The node reloads the file every 2 seconds, so you can replace a lost admin token by changing "
-            "the file on any node (`raftq tokens first --replace`)."
+            "File from which the cluster creates its first admin token. `raftq tokens first` writes this file, which "
+            "contains only the id and the hash of the token. If you lose your admin token, run `raftq tokens first "
+            "--replace` with this file on any node. The node reloads the file every 2 seconds."
         ),
     ] = ""
     insecure: Annotated[
         Switch,
         about(
-            "Start even if the node is reachable from the network without a secret, certificates or tokens. Anyone "
-            "who can reach such a node can use it."
+            "Allow the node to listen on a network without authenticating its clients or the other nodes. Anyone who "
+            "can reach such a node can use it."
         ),
     ] = False
     election_ms_min: Annotated[
@@ -237,15 +247,15 @@ class Config(Struct, frozen=True, kw_only=True):
     disk_reserve_bytes: Annotated[
         Size,
         about(
-            "Disk space to keep free. While the space for new messages on any node is below this value, enqueues are "
-            "refused with 507. Leases and acks keep working."
+            "Disk space to keep free. If any node has less space than this for new messages, the cluster refuses "
+            "enqueues with status 507. Leases and acks keep working."
         ),
     ] = ByteCount(256 << 20)
     archive_seconds: Annotated[
         LongSeconds,
         about(
-            "How long the node's archive stores the messages that have left a queue. With 0, the node archives no "
-            "new messages."
+            "How long the node keeps a copy of each finished, purged or deleted message in its archive. With 0, the "
+            "node archives no new messages."
         ),
     ] = 0.0
     archive_bytes: Annotated[Size, about("Maximum disk space that the archive uses for finished messages.")] = (
@@ -260,7 +270,9 @@ class Config(Struct, frozen=True, kw_only=True):
         Meta(ge=1, le=1000, title="messages, 1 to 1000", extra=_parsed_by(_count)),
         about("Maximum number of messages in one bulk request."),
     ] = 1000
-    batch_bytes_max: Annotated[Size, about("Maximum size of a request. It can be at most 32MiB.")] = ByteCount(8 << 20)
+    batch_bytes_max: Annotated[Size, about("Maximum size of any request. You can raise it to at most 32MiB.")] = (
+        ByteCount(8 << 20)
+    )
     wait_seconds_max: Annotated[
         Seconds, about("Maximum time that a lease request (a long poll) may wait for a message.")
     ] = 60.0
@@ -289,7 +301,7 @@ class Config(Struct, frozen=True, kw_only=True):
         Size,
         about(
             "Maximum memory for large requests in progress, and for large responses that clients have not read yet. "
-            "Above this limit, leases and reads are refused with 429, and no message is leased."
+            "While this memory is full, the node refuses lease requests and reads with status 429."
         ),
     ] = ByteCount(256 << 20)
     streams_max: Annotated[Count, about("Maximum number of WebSocket connections.")] = 2_000
@@ -300,7 +312,10 @@ class Config(Struct, frozen=True, kw_only=True):
         ),
     ] = 10_000
     forwards_max: Annotated[
-        Count, about("Maximum number of writes and reads that a follower can be forwarding to the leader at once.")
+        Count,
+        about(
+            "Maximum number of requests that this node has forwarded to the leader, and that still wait for a response."
+        ),
     ] = 4_000
     target_bytes_max: Annotated[Size, about("Maximum length of a request's path and query.")] = ByteCount(8 << 10)
     field_bytes_max: Annotated[Size, about("Maximum length of a header's value.")] = ByteCount(16 << 10)
@@ -318,17 +333,20 @@ class Config(Struct, frozen=True, kw_only=True):
     body_seconds_max: Annotated[Duration, about("Maximum time for receiving the body of a request.")] = 60.0
     write_seconds_max: Annotated[
         Duration,
-        about(
-            "Close a connection whose client has read nothing of its response for this long. This works only on Linux."
-        ),
+        about("Close a connection if the client stops reading a response for this long. This works only on Linux."),
     ] = 60.0
     idle_seconds_max: Annotated[Duration, about("Close a connection that has been idle for this long.")] = 300.0
     verify_interval_seconds: Annotated[
         float,
-        Meta(ge=0, le=366 * 86_400, title="seconds, or 12h or 7d", extra=_parsed_by(units.seconds)),
+        Meta(
+            ge=0,
+            le=366 * 86_400,
+            title="seconds, or a duration such as 12h (up to 366d)",
+            extra=_parsed_by(units.seconds),
+        ),
         about(
-            "Time between automatic verifications of the data. The leader's value applies. 0 turns off all "
-            "automatic verifications."
+            "Time between automatic checks that the data of all nodes is intact and equal. The cluster uses the value "
+            "that is set on the current leader. 0 turns off all automatic verifications."
         ),
     ] = 86_400.0
     stop_seconds_max: Annotated[

@@ -44,21 +44,24 @@ def _metrics() -> Iterator[Metric]:
     yield Metric("raftq_disk_size_bytes", "gauge", text, lambda node: node.environment.disk_bytes())
     text = "Disk space used by the data."
     yield Metric("raftq_disk_used_bytes", "gauge", text, lambda node: node.environment.used_bytes())
-    text = "The disk reserve. Enqueues are refused while the free plus reusable space of any node is below it."
+    text = "The setting `disk_reserve_bytes`. If the sum of free and reusable space falls below this value on any "
+    text += "node, the cluster refuses enqueues."
     yield Metric("raftq_disk_reserve_bytes", "gauge", text, lambda node: node.config.disk_reserve_bytes)
     text = "Size of this node's archive of finished messages."
     yield Metric("raftq_archive_bytes", "gauge", text, lambda node: node.archive.size(FINISHED))
-    text = "Size of this node's archive of purged and deleted queues."
+    text = "Size of this node's archive of messages from purged or deleted queues."
     yield Metric("raftq_archive_purge_bytes", "gauge", text, lambda node: node.archive.size(PURGED))
     text = "Number of known gaps in this node's archive. Other nodes may have the missing messages."
     yield Metric("raftq_archive_gaps", "gauge", text, lambda node: node.archive.gap_count())
-    text = "Log entries that this node could not archive because its disk was full or slow, or an error occurred."
+    text = "Log entries whose messages are missing from this node's archive, because of a full disk, a slow disk or "
+    text += "an error."
     yield Metric("raftq_archive_lost_entries_total", "counter", text, lambda node: node.archive.lost_entries)
     text = "Snapshots that replaced this node's data."
     yield Metric("raftq_snapshots_installed_total", "counter", text, lambda node: node.replica.snapshots_installed)
     text = "Bytes of snapshots sent to other nodes."
     yield Metric("raftq_snapshot_sent_bytes_total", "counter", text, lambda node: node.replica.snapshot_bytes_sent)
-    text = "Unix time at which this node was last re-seeded from the other nodes. 0 if it never was."
+    text = "Unix time of this node's last re-seed, in which it replaced its data with a copy from the other nodes. 0 "
+    text += "if there was none."
     yield Metric("raftq_reseeded_timestamp_seconds", "gauge", text, lambda node: node.reseed.reseeded_seconds)
     text = "Disk space used by the damaged files that are kept after a re-seed."
     yield Metric("raftq_reseed_kept_bytes", "gauge", text, lambda node: node.reseed.kept_bytes)

@@ -177,7 +177,7 @@ def _cluster_sum(name: str) -> Callable[[Scrape], Iterator[Sample]]:
 QUEUE_COUNTS = {
     "ready": (
         "raftq_queue_messages_ready",
-        "Ready messages, including messages that are blocked by their group's lease limit.",
+        "Messages that wait for a worker, including those that `max_leased_per_group` holds back.",
     ),
     "leased": ("raftq_queue_messages_leased", "Messages that are leased."),
     "delayed": ("raftq_queue_messages_delayed", "Messages whose delay has not expired yet."),
@@ -190,16 +190,16 @@ QUEUE_TOTALS = {
     "nacked": "Messages nacked.",
     "released": "Messages released.",
     "expired": "Messages whose lease expired.",
-    "duplicates": "Messages dropped as duplicates because their dedup id was known.",
+    "duplicates": "Messages dropped as duplicates because an earlier message had the same dedup id.",
     "rejected": "Messages rejected.",
     "dead_lettered": "Messages moved to a dead-letter queue.",
-    "discarded": "Messages discarded because the queue has no dead-letter queue.",
+    "discarded": "Messages discarded instead of dead-lettered, because the queue has no dead-letter queue.",
     "removed": "Messages purged, replaced, or deleted by id.",
-    "redriven": "Messages moved by a redrive.",
+    "redriven": "Messages moved by a redrive, usually out of a dead-letter queue.",
 }
 OLDEST = (
     "raftq_queue_oldest_ready_age_seconds",
-    "Age of the oldest ready message, excluding its initial delay. 0 if no message is ready.",
+    "Age of the oldest ready message, not counting the delay with which it was enqueued. 0 if no message is ready.",
 )
 #: (metric name, help) of the percentiles, in the order of `timing_values`.
 TIMINGS = tuple(
@@ -242,14 +242,15 @@ def _node_families() -> Iterator[Family]:
     )
     yield _gauge(
         "raftq_ready",
-        "1 if this node can serve writes, either itself or through the leader.",
+        "1 if this node can serve writes: it is the leader, or it can forward them to the leader.",
         lambda s: s.status.ready and not s.shared.node.replica.is_standby,
     )
-    text = "1 if this node has halted. The labels then show the failed log entry, its exception, the nodes that have "
-    text += "not promised to skip the entry, and the command that skips it."
+    text = "1 if a bug has halted this node at a log entry. `entry` is the index of that entry, and `error` is the "
+    text += "exception. `command` is the command that makes the cluster skip the entry. `missing` lists the nodes "
+    text += "that have not yet agreed to skip it."
     yield Family("raftq_halted", "gauge", text, _halted, ("entry", "error", "missing", "command"))
-    text = "Exceptions raised by the state machine on this node. The method `apply` means that a log entry failed. "
-    text += "`admit` and `weight_of` mean that a request was refused. `due` means that timers run late."
+    text = "Exceptions in the state machine of this node. The label `method` shows the effect. With `apply`, a log "
+    text += "entry failed. With `admit` or `weight_of`, a request was refused. With `due`, timers run late."
     yield Family("raftq_machine_errors_total", "counter", text, _machine_errors, ("method",))
     yield Family(
         "raftq_role", "gauge", "1 for the current role of this node, 0 for the others.", _roles, ("node", "role")
@@ -257,7 +258,7 @@ def _node_families() -> Iterator[Family]:
     yield Family(
         "raftq_requests_total", "counter", "Completed HTTP requests.", _requests, ("method", "route", "status")
     )
-    text = "WebSocket operations refused because the token lacks the required scope. Refused HTTP requests are "
+    text = "WebSocket operations that were refused because the token does not allow them. Refused HTTP requests are "
     text += "counted in `raftq_requests_total`."
     yield Family("raftq_stream_forbidden_total", "counter", text, _unlabelled(lambda s: s.shared.counters.forbidden))
     yield _gauge("raftq_requests_in_flight", "HTTP requests in progress.", lambda s: s.shared.counters.in_flight)
@@ -268,19 +269,22 @@ def _node_families() -> Iterator[Family]:
     yield _gauge("raftq_streams", "Open WebSockets.", lambda s: len(s.shared.websockets))
     text = "Writes and reads that this node has forwarded to the leader, and that are waiting for its response."
     yield _gauge("raftq_forwards", text, lambda s: s.shared.node.replica.forwards)
-    text = "Requests refused and connections closed because of a limit. The label names the setting."
+    text = "Number of times that a limit made this node refuse a request or close a connection. The label names the "
+    text += "setting of the limit."
     yield Family("raftq_limits_met_total", "counter", text, _limits_met, ("limit",))
-    text = "Time spent in each stage of a request. `turn`: the delay of a refusal under overload. `parse`: from "
-    text += "receiving the headers to proposing the command. `wait`: from proposing a command to creating its log "
-    text += "entry, for the first command of each entry (leader only). `replicate`: until a majority has the entry "
-    text += "(leader only). `commit`: writing a log record to this node's disk. `apply`: applying a group of "
-    text += "committed entries."
+    text = "Time that requests spend in each stage. `parse` lasts from receiving the headers until the command is "
+    text += "proposed to Raft. `wait` lasts until the command is in a log entry, and is measured for the first "
+    text += "command of each entry. `replicate` lasts until a majority has the entry. Only the leader measures `wait` "
+    text += "and `replicate`. `commit` is the time to write a log record to this node's disk. `apply` is the time to "
+    text += "apply a group of committed entries. `turn` is the time by which an overloaded node delays a 429 "
+    text += "response."
     yield Family("raftq_request_stage_seconds", "histogram", text, _stages, ("stage",))
     text = "Time to write one record of the Raft log to disk."
     yield Family(
         "raftq_commit_seconds", "histogram", text, _unlabelled(lambda s: s.shared.node.replica.stages.committed)
     )
-    text = "Time to write the changed tables to disk, in the background."
+    text = "Time to write a checkpoint, which saves the recent changes to the node's database on disk. Checkpoints "
+    text += "run in the background."
     yield Family(
         "raftq_checkpoint_seconds", "histogram", text, _unlabelled(lambda s: s.shared.node.replica.stages.checkpointed)
     )
@@ -288,11 +292,11 @@ def _node_families() -> Iterator[Family]:
     yield Family("raftq_loop_lag_seconds", "histogram", text, _unlabelled(lambda s: s.shared.node.replica.stages.lag))
     yield _gauge(
         "raftq_clock_offset_seconds",
-        "Difference between this node's clock and the median of the cluster.",
+        "Difference between this node's clock and the median of all nodes' clocks.",
         _clock_offset,
     )
-    text = "How far cluster time is ahead of the nodes' clocks after the clocks were set back. Cluster time runs at "
-    text += "half speed until the clocks catch up."
+    text = "How far cluster time (the clock for delays and schedules) is ahead of the nodes' clocks. This happens if "
+    text += "the nodes' clocks are set back. Cluster time then runs at half speed until they catch up."
     yield _gauge("raftq_cluster_time_ahead_seconds", text, lambda s: s.shared.node.replica.ahead_ms() / 1000)
 
 
@@ -320,7 +324,8 @@ def _raft_families() -> Iterator[Family]:
     yield Family("raftq_raft_peer_lag_seconds", "histogram", text, _peer_lag_seconds, ("peer",))
     text = "1 if this node is connected to the peer, and has heard from it in the last 3 seconds."
     yield Family("raftq_raft_peer_reachable", "gauge", text, _reachable, ("peer",))
-    text = "Seconds of acknowledged changes that the standby lacks. The value is +Inf until the standby has any data."
+    text = "How far the standby's data is behind the cluster, in seconds. The value is +Inf while the standby has no "
+    text += "data yet."
     yield Family("raftq_standby_lag_seconds", "gauge", text, _standby_lags, ("standby",))
 
 
@@ -362,7 +367,8 @@ FAMILIES = (
     Family(
         "raftq_quarantined",
         "gauge",
-        "1 for each quarantined queue, topic, batch, schedule or task. The labels show the log entry that failed.",
+        "1 for each queue, topic, batch, schedule or background task that is quarantined (stopped because of a bug in "
+        "raftq). The labels `entry` and `error` show the log entry that failed, and its exception.",
         _quarantines,
         ("kind", "owner_namespace", "name", "entry", "error"),
     ),
