@@ -139,6 +139,7 @@ _ALL: Final = (
     _mutation(
         "checkpoint-ahead-of-the-log",
         "A checkpoint begins while entries that it includes are not on disk.",
+        _applier("if committed > raft.journal.durable_index:", "if raft.term < 0:"),
         Swap(
             "replication.applier",
             "Applier.apply",
@@ -190,6 +191,7 @@ _ALL: Final = (
         "ignore-the-term-in-an-answer",
         "An answer of an old term raises the match index in a new one.",
         _leader('message["term"] != self.term or node not in self._progress', "node not in self._progress"),
+        seed=1,
         weather="stalls",
     ),
     _mutation(
@@ -222,7 +224,6 @@ _ALL: Final = (
         "vote-for-a-shorter-log",
         "A node votes for every candidate, whatever its log lacks.",
         Swap("replication.raft.elections", "Elections._up_to_date", _always(True)),
-        seed=3,
     ),
     _mutation(
         "vote-twice-in-a-term",
@@ -253,7 +254,6 @@ _ALL: Final = (
         "read-without-a-round",
         "A leader answers reads without asking whether it still leads.",
         Swap("replication.raft.leader", "Leader.confirmed_round", lambda _old: lambda raft: raft.round),
-        seed=16,
         weather="operators",
     ),
     _mutation(
@@ -299,6 +299,7 @@ _ALL: Final = (
             "if not self.own_term_committed or self.transferring:",
         ),
         Edit("replication.members.member_changes", "raft.memberships.index > raft.commit_index or ", ""),
+        seed=1,
         weather="operators",
     ),
     _mutation(
@@ -312,7 +313,7 @@ _ALL: Final = (
         "a-new-folder-counts-as-the-old-one",
         "A node with a new folder counts as if it had the entries of the old one.",
         Swap("replication.raft.state", "State._has_new_folder", _always(False)),
-        seed=19,
+        seed=3,
     ),
     _mutation(
         "admit-an-old-copy",
