@@ -186,6 +186,10 @@ def add_member(
     if learner is not None and learner != node and not standby:
         raise ChangeRefused(f"{learner} is still catching up: wait until it is a voter, or remove it")
     if node in current.members and replaces != node:
+        if current.members[node].standby:
+            raise ChangeRefused(f"{node} is a standby already. To make it a voter: raftq cluster promote {node}")
+        if standby and current.members[node].voter:
+            raise ChangeRefused(f"{node} is a voter. To make it a standby: raftq cluster demote {node}")
         raise ChangeRefused(f"{node} is a member already: choose another name, or replace it by its own name")
     for other, member in current.members.items():
         if member.peer_address == peer_address and other not in (node, replaces):

@@ -67,6 +67,15 @@ async def test_a_new_machine_version_waits_for_a_standby_and_the_status_names_it
         assert leader.status().upgrade_waits_for == []
 
 
+async def test_adding_a_member_in_another_role_names_the_command_that_changes_the_role(tmp_path: Path) -> None:
+    async with cluster_with_standby(tmp_path, 1) as cluster:
+        leader = cluster.running["n1"]
+        with pytest.raises(ChangeRefused, match="raftq cluster promote dr1"):
+            await leader.add("dr1", cluster.voters["dr1"])
+        with pytest.raises(ChangeRefused, match="raftq cluster demote n1"):
+            await leader.add_standby("n1", cluster.voters["n1"])
+
+
 async def test_a_replaced_standby_stays_a_standby(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path, 1) as cluster:
         leader = cluster.running["n1"]
