@@ -140,12 +140,15 @@ _ALL: Final = (
         "checkpoint-ahead-of-the-log",
         "A checkpoint begins while entries that it includes are not on disk.",
         _applier("if committed > raft.journal.durable_index:", "if raft.term < 0:"),
+        _applier(
+            "immediately=self.digests.due is not None", "immediately=raft.applied_index > raft.journal.durable_index"
+        ),
         Swap(
             "replication.applier",
             "Applier.apply",
             lambda old: lambda applier, committed: (old(applier, committed), applier.checkpoint()),
         ),
-        seed=2,
+        seed=1,
         weather="outages",
     ),
     _mutation(
