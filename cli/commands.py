@@ -67,7 +67,7 @@ COMMANDS = {
         "raftq.cli.recover", "Turn one node into a new cluster after a majority of nodes is permanently lost."
     ),
     "tokens": CommandEntry("raftq.cli.tokens", "Create, list, show and revoke tokens."),
-    "tls": CommandEntry("raftq.cli.tls", "Create certificates for tests."),
+    "tls": CommandEntry("raftq.cli.tls", "Create a CA and certificates for nodes."),
     "secret": CommandEntry(
         "raftq.cli.cluster_secret", "Create or rotate the secret that the nodes of a cluster share."
     ),

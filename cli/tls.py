@@ -17,7 +17,7 @@ _HOST = re.compile(r"[A-Za-z0-9._-]{1,253}")
 
 @click.group(cls=CommandGroup, examples=("raftq tls dev tls --node n1=10.0.0.1,n1.example --node n2=10.0.0.2",))
 def tls() -> None:
-    """Create certificates for tests."""
+    """Create a CA and certificates for nodes."""
 
 
 @tls.command()

@@ -45,7 +45,7 @@ def _metrics() -> Iterator[Metric]:
     text = "Disk space used by the data."
     yield Metric("raftq_disk_used_bytes", "gauge", text, lambda node: node.environment.used_bytes())
     text = "The setting `disk_reserve_bytes`. If the sum of free and reusable space falls below this value on any "
-    text += "node, the cluster refuses enqueues."
+    text += "voter, the cluster refuses enqueues."
     yield Metric("raftq_disk_reserve_bytes", "gauge", text, lambda node: node.config.disk_reserve_bytes)
     text = "Size of this node's archive of finished messages."
     yield Metric("raftq_archive_bytes", "gauge", text, lambda node: node.archive.size(FINISHED))

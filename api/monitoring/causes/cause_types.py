@@ -318,7 +318,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
     ),
     "silent-node": CauseTemplate(
         "stuck",
-        "`{node}` has not answered for {length}{stopped}.",
+        "`{node}` has not responded for {length}{stopped}.",
         "",
         "Start it again, or look at its machine. If it is lost, replace it: `raftq cluster replace {node} NEW`.",
         "A node has been down or unresponsive for 10 seconds. In two cases, the threshold is 2 minutes instead: after "

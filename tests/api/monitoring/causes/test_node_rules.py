@@ -45,7 +45,7 @@ def test_a_node_that_is_silent_for_10_seconds_is_stuck() -> None:
     assert texts(status(peer("n2", 9.9), peer("n3"))) == []
     [found] = node_rules.find(status(peer("n2", 12.0), peer("n3")), NOW_MS)
     assert (found.cause.type, found.cause.level, found.cause.node) == ("silent-node", "stuck", "n2")
-    assert found.cause.text == "`n2` has not answered for 12 s."
+    assert found.cause.text == "`n2` has not responded for 12 s."
     assert found.cause.since_ms == NOW_MS - 12_000
 
 
@@ -54,12 +54,14 @@ def test_a_rolling_upgrade_is_silent_unless_a_node_does_not_return() -> None:
         for seconds in range(0, 120, 5):
             other = peer("n3" if node == "n2" else "n2")
             assert texts(status(peer(node, float(seconds), stopping=True), other)) == []
-    assert texts(status(peer("n2", 180.0, stopping=True))) == ["`n2` has not answered for 3 min, since it was stopped."]
+    assert texts(status(peer("n2", 180.0, stopping=True))) == [
+        "`n2` has not responded for 3 min, since it was stopped."
+    ]
 
 
 def test_a_node_of_an_older_version_may_be_in_its_upgrade() -> None:
     assert texts(status(peer("n2", 119.0, stopping=None))) == []
-    assert texts(status(peer("n2", 121.0, stopping=None))) == ["`n2` has not answered for 2 min 1 s."]
+    assert texts(status(peer("n2", 121.0, stopping=None))) == ["`n2` has not responded for 2 min 1 s."]
 
 
 def test_every_node_can_say_that_it_sees_no_leader_and_whom_it_misses() -> None:
