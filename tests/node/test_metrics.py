@@ -17,7 +17,12 @@ from tests.node.conftest import Node, Settings
 
 ROOT = Path(__file__).parents[2]
 #: Metrics about peers, which this node does not have.
-OF_PEERS = {"raftq_raft_peer_lag_entries", "raftq_raft_peer_lag_seconds", "raftq_raft_peer_reachable"}
+OF_PEERS = {
+    "raftq_raft_peer_lag_entries",
+    "raftq_raft_peer_lag_seconds",
+    "raftq_raft_peer_reachable",
+    "raftq_standby_lag_seconds",
+}
 #: Metrics that are absent until there is a quarantine, a lease or an ack.
 OF_EVENTS = {"raftq_quarantined"} | {f"raftq_queue_{of}_{p}_seconds" for of in ("wait", "run") for p in ("p50", "p99")}
 
