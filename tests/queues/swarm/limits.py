@@ -99,6 +99,7 @@ FIXED: set[str] = {
     "message_format._PLAIN_BYTES",
     "reply_cache.SHARED_MS_MAX",
     "tokens.DIGEST_BYTES",
+    "tokens.FIRST_TOKENS_UNLIMITED_VERSION",
     "topics.conditions._INT_MAX",
     # Above these, input is refused or cut
     "batches.commands.CHAIN_MAX",
