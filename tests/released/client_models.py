@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
-from raftq.client import models, settings
+from raftq.client import archive, models, replays, settings
 
 _KINDS = {
     inspect.AnyType: {"any"},
@@ -62,7 +62,7 @@ def _kinds(info: Any, path: str, above: tuple[type, ...]) -> Iterator[tuple[str,
 
 
 def lines() -> Iterator[str]:
-    for module in (models, settings):
+    for module in (models, settings, archive, replays):
         for name, model in vars(module).items():
             if isinstance(model, type) and issubclass(model, msgspec.Struct) and model.__module__ == module.__name__:
                 yield from (f"{name} {path} {' '.join(sorted(found))}" for path, found in kinds(model).items() if path)

@@ -1,4 +1,4 @@
-"""The programs in the documents of commits cd1f3f7, 5a19e73e and 5049dd95 still print what they printed.
+"""The programs in the documents of commits cd1f3f7, 5a19e73e, 5049dd95 and 47d5a581 still print what they printed.
 
 The files in `programs/` are named after page and heading. They never change.
 """
@@ -52,6 +52,9 @@ PRINTED = {
     ],
     "guide_when_all_parts_are_done": ["Faust has 7 words on 2 pages"],
     "guide_bodies_that_only_you_can_read": ["{'dear': 'diary'}", "b'raftq-codec:'"],
+    "client_enqueue_messages_for_a_handler": ["label for eve", "label for ada", "label for bob"],
+    "guide_survive_the_outage_of_a_dependency": ["synced: 10", "dead: 0"],
+    "guide_workflows_with_chains_and_error_callbacks": ["shipped with receipt 7", "sorry about order 8"],
     "sns": ['{"order": {"total": 1200}}'],
     "sqs": ["hello"],
 }
