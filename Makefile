@@ -1,7 +1,7 @@
 # Development tasks. `make help` lists the common targets; CONTRIBUTING.md names the others.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench lint format types contracts check hostile fuzz lock audit release publish bench failover steady catchup archive verify standby stream scale client crowd overload fairness turns nodes peers sqs workers outbox dashboard stalls docker-test filecopy compared deadletters underfire power rolling upgrades openapi simulate swarm teeth chaos soak chaos-teeth ci-cluster docs site test-site clean
+.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench lint format types contracts check hostile fuzz lock audit release publish stream client stalls docker-test filecopy compared deadletters underfire power rolling upgrades openapi simulate swarm teeth chaos soak chaos-teeth ci-cluster docs site test-site clean
 
 # raftq and its tests start many processes: with cached bytecode, each starts in half the time.
 unexport PYTHONDONTWRITEBYTECODE
@@ -141,87 +141,40 @@ $(DJANGO)/.installed: $(DEVELOP)
 	.venv/bin/uv pip install --quiet --python $(DJANGO) -e '.[server,dev]' 'django>=6,<7'
 	@touch $@
 
-bench: $(DEVELOP) ## Measure throughput and latency; writes docs/benchmarks.md
-	.venv/bin/python -m raftq.bench load --data $(DATA) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(NAME),--name $(NAME))
+bench: ## Measure throughput and latency; writes docs/benchmarks.md
 
-# How long writes stop when the leader is killed.
-failover: $(DEVELOP)
-	.venv/bin/python -m raftq.bench failover --data $(DATA)
+# docs/benchmarks.md says what each benchmark measures and needs, and `python -m raftq.bench NAME --help` gives its defaults.
+BENCHMARKS := bench failover steady catchup verify standby archive scale crowd overload fairness turns nodes sqs workers outbox peers dashboard
+# The variables that each benchmark accepts: SECONDS=5 becomes --seconds 5.
+bench: VARIABLES := SECONDS NAME
+overload fairness turns nodes sqs: VARIABLES := SECONDS
+standby outbox peers: VARIABLES := SECONDS ROUNDS
+steady: VARIABLES := MINUTES
+catchup: VARIABLES := MESSAGES
+verify: VARIABLES := MEGABYTES
+scale: VARIABLES := MESSAGES QUEUES
+crowd: VARIABLES := CONNECTIONS POLLS
+# The commands of raftq.bench, where they are not the name of the target.
+bench: COMMANDS := load
+archive: COMMANDS := archive archive-list
+# The systems that raftq is compared with.
+sqs: COMPARED := moto[server]
+workers: COMPARED := celery[redis]
+dashboard: $(INSTALLED)-browser
+flag = $(if $($(1)),--$(shell echo $(1) | tr A-Z a-z) $($(1)))
 
-# Full load for MINUTES=10: there must be no election.
-steady: $(DEVELOP)
-	.venv/bin/python -m raftq.bench steady --data $(DATA) --minutes $(MINUTES)
-
-# How long a follower that is MESSAGES=1000000 behind, and an empty node, take to catch up under load.
-catchup: $(DEVELOP)
-	.venv/bin/python -m raftq.bench catchup --data $(DATA) $(if $(MESSAGES),--messages $(MESSAGES))
-
-# The latency of enqueues while all nodes verify MEGABYTES=1000 of data.
-verify: $(DEVELOP)
-	.venv/bin/python -m raftq.bench verify --data $(DATA) $(if $(MEGABYTES),--megabytes $(MEGABYTES))
-
-# Throughput, latency and disk use of a cluster whose standby is paused, full or behind a slow link.
-standby: $(DEVELOP)
-	.venv/bin/python -m raftq.bench standby --data $(DATA) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(ROUNDS),--rounds $(ROUNDS))
-
-# What the archive costs in throughput, and how long its latest page takes with 400,000 and 4,000,000 messages.
-archive: $(DEVELOP)
-	.venv/bin/python -m raftq.bench archive --data $(DATA)
-	.venv/bin/python -m raftq.bench archive-list --data $(DATA)
-
-# MESSAGES=1000000 in one queue, QUEUES=100000, and acks in random order.
-scale: $(DEVELOP)
-	.venv/bin/python -m raftq.bench scale --data $(DATA) $(if $(MESSAGES),--messages $(MESSAGES)) $(if $(QUEUES),--queues $(QUEUES))
+.PHONY: $(BENCHMARKS)
+$(BENCHMARKS): $(DEVELOP)
+	$(if $(COMPARED),$(PIP) '$(COMPARED)')
+	$(foreach command,$(or $(COMMANDS),$@),.venv/bin/python -m raftq.bench $(command) --data $(DATA) $(foreach name,$(VARIABLES),$(call flag,$(name))) &&) true
 
 # Aliases for benchmarks that were replaced.
 stalls: scale
 stream client: bench
 
-# CONNECTIONS=10000 idle connections and POLLS=5000 long polls on one node.
-crowd: $(DEVELOP)
-	.venv/bin/python -m raftq.bench crowd --data $(DATA) $(if $(CONNECTIONS),--connections $(CONNECTIONS)) $(if $(POLLS),--polls $(POLLS))
-
 # Build the image and test cluster.yml. Starts a Docker engine if none runs.
 docker-test: $(DEVELOP)
 	DOCKER_TESTS=$${DOCKER_TESTS:-run} .venv/bin/pytest tests/docker --timeout 600
-
-# Offer up to three times the cluster's capacity: accepted and refused requests, and their latency.
-overload: $(DEVELOP)
-	.venv/bin/python -m raftq.bench overload --data $(DATA) $(if $(SECONDS),--seconds $(SECONDS))
-
-# The latency of a quiet client next to noisy neighbours.
-fairness: $(DEVELOP)
-	.venv/bin/python -m raftq.bench fairness --data $(DATA) $(if $(SECONDS),--seconds $(SECONDS))
-
-# Fair queues: how long a customer waits behind another customer's backlog, and the CPU cost.
-turns: $(DEVELOP)
-	.venv/bin/python -m raftq.bench turns --data $(DATA) $(if $(SECONDS),--seconds $(SECONDS))
-
-# The leader's CPU for requests that reach a follower, and the throughput of 3, 5 and 7 nodes. Needs root.
-nodes: $(DEVELOP)
-	.venv/bin/python -m raftq.bench nodes --data $(DATA) $(if $(SECONDS),--seconds $(SECONDS))
-
-# SQS clients on raftq and on moto's server.
-sqs: $(DEVELOP)
-	.venv/bin/pip install --quiet 'moto[server]'
-	.venv/bin/python -m raftq.bench sqs --data $(DATA) $(if $(SECONDS),--seconds $(SECONDS))
-
-# Compare raftq's workers with Celery's. Needs Debian's redis-server.
-workers: $(DEVELOP)
-	.venv/bin/pip install --quiet 'celery[redis]'
-	.venv/bin/python -m raftq.bench workers --data $(DATA)
-
-# PostgreSQL's commit rate with and without the outbox, and the time from a commit to its delivery.
-outbox: $(DEVELOP)
-	.venv/bin/python -m raftq.bench outbox --data $(DATA) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(ROUNDS),--rounds $(ROUNDS))
-
-# Compare raftq with current RabbitMQ and NATS on this machine. Needs root, Debian and Go, and prints what to install.
-peers: $(DEVELOP)
-	.venv/bin/python -m raftq.bench peers --data $(DATA) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(ROUNDS),--rounds $(ROUNDS))
-
-# How fast the dashboard shows, sorts and filters 5,000 queues.
-dashboard: $(INSTALLED)-browser
-	.venv/bin/python -m raftq.bench dashboard --data $(DATA)
 
 # One chaos run in a new folder.
 CHAOS = .venv/bin/raftq chaos run --out "$$(mktemp -d)/run" $(if $(SEED),--seed $(SEED))

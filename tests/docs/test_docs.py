@@ -55,9 +55,10 @@ def test_paths_exist(page: Path) -> None:
 
 
 def test_make_targets_exist() -> None:
-    targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE)
+    makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
+    targets = " ".join(re.findall(r"^([a-z -]+):", makefile, re.M) + re.findall(r"^BENCHMARKS :=(.*)", makefile, re.M))
     named = {target for code in CODE.values() for target in re.findall(r"\bmake ([a-z][a-z-]*)", "\n".join(code))}
-    assert named - set(targets) == set()
+    assert named - set(targets.split()) == set()
 
 
 def test_tests_exist() -> None:
