@@ -54,7 +54,7 @@ PARALLEL := -n 2 --dist loadgroup --no-loadscope-reorder
 QUICK := not cluster and not long and not bench and not browser
 
 test: $(DEVELOP) ## Run the quick tests, in about 10 minutes
-	.venv/bin/pytest $(PARALLEL) -m "$(QUICK)"
+	.venv/bin/pytest $(PARALLEL) -p tests.cpu_report -m "$(QUICK)"
 
 test-changed: $(DEVELOP) ## Run the tests of what was changed since origin/main
 	@.venv/bin/python -m tests.changed "$(QUICK)"

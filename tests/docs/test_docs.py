@@ -56,7 +56,9 @@ def test_paths_exist(page: Path) -> None:
 
 def test_make_targets_exist() -> None:
     makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
-    targets = " ".join(re.findall(r"^([a-z -]+):", makefile, re.M) + re.findall(r"^BENCHMARKS :=(.*)", makefile, re.M))
+    targets = " ".join(
+        re.findall(r"^([a-z -]+):", makefile, re.MULTILINE) + re.findall(r"^BENCHMARKS :=(.*)", makefile, re.MULTILINE)
+    )
     named = {target for code in CODE.values() for target in re.findall(r"\bmake ([a-z][a-z-]*)", "\n".join(code))}
     assert named - set(targets.split()) == set()
 

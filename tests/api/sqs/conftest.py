@@ -15,6 +15,15 @@ from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
 from tests.api.fake_node import LocalNode
 
+#: One session for all tests, because each session reads and parses AWS's descriptions of the services again.
+_SESSION = boto3.Session(region_name="eu-west-1")
+
+
+def aws_client(service: str, url: str, keys: tuple[str, str] = ("any", "any"), config: Config | None = None) -> Any:
+    return _SESSION.client(
+        service, endpoint_url=url, aws_access_key_id=keys[0], aws_secret_access_key=keys[1], config=config
+    )
+
 
 class Served:
     """A node in a thread of its own, so that AWS's blocking client can ask it."""
@@ -50,8 +59,7 @@ class Served:
     def client(self, service: str = "sqs", keys: tuple[str, str] = ("any", "any"), **options: Any) -> Any:
         """Return AWS's client. It does not repeat requests."""
         config = Config(retries={"total_max_attempts": 1}, **options)
-        session = boto3.Session(*keys, region_name="eu-west-1")
-        return session.client(service, endpoint_url=self.url, config=config)
+        return aws_client(service, self.url, keys, config)
 
     def stop(self) -> None:
         self.do(lambda: self.node.api.stop())

@@ -6,14 +6,13 @@ import json
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-import boto3
 import pytest
 from botocore.exceptions import ClientError
 
 from raftq.api.routes.messages import leases
 from tests.api.fake_node import LocalNode
 from tests.api.lagging_follower import Lag
-from tests.api.sqs.conftest import Served
+from tests.api.sqs.conftest import Served, aws_client
 
 
 class Follower(NamedTuple):
@@ -26,9 +25,8 @@ class Follower(NamedTuple):
 def follower(served: Served) -> Iterator[Follower]:
     node = served.do(LocalNode)
     url = served.do(node.start)
-    session = boto3.Session("any", "any", region_name="eu-west-1")
     lag = served.do(lambda: Lag(node, served.node))
-    yield Follower(lag, *(session.client(service, endpoint_url=url) for service in ("sqs", "sns")))
+    yield Follower(lag, *(aws_client(service, url) for service in ("sqs", "sns")))
     served.do(node.api.stop)
 
 
