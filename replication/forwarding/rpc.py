@@ -13,6 +13,7 @@ from itertools import count
 from raftq.replication.forwarding import error_codec
 from raftq.replication.network.peers import Peers
 from raftq.replication.raft.state import PeerMessage
+from raftq.replication.registry import Registry
 from raftq.replication.replica import NotLeader, OutcomeUnknown, ReplicaError, Token
 
 
@@ -23,6 +24,11 @@ class Rpc:
         self._numbers = count(1)
         self._pending: dict[int, tuple[str, asyncio.Future[bytes]]] = {}
         self._tasks: dict[asyncio.Task[None], None] = {}
+
+    def register(self, registry: Registry) -> None:
+        registry.on_arrival(self.on_message, "call", "result")
+        registry.on_arrival(self._on_connection_lost, "work_lost")
+        registry.in_cycle(self._on_connection_lost, "disconnected")
 
     async def call(self, node: str, name: str, data: bytes, within: float, token: Token | None = None) -> bytes:
         """Call the procedure `name` on `node` and return its result, with a timeout of `within` seconds.
@@ -68,7 +74,7 @@ class Rpc:
         result = {"type": "result", "number": message["number"], "error": error, "data": data}
         self._peers.send([node], result, lane="work")
 
-    def on_connection_lost(self, node: str) -> None:
+    def _on_connection_lost(self, node: str, _message: PeerMessage) -> None:
         """Fail the pending calls to `node`, whose connection was lost."""
         for callee, future in self._pending.values():
             if callee == node and not future.done():

@@ -12,6 +12,10 @@ from typing import Any
 import msgspec
 
 from raftq.replication.network.wire import Hello
+from raftq.replication.raft import metadata_keys
+from raftq.replication.raft.state import PeerMessage
+from raftq.replication.registry import StoredState
+from raftq.storage.log_format import Record
 
 
 class RosterEntry(msgspec.Struct, array_like=True):
@@ -25,13 +29,11 @@ class RosterEntry(msgspec.Struct, array_like=True):
     term: int = 0
 
 
-class Roster:
+class Roster(StoredState):
     def __init__(self, stored: bytes | None) -> None:
         self._entries = msgspec.msgpack.decode(stored, type=dict[str, RosterEntry]) if stored else {}
-        #: True if the roster must be persisted now, with a log write of its own if necessary.
-        self.dirty = False
-        #: True if the roster has minor changes, which can be persisted with a later log write.
-        self.changed = False
+        #: Minor changes happen with every entry, so they are stored at most once after each `allow_saving`.
+        self._has_minor_changes = self._may_save = False
         #: True if the leader should send the roster to the other nodes.
         self.needs_broadcast = False
 
@@ -51,14 +53,15 @@ class Roster:
         known = self._entries.get(node)
         if known is not None and index > known.match:
             known.match = index
-            self.changed = self.needs_broadcast = True
+            self._has_minor_changes = self.needs_broadcast = True
+            self.changed = self._may_save
 
-    def record_term(self, node: str, term: int) -> None:
-        """Record that `node` has sent a response in `term`, which proves that the term is on its disk."""
+    def on_response(self, node: str, message: PeerMessage) -> None:
+        """Record the term of a response from `node`, which proves that the term is on its disk."""
         known = self._entries.get(node)
-        if known is not None and term > known.term:
-            known.term = term
-            self.changed = True
+        if known is not None and message["term"] > known.term:
+            known.term = message["term"]
+            self._has_minor_changes, self.changed = True, self._may_save
 
     def merge(self, others: dict[str, Any]) -> None:
         """Merge the leader's roster into this one. Entries whose uuid differs from the one known here are ignored."""
@@ -68,7 +71,7 @@ class Roster:
                 if boot > known.boot:
                     known.boot, known.boot_id = boot, ""
                 known.match = max(match, known.match)
-                self.changed = True
+                self._has_minor_changes, self.changed = True, self._may_save
 
     def forget(self, nodes: Iterable[str]) -> None:
         """Forget nodes that were removed or will get a new data folder.
@@ -83,6 +86,13 @@ class Roster:
         self.needs_broadcast = False
         return {node: (known.uuid, known.boot, known.match) for node, known in self._entries.items()}
 
+    def allow_saving(self) -> None:
+        """Let the next log record store minor changes. Call this once a second."""
+        self._may_save, self.changed = True, self._has_minor_changes
+
+    def add_to(self, record: Record) -> None:
+        record.named[metadata_keys.ROSTER] = self.encode()
+
     def encode(self) -> bytes:
-        self.dirty = self.changed = False
+        self.dirty = self.changed = self._has_minor_changes = self._may_save = False
         return msgspec.msgpack.encode(self._entries)

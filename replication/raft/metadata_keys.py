@@ -15,7 +15,7 @@ FENCED: Final = "fenced"
 ROSTER: Final = "roster"
 #: Key of the entries that this node has promised not to apply, encoded by `halts.promises.encode`.
 PROMISES: Final = "promises"
-#: Key of the last verification of the data, encoded by `verifier.Verifier.encode`.
+#: Key of the last verification of the data, see `verification.verifier`.
 VERIFICATION: Final = "verification"
 #: Key of a standby's recovery point, see `standby.recovery_point`.
 RECOVERY_POINT: Final = "recovery_point"

@@ -17,6 +17,7 @@ from raftq.replication.entries import Clocks
 from raftq.replication.raft import metadata_keys
 from raftq.replication.raft.journal import REGULAR
 from raftq.replication.raft.state import PeerMessage
+from raftq.replication.registry import StoredState
 from raftq.storage.database import from_u64, u64
 from raftq.storage.log_format import Record
 
@@ -32,13 +33,11 @@ def stored_ms(named: Mapping[str, bytes], applied: Clocks) -> int | None:
     return max(from_u64(named.get(metadata_keys.RECOVERY_POINT) or u64(0)), applied.wall_ms - 1) or None
 
 
-class RecoveryPoint:
+class RecoveryPoint(StoredState):
     def __init__(self, named: Mapping[str, bytes], monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic
         self._wall_ms = stored_ms(named, Clocks(0, 0)) or 0
         self._saved_at = float("-inf")
-        #: Whether the next log record should store the recovery point, and whether that record must be written now.
-        self.changed = self.dirty = False
 
     def on_append(self, message: PeerMessage) -> None:
         """Called when the entries of an AppendEntries for a standby are in this node's log."""

@@ -53,6 +53,8 @@ class TinySegments(SmallSegments):
 class Member:
     """`names` are the first members of the cluster: none for a node that waits to be added."""
 
+    raft_class = Raft
+
     def __init__(
         self, name: str, names: list[str], folder: Path, clock: Any, dice: Any, flow: Flow | None = None
     ) -> None:
@@ -65,7 +67,7 @@ class Member:
     def start(self) -> None:
         self.environment = TinySegments(self.folder, map_bytes=1 << 28)
         self.journal = Journal(self.environment.log)
-        self.raft = Raft(
+        self.raft = self.raft_class(
             self.name,
             self.base(),
             self.journal,

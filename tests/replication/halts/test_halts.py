@@ -143,7 +143,7 @@ async def test_an_entry_that_fails_once_is_applied_and_a_digest_follows(tmp_path
         await cluster.agree_on("first", BAD)
         assert cluster.defects[at].effects == ["first", BAD]
         assert cluster.running[at].machine_errors == {"apply": 1}
-        cluster.running[at]._applier.check_halts()
+        cluster.running[at]._applier.second_attempts.tick()
         await until(lambda: commands_in(leader, commands.TakeDigest()))
 
 
@@ -377,7 +377,7 @@ async def test_a_snapshot_from_a_leader_that_has_passed_ends_a_promise(tmp_path:
         follower = await cluster.start("n3")
         await cluster.agree_on(*values)
         assert follower.snapshots_installed == 1
-        follower._applier.check_halts()
+        follower._applier.halts.tick(follower.wall_ms())
         assert not follower._applier.halts.promises
 
 

@@ -170,7 +170,7 @@ def test_an_old_copy_with_a_new_start_number_is_found_by_its_term() -> None:
     """No log shows the votes that it forgot."""
     here = Here(n2=member("folder"))
     here.met(boot_id="first", term=4)
-    here.roster.record_term("n2", 5)
+    here.roster.on_response("n2", {"term": 5})
     for roster in (here, here.restarted()):
         refusal = roster.refusal(boot=4, term=4)
         assert "an old copy of its data folder (start 4, in term 4, and was in term 5)" in refusal.reason
@@ -283,7 +283,7 @@ def test_a_node_that_waits_to_be_added_admits_all_nodes_of_its_cluster() -> None
 # What is written to disk and sent to others
 
 
-def test_an_identity_is_written_at_once_and_an_acknowledged_index_with_the_next_commit() -> None:
+def test_an_identity_is_written_at_once_and_an_acknowledged_index_once_a_second() -> None:
     here = Here(n2=member())
     here.met()
     assert (here.roster.dirty, here.roster.changed) == (True, False)
@@ -291,8 +291,11 @@ def test_an_identity_is_written_at_once_and_an_acknowledged_index_with_the_next_
     here.met()
     assert (here.roster.dirty, here.roster.changed) == (False, False)
     here.roster.record_match("n2", 7)
+    assert not here.roster.changed
+    here.roster.allow_saving()
     assert (here.roster.dirty, here.roster.changed) == (False, True)
     here.roster.encode()
+    here.roster.allow_saving()
     here.roster.record_match("n2", 7)
     assert not here.roster.changed
     here.met(boot=4)
@@ -306,6 +309,7 @@ def test_newer_knowledge_of_the_leader_is_taken_over() -> None:
     here.met(boot=3)
     here.roster.encode()
     here.roster.merge(leader.roster.export())
+    here.roster.allow_saving()
     assert here.roster.changed
     again = here.restarted()
     assert again.refusal(boot=4).final
@@ -341,6 +345,7 @@ def test_knowledge_about_another_folder_is_not_taken_over() -> None:
 
 def test_knowledge_about_a_node_that_was_never_met_survives_a_restart() -> None:
     here = Here(n2=member())
+    here.roster.allow_saving()
     here.roster.merge({"n2": ("folder", 3, 7)})
     assert here.roster.changed
     assert here.restarted().refusal(boot=2).final

@@ -84,7 +84,7 @@ async def test_the_log_stays_bounded_while_a_standby_never_finishes_its_snapshot
         await cluster.kill("dr1")
         await write_until_compacted(leader, leader.status().last_index + 1)
         standby = await cluster.start("dr1")
-        standby._snapshots._receiver.on_chunk = lambda _node, _message: None  # type: ignore[method-assign]
+        standby._registry.cycle_handlers["snapshot_chunk"].clear()
         await until(lambda: leader.snapshot_bytes_sent > 0)
         pinned = leader._snapshots._sender.pinned_index
         assert pinned is not None
@@ -164,7 +164,7 @@ async def test_a_voter_that_lags_does_not_retain_the_snapshot_of_a_standby(tmp_p
         await cluster.kill("dr1")
         await write_until_compacted(leader, leader.status().last_index + 1)
         standby = await cluster.start("dr1")
-        standby._snapshots._receiver.on_chunk = lambda _node, _message: None  # type: ignore[method-assign]
+        standby._registry.cycle_handlers["snapshot_chunk"].clear()
         await until(lambda: leader.snapshot_bytes_sent > 0)
         cluster.running["n3"]._raft._send_append_response = lambda *_, **__: None  # type: ignore[method-assign]
         leader._snapshots._reachable = lambda _node: True
