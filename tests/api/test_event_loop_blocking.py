@@ -1,9 +1,11 @@
 """No request blocks the event loop for long, however many queues there are and however large the messages are.
 
 Each test measures the loop's iterations (passes): the callbacks that run before the loop polls its sockets and timers
-again. It counts the CPU time of the loop's thread, without garbage collection. The limit is a fraction of what an
-undivided read takes on the same machine, so a slow machine has a higher limit. To rule out chance, a request with a
-long iteration is repeated on a new node.
+again. The limit is a fraction of the work of an undivided read.
+
+With many records, work is the number of function calls in the loop's thread, which does not depend on the machine.
+Large messages are processed by a few calls of native code, so those tests measure the thread's CPU time, without
+garbage collection. They are long tests, and to rule out chance they repeat a request with a long iteration.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ import asyncio
 import gc
 import http.client
 import socket
+import sys
 import tempfile
 import threading
 from collections.abc import Callable, Coroutine, Iterator
@@ -28,6 +31,7 @@ from raftq.api.interfaces import Limits
 from raftq.api.monitoring import diagnosis_routes, metrics
 from raftq.api.request.routing import Route
 from raftq.api.route_table import ROUTES
+from raftq.api.state import incremental_scans
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.node.archive.archive import Archive
 from raftq.node.archive.store import Budget
@@ -45,8 +49,12 @@ from tests.storage.data_folders import save
 
 T = TypeVar("T")
 
-#: A tenth of the number of queues that a cluster may have.
-QUEUES = 10_000
+#: Enough queues that a read of all of them is far more work than the steps of a scan.
+QUEUES = 2_500
+#: Ends of the routes that copy a page of messages in one iteration, however many records there are.
+COPYING = ("/archive/undo", "/archive/replay", "/move")
+#: Routes that diagnose every queue, which takes seconds.
+DIAGNOSING = ("/metrics", "/metrics/detailed", "/v1/causes")
 #: A body in which a search for TEXT takes long.
 LARGE = b'"%b"' % (b"n" * 8_000_000)
 #: A search text that has three forms to look for: verbatim, and in two kinds of JSON escaping.
@@ -62,21 +70,32 @@ HANDSHAKE = (
 
 
 class Loop(asyncio.SelectorEventLoop):
-    """An event loop that measures the CPU time of its iterations."""
+    """An event loop that measures the work of its iterations, in milliseconds of CPU time or in function calls."""
 
-    longest_ms = total_ms = began = 0.0
+    longest = total = _began = 0.0
+    _calls: int | None = None
 
     def _run_once(self) -> None:
-        self.began = thread_time()
+        self._began = self.work()
         super()._run_once()  # type: ignore[misc]
-        took_ms = (thread_time() - self.began) * 1000
-        self.longest_ms = max(self.longest_ms, took_ms)
-        self.total_ms += took_ms
+        took = self.work() - self._began
+        self.longest = max(self.longest, took)
+        self.total += took
 
-    def begin_anew(self) -> None:
+    def work(self) -> float:
+        return thread_time() * 1000 if self._calls is None else self._calls
+
+    def begin_anew(self, counts_calls: bool = False) -> None:
         """Restart the measurement, so that only the rest of the current iteration and later iterations count."""
-        self.longest_ms = self.total_ms = 0.0
-        self.began = thread_time()
+        self.longest = self.total = 0.0
+        sys.setprofile(None)
+        self._calls = 0 if counts_calls else None
+        sys.setprofile(self._count if counts_calls else None)
+        self._began = self.work()
+
+    def _count(self, _frame: object, event: str, _argument: object) -> None:
+        if event in ("call", "c_call"):
+            self._calls += 1  # type: ignore[operator]
 
 
 class Apart:
@@ -100,8 +119,10 @@ class Tables(NamedTuple):
     node: LocalNode
     #: Returns a copy of the tables that can be changed independently.
     copy: Callable[[], state_machine.Tables]
-    #: Maximum CPU time of one loop iteration, in milliseconds.
-    most_ms: float
+    #: Maximum work of one loop iteration.
+    most: float
+    #: Whether work is counted in function calls, and not in milliseconds of CPU time.
+    counts_calls: bool
 
 
 class Held(NamedTuple):
@@ -122,8 +143,10 @@ def apart() -> Iterator[Apart]:
     apart.close()
 
 
-def _filled(apart: Apart, fill: Callable[[LocalReplica], None], read: Callable[[LocalReplica], object]) -> Tables:
-    """Build the tables with `fill`. `read` takes about eight times as long as one loop iteration may take."""
+def _filled(
+    apart: Apart, fill: Callable[[LocalReplica], None], read: Callable[[LocalReplica], object], *, counts_calls: bool
+) -> Tables:
+    """Build the tables with `fill`. `read` does eight times the work that one loop iteration may do."""
 
     async def filled() -> Tables:
         node = LocalNode()
@@ -142,9 +165,11 @@ def _filled(apart: Apart, fill: Callable[[LocalReplica], None], read: Callable[[
         replica.apply(commands.CancelRedrive("default/jobs"))
         for number in range(QUEUES):  # the last consumers have left long ago
             node.api.shared.consumers.record_request(f"default/q{number:05}", "w", replica.clock_ms)
-        began = thread_time()
+        apart.loop.begin_anew(counts_calls)
+        began = apart.loop.work()
         read(replica)
-        most_ms = (thread_time() - began) * 1000 / 8
+        most = (apart.loop.work() - began) / 8
+        apart.loop.begin_anew()
         txn = cast("MemoryTxn", replica.machine._state.txn)
 
         def copy() -> state_machine.Tables:
@@ -152,7 +177,7 @@ def _filled(apart: Apart, fill: Callable[[LocalReplica], None], read: Callable[[
             copied.values, copied._keys = dict(txn.values), list(txn._keys)
             return copied
 
-        return Tables(node, copy, most_ms)
+        return Tables(node, copy, most, counts_calls)
 
     return apart.run(filled())
 
@@ -179,7 +204,7 @@ def many(apart: Apart) -> Tables:
         for number in range(63):
             replica.apply(commands.Subscribe("default/t000", f"default/q{number:05}"))
 
-    return _filled(apart, fill, lambda replica: replica.stale().counters_page(None, limit=QUEUES))
+    return _filled(apart, fill, lambda replica: replica.stale().counters_page(None, limit=QUEUES), counts_calls=True)
 
 
 @pytest.fixture(scope="module")
@@ -197,7 +222,7 @@ def large(apart: Apart, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ta
         for number in range(500):
             replica.apply(commands.DefineSchedule(f"default/s{number:03}", schedule, replica.clock_ms + 3_600_000))
 
-    tables = _filled(apart, fill, lambda _: [LARGE.lower() for _ in range(32)])
+    tables = _filled(apart, fill, lambda _: [LARGE.lower() for _ in range(32)], counts_calls=False)
     database = Database(tmp_path_factory.mktemp("tables"))
     save(database, tables.copy().scan(b"", b"\xff"))
     overlays: list[Overlay] = []
@@ -337,23 +362,24 @@ async def _prepare(node: LocalNode, route: Route, folder: Path) -> Archive | Non
 
 
 def _longest(apart: Apart, tables: Tables, route: Route, body: bytes) -> float:
-    """Return the CPU time in milliseconds of the longest loop iteration while a new node serves the request."""
+    """Return the work of the longest loop iteration while a new node serves the request."""
     node, folder, archive = apart.run(_started(tables)), tempfile.TemporaryDirectory(), None
     try:
         held = apart.run(_held(node, body))
         archive = apart.run(_prepare(node, route, Path(folder.name)))
         given = None if route.request_schema is None else msgspec.json.encode(body_of(route, held))
         headers = {"Content-Type": "application/json"} if given else {}
-        status, told = _ask(apart, node, route.method, _path(route, held), given, headers)
+        status, told = _ask(apart, node, route.method, _path(route, held), given, headers, tables.counts_calls)
         # that route is refused on a node that requires no tokens
         assert status < 400 or route.pattern == "/v1/token/aws", told
-        longest_ms = apart.loop.longest_ms
+        longest = apart.loop.longest
         while route.pattern.endswith("/undo") and not msgspec.json.decode(told)["enqueued"]:  # the first steps prepare
-            status, told = _ask(apart, node, route.method, _path(route, held), given, headers)
+            status, told = _ask(apart, node, route.method, _path(route, held), given, headers, tables.counts_calls)
             assert (status, b'"done":true' in told and b'"enqueued":0' in told) == (200, False), told
-            longest_ms = max(longest_ms, apart.loop.longest_ms)
-        return longest_ms
+            longest = max(longest, apart.loop.longest)
+        return longest
     finally:
+        apart.loop.call_soon_threadsafe(apart.loop.begin_anew)  # counting calls slows the loop down
         apart.run(node.api.stop())
         if archive is not None:
             apart.run(archive.close())
@@ -361,45 +387,57 @@ def _longest(apart: Apart, tables: Tables, route: Route, body: bytes) -> float:
 
 
 def _ask(
-    apart: Apart, node: LocalNode, method: str, path: str, given: bytes | None, headers: dict[str, str]
+    apart: Apart,
+    node: LocalNode,
+    method: str,
+    path: str,
+    given: bytes | None,
+    headers: dict[str, str],
+    counts_calls: bool = False,
 ) -> tuple[int, bytes]:
     """Return status and body of the response. The measurement starts with the request."""
     client = http.client.HTTPConnection("127.0.0.1", node.port, timeout=60)
     try:
         gc.disable()
-        apart.loop.call_soon_threadsafe(apart.loop.begin_anew)
+        apart.loop.call_soon_threadsafe(apart.loop.begin_anew, counts_calls)
         client.request(method, path, given, headers)
         answer = client.getresponse()
-        return answer.status, answer.read()
+        told = answer.read()
+        if counts_calls:
+            apart.run(asyncio.sleep(0))  # the iteration that sent the response has ended
+        return answer.status, told
     finally:
         gc.enable()
         client.close()
 
 
-def _check(apart: Apart, tables: Tables, route: Route, body: bytes) -> None:
-    took = [_longest(apart, tables, route, body)]
-    while took[-1] > tables.most_ms and len(took) < 6:
-        took.append(_longest(apart, tables, route, body))
-    assert min(took) <= tables.most_ms, took
+HTTP_ROUTES = [route for route in ROUTES if route.pattern not in WEBSOCKETS]
 
 
-EACH_ROUTE = pytest.mark.parametrize(
-    "route", [pytest.param(one, id=f"{one.method} {one.pattern}") for one in ROUTES if one.pattern not in WEBSOCKETS]
+def _case(route: Route, *marks: pytest.MarkDecorator) -> Any:
+    return pytest.param(route, id=f"{route.method} {route.pattern}", marks=marks)
+
+
+@pytest.mark.parametrize(
+    "route", [_case(one, pytest.mark.long) if one.pattern in DIAGNOSING else _case(one) for one in HTTP_ROUTES]
 )
-
-
-@EACH_ROUTE
 def test_no_pass_scans_through_many_records(
     apart: Apart, many: Tables, route: Route, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(metrics, "_CAUSES_TIMEOUT_SECONDS", 60.0)  # otherwise the scrape does not wait for the causes
     monkeypatch.setattr(diagnosis_routes, "CAUSES_MAX", 1000, raising=False)
-    _check(apart, many, route, b"1")
+    monkeypatch.setattr(incremental_scans, "_STEP_SECONDS", 0.0)  # otherwise a faster machine does more in a step
+    monkeypatch.setattr(incremental_scans, "_PAUSE_FACTOR", 0)
+    assert _longest(apart, many, route, b"1") <= many.most * (2 if route.pattern.endswith(COPYING) else 1)
 
 
-@EACH_ROUTE
+@pytest.mark.parametrize("route", [_case(one) for one in HTTP_ROUTES])
+@pytest.mark.long
 def test_no_pass_reads_several_large_messages(apart: Apart, large: Tables, route: Route) -> None:
-    _check(apart, large, route, LARGE)
+    took = [_longest(apart, large, route, LARGE)]
+    while took[-1] > large.most and len(took) < 6:
+        took.append(_longest(apart, large, route, LARGE))
+    assert min(took) <= large.most, took
 
 
 def _check_msgpack(apart: Apart, tables: Tables, method: str, path: str, given: bytes | None) -> None:
@@ -407,7 +445,7 @@ def _check_msgpack(apart: Apart, tables: Tables, method: str, path: str, given: 
 
     The response must have many objects. If `given` is set, it is the request body, and the response is not checked.
     """
-    most_ms = 3 * tables.most_ms  # msgspec reads or writes 8 MB in one call, and its oldest version takes longest
+    most_ms = 3 * tables.most  # msgspec reads or writes 8 MB in one call, and its oldest version takes longest
     took: list[float] = []
     while not took or (took[-1] > most_ms and len(took) < 6):
         node = apart.run(_started(tables))
@@ -418,7 +456,7 @@ def _check_msgpack(apart: Apart, tables: Tables, method: str, path: str, given: 
             status, told = _ask(apart, node, method, path.replace("{id}", f"{number}-0-1"), given, headers)
             assert status < 400, told
             assert given or told.count(b"\x81\xa1a\x01") == len(VALUES)
-            took.append(apart.loop.longest_ms)
+            took.append(apart.loop.longest)
         finally:
             apart.run(node.api.stop())
     assert min(took) <= most_ms, took
@@ -445,6 +483,7 @@ async def _enqueue_values(node: LocalNode) -> None:
         "GET /v1/messages?text={id}",
     ],
 )
+@pytest.mark.long
 def test_no_pass_converts_a_large_value_to_msgpack(apart: Apart, large: Tables, request_line: str) -> None:
     _check_msgpack(apart, large, *request_line.split(), None)
 
@@ -453,6 +492,7 @@ def test_no_pass_converts_a_large_value_to_msgpack(apart: Apart, large: Tables, 
     "request_line", ["POST /v1/queues/new/messages", "POST /v1/topics/t000/messages", "POST /v1/transactions"]
 )
 @pytest.mark.parametrize("value", [VALUES, [1] * 7_000_000, '"' * 7_000_000], ids=["objects", "numbers", "text"])
+@pytest.mark.long
 def test_no_pass_converts_a_large_value_from_msgpack(
     apart: Apart, large: Tables, request_line: str, value: Any
 ) -> None:
@@ -477,6 +517,7 @@ def test_no_pass_converts_a_large_value_from_msgpack(
     ],
 )
 @pytest.mark.parametrize("encoder", [msgspec.json, msgspec.msgpack], ids=["json", "msgpack"])
+@pytest.mark.long
 def test_no_pass_decodes_a_million_items(apart: Apart, large: Tables, path: str, field: str, encoder: Any) -> None:
     items = [{"body": 1}] * 700_000
     if field == "operations.messages":
@@ -484,20 +525,21 @@ def test_no_pass_decodes_a_million_items(apart: Apart, large: Tables, path: str,
     given = encoder.encode({"receipts": [], field: items})
     headers = {"Content-Type": "application/json" if encoder is msgspec.json else "application/msgpack"}
     took: list[float] = []
-    while not took or (took[-1] > large.most_ms and len(took) < 6):
+    while not took or (took[-1] > large.most and len(took) < 6):
         node = apart.run(_started(large))
         try:
             status, told = _ask(apart, node, "POST", path, given, headers)
             assert (status, b"too many items" in told) == (413, True), told
-            took.append(apart.loop.longest_ms)
+            took.append(apart.loop.longest)
         finally:
             apart.run(node.api.stop())
-    assert min(took) <= large.most_ms, took
+    assert min(took) <= large.most, took
 
 
+@pytest.mark.long
 def test_no_pass_finds_many_large_messages_after_a_restart(apart: Apart, large: Tables) -> None:
     took: list[float] = []
-    while not took or (took[-1] > large.most_ms and len(took) < 6):
+    while not took or (took[-1] > large.most and len(took) < 6):
         node = apart.run(_started(large))
         try:
             number = apart.run(_number(node, "default/jobs"))
@@ -506,10 +548,10 @@ def test_no_pass_finds_many_large_messages_after_a_restart(apart: Apart, large: 
             path = "/v1/queues/jobs/messages/delete"
             status, told = _ask(apart, node, "POST", path, msgspec.json.encode({"ids": ids}), headers)
             assert (status, told.count(b"done")) == (200, 12), told
-            took.append(apart.loop.longest_ms)
+            took.append(apart.loop.longest)
         finally:
             apart.run(node.api.stop())
-    assert min(took) <= large.most_ms, took
+    assert min(took) <= large.most, took
 
 
 @pytest.mark.parametrize("protocol", ["raftq.v1.json", "raftq.v1.msgpack"])
@@ -523,6 +565,7 @@ def test_no_pass_finds_many_large_messages_after_a_restart(apart: Apart, large: 
     ],
     ids=["large", "queues", "small", "batches"],
 )
+@pytest.mark.long
 def test_no_pass_takes_a_whole_frame(
     apart: Apart, large: Tables, protocol: str, operations: list[dict[str, Any]]
 ) -> None:
@@ -540,31 +583,34 @@ def test_no_pass_takes_a_whole_frame(
             assert all("answer" in answer for answer in answers)
 
     took: list[float] = []
-    while not took or (took[-1] > 2 * large.most_ms and len(took) < 6):
+    while not took or (took[-1] > 2 * large.most and len(took) < 6):
         node = apart.run(_started(large))
         try:
             gc.disable()
             asyncio.run(send(node.port))
-            took.append(apart.loop.longest_ms)
+            took.append(apart.loop.longest)
         finally:
             gc.enable()
             apart.run(node.api.stop())
-    assert min(took) <= 2 * large.most_ms, took  # msgspec reads a large operation in one call
+    assert min(took) <= 2 * large.most, took  # msgspec reads a large operation in one call
 
 
 @pytest.mark.parametrize("path", WEBSOCKETS)
-def test_no_pass_opens_or_ends_many_websockets(apart: Apart, large: Tables, path: str) -> None:
-    parts = [_parts_of_websockets(apart, large, path)]
-    while max(map(min, zip(*parts, strict=True))) >= 1 / 3 and len(parts) < 6:
-        parts.append(_parts_of_websockets(apart, large, path))
-    assert max(map(min, zip(*parts, strict=True))) < 1 / 3, parts
+def test_no_pass_opens_or_ends_many_websockets(apart: Apart, path: str) -> None:
+    assert max(_parts_of_websockets(apart, path)) < 1 / 3
 
 
-def _parts_of_websockets(apart: Apart, large: Tables, path: str) -> tuple[float, float]:
-    """Return the largest fraction of the work that one loop iteration does, when many clients connect
+async def _started_empty() -> LocalNode:
+    node = LocalNode()
+    await node.start()
+    return node
+
+
+def _parts_of_websockets(apart: Apart, path: str) -> tuple[float, float]:
+    """Return the largest fraction of the calls that one loop iteration makes, when many clients connect
     and disconnect.
     """
-    node = apart.run(_started(large))
+    node = apart.run(_started_empty())
     shared = node.api.shared
     # The first watcher of events starts a scan of all queues, whose steps would be measured too. Its first event
     # follows that scan.
@@ -585,12 +631,11 @@ def _parts_of_websockets(apart: Apart, large: Tables, path: str) -> tuple[float,
             client.close()
 
     try:
-        gc.disable()
         _longest_part(apart, lambda: None, lambda: shared.counters.connections == len(clients) + 1)
         begun = _longest_part(apart, begin, lambda: len(shared.websockets) == len(clients) + 1)
         return begun, _longest_part(apart, end, lambda: len(shared.websockets) == 1)
     finally:
-        gc.enable()
+        apart.loop.call_soon_threadsafe(apart.loop.begin_anew)
         first.close()
         apart.run(node.api.stop())
 
@@ -601,7 +646,7 @@ def _longest_part(apart: Apart, act: Callable[[], None], is_done: Callable[[], b
     Return the fraction of the work until `is_done` that the loop did in its longest iteration.
     """
     goes_on = threading.Event()
-    apart.loop.call_soon_threadsafe(lambda: (goes_on.wait(), apart.loop.begin_anew()))
+    apart.loop.call_soon_threadsafe(lambda: (goes_on.wait(), apart.loop.begin_anew(counts_calls=True)))
     act()
     goes_on.set()
 
@@ -611,4 +656,4 @@ def _longest_part(apart: Apart, act: Callable[[], None], is_done: Callable[[], b
                 await asyncio.sleep(0)
 
     apart.run(done())
-    return apart.loop.longest_ms / apart.loop.total_ms
+    return apart.loop.longest / apart.loop.total
