@@ -36,6 +36,8 @@ _CHANGING = {"deadline_ms", "due_ms", "fence", "index", "oldest_ready_seconds", 
 _CHANGING |= {"run_seconds", "wait_seconds"}
 _CHANGING |= {"created_at_ms", "ApproximateFirstReceiveTimestamp", "title", "detail", "text"}
 
+_HEADERS = {"Content-Type": "application/json", "Raftq-Forward": "proxy"}
+
 
 class Request(msgspec.Struct, omit_defaults=True):
     method: str
@@ -62,7 +64,7 @@ def ask(port: int, asked: Request) -> tuple[int, Any]:
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
     body = None if asked.body is None else msgspec.json.encode(asked.body)
     try:
-        connection.request(asked.method, asked.path, body, {"Content-Type": "application/json"} | asked.headers)
+        connection.request(asked.method, asked.path, body, _HEADERS | asked.headers)
         response = connection.getresponse()
         data = response.read()
     finally:
@@ -105,6 +107,8 @@ class Story:
         self._batches()
         self._fair_queue()
         self._message_options()
+        self._outages()
+        self._error_callbacks()
         self._topics()
         self._schedules()
         self._tokens()
@@ -229,6 +233,34 @@ class Story:
         self._do("POST", f"{unique}/reject", {"receipts": [rejected["receipt"]], "reason": "wrong"})
         self._ask_later("GET", f"/v1/messages/{rejected['id']}/story")
         self._ask_later("POST", f"{unique}/messages", {"messages": messages})
+
+    def _outages(self) -> None:
+        """A limit of leases, and timed pauses by an operator and by a worker."""
+        limited, paused = "/v1/queues/NAME.limited", "/v1/queues/NAME.paused"
+        for queue in (limited, paused):
+            self._do("PUT", queue, {"max_leased": 2, "lease_seconds": HALF_DAY})
+            self._do("POST", f"{queue}/messages", {"messages": [{"body": at} for at in range(4)]})
+        [first, _] = self._do("POST", f"{limited}/lease", {"max": 4})["messages"]
+        [released] = self._do("POST", f"{paused}/lease", {"max": 1})["messages"]
+        self._do("POST", f"{paused}/release", {"receipts": [released["receipt"]], "pause_seconds": 3_600})
+        self._do("POST", "/v1/queues/NAME.resting/messages", {"body": "waits"})
+        self._do("POST", "/v1/queues/NAME.resting/pause", {"seconds": HALF_DAY})
+        for name in ("limited", "paused", "resting"):
+            self._ask_later("POST", f"/v1/queues/NAME.{name}/lease", {"max": 4})
+        self._ask_later("POST", f"{limited}/ack", {"receipts": [first["receipt"]]})
+        self._ask_later("POST", f"{limited}/lease", {"max": 4})
+
+    def _error_callbacks(self) -> None:
+        """Two leased jobs with a follow-up message for each outcome."""
+        cards = "/v1/queues/NAME.cards"
+        self._do("PUT", cards, {"lease_seconds": HALF_DAY})
+        then = [{"queue": f"NAME.{when}", "body": when, "when": when} for when in ("succeeded", "failed", "always")]
+        self._do("POST", f"{cards}/messages", {"messages": [{"body": at, "then": then} for at in range(2)]})
+        good, bad = self._do("POST", f"{cards}/lease", {"max": 2})["messages"]
+        self._ask_later("POST", f"{cards}/ack", {"receipts": [good["receipt"]]})
+        self._ask_later("POST", f"{cards}/reject", {"receipts": [bad["receipt"]]})
+        for message in then:
+            self._ask_later("GET", f"/v1/queues/{message['queue']}")
 
     def _topics(self) -> None:
         self._do("PUT", "/v1/topics/NAME.events")
