@@ -15,14 +15,17 @@ import msgspec
 import pytest
 
 from raftq.api.http.response_schemas import Action
+from raftq.api.monitoring.causes.cause_history import PastCause
 from raftq.api.monitoring.causes.cause_types import Cause, Finding
 from raftq.api.monitoring.causes.consumer_activity import NodeActivity
 from raftq.api.monitoring.causes.metrics_summary import CauseLabels
 from raftq.api.monitoring.peer_handlers import NodeInfo
 from raftq.api.monitoring.restart_safety import Restart
+from raftq.api.monitoring.secret_status import NodeSecrets
 from raftq.api.state.consumer_records import Consumer
 from raftq.api.state.producer_records import Producer
 from raftq.queues import commands, replies
+from raftq.queues.archive.queries import Query, Result, Span
 from raftq.queues.views.view import Delivery
 from raftq.replication import entries
 from raftq.replication.forwarding import error_codec
@@ -31,14 +34,17 @@ from raftq.replication.network.secure_channel import Channel
 from raftq.replication.network.security import PeerSecurity
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, REGULAR
-from tests.replication.frames import wire_5a19e73e, wire_5049dd95, wire_5886490, wire_cd1f3f7
+from raftq.replication.replica import Halt
+from raftq.replication.verification_results import Verification
+from tests.replication.frames import wire_5a19e73e, wire_47d5a581, wire_5049dd95, wire_5886490, wire_cd1f3f7
 from tests.storage.formats import views
 
 FRAMES = Path(__file__).parent / "frames"
 #: The folder of each released version below `frames/`, and how its nodes decode frames.
-FOLDERS = ["", "cd1f3f7", "5a19e73e", "5049dd95"]
-WIRES = [wire_5886490, wire_cd1f3f7, wire_5a19e73e, wire_5049dd95]
+FOLDERS = ["", "cd1f3f7", "5a19e73e", "5049dd95", "47d5a581"]
+WIRES = [wire_5886490, wire_cd1f3f7, wire_5a19e73e, wire_5049dd95, wire_47d5a581]
 OPENINGS = ["hello", "hello-answer", "hello-bulk", "refusal", *(f"{folder}/hello-work" for folder in FOLDERS[1:])]
+OPENINGS += [file.relative_to(FRAMES).as_posix() for file in sorted(FRAMES.glob("*/*-reseed*"))]
 #: Frames without a suffix, except for the proofs and seals.
 _FILES = [file for name in FOLDERS for file in (FRAMES / name).iterdir() if file.is_file()]
 _NAMES = {file.relative_to(FRAMES).as_posix() for file in _FILES if not file.suffix}
@@ -80,7 +86,8 @@ def test_messages_have_the_released_format(kind: str) -> None:
 def test_log_entries_have_the_released_format() -> None:
     (_, regular), (_, configuration) = said("append")["entries"]
     [(_, gathered)] = said("cd1f3f7/append")["entries"]
-    for entry, count in ((regular, 1), (gathered, 6)):
+    (_, void), *_ = said("47d5a581/append-void")["entries"]
+    for entry, count in ((regular, 1), (gathered, 6), (void, 1)):
         clocks, encoded = entries.decode(entry, 1)
         assert len(encoded) == count
         assert entries.encode(clocks, [commands.encode(commands.decode(one)) for one in encoded], REGULAR) == entry
@@ -94,11 +101,13 @@ def test_commands_of_followers_have_the_released_format(name: str) -> None:
 
 
 def test_outcomes_for_followers_have_the_released_format() -> None:
-    for *_, reply, messages in said("cd1f3f7/outcomes-replies")["replies"] + said("5a19e73e/outcomes")["replies"]:
+    names = ("cd1f3f7/outcomes-replies", "5a19e73e/outcomes", "47d5a581/outcomes")
+    for *_, reply, messages in (outcome for name in names for outcome in said(name)["replies"]):
         assert msgspec.msgpack.encode(msgspec.msgpack.decode(reply, type=replies.ANY)) == reply
         assert msgspec.msgpack.encode(msgspec.msgpack.decode(messages, type=list[Delivery] | None)) == messages
     [(_, kind, text)] = said("cd1f3f7/outcomes-refused")["refused"]
-    for error in ((kind, text), tuple(said("cd1f3f7/result-add")["error"])):
+    refusals = [tuple(said(name)["error"]) for name in ("cd1f3f7/result-add", "47d5a581/error-void")]
+    for error in ((kind, text), *refusals):
         assert error_codec.encode_error(error_codec.decode_error(*error)) == error
 
 
@@ -115,12 +124,24 @@ ANSWERS = {
     "5049dd95/result-producers": list[tuple[Producer, int]],
     "5049dd95/result-restarts": list[Restart],
     "5049dd95/result-worst-causes": list[Cause],
+    "47d5a581/call-archive-query": Query,
+    "47d5a581/result-archive-coverage": dict[int, list[Span]],
+    "47d5a581/result-archive-query": Result,
+    "47d5a581/result-cause-places-0_5": list[CauseLabels],
+    "47d5a581/result-causes-0_5": list[Finding],
+    "47d5a581/result-current-causes-0_5": list[PastCause],
+    "47d5a581/result-secrets": NodeSecrets,
+    "47d5a581/result-worst-causes-0_5": list[Cause],
+    "47d5a581/halt": Halt,
+    "47d5a581/verified": Verification,
 }
+#: Frames whose encoded value is not in the field `data`.
+FIELDS = {"47d5a581/halt": "halt", "47d5a581/verified": "result"}
 
 
 @pytest.mark.parametrize(("name", "kind"), ANSWERS.items(), ids=list(ANSWERS))
 def test_answers_between_nodes_have_the_released_format(name: str, kind: Any) -> None:
-    answer = said(name)["data"]
+    answer = said(name)[FIELDS.get(name, "data")]
     today = msgspec.msgpack.decode(msgspec.msgpack.encode(msgspec.msgpack.decode(answer, type=kind)))
     then = msgspec.msgpack.decode(answer)
     assert views.as_known(today, then) == then
