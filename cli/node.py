@@ -88,23 +88,36 @@ def node(config_file: Path | None, until_stdin_closes: bool, **flags: str | None
 
 @click.command()
 @setting_flags
-def doctor(config_file: Path | None, **flags: str | None) -> None:
+@click.option(
+    "--ca",
+    type=PATH,
+    envvar="RAFTQ_CA",
+    help="The CA file that clients use.  [default: RAFTQ_CA, or else peer_tls_ca and the system's CAs]",
+)
+def doctor(config_file: Path | None, ca: Path | None, **flags: str | None) -> None:
     """Check the settings, certificates and secrets of a node without starting it.
 
     Pass the same flags as to `raftq node`. The exit code is 10 if the node would refuse to start. The check does not
     read the data folder, so you can run it while the node is running.
+
+    The command also checks the certificates as a client and as another node would: the whole chain, its dates, and the
+    host of each URL in api_url.
     """
-    from raftq.node import network_exposure, security  # imported lazily because they are slow to import
+    from raftq.node import certificate_checks, network_exposure, security  # imported lazily: they are slow to import
     from raftq.node import startup_checks as checks
 
     node_config = load_config(config_file, flags)
     if (refusal := network_exposure.refusal_reason(node_config)) is not None:
         raise Fatal(Exit.CONFIG, refusal)
-    certificate_sets = security.load(node_config).certificate_sets
-    certificate_warnings = [warning.line for certificates in certificate_sets for warning in certificates.warnings()]
+    credentials = security.load(node_config)
+    certificate_warnings = [warning.line for files in credentials.certificate_sets for warning in files.warnings()]
+    try:
+        certificate_warnings += certificate_checks.problems(node_config, credentials, ca)
+    except ValueError as error:
+        certificate_warnings.append(f"the checks of a client were left out: {error}")
     problems = [
         *checks.reachability_warnings(node_config),
         *network_exposure.warnings(node_config),
         *certificate_warnings,
     ]
-    click.echo("\n".join(problems) or "nothing is wrong")
+    click.echo("\n".join(dict.fromkeys(problems)) or "nothing is wrong")

@@ -14,13 +14,14 @@ import os
 import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Literal, NamedTuple
 
 import structlog
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 
 from raftq import text_files
@@ -58,11 +59,28 @@ class CertificateWarning(NamedTuple):
     repeat_seconds: float
 
 
+class ChainLink(NamedTuple):
+    """A certificate that the node depends on: its own, or a CA's."""
+
+    path: Path
+    certificate: x509.Certificate
+    is_ca: bool
+
+    @property
+    def end(self) -> datetime:
+        return self.certificate.not_valid_after_utc
+
+    @property
+    def description(self) -> str:
+        subject = self.certificate.subject.rfc4514_string()
+        return f"the CA certificate `{subject}` in {self.path}" if self.is_ca else f"the certificate {self.path}"
+
+
 class _LoadedContexts(NamedTuple):
     server: ssl.SSLContext | None
     client: ssl.SSLContext
-    #: Path and content of whichever expires first, the node's certificate or the CA's.
-    first_to_expire: tuple[Path, x509.Certificate] | None
+    #: The node's certificate, and those of its CAs up to the root, as far as the files contain them.
+    chain: list[ChainLink]
 
 
 class Certificates:
@@ -104,13 +122,13 @@ class Certificates:
         return self._listener_context
 
     @property
+    def first_to_expire(self) -> ChainLink | None:
+        return min(self._loaded.chain, key=lambda link: link.end, default=None)
+
+    @property
     def expires_seconds(self) -> float:
-        """Unix time at which the certificate or the CA expires, whichever is first. Infinity if there is neither."""
-        return (
-            self._loaded.first_to_expire[1].not_valid_after_utc.timestamp()
-            if self._loaded.first_to_expire
-            else math.inf
-        )
+        """Unix time at which the first certificate of the chain expires. Infinity if there is none."""
+        return link.end.timestamp() if (link := self.first_to_expire) else math.inf
 
     def poll(self) -> None:
         """Reload the files if they have changed, and log any warnings that are due."""
@@ -129,8 +147,10 @@ class Certificates:
 
     def warnings(self) -> list[CertificateWarning]:
         result = [] if self._reload_warning is None else [self._reload_warning]
-        if self._loaded.first_to_expire is not None:
-            result += _validity_warnings(*self._loaded.first_to_expire, self._now())
+        now = self._now()
+        early = next((link for link in self._loaded.chain if now < link.certificate.not_valid_before_utc), None)
+        if (link := early or self.first_to_expire) is not None:
+            result += _validity_warnings(link, now)
         return result
 
     def _reload(self) -> None:
@@ -141,9 +161,7 @@ class Certificates:
             self._reload_warning = CertificateWarning(logging.ERROR, line, _MINUTE_SECONDS)
             return
         self._reload_warning = None
-        expiry_field = (
-            {"ends": str(self._loaded.first_to_expire[1].not_valid_after_utc)} if self._loaded.first_to_expire else {}
-        )
+        expiry_field = {"ends": str(link.end)} if (link := self.first_to_expire) else {}
         _log.info("certificates changed", side=self._files.side, **expiry_field)
 
     def _use_current_context(self, connection: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext) -> None:
@@ -163,15 +181,14 @@ async def watch(certificate_sets: Sequence[Certificates]) -> None:
 
 def _load(files: TlsFiles, mutual: bool) -> _LoadedContexts:
     """Read and validate the PEM files, and build their TLS contexts. Raises UnusableFile."""
-    expiring: list[tuple[Path, x509.Certificate]] = []
+    sent: list[ChainLink] = []
+    trusted: list[ChainLink] = []
     if files.cert is not None and files.key is not None:
-        leaf = _read_certificates(files.cert, f"{files.side}_tls_cert")[0]
+        leaf, *issuers = _read_certificates(files.cert, f"{files.side}_tls_cert")
         _check_key(files.key, f"{files.side}_tls_key", files.cert, leaf)
-        expiring.append((files.cert, leaf))
+        sent = [ChainLink(files.cert, leaf, False), *(ChainLink(files.cert, item, True) for item in issuers)]
     if files.ca is not None:
-        # During a CA rotation, the file contains both the old and the new CA. Only the later expiry matters.
-        newest = max(_read_certificates(files.ca, f"{files.side}_tls_ca"), key=lambda item: item.not_valid_after_utc)
-        expiring.append((files.ca, newest))
+        trusted = [ChainLink(files.ca, item, True) for item in _read_certificates(files.ca, f"{files.side}_tls_ca")]
     try:
         server = None if files.cert is None else _make_server_context(files, mutual)
         client = _make_client_context(files, mutual)
@@ -179,7 +196,36 @@ def _load(files: TlsFiles, mutual: bool) -> _LoadedContexts:
         raise UnusableFile(f"{files.side}_tls_cert, _key and _ca cannot be used together: {error}") from error
     if mutual and server is not None:
         _check_key_usage(files, server, client)
-    return _LoadedContexts(server, client, min(expiring, key=lambda item: item[1].not_valid_after_utc, default=None))
+    return _LoadedContexts(server, client, _chain(sent, trusted))
+
+
+def _chain(sent: list[ChainLink], trusted: list[ChainLink]) -> list[ChainLink]:
+    """Follow the signatures from the node's certificate, which is the first of `sent`, to the root.
+
+    A file may contain CAs that the node does not depend on, as during a change of the CA, and a CA's old certificate
+    next to its renewed one. An intermediate CA in `sent` counts even then, because a client may have only the root.
+    """
+    chain = sent[:1]
+    intermediates = [link for link in sent[1:] if not _is_issuer(link, link)]
+    while chain and not _is_issuer(chain[-1], chain[-1]):
+        candidates = (
+            [link for link in links if link not in chain and _is_issuer(link, chain[-1])]
+            for links in (intermediates, trusted, sent[1:])
+        )
+        if (issuers := next(filter(None, candidates), None)) is None:
+            break
+        chain.append(max(issuers, key=lambda link: link.end))
+    if trusted and not any(_is_issuer(ca, link) for ca in trusted for link in chain):
+        chain.append(max(trusted, key=lambda link: link.end))  # peers still need one of these CAs
+    return chain
+
+
+def _is_issuer(issuer: ChainLink, link: ChainLink) -> bool:
+    try:
+        link.certificate.verify_directly_issued_by(issuer.certificate)
+    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        return False
+    return True
 
 
 def _read_certificates(path: Path, setting: str) -> list[x509.Certificate]:
@@ -229,23 +275,24 @@ def _make_client_context(files: TlsFiles, mutual: bool) -> ssl.SSLContext:
 
 
 def _check_key_usage(files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLContext) -> None:
-    """Raise UnusableFile if an X.509 extension would make peers refuse the certificate.
+    """Raise UnusableFile if an X.509 extension would make peers refuse the certificate."""
+    try:
+        handshake_in_memory(server, client)
+    except ssl.SSLError as error:
+        if (extension := extension_hint(error)) is None:
+            return  # another problem, such as an expired certificate, which `Certificates.warnings` reports
+        reason = handshake_failure_reason(error)
+        raise UnusableFile(f"{files.side}_tls_cert: other nodes refuse {files.cert}: {reason}: {extension}") from error
 
-    The test is an in-memory handshake of this node with itself.
-    """
+
+def handshake_in_memory(server: ssl.SSLContext, client: ssl.SSLContext, host: str | None = None) -> ssl.SSLObject:
+    """Connect the two contexts without a socket, and return the client's end. Raises ssl.SSLError."""
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    dialed, accepted = client.wrap_bio(down, up), server.wrap_bio(up, down, server_side=True)
-    for side in (dialed, accepted, dialed, accepted):
-        try:
+    dialed, accepted = client.wrap_bio(down, up, server_hostname=host), server.wrap_bio(up, down, server_side=True)
+    for side in (dialed, accepted) * 3:
+        with suppress(ssl.SSLWantReadError):
             side.do_handshake()
-        except ssl.SSLWantReadError:
-            continue
-        except ssl.SSLError as error:
-            if (extension := extension_hint(error)) is None:
-                return  # another problem, such as an expired certificate, which `Certificates.warnings` reports
-            reason = handshake_failure_reason(error)
-            line = f"{files.side}_tls_cert: other nodes refuse {files.cert}: {reason}: {extension}"
-            raise UnusableFile(line) from error
+    return dialed
 
 
 def _load_cert_chain(context: ssl.SSLContext, files: TlsFiles) -> None:
@@ -280,8 +327,9 @@ def _for_openssl(path: Path | None) -> Iterator[Path | None]:
         yield Path(f"/dev/fd/{pipe.fileno()}")
 
 
-def _validity_warnings(path: Path, certificate: x509.Certificate, now: datetime) -> list[CertificateWarning]:
-    begin, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+def _validity_warnings(link: ChainLink, now: datetime) -> list[CertificateWarning]:
+    begin, end = link.certificate.not_valid_before_utc, link.end
+    path = link.description if link.is_ca else link.path
     if now < begin:
         return [
             CertificateWarning(logging.ERROR, f"{path} is not valid before {begin}: check the clock", _MINUTE_SECONDS)
