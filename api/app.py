@@ -26,6 +26,7 @@ from functools import partial
 from ssl import SSLContext
 
 import structlog
+from aiohttp import WSCloseCode
 from aiohttp.web_protocol import RequestPayloadError
 
 from raftq.api.http import identifiers, problems, token_format
@@ -127,6 +128,14 @@ class Api:
         self.shared.waiters.wake_all()
         self.shared.leader_changed.notify_all()
 
+    def on_replaced(self, is_replaced: bool) -> None:
+        """Callback for the node: stop serving clients, because a recovery has replaced the cluster, or serve again."""
+        self.shared.is_replaced = is_replaced
+        if is_replaced:
+            self.shared.waiters.wake_all()
+            for websocket in self.shared.websockets:
+                websocket.end(WSCloseCode.SERVICE_RESTART, "a recovery has replaced this cluster")
+
     async def handle(self, connection: ClientConnection, request: Request) -> Response:
         """Dispatch a request and return its response. Raises only if the connection breaks or the task is cancelled."""
         ctx, counts = RequestContext(self.shared, connection, request), self.shared.counters
@@ -171,6 +180,8 @@ class Api:
         # The SQS endpoint refuses requests itself, in the error format of AWS.
         if node.replica.is_standby and route.is_refused_by_standby and route is not sqs.ROUTE:
             raise problems.standby()
+        if self.shared.is_replaced and route.is_refused_when_replaced and route is not sqs.ROUTE:
+            raise problems.replaced()
         if self.shared.elected_term and route.leader:
             await reads.apply_earlier_terms(ctx)
         if node.tokens_required:

@@ -234,6 +234,12 @@ def _staging_file(file: Path) -> Iterator[Path]:
     help="With --queue: add the messages to an existing queue. If you repeat this with the same backup within an "
     "hour, no message is added twice.",
 )
+@click.option(
+    "--stranded",
+    is_flag=True,
+    help="After raftq recover: FILE is a backup of the old site. Add the messages that never reached the recovered "
+    "cluster at --url to its queues, or only to --queue.",
+)
 @queue_options
 @setting_flags
 def restore(
@@ -244,6 +250,7 @@ def restore(
     queue: str | None,
     target: str | None,
     adds: bool,
+    stranded: bool,
     config_file: Path | None,
     **flags: str | None,
 ) -> None:
@@ -261,6 +268,14 @@ def restore(
     subscriptions, and enqueues its messages again, with new ids. It prints what it could not restore.
     """
     settings = [config_sources.flag(name) for name, value in flags.items() if value is not None]
+    if stranded:
+        if wrong := [*settings, *["--as"] * (target is not None), *["--config"] * (config_file is not None)]:
+            raise click.UsageError(f"--stranded adds to the queues of a running cluster: leave out {wrong[0]}")
+        with _rereadable_file(file) as backup_file:
+            from raftq.cli.stranded_messages import restore_stranded  # imported lazily, like `restore_queue`
+
+            restore_stranded(backup_file, queue)
+        return
     if queue is None and (target is not None or adds):
         raise click.UsageError("--as and --add are for a single queue: add --queue")
     if queue is not None:

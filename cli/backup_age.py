@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import time
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from raftq.cli.table_output import format_duration, format_utc
+from raftq.cli.table_output import format_duration, format_utc, format_utc_ms
 from raftq.replication.raft.metadata_keys import decode_clocks
 
 if TYPE_CHECKING:
@@ -29,7 +28,6 @@ def standby_warning(node: str, recovery_point_ms: int | None) -> str:
     """Return the statement up to which time a standby has the data. The time is exact to the millisecond."""
     if recovery_point_ms is None:
         return f"The standby {node} has not received any data yet: restore a backup instead."
-    when = datetime.fromtimestamp(recovery_point_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S.%f")[:-3]
     age_seconds = time.time() - recovery_point_ms / 1000
     clock_warning = (
         f"\nWarning: this machine's clock is {format_duration(-age_seconds)} behind that time. Correct the clock "
@@ -39,7 +37,7 @@ def standby_warning(node: str, recovery_point_ms: int | None) -> str:
     )
     age = f" ({format_duration(age_seconds)} ago)" if age_seconds >= 0 else ""
     return (
-        f"The standby {node} has every change that was acknowledged before {when} UTC{age}.\n"
+        f"The standby {node} has every change that was acknowledged before {format_utc_ms(recovery_point_ms)}{age}.\n"
         "Messages that were enqueued later may be missing, and work that was finished later may run again."
         f"{clock_warning}"
     )

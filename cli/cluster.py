@@ -25,7 +25,15 @@ from raftq.cli.connection import (
 from raftq.cli.name_arguments import queue_option
 from raftq.cli.option_types import Number, PastTime, PeriodEnd, resolve_period_end
 from raftq.cli.restart_safety import check_restarts
-from raftq.cli.table_output import cluster_headline, format_duration, format_role, format_utc, format_value, print_table
+from raftq.cli.table_output import (
+    cluster_headline,
+    format_duration,
+    format_role,
+    format_utc,
+    format_utc_ms,
+    format_value,
+    print_table,
+)
 from raftq.client.errors import Refused
 from raftq.client.models import Action, Activity, ClusterNode, Restart
 from raftq.node.exit_codes import Exit, Fatal
@@ -84,6 +92,13 @@ def cluster(context: click.Context) -> None:
         for node in state.nodes:
             if node.standby:
                 click.echo(_describe_standby(node))
+            if node.handshake_failure is not None:
+                click.echo(f"the handshake with {node.id} fails: {node.handshake_failure}")
+        for item in state.recoveries:
+            click.echo(
+                f"recovered from {item.old_cluster_id} on {item.node} at {format_utc(item.at_ms)}, with all changes "
+                f"that were acknowledged before {format_utc_ms(item.point_ms)}"
+            )
         for line in cluster_verify.status_lines(state):
             click.echo(line)
         if state.halt is not None:

@@ -231,6 +231,8 @@ class _JoinProgress:
         return False
 
     def _status_line(self, member: ClusterNode, leader: ClusterNode) -> str:
+        if member.handshake_failure is not None:
+            return f"{self._node} runs at {member.peer_address}, but the handshake fails: {member.handshake_failure}"
         if not member.reachable:
             return f"waiting for {self._node} at {member.peer_address}: start it with raftq node --join"
         if member.disk_low:

@@ -48,7 +48,16 @@ class QueueCopier:
         await self._copy_content()
         await self._definition.set_deferred_limits()
 
-    async def add(self) -> None:
+    async def add_stranded(self) -> None:
+        """Copy only the messages into a queue that has never had them, and is otherwise newer than the source.
+
+        They keep their dedup ids, so that a message which its producer has sent again is not added twice.
+        """
+        self._source = self._source._replace(metadata={}, subscriptions=[])
+        self._definition = DefinitionCopier(self._client, Refused, self._source, self._target, CopyReport())
+        await self.add(keeps_dedup_ids=True)
+
+    async def add(self, *, keeps_dedup_ids: bool = False) -> None:
         """Copy into an existing queue, which keeps its own settings and messages."""
         stats = await self._client.stats(self._target)
         existing = await self._client.read(f"/v1/queues/{self._target}", dict[str, Any])
@@ -57,7 +66,8 @@ class QueueCopier:
         self._definition.report_differences(existing, mode)
         self._keeps_partitions = existing.get("partitions") == self._source.info.partitions
         self._is_target_partitioned = existing.get("partitions") is not None
-        self._keeps_dedup_ids = not stats["totals"]["enqueued"]  # dedup ids are remembered even after a purge
+        # Dedup ids are remembered even after a purge.
+        self._keeps_dedup_ids = keeps_dedup_ids or not stats["totals"]["enqueued"]
         self._keeps_replace_keys = not stats["ready"] + stats["delayed"] + stats["leased"]
         for partition in range(existing.get("partitions") or 1):
             await self._target_queue_number(partition)  # fills `_first_new_sequence`

@@ -15,11 +15,12 @@ from raftq import text_files
 from raftq.cli.backup_age import data_age_warning, standby_warning
 from raftq.cli.option_types import FOLDER, PATH
 from raftq.cli.table_output import print_table
-from raftq.node import config_file, config_sources, recovery
+from raftq.node import config_file, config_sources, data_folders, recovery
 from raftq.node.cluster_file import ClusterFile, LocalClusterState
 from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
+from raftq.node.old_site import records
 from raftq.node.recovery import FolderSummary
 
 _DATA_LOSS_WARNING = """
@@ -46,7 +47,8 @@ _NEXT_STEPS = """Next steps:
   3. Add two nodes, because a single node tolerates no failure. Start them with empty folders, join = true and
      cluster_id = "{cluster_id}", then run: raftq cluster add NODE --peer-address HOST:PORT
      If you use raftq setup, see "After a recovery" in docs/machines.md.
-  4. If the old nodes come back, stop them, and keep their folders until you are sure that nothing is missing."""
+  4. If the old nodes come back, shut them down, and keep their folders: they have the messages that are missing
+     here. See docs/old-site.md."""
 
 
 @click.command()
@@ -69,6 +71,18 @@ _NEXT_STEPS = """Next steps:
     metavar="HOST:PORT",
     help="Address at which other nodes will reach the recovered node.  [default: unchanged]",
 )
+@click.option(
+    "--stop-old-site",
+    is_flag=True,
+    help="Make the nodes of the old cluster stop serving clients when they reach this node. This needs a cluster "
+    "secret. Leave it out in a drill.",
+)
+@click.option(
+    "--serve-again",
+    is_flag=True,
+    help="Recover nothing, but let a node that --stop-old-site has stopped serve clients again, for good. The node may "
+    "be running.",
+)
 @click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
 def recover(
     look: bool,
@@ -77,6 +91,8 @@ def recover(
     settings_file: Path | None,
     cluster_id: str | None,
     peer_address: str | None,
+    stop_old_site: bool,
+    serve_again: bool,
     yes: bool,
 ) -> None:
     """Turn one node into a new cluster after a majority of nodes is permanently lost.
@@ -86,6 +102,8 @@ def recover(
     The new cluster contains all log entries in the node's data folder, whether they were committed or not. Entries that
     this folder lacks are lost. Afterwards, add other nodes with empty data folders, using raftq cluster add.
     """
+    if serve_again and (look or stop_old_site or cluster_id or peer_address):
+        raise click.UsageError("--serve-again takes only --config or --data")
     if look:
         if data is not None or settings_file is not None or not folders:
             raise click.UsageError("--look takes the data folders to compare, without --data or --config")
@@ -99,6 +117,11 @@ def recover(
         data, peer_address = settings.data, peer_address or settings.public_peer_address
     if data is None or folders:
         raise click.UsageError("add --data FOLDER or --config FILE of the node to recover, or --look FOLDER ...")
+    if serve_again:
+        _serve_again(data)
+        return
+    if stop_old_site:
+        _require_secret(settings)
     if peer_address is not None:
         config_sources.parse_setting("peer_address", peer_address, "--peer-address")
     new_id = config_sources.parse_setting(
@@ -106,7 +129,7 @@ def recover(
     )
     local = _LocalCluster(data)
     try:
-        _recover(data, new_id, peer_address or local.peer_address, settings, yes)
+        _recover(data, new_id, peer_address or local.peer_address, settings, yes=yes, stop_old_site=stop_old_site)
         local.make_single_node(new_id)
     finally:
         local.unlock()
@@ -114,6 +137,30 @@ def recover(
     if settings_file is not None and settings is not None and peer_address is not None:
         is_updated = _update_settings(settings_file, settings, new_id, peer_address)
     click.echo(local.next_steps() or _next_steps(new_id, is_updated=is_updated))
+
+
+def _require_secret(settings: Config | None) -> None:
+    if not (settings.peer_secret_file if settings else os.environ.get("RAFTQ_PEER_SECRET_FILE")):
+        advice = (
+            "this node has none, so leave out the flag, and shut down the old nodes by hand"
+            if settings
+            else "use --config, or set RAFTQ_PEER_SECRET_FILE as for the node"
+        )
+        line = f"--stop-old-site needs a cluster secret (peer_secret_file), or the old nodes ignore it: {advice}"
+        raise Fatal(Exit.USAGE, line)
+
+
+def _serve_again(data: Path) -> None:
+    data_folders.require_data_folder(data)
+    try:
+        with data_folders.keep_owner(data):
+            records.allow_serving(data)
+    except OSError as error:
+        raise Fatal(Exit.CONFIG, f"cannot write to {data}: {error.strerror}. Run this as the node's user") from error
+    click.echo(
+        f"The node of {data} serves clients again, and no recovery stops it from now on. Repeat this on the other "
+        "nodes.\nWhile the recovered cluster runs too, both deliver the same messages."
+    )
 
 
 def _update_settings(file: Path, settings: Config, cluster_id: str, peer_address: str) -> bool:
@@ -139,7 +186,9 @@ def _next_steps(cluster_id: str, *, is_updated: bool) -> str:
     return _NEXT_STEPS.format(start=start, cluster_id=cluster_id)
 
 
-def _recover(data: Path, cluster_id: str, peer_address: str | None, settings: Config | None, yes: bool) -> None:
+def _recover(
+    data: Path, cluster_id: str, peer_address: str | None, settings: Config | None, *, yes: bool, stop_old_site: bool
+) -> None:
     summary = recovery.inspect_folder(data)
     node = summary.identity.node_id
     _print_folders([summary])
@@ -162,8 +211,10 @@ def _recover(data: Path, cluster_id: str, peer_address: str | None, settings: Co
             raise Fatal(Exit.USAGE, "cannot ask for confirmation without a terminal: add --yes") from error
         if typed_name != node:
             raise Fatal(Exit.USAGE, "nothing was changed")
-    recovery.recover(data, cluster_id, peer_address, time.time_ns() // 1_000_000)
+    recovery.recover(data, cluster_id, peer_address, time.time_ns() // 1_000_000, stops_old_site=stop_old_site)
     click.echo(f"{node} is now the only node of the new cluster {cluster_id}")
+    if stop_old_site:
+        click.echo(f"each node of {summary.identity.cluster_id} stops serving clients when it reaches {node}")
 
 
 def _refuse_useless_recovery(summary: FolderSummary, settings: Config | None) -> None:
@@ -255,7 +306,8 @@ class _LocalCluster:
 
     def make_single_node(self, cluster_id: str) -> None:
         if self._node is not None:
-            self._file.create(LocalClusterState(cluster_id, [self._node], self._secure))
+            with data_folders.keep_owner(self._data.parent):
+                self._file.create(LocalClusterState(cluster_id, [self._node], self._secure))
 
     def next_steps(self) -> str | None:
         if self._node is None:

@@ -39,7 +39,7 @@ def restore_queue(file: Path, queue: str, target: str, *, adds: bool) -> None:
     advice = "To continue it, run the same command with --add within an hour: later, messages are added twice"
     with reporting_interruption(f"the restore of {target} is incomplete. {advice}"):
         head = restore.verify_backup(file)
-        with _open_backup(file) as view:
+        with open_backup(file) as view:
             report = call_cluster(lambda client: _restore(client, view, head.digest, queue, target, adds=adds))
     left_out, warning = report.left_out(), backup_warning(head)
     lines = [f"restored {target} with {report.messages:,} messages, from entry {head.index:,} of {head.cluster_id}"]
@@ -56,7 +56,7 @@ def restore_queue(file: Path, queue: str, target: str, *, adds: bool) -> None:
 
 
 @contextmanager
-def _open_backup(file: Path) -> Iterator[View]:
+def open_backup(file: Path) -> Iterator[View]:
     """Load a backup into a temporary folder, and yield a read-only view of its tables."""
     with tempfile.TemporaryDirectory(prefix="raftq-restore-") as folder, data_folders.errors_as_fatal(Path(folder)):
         snapshot.load(file, Path(folder) / "tables")
@@ -71,12 +71,12 @@ def _open_backup(file: Path) -> Iterator[View]:
 
 async def _restore(client: AsyncClient, view: View, digest: str, queue: str, target: str, *, adds: bool) -> CopyReport:
     token = (await client.read("/v1/token", dict[str, Any]))["token"]
-    key = f"{_effective_namespace(client.namespace, token)}/{queue}"
+    key = f"{effective_namespace(client.namespace, token)}/{queue}"
     source = view.copy(key, time.time_ns() // 1_000_000)
     if source is None:
         raise Fatal(Exit.REFUSED, f"the backup has no queue {key}: name another one, or add --namespace")
     copier = QueueCopier(client, source, target, digest)
-    if not await _exists(client, target):
+    if not await queue_exists(client, target):
         # a plain queue with a partition's name would block creating the partitioned queue
         if target == queue and _is_partition(view, key):
             parent = queue.rpartition(".")[0]
@@ -96,7 +96,7 @@ def _is_partition(view: View, key: str) -> bool:
     return number in map(str, range(view.partitions(parent) or 0))
 
 
-async def _exists(client: AsyncClient, queue: str) -> bool:
+async def queue_exists(client: AsyncClient, queue: str) -> bool:
     try:
         await client.stats(queue)
     except NotFound:
@@ -104,7 +104,7 @@ async def _exists(client: AsyncClient, queue: str) -> bool:
     return True
 
 
-def _effective_namespace(requested: str | None, token: dict[str, Any] | None) -> str:
+def effective_namespace(requested: str | None, token: dict[str, Any] | None) -> str:
     """Return the namespace that the client's requests apply to. `token` is None if the cluster requires no token."""
     namespace_of_credentials = "default" if token is None else token["namespace"]
     return requested or (

@@ -100,6 +100,11 @@ def format_utc(wall_ms: int | None) -> str:
     return datetime.fromtimestamp(wall_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%SZ")
 
 
+def format_utc_ms(wall_ms: int) -> str:
+    """Like `format_utc`, but exact to the millisecond."""
+    return f"{format_utc(wall_ms).removesuffix('Z')}.{wall_ms % 1000:03} UTC"
+
+
 def format_pause(pause: Mapping[str, Any]) -> str:
     """Format the `pause` of a queue: `by worker crm-1 until 2026-12-24 18:00:00Z`."""
     who = f"{pause['source']} {escape_unprintable(pause['by'])}" if pause["by"] else f"the {pause['source']}"

@@ -709,6 +709,8 @@ class ClusterNode(Model, kw_only=True):
     recovery_point_ms: int | None = None
     #: For a standby: True if its free disk space is below its reserve.
     disk_low: bool = False
+    #: Why the responding node cannot connect to this one, although a process runs at its address. Otherwise None.
+    handshake_failure: str | None = None
 
 
 class Halt(Model, kw_only=True):
@@ -747,6 +749,21 @@ class VerificationStarted(Model, kw_only=True):
     index: int
 
 
+class Recovery(Model, kw_only=True):
+    """A run of `raftq recover`, which made `node` of the cluster `old_cluster_id` the new cluster `cluster_id`."""
+
+    cluster_id: str
+    old_cluster_id: str
+    node: str
+    at_ms: int
+    #: The recovery point: the new cluster has everything that the old one acknowledged before this time.
+    point_ms: int
+    #: Timestamp of the last log entry that the new cluster has from the old one.
+    last_entry_ms: int
+    #: True if the nodes of the old cluster stop serving clients when they reach the new one.
+    stops_old_site: bool = False
+
+
 class Cluster(Model, kw_only=True):
     """The members and the leader of a cluster, as one node sees them."""
 
@@ -763,6 +780,8 @@ class Cluster(Model, kw_only=True):
     damaged: list[str] = []
     #: None unless a node has halted.
     halt: Halt | None = None
+    #: The recoveries from which this cluster descends, the oldest first.
+    recoveries: list[Recovery] = []
 
 
 class Action(Model, kw_only=True):

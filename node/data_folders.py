@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from raftq.node.exit_codes import Exit, Fatal
@@ -34,20 +35,37 @@ def refuse_cluster_folder(folder: Path) -> None:
 @contextmanager
 def open_environment(folder: Path) -> Iterator[Environment]:
     """Open the storage of a stopped node for writing. Raises Fatal, also for storage errors within the `with` block."""
-    _require_data_folder(folder)
-    with errors_as_fatal(folder), closing(Environment(folder)) as environment:
+    require_data_folder(folder)
+    with keep_owner(folder), errors_as_fatal(folder), closing(Environment(folder)) as environment:
         yield environment
 
 
 @contextmanager
 def open_read_only(folder: Path) -> Iterator[FolderReader]:
     """Like `open_environment`, but read-only: nothing in the folder changes."""
-    _require_data_folder(folder)
-    with errors_as_fatal(folder), closing(FolderReader(folder)) as reader:
+    require_data_folder(folder)
+    with keep_owner(folder), errors_as_fatal(folder), closing(FolderReader(folder)) as reader:
         yield reader
 
 
-def _require_data_folder(folder: Path) -> None:
+@contextmanager
+def keep_owner(folder: Path) -> Iterator[None]:
+    """Give the files that root creates in `folder` during the `with` block to the folder's owner.
+
+    Otherwise a command that was run with `sudo` leaves files that the node's user cannot open.
+    """
+    try:
+        yield
+    finally:
+        if os.geteuid() == 0 and folder.is_dir() and (owner := folder.stat()).st_uid != 0:
+            for _, folders, files, parent in os.fwalk(folder.resolve()):
+                for name in (*folders, *files):
+                    with suppress(OSError):  # a read-only disk, or a file that a running node has just deleted
+                        if name != "lost+found" and os.stat(name, dir_fd=parent, follow_symlinks=False).st_uid == 0:
+                            os.chown(name, owner.st_uid, owner.st_gid, dir_fd=parent, follow_symlinks=False)
+
+
+def require_data_folder(folder: Path) -> None:
     if not (folder / "data.mdb").exists():
         raise Fatal(Exit.USAGE, f"{folder} is not the data folder of a node: it has no data.mdb")
 

@@ -22,6 +22,7 @@ import raftq
 from raftq.api.app import Api
 from raftq.api.interfaces import Backup, BackupRefused, Limits, NodeMetric, SecretState
 from raftq.api.request import advertised_urls
+from raftq.api.state.member_reports import CertificateExpiry, MemberReport
 from raftq.node import damage, first_token, listen_sockets, startup_checks
 from raftq.node.archive.archive import Archive
 from raftq.node.archive.store import Budget
@@ -29,12 +30,14 @@ from raftq.node.backups import Backups
 from raftq.node.config import Config
 from raftq.node.identity import Identity
 from raftq.node.metrics import collect_metrics
+from raftq.node.old_site.watch import OldSiteWatch, WatchedPeers
 from raftq.node.replica_settings import replica_config
 from raftq.node.reseed.upkeep import ReseedUpkeep
 from raftq.node.security import Security
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.views.view import View
 from raftq.replication.clock_and_io_providers import Dependencies
+from raftq.replication.network.peers import Peers
 from raftq.replication.raft_replica import RaftReplica
 from raftq.storage.environment import Environment
 
@@ -61,6 +64,9 @@ class Node:
         self._api = Api(self)
         self.archive = Archive(environment.folder, _archive_budget(config), environment.free_bytes)
         self._api.shared.archive = self.archive
+        self._old_site = OldSiteWatch(
+            self.folder, config.cluster_id, has_secret=security.secrets is not None, on_stopped=self._api.on_replaced
+        )
         self.replica: RaftReplica[View] = RaftReplica(
             replica_config(config, identity, security),
             environment,
@@ -76,11 +82,13 @@ class Node:
             on_notification=self._api.on_peer_message,
             on_call=self._on_peer_request,
             on_fatal=self._on_fatal,
-            dependencies=Dependencies(table_writer=self.archive.table_writer),
+            dependencies=Dependencies(table_writer=self.archive.table_writer, peers=self._make_peers),
         )
         self.reseed = ReseedUpkeep(config, identity, self.replica, self._api.shared.activity.add)
         self._first_tokens = first_token.FirstTokens(self, self._api.shared.activity.add)
         self._api.shared.is_first_token_pending = self._first_tokens.is_pending
+        members = self._api.shared.members
+        members.own, members.on_report = self._report, lambda report: self._old_site.adopt(report.recoveries)
         self.replica.fail_if_folder_is_empty()
         self._background_tasks: list[asyncio.Future[None]] = []
         self._backups = Backups(environment.folder, self.replica.backup, self._spare_bytes)
@@ -105,6 +113,8 @@ class Node:
         """Yield the coroutines that run in the background until the node stops."""
         yield self.reseed.run()
         yield self.archive.maintain()
+        yield self._old_site.run()
+        yield self._api.shared.members.run()
         if self.security.certificate_sets:
             from raftq.node import certificates  # imported lazily: the import takes 0.1 seconds
 
@@ -167,6 +177,23 @@ class Node:
 
     def measures(self) -> Iterable[NodeMetric]:
         return collect_metrics(self)
+
+    def _make_peers(self, *arguments: Any, **options: Any) -> Peers:
+        peers = WatchedPeers(self._old_site, *arguments, **options)
+        self._api.shared.members.handshake_failures = peers.handshake_failures
+        return peers
+
+    def _report(self) -> MemberReport:
+        old_site = self._old_site
+        links = filter(None, [certificates.first_to_expire for certificates in self.security.certificate_sets])
+        first = min(links, key=lambda link: link.end, default=None)
+        expiry = None if first is None else CertificateExpiry(first.description, 1000 * int(first.end.timestamp()))
+        return MemberReport(
+            recoveries=old_site.recoveries,
+            other_nodes=old_site.other_nodes(),
+            stopped_by=old_site.stopped_by,
+            certificate=expiry,
+        )
 
     async def _on_peer_request(self, name: str, data: bytes) -> bytes:
         if name == first_token.PEER_CALL:

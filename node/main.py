@@ -59,7 +59,7 @@ def run(config: Config, *, until_stdin_closes: bool) -> int:
     logs.setup(config.log_level, config.log_format, config.node_id)
     sys.setswitchinterval(SWITCH_SECONDS)
     try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        with data_folders.keep_owner(config.data), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(_serve(config, until_stdin_closes=until_stdin_closes))
     except Exception as error:
         damage.remember(config.data, error)

@@ -18,9 +18,11 @@ from typing import NamedTuple
 from raftq.node import data_folders, identity
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.identity import Identity
+from raftq.node.old_site import records
 from raftq.node.restore import incarnation_entry, is_incarnation_entry
 from raftq.replication import entries
 from raftq.replication.entries import Clocks
+from raftq.replication.network.wire import Recovery
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, REGULAR
 from raftq.replication.raft.membership import Configuration, Member
@@ -29,7 +31,7 @@ from raftq.replication.standby import recovery_point
 from raftq.storage import damage_record
 from raftq.storage.data_folder_reader import FolderReader
 from raftq.storage.database import from_u64, u64
-from raftq.storage.errors import EnvironmentDamaged
+from raftq.storage.errors import EnvironmentDamaged, commit_failure
 from raftq.storage.format1_migration import Format1Log
 from raftq.storage.log_reader import LogReader
 
@@ -91,7 +93,9 @@ def inspect_folder(folder: Path) -> FolderSummary:
         return _summarize(reader)
 
 
-def recover(folder: Path, cluster_id: str, peer_address: str | None, wall_ms: int) -> FolderSummary:
+def recover(
+    folder: Path, cluster_id: str, peer_address: str | None, wall_ms: int, *, stops_old_site: bool = False
+) -> FolderSummary:
     """Turn the folder into a new single-node cluster, and return a summary of its previous state.
 
     If this raises Fatal, nothing was changed.
@@ -103,11 +107,28 @@ def recover(folder: Path, cluster_id: str, peer_address: str | None, wall_ms: in
         raise Fatal(Exit.USAGE, f"{folder} was already recovered or restored as {cluster_id}: start its node")
     if cluster_id == summary.identity.cluster_id:
         raise Fatal(Exit.USAGE, f"the cluster needs another id than {cluster_id}, which the lost nodes have")
+    earlier = records.read_recoveries(folder, summary.identity.cluster_id)
+    if any(cluster_id == item.old_cluster_id for item in earlier):
+        raise Fatal(Exit.USAGE, f"the cluster needs another id than {cluster_id}, which it had before a recovery")
+    record = Recovery(
+        cluster_id=cluster_id,
+        old_cluster_id=summary.identity.cluster_id,
+        node=summary.identity.node_id,
+        at_ms=wall_ms,
+        point_ms=summary.recovery_point_ms or summary.changed_ms,
+        last_entry_ms=summary.changed_ms,
+        stops_old_site=stops_old_site,
+    )
     owner = identity.new(cluster_id, summary.identity.node_id)
     address = peer_address or _peer_address(summary)
     single_node = Configuration({owner.node_id: Member(address, uuid=owner.node_uuid)})
     term = max(summary.term, summary.last_term) + 1
     with data_folders.open_environment(folder) as environment:
+        try:  # first, because the record counts only once the folder has the new cluster id
+            records.write_recoveries(folder, [*earlier, record])
+            records.forget_replacement(folder)
+        except OSError as error:
+            raise commit_failure(folder, error) from error
         environment.append(
             {identity.IDENTITY_KEY: identity.encode(owner), "term": u64(term), "vote": b"", ROSTER: b"", FENCED: b""},
             [(term, CONFIGURATION + single_node.encode()), (term, incarnation_entry(summary.clocks, wall_ms))],

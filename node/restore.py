@@ -59,7 +59,7 @@ def restore_node(
     named = {identity.IDENTITY_KEY: identity.encode(identity.new(cluster_id, node_id))}
     values = {MEMBERSHIP: Memberships((0, membership.bootstrap(members))).encode()}
     command = incarnation_entry(decode_clocks(head.clocks), wall_ms)
-    with data_folders.errors_as_fatal(folder), _restore_marker(folder):
+    with data_folders.keep_owner(folder), data_folders.errors_as_fatal(folder), _restore_marker(folder):
         return snapshot.restore(file, folder, named=named, values=values, command=command)
 
 

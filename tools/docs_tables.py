@@ -126,7 +126,19 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     },
     "open-batch": {"batch": "import-7", "parts": "41 parts", "length": "25 min"},
     "failed-batch": {"batch": "import-7", "length": "1 h"},
-    "silent-node": {"stopped": ""},
+    "silent-node": {
+        "stopped": "",
+        "advice": "Start it again, or look at its machine. If it is lost, replace it: `raftq cluster replace n2 NEW`.",
+    },
+    "certificate": {
+        "certificate": "the CA certificate `CN=issuing` in /etc/raftq/n2.crt",
+        "state": "expires in 3 days, at 29 December 09:41 UTC",
+    },
+    "other-cluster": {
+        "state": "The cluster `orders`, which this cluster has replaced, runs on `n1`. Clients can still use `n1`",
+        "advice": "Shut down these nodes and the workers that use them, and keep their data folders.",
+    },
+    "few-voters": {"voters": "1 voter"},
     "damaged-node": {
         "advice": "If it does not, start it with an empty folder and `--join`, then `raftq cluster replace n2 n2`."
     },

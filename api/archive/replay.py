@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from raftq.api import queue_copy
 from raftq.api.archive import run_schemas, runs
 from raftq.api.archive.reader import ArchiveReader, decode_messages
+from raftq.api.archive.recovery_gaps import recovery_gaps
 from raftq.api.archive.routes import archived_name
 from raftq.api.archive.run_schemas import ReplayProgress, ReplayRequest
 from raftq.api.archive.runs import Outgoing, Run, RunStore
@@ -130,6 +131,8 @@ class _Step:
         ]
         if (mode := self._mode).off_from_ms and mode.off_from_ms < run.as_of[1]:
             periods.append((mode.off_from_ms, run.as_of[1] if mode.mode == "off" else mode.off_until_ms))
+        if run.since_ms:  # an open range takes what the archive has, and would overlap an old recovery forever
+            periods += recovery_gaps(self._ctx)
         for start_ms, end_ms in periods:
             if end_ms >= run.since_ms and start_ms <= run.until_ms:
                 text = (f"from {runs.time_text(start_ms)} to " if start_ms else "before ") + runs.time_text(end_ms)

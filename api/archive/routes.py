@@ -9,6 +9,7 @@ from typing import Any, Final, cast, get_args
 
 from raftq.api.archive import schemas
 from raftq.api.archive.reader import ArchiveReader, Purge, decode_messages
+from raftq.api.archive.recovery_gaps import recovery_gaps
 from raftq.api.archive.schemas import ArchivedAttempt, ArchivedMessage, ArchivedPurge, ArchivedQueue, ArchiveGap
 from raftq.api.http import identifiers, problems, request_schemas
 from raftq.api.http.responses import Response
@@ -172,6 +173,7 @@ def _completeness(
 ) -> dict[str, Any]:
     """Return the fields with which a response says how complete the archive is."""
     periods = [(gap.after_ms, gap.last_ms) for gap in gaps]
+    periods += recovery_gaps(ctx)
     if mode.off_from_ms:
         periods.append((mode.off_from_ms, ctx.node.replica.wall_ms() if mode.mode == "off" else mode.off_until_ms))
     return {

@@ -59,6 +59,7 @@ KINDS = {
     "not-formed": (503, "The cluster has not formed yet"),
     "catching-up": (503, "The node has not copied all data yet"),
     "standby": (503, "The node is a standby, and serves no clients"),
+    "replaced": (503, "A recovery has replaced the node's cluster"),
     "outcome-unknown": (503, "It is not known whether the request took effect"),
     "stopping": (503, "The node is stopping"),
     "too-many-connections": (503, "The node has too many connections"),
@@ -258,6 +259,14 @@ def standby() -> Problem:
         "lists their URLs."
     )
     return Problem("standby", detail, retry_after=1)
+
+
+def replaced() -> Problem:
+    detail = (
+        "This node serves no clients, because `raftq recover --stop-old-site` has replaced its cluster: use the URLs "
+        "of the new cluster. `raftq why` names that cluster, and says how to let this node serve again."
+    )
+    return Problem("replaced", detail, retry_after=1)
 
 
 def not_formed() -> Problem:

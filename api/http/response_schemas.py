@@ -666,6 +666,8 @@ class PeerStatus(replica.PeerStatus):
 
     #: True if the member announced its shutdown and has not started again.
     stopping: bool = False
+    #: Why this node cannot connect to the member, although a process responds at its address. Otherwise null.
+    handshake_failure: str | None = None
 
 
 class Halt(ResponseStruct):
@@ -717,6 +719,21 @@ class VerificationStarted(ResponseStruct):
     index: Count
 
 
+class Recovery(ResponseStruct):
+    """A run of `raftq recover`, which made `node` of the cluster `old_cluster_id` the new cluster `cluster_id`."""
+
+    cluster_id: str
+    old_cluster_id: str
+    node: str
+    at_ms: Milliseconds
+    #: The recovery point: the new cluster has everything that the old one acknowledged before this time.
+    point_ms: Milliseconds
+    #: Timestamp of the last log entry that the new cluster has from the old one.
+    last_entry_ms: Milliseconds
+    #: True if the nodes of the old cluster stop serving clients when they reach the new one.
+    stops_old_site: bool
+
+
 class Cluster(ResponseStruct):
     """The cluster as this node sees it."""
 
@@ -733,6 +750,8 @@ class Cluster(ResponseStruct):
     damaged: list[str] = []
     #: null unless a node has halted.
     halt: Halt | None = None
+    #: The recoveries from which this cluster descends, the oldest first.
+    recoveries: list[Recovery] = []
 
 
 class Action(ResponseStruct, forbid_unknown_fields=False):

@@ -53,6 +53,9 @@ _FAILS_ALL_WORK, _ENDANGERS_WORK, _DELAYS_WORK, _WAS_REQUESTED = range(4)
 _HARM: Final[dict[CauseType, int]] = {
     "failing-queue": _FAILS_ALL_WORK,
     "no-majority": _FAILS_ALL_WORK,
+    "other-cluster": _FAILS_ALL_WORK,
+    "certificate": _ENDANGERS_WORK,
+    "few-voters": _ENDANGERS_WORK,
     "silent-node": _ENDANGERS_WORK,
     "disk": _ENDANGERS_WORK,
     "full": _ENDANGERS_WORK,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
@@ -124,7 +126,7 @@ async def activity(ctx: RequestContext) -> Response:
     listed = {(action.did, action.name, action.at_ms) for action in result.actions}  # a quarantine is also a cause
     result.actions += [
         action
-        for action in _quarantine_actions(shared, key)
+        for action in (*_quarantine_actions(shared, key), *(_recovery_actions(shared) if key is None else ()))
         if since_ms <= action.at_ms <= until_ms and (action.did, action.name, action.at_ms) not in listed
     ]
     result.actions.sort(key=lambda action: -action.at_ms)
@@ -154,6 +156,14 @@ def _quarantine_actions(shared: MonitoringState, queue: str | None) -> list[Acti
         for info, change in zip(found, changes, strict=True)
         if queue is None or (info.kind, info.key) == ("queue", queue)
     ]
+
+
+def _recovery_actions(shared: MonitoringState) -> Iterator[Action]:
+    """Yield an entry for each recovery from which the cluster descends, with "-" as the operator."""
+    for item in shared.members.recoveries:
+        point = datetime.fromtimestamp(item.point_ms / 1000, UTC).isoformat(" ", "milliseconds")
+        changes = {"old_cluster": item.old_cluster_id, "recovery_point": point}
+        yield Action(item.at_ms, "-", None, "recovered", "node", None, item.node, changes)
 
 
 def _node_action(mark: HistoryMark) -> Action | None:

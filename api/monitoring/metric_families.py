@@ -243,7 +243,7 @@ def _node_families() -> Iterator[Family]:
     yield _gauge(
         "raftq_ready",
         "1 if this node can serve writes: it is the leader, or it can forward them to the leader.",
-        lambda s: s.status.ready and not s.shared.node.replica.is_standby,
+        lambda s: s.status.ready and not (s.shared.node.replica.is_standby or s.shared.is_replaced),
     )
     text = "1 if a bug has halted this node at a log entry. `entry` is the index of that entry, and `error` is the "
     text += "exception. `command` is the command that makes the cluster skip the entry. `missing` lists the nodes "

@@ -25,7 +25,7 @@ class MonitoringState(SharedState):
         super().__init__(node, self.activity.add)
         self.events = EventSource(node, self.scanner)
         self.history = StatsHistory(node, self.scanner)
-        self.causes = CauseFinder(node, self.scanner, self.consumers, self.history, self.activity)
+        self.causes = CauseFinder(node, self.scanner, self.consumers, self.history, self.activity, self.members)
         self.cause_summary = CauseSummary()
         self.cause_history = CauseHistory(node)
 

@@ -19,6 +19,7 @@ from raftq.api.monitoring.causes.consumer_activity import local_activity
 from raftq.api.monitoring.monitoring_state import MonitoringState
 from raftq.api.monitoring.peer_client import TIMEOUT_SECONDS
 from raftq.api.request.context import RequestContext
+from raftq.api.state import member_reports
 from raftq.queues.features.tokens import TokenRecord
 from raftq.replication.replica import ChangeRefused, ReplicaError
 
@@ -48,8 +49,8 @@ class NodeInfo(ResponseStruct, forbid_unknown_fields=False):
 
 async def handle_peer_request(shared: MonitoringState, name: str, data: bytes) -> bytes:
     """Handle the peer request called `name`, and return the response as msgpack. Raises ReplicaError."""
-    is_older = not name.endswith(older_nodes.ALL_TYPES)
-    match name.removesuffix(older_nodes.ALL_TYPES):
+    request, types = older_nodes.parse_request(name)
+    match request:
         case archive_reader.COVERAGE_CALL | archive_reader.QUERY_CALL:
             return await archive_reader.answer_peer(shared.node, shared.archive, name, data)
         case "asked":
@@ -59,20 +60,24 @@ async def handle_peer_request(shared: MonitoringState, name: str, data: bytes) -
         case "causes":
             keys = msgspec.msgpack.decode(data, type=list[str] | None)
             findings = (await diagnosis_routes.find_locally(shared, keys))[: diagnosis_routes.CAUSES_MAX]
-            return msgspec.msgpack.encode(list(map(older_nodes.older_finding, findings)) if is_older else findings)
+            return msgspec.msgpack.encode([older_nodes.older_finding(finding, types) for finding in findings])
         case "worst-causes":
             namespace, token = msgspec.msgpack.decode(data, type=tuple[str, TokenRecord | None])
             causes = await diagnosis_routes.find_worst(shared, namespace, token)
-            return msgspec.msgpack.encode(list(map(older_nodes.older_cause, causes)) if is_older else causes)
+            return msgspec.msgpack.encode([older_nodes.older_cause(cause, types) for cause in causes])
         case "cause-places":
             labels = await diagnosis_routes.cause_labels_locally(shared)
-            return msgspec.msgpack.encode(list(map(older_nodes.older_labels, labels)) if is_older else labels)
+            return msgspec.msgpack.encode(
+                [older_nodes.older_labels(item, types) for item in labels] if types else labels
+            )
         case "current-causes":
             return msgspec.msgpack.encode(await diagnosis_routes.current_causes_locally(shared))
         case "restarts":
             return msgspec.msgpack.encode(restart_safety.check_all_nodes(shared.node.replica.status()))
         case secret_status.PEER_CALL:
             return msgspec.msgpack.encode(secret_status.describe(shared))
+        case member_reports.PEER_CALL:
+            return msgspec.msgpack.encode(shared.members.own())
         case "consumers":
             return msgspec.msgpack.encode(shared.consumers.for_queue(msgspec.msgpack.decode(data, type=str)))
         case "all-consumers":

@@ -207,6 +207,8 @@ def problem_types(route: Route) -> list[str]:
         types.append("stopping")
     if route.is_refused_by_standby:
         types.append("standby")
+    if route.is_refused_when_replaced:
+        types.append("replaced")
     if route.request_schema is not None or may_need_leader(route):
         # A node also reads the body of a request that it passes on to the leader.
         types += ["timeout", "too-large", "expectation-failed", "unsupported-media-type"]

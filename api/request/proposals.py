@@ -41,6 +41,8 @@ async def propose(
     """
     if ctx.node.replica.is_standby:  # the node was demoted while this request, such as a long poll, was waiting
         raise problems.standby()
+    if ctx.shared.is_replaced:
+        raise problems.replaced()
     if command.since > ctx.shared.version:
         await confirm_version(ctx, command.since)
         command = downgrade_command(ctx, command)

@@ -51,6 +51,7 @@ class Permission(Enum):
 
 #: GET routes with these permissions do not allow HEAD, because they consume a message or open a WebSocket.
 _NO_HEAD = (Permission.CONSUME, Permission.EACH)
+_QUEUE_PATHS = ("/q/", "/v1/queues", "/v1/topics", "/v1/schedules", "/v1/batches")
 #: An unknown path segment whose `difflib` similarity to a known one is at least this counts as a typo.
 _TYPO_SIMILARITY = 0.8
 #: Header in which a browser says whether a request comes from a page of the same origin, the same site or another site.
@@ -107,6 +108,12 @@ class Route:
     def is_refused_by_standby(self) -> bool:
         """Whether a standby refuses the route. It serves reads, and forwards the requests that manage the cluster."""
         return self.leader and not self.pattern.startswith("/v1/cluster")
+
+    @property
+    def is_refused_when_replaced(self) -> bool:
+        """Whether a node of a replaced cluster refuses the route. Unlike a standby's, its queues are outdated."""
+        reads_queues = self.pattern.startswith(_QUEUE_PATHS) and not self.pattern.endswith("/causes")
+        return self.is_refused_by_standby or reads_queues
 
     def is_decided_by_leader(self, query: Mapping[str, str]) -> bool:
         """Return whether a follower needs the leader to serve a request with this query."""

@@ -20,6 +20,7 @@ from raftq.api.state.consumer_records import ConsumerTracker
 from raftq.api.state.incremental_scans import Scanner
 from raftq.api.state.long_poll_waiters import Waiters
 from raftq.api.state.loop_throttle import LoopThrottle, Signal
+from raftq.api.state.member_reports import MemberReports
 from raftq.api.state.oldest_message import OldestMessageFinder
 from raftq.api.state.producer_records import ProducerTracker
 from raftq.replication.stage_metrics import Histogram
@@ -58,6 +59,8 @@ class SharedState:
         self.archive: Archive | None = None
         #: Whether the token with this id and digest is in the node's `first_token_file`, and is about to be created.
         self.is_first_token_pending: Callable[[str, bytes], bool] = lambda _id, _digest: False
+        #: True while this node serves no clients, because a recovery has replaced its cluster.
+        self.is_replaced = False
         #: The version of the cluster's state machine when it was last read, which decides which commands may be
         #: proposed. It never decreases.
         self.version = 1
@@ -74,6 +77,7 @@ class SharedState:
         self.oldest = OldestMessageFinder(self.scanner)
         self.consumers = ConsumerTracker(lambda: node.replica.wall_ms(), node.folder)
         self.producers = ProducerTracker()
+        self.members = MemberReports(node)
         #: Fingerprint of the old secret of a rotation -> token id -> monotonic time at which a request was last signed
         #: with the token's old AWS keys.
         self.old_aws_key_uses: dict[str, dict[str, float]] = {}

@@ -67,8 +67,13 @@ async def describe(ctx: RequestContext) -> Response:
         response_schemas.PeerStatus(**msgspec.structs.asdict(peer) | {"api_url": url, "stopping": bool(peer.stopping)})
         for peer, url in zip(status.peers, urls, strict=True)
     ]
+    members = ctx.shared.members
+    failures = members.handshake_failures()
+    for node in nodes:
+        node.handshake_failure = None if node.reachable else failures.get(node.id)
     halt = msgspec.convert(status.halt, response_schemas.Halt | None, from_attributes=True)
     cluster = response_schemas.Cluster(status.cluster_id, status.leader, status.term, nodes, halt=halt)
+    cluster.recoveries = msgspec.convert(members.recoveries, list[response_schemas.Recovery], from_attributes=True)
     cluster.verifying, cluster.damaged = status.verification.running, list(status.verification.damaged)
     if (last := status.verification.last) is not None:
         age_seconds = max(ctx.node.replica.wall_ms() - last.at_ms, 0) / 1000
@@ -277,6 +282,8 @@ async def readiness(ctx: RequestContext) -> Response:
         raise problems.stopping()
     if node.replica.is_standby:
         raise problems.standby()
+    if ctx.shared.is_replaced:
+        raise problems.replaced()
     status = node.replica.status()
     if (halted := problems.if_halted(status)) is not None:
         raise halted

@@ -228,6 +228,8 @@ async def handle(ctx: RequestContext) -> Response:
         decoded = protocol.decode(body) if isinstance(protocol, _JsonProtocol) else protocol.decode(path)
         if ctx.node.replica.is_standby:
             raise problems.standby()
+        if ctx.shared.is_replaced:
+            raise problems.replaced()
         ctx.leader_wait_seconds = leader_retries.LEADER_WAIT_SECONDS
         try:
             ctx.node.replica.stale()

@@ -27,6 +27,7 @@ MENU = {
         "docs/runbooks",
         "docs/disaster-recovery",
         "docs/standby",
+        "docs/old-site",
         "docs/archive",
         "docs/security",
     ),

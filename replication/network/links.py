@@ -392,13 +392,15 @@ class DialedLink(Link):
         self.address = address
         #: Why the connection attempt failed, for the log. The initial text describes a handshake timeout.
         self.reason = f"it accepts the connection, and does not answer within {HANDSHAKE_SECONDS:g} s"
+        #: True if the other end has failed or closed the handshake, which shows that a process runs there.
+        self.responded = False
         self._peer = peer
 
     def on_tcp_connected(self) -> None:
         self._peer.opening = self
 
     def on_handshake_failed(self, reason: str) -> None:
-        self.reason = reason
+        self.reason, self.responded = reason, True
 
     def on_authenticated(self) -> None:
         hello = msgspec.structs.replace(
@@ -428,7 +430,7 @@ class DialedLink(Link):
 
     def on_closed(self) -> None:
         if not self.admitted and not self.closed_locally:
-            self.reason = self._why_closed()
+            self.on_handshake_failed(self._why_closed())
         if self._peer.opening is self:
             self._peer.opening = None
         if self._peer.dialed is self:
@@ -467,7 +469,7 @@ class DialedLink(Link):
         return self._channel.refusal(hello.node_id) or self._links.refusal(hello)
 
     def _refuse(self, event: str, refusal: Refusal) -> None:
-        self.refused = True
+        self.refused = self.responded = True
         self.reason = f"it refuses this node: {refusal.reason!r}" if event == "refused by peer" else refusal.reason
         self._links.log(event, self.peer_name(), refusal.reason)
         self.abort()

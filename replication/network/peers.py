@@ -156,6 +156,14 @@ class Peers(Links):
         peer = self._peers.get(node)
         return None if peer is None else peer.hello
 
+    def handshake_failures(self) -> dict[str, str]:
+        """Return peer -> why the handshake fails, for the peers at whose address a process responds."""
+        return {
+            node: reason
+            for node, peer in self._peers.items()
+            for reason in peer.reachability.handshake_failures.values()
+        }
+
     def peer(self, node: str) -> Peer:
         return self._peers[node]
 
@@ -246,7 +254,7 @@ class Peers(Links):
             if link.admitted:
                 pause, attempt = REDIAL_SECONDS_MIN, 0
             else:
-                peer.reachability.failed(link.address, link.reason)
+                peer.reachability.failed(link.address, link.reason, responded=link.responded)
             delay = REFUSED_SECONDS if link.refused else pause
             peer.dials_at = asyncio.get_running_loop().time() + delay
             await asyncio.sleep(delay)

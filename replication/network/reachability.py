@@ -7,6 +7,7 @@ repeated every `REPEAT_WARNING_SECONDS`, and immediately for a new reason.
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 
 import structlog
@@ -14,6 +15,8 @@ import structlog
 FIRST_WARNING_SECONDS = 3.0
 REPEAT_WARNING_SECONDS = 60.0
 _REASONS_MAX = 10
+#: The refusal of a node of another cluster, in the words of all releases. It speaks of the refused node as "it".
+_OTHER_CLUSTER = re.compile(r"""^it refuses this node: "it belongs to cluster ('.*'), this node to ('.*')"$""")
 
 _log = structlog.get_logger(__name__)
 
@@ -21,7 +24,7 @@ _log = structlog.get_logger(__name__)
 class Reachability:
     """Tracks and logs the failed connection attempts to one peer."""
 
-    __slots__ = ("_due", "_peer", "_reasons")
+    __slots__ = ("_due", "_peer", "_reasons", "handshake_failures")
 
     def __init__(self, peer: str) -> None:
         self._peer = peer
@@ -29,9 +32,15 @@ class Reachability:
         self._due: float | None = None
         #: Failure reasons that were logged since the peer was last reached.
         self._reasons: set[str] = set()
+        #: Address -> why the last handshake there failed, for the addresses at which a process responded.
+        self.handshake_failures: dict[str, str] = {}
 
-    def failed(self, address: str, reason: str) -> None:
+    def failed(self, address: str, reason: str, *, responded: bool = False) -> None:
         """Record a failed connection attempt, and log it if a warning is due."""
+        if responded:
+            self.handshake_failures[address] = _OTHER_CLUSTER.sub(r"its cluster_id is \2, not \1", reason)
+        else:
+            self.handshake_failures.pop(address, None)
         now = asyncio.get_running_loop().time()
         if self._due is None:
             self._due = now + FIRST_WARNING_SECONDS
@@ -46,6 +55,7 @@ class Reachability:
             _log.info("peer reached", peer=self._peer, address=address)
             self._reasons.clear()
         self._due = None
+        self.handshake_failures.clear()
 
 
 def reason(error: OSError | ValueError) -> str:

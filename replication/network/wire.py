@@ -75,6 +75,22 @@ class ReseedDecision(msgspec.Struct, frozen=True):
     reason: str = ""
 
 
+class Recovery(msgspec.Struct, frozen=True, kw_only=True):
+    """A run of `raftq recover`, which made `node` of the cluster `old_cluster_id` a new cluster."""
+
+    cluster_id: Name
+    old_cluster_id: Name
+    node: Name
+    #: Unix time in milliseconds of the recovery.
+    at_ms: Number
+    #: The recovery point: the new cluster has everything that the old one acknowledged before this time.
+    point_ms: Number
+    #: Timestamp of the last log entry that the new cluster has from the old one.
+    last_entry_ms: Number
+    #: Whether the nodes of the old cluster are to stop serving clients.
+    stops_old_site: bool = False
+
+
 class Hello(msgspec.Struct, tag="hello", tag_field="kind"):
     """The handshake message with which a node identifies itself. Each side of a connection sends one first.
 
@@ -109,6 +125,8 @@ class Hello(msgspec.Struct, tag="hello", tag_field="kind"):
     to_address: Name = ""
     #: Set by a node that asks to be re-seeded. If its data is damaged, `node_uuid` is empty, and it is never admitted.
     reseed: ReseedRequest | None = None
+    #: True if the sender serves no clients, because a recovery has replaced its cluster.
+    replaced: bool = False
 
 
 class Refusal(msgspec.Struct, tag="refusal", tag_field="kind"):
@@ -123,6 +141,8 @@ class Refusal(msgspec.Struct, tag="refusal", tag_field="kind"):
     acknowledged: Number = 0
     #: The response to `Hello.reseed`. Older versions send none.
     reseed: ReseedDecision | None = None
+    #: The recovery that has replaced the cluster of the refused node. Older versions send none.
+    recovery: Recovery | None = None
 
 
 _VOTE_REQUEST: Final = {"term": Number, "last_index": Number, "last_term": Number, "transfer": bool}

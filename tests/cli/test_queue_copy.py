@@ -128,7 +128,7 @@ class Scene:
         tables = MemoryTxn()
         for key, value in self._raftq.node.replica.machine._state.txn.scan(b"\0", b"\xff"):
             tables.put(key, value)
-        self._monkeypatch.setattr(restore_queue, "_open_backup", lambda _file: nullcontext(Machine(tables).view()))
+        self._monkeypatch.setattr(restore_queue, "open_backup", lambda _file: nullcontext(Machine(tables).view()))
 
     async def lose(self) -> None:
         """Make a backup, then delete the queue."""

@@ -40,7 +40,7 @@ async def test_a_queue_has_its_settings_and_messages_again(
     raftq.node.replica.apply(SetVersion(VERSION_MAX))
     namespace = ["--namespace", "other"] if queue == "orders" else []
     key = f"{namespace[-1] if namespace else 'default'}/{queue}"
-    with restore_queue._open_backup(BACKUP) as view:
+    with restore_queue.open_backup(BACKUP) as view:
         known = view.queue(key)
         assert known is not None
         keys = [key] if known.partitions is None else [f"{key}.{at}" for at in range(known.partitions)]
@@ -111,7 +111,7 @@ async def test_what_cannot_be_restored_is_named(raftq: Raftq) -> None:
 )
 def test_the_queue_is_in_the_namespace_of_the_request(given: str | None, token: str | None, namespace: str) -> None:
     """A cluster token, which may make backups, is for all namespaces."""
-    assert restore_queue._effective_namespace(given, None if token is None else {"namespace": token}) == namespace
+    assert restore_queue.effective_namespace(given, None if token is None else {"namespace": token}) == namespace
 
 
 @pytest.mark.parametrize(
@@ -119,7 +119,7 @@ def test_the_queue_is_in_the_namespace_of_the_request(given: str | None, token: 
 )
 async def test_every_restore_prints_the_time_of_the_backup_and_a_warning(raftq: Raftq, how: list[str]) -> None:
     raftq.node.replica.apply(SetVersion(VERSION_MAX))
-    with restore_queue._open_backup(BACKUP) as view:
+    with restore_queue.open_backup(BACKUP) as view:
         when = format_utc(view.wall_ms)
     ended = await raftq("restore", str(BACKUP), *how)
     assert (ended.code, when in ended.out, "finished after that will run again" in ended.out) == (0, True, True), ended

@@ -48,7 +48,14 @@ RUN_BY = {
     "docs/tutorial.md": "tests/cluster/test_tutorial.py",
 }
 #: Pages whose commands need an incident, Docker or systemd. tests/docs/test_runbooks.py parses them instead.
-PARSED = ("docs/archive.md", "docs/disaster-recovery.md", "docs/operations.md", "docs/runbooks.md", "docs/standby.md")
+PARSED = (
+    "docs/archive.md",
+    "docs/disaster-recovery.md",
+    "docs/old-site.md",
+    "docs/operations.md",
+    "docs/runbooks.md",
+    "docs/standby.md",
+)
 #: Name of a block -> what runs the same, or why nothing does.
 NOT_RUN = {
     "README.md: pip install 'raftq[server] @ g": "tests/release",

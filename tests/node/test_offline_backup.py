@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from raftq.cli.main import run
-from raftq.cli.restore_queue import _open_backup
+from raftq.cli.restore_queue import open_backup
 from raftq.node import identity
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.offline_replay import Replay
@@ -75,7 +75,7 @@ def backup(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Backup:
         before = [files(folder) for folder in folders]
         assert run([*arguments(tmp_path / "backup", *folders), "--json"]) == 0
         assert [files(folder) for folder in folders] == before
-        with _open_backup(tmp_path / "backup") as view:
+        with open_backup(tmp_path / "backup") as view:
             found = view.peek(QUEUE, "any", 100)[0]
         return [message_format.unpack_message(item.data).body for item in found], json.loads(capsys.readouterr().out)
 

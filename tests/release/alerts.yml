@@ -272,3 +272,37 @@ tests:
               runbook_url: docs/runbooks.md#raftqstandbylags
               summary: The standby dr1 is 2m 0s behind.
               description: If the main site were lost now, the changes of that period would be lost. `raftq why` says what to check.
+
+  - name: Only dead-letter queues may have waiting messages, and not other queues whose name begins with "dead"
+    interval: 1m
+    input_series:
+      - {series: 'raftq_queue_oldest_ready_age_seconds{job="raftq-queues", queue="deadlines"}', values: "900x20"}
+      - {series: 'raftq_queue_oldest_ready_age_seconds{job="raftq-queues", queue="dead-links"}', values: "900x20"}
+      - {series: 'raftq_queue_oldest_ready_age_seconds{job="raftq-queues", queue="dead-letters"}', values: "900x20"}
+      - {series: 'raftq_queue_oldest_ready_age_seconds{job="raftq-queues", queue="dead.0"}', values: "900x20"}
+    promql_expr_test:
+      - expr: count by (queue) (ALERTS{alertstate="firing", alertname="RaftqMessagesWait"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{queue="deadlines"}', value: 1}
+          - {labels: '{queue="dead-links"}', value: 1}
+
+  - name: After a recovery, the old site runs, voters are missing, a node is cut off, and a standby's certificate expires
+    interval: 5m
+    input_series:
+      - {series: 'raftq_causes{job="raftq", cluster="a", type="other-cluster", level="stuck"}', values: "1x20"}
+      - {series: 'raftq_causes{job="raftq", cluster="b", type="other-cluster", level="look"}', values: "1x20"}
+      - {series: 'raftq_causes{job="raftq", cluster="b", type="few-voters", level="look"}', values: "1x20"}
+      - {series: 'raftq_causes{job="raftq", cluster="c", type="silent-node", level="stuck"}', values: "1x20"}
+      - {series: 'raftq_causes{job="raftq", cluster="d", type="certificate", level="look"}', values: "1x20"}
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing", alertname="RaftqFewVoters"})
+        eval_time: 55m
+        exp_samples: []
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing", alertname!="RaftqNoLeader"})
+        eval_time: 65m
+        exp_samples:
+          - {labels: '{alertname="RaftqTwoClusters", cluster="a"}', value: 1}
+          - {labels: '{alertname="RaftqFewVoters", cluster="b"}', value: 1}
+          - {labels: '{alertname="RaftqNodeCutOff", cluster="c"}', value: 1}
+          - {labels: '{alertname="RaftqRenewCertificates", cluster="d"}', value: 1}

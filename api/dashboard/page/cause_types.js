@@ -56,13 +56,16 @@ const CAUSE_TYPES = {
   "lagging-standby": { title: "The standby is behind" },
   "outdated-standby": { title: "An upgrade waits for the standby" },
   clock: { title: "Clock" },
+  certificate: { title: "A certificate expires" },
+  "other-cluster": { title: "Another cluster runs" },
+  "few-voters": { title: "Too few voters" },
 };
 
 /** Return the title of a cause. Falls back to the type's name, because a newer cluster may report unknown types. */
 export const causeTitle = ({ type }) => CAUSE_TYPES[type]?.title ?? type.replaceAll("-", " ");
 
 /** Cause types that only a command resolves. Most of them belong to no queue, so no queue's page would show that command. */
-const NEED_A_COMMAND = new Set(["quarantined", "halted", "damaged-node", "differing-nodes", "reseed"]);
+const NEED_A_COMMAND = new Set(["quarantined", "halted", "damaged-node", "differing-nodes", "reseed", "other-cluster"]);
 
 /** Return whether every list shows the advice of a cause, and not only the list on its queue's page. */
 export const alwaysShowsAdvice = ({ type }) => NEED_A_COMMAND.has(type);

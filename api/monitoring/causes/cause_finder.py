@@ -16,7 +16,15 @@ from msgspec.structs import astuple
 from raftq.api.http import identifiers
 from raftq.api.interfaces import Node
 from raftq.api.monitoring.activity_log import ActivityLog, query_last_pauses
-from raftq.api.monitoring.causes import batch_rules, failure_rules, node_rules, quarantine_rules, queue_rules
+from raftq.api.monitoring.causes import (
+    batch_rules,
+    certificate_rules,
+    failure_rules,
+    node_rules,
+    quarantine_rules,
+    queue_rules,
+    recovery_rules,
+)
 from raftq.api.monitoring.causes.cause_types import Finding
 from raftq.api.monitoring.causes.consumer_activity import UNKNOWN_ACTIVITY, query_consumer_activity
 from raftq.api.monitoring.causes.dead_letter_reasons import DeadLetterReasons
@@ -27,6 +35,7 @@ from raftq.api.monitoring.stats_history import MINUTE_MS, StatsHistory
 from raftq.api.monitoring.time_series import HOUR_MS
 from raftq.api.state.consumer_records import ConsumerTracker
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
+from raftq.api.state.member_reports import MemberReports
 from raftq.queues.features.quarantine.quarantines import HOLDING_SUFFIX
 from raftq.queues.views.diagnostics import QueueDiagnostics
 from raftq.queues.views.failure_streaks import FailureReads
@@ -55,10 +64,16 @@ _QUEUE_CACHE_MS, _QUEUE_CACHE_LONG_MS = 30_000, 600_000
 
 class CauseFinder:
     def __init__(
-        self, node: Node, scanner: Scanner, consumers: ConsumerTracker, history: StatsHistory, activity: ActivityLog
+        self,
+        node: Node,
+        scanner: Scanner,
+        consumers: ConsumerTracker,
+        history: StatsHistory,
+        activity: ActivityLog,
+        members: MemberReports,
     ) -> None:
         self._node, self._scanner, self._history = node, scanner, history
-        self._consumers, self._activity = consumers, activity
+        self._consumers, self._activity, self._members = consumers, activity, members
         self._dead_letter_reasons = DeadLetterReasons(scanner, lambda: node.replica.stale())
         #: Queue key -> cached state, for each queue that has messages.
         self._queues: dict[str, QueueDiagnostics] = {}
@@ -96,7 +111,7 @@ class CauseFinder:
                     *await self._scan_pages(self._schedule_page),
                     *self._batch_findings,
                 ]
-                self._findings += node_rules.find(self._node.replica.status(), self._node.replica.wall_ms())
+                self._findings += self._find_for_nodes()
                 self._findings_at = monotonic()
             quarantines = quarantine_rules.find_all(self._node.replica.stale())  # cheap, so never cached
             return [*quarantines, *self._findings] if quarantines else self._findings
@@ -112,13 +127,20 @@ class CauseFinder:
         """
         view = self._node.replica.stale()
         states = [state for key in keys if (state := view.diagnostics(key, 1)) is not None]
-        node_findings = node_rules.find(self._node.replica.status(), self._node.replica.wall_ms())
         names = list(dict.fromkeys(view.names(key)[-1] for key in keys))
         return [
-            *(finding for finding in node_findings if finding.cause.headline),
+            *(finding for finding in self._find_for_nodes() if finding.cause.headline),
             *(finding for name in names for finding in quarantine_rules.find_for_queue(view, name)),
             *await self._find_failures(names),
             *await self._evaluate(states, detailed=True),
+        ]
+
+    def _find_for_nodes(self) -> list[Finding]:
+        status, now_ms, reports = self._node.replica.status(), self._node.replica.wall_ms(), self._members.all()
+        return [
+            *recovery_rules.find(status, reports, now_ms),
+            *node_rules.find(status, now_ms, self._members.handshake_failures(), recovery_rules.replaced_by(reports)),
+            *certificate_rules.find(reports, now_ms),
         ]
 
     async def _find_failures(self, keys: Sequence[str]) -> list[Finding]:

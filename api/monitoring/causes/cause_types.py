@@ -53,11 +53,19 @@ CauseType = Literal[
     "outdated-standby",
     "reseed",
     "clock",
+    "certificate",
+    "other-cluster",
+    "few-voters",
 ]
 
 _DAY_MS = 86_400_000
 #: Maximum length of user-supplied text, such as a failure reason, that is quoted in a sentence.
 _QUOTED_MAX = 100
+#: The advice for a member that runs, but with which no handshake succeeds.
+HANDSHAKE_ADVICE: Final = (
+    "Read its log, and compare `cluster_id`, the secret and the certificates of both nodes. If `raftq recover` has "
+    "made it a new cluster, see docs/old-site.md. If a proxy responds at its address, the node may be down."
+)
 
 
 class CauseTemplate(NamedTuple):
@@ -320,9 +328,10 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "stuck",
         "`{node}` has not responded for {length}{stopped}.",
         "",
-        "Start it again, or look at its machine. If it is lost, replace it: `raftq cluster replace {node} NEW`.",
+        "{advice}",
         "A node has been down or unresponsive for 10 seconds. In two cases, the threshold is 2 minutes instead: after "
-        "a graceful stop, and during an upgrade if the node still runs the old release.",
+        "a graceful stop, and during an upgrade if the node still runs the old release. If the node runs, but the "
+        "handshake with it fails, the cause gives the reason.",
     ),
     "damaged-node": CauseTemplate(
         "stuck",
@@ -386,7 +395,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "{advice}",
         "A standby (a non-voting node at another site) lags by more than 30 seconds, or has not responded for 30 "
         "seconds. The cause is also reported if the standby has no data yet, or is low on disk space. If you run "
-        "`raftq why` against the standby itself, 5 seconds without a leader are enough.",
+        "`raftq why` against the standby itself, the level is `stuck` after 5 seconds without a leader, and at once if "
+        "the standby reaches no voter.",
     ),
     "outdated-standby": CauseTemplate(
         "look",
@@ -414,6 +424,31 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "For 5 minutes, the clock of a node has been off by more than a second. The cause is also reported after the "
         "clocks of the nodes were set back by more than a minute. The cluster's own clock never goes backwards, so it "
         "is then ahead. This too is reported after 5 minutes.",
+    ),
+    "certificate": CauseTemplate(
+        "look",
+        "On `{node}`, {certificate} {state}.",
+        "",
+        "Renew it, and replace the file. The node loads the new file without a restart. If you use `raftq setup`, run "
+        "`raftq setup renew`.",
+        "A certificate that a member depends on expires within 30 days: its own, an intermediate CA's, or the root "
+        "CA's. Standbys are included. The level becomes `stuck` when the certificate has expired.",
+    ),
+    "other-cluster": CauseTemplate(
+        "stuck",
+        "{state}.",
+        "",
+        "{advice}",
+        "After `raftq recover`, a node of the [old site](old-site.md) has reached the recovered cluster. Both clusters "
+        "report the cause. In the recovered cluster, the level is `look` if these nodes have stopped serving clients. "
+        "It is also `look` for any other cluster that tries to connect.",
+    ),
+    "few-voters": CauseTemplate(
+        "look",
+        "The cluster was recovered at {since}, and has only {voters}, so it tolerates no failure.",
+        "",
+        "Add nodes until there are three voters: `raftq cluster add NODE --peer-address HOST:PORT`.",
+        "A cluster that `raftq recover` has made has fewer than three voters.",
     ),
 }
 assert set(TEMPLATES) == set(get_args(CauseType))
@@ -460,6 +495,10 @@ class _ShellQuotedFacts(dict[str, Any]):
 
     def __missing__(self, name: str) -> str:
         return name.upper()
+
+
+def describe_handshake_failure(node: str, reason: str) -> str:
+    return f"A process runs at the address of `{node}`, but the handshake fails: {reason}"
 
 
 def format_time(ms: int, now_ms: int) -> str:

@@ -7,11 +7,22 @@ the alerts in `deploy/prometheus/alerts.yml`.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
+from msgspec.structs import replace
+
 from raftq.api.monitoring.causes import reseed_rules, standby_rules, verification_rules
-from raftq.api.monitoring.causes.cause_types import Finding, format_count, format_duration, format_list, make_finding
+from raftq.api.monitoring.causes.cause_types import (
+    HANDSHAKE_ADVICE,
+    Finding,
+    describe_handshake_failure,
+    format_count,
+    format_duration,
+    format_list,
+    make_finding,
+)
+from raftq.replication.network.wire import Recovery
 from raftq.replication.replica import HaltSummary, MemberProblem, PeerStatus, Status
 
 #: Report an unreachable node after this long, so that a crash with an immediate restart is not reported.
@@ -31,16 +42,32 @@ _GRACE_SECONDS: Final = {
 }
 
 
-def find(status: Status, now_ms: int) -> Iterator[Finding]:
-    """Yield the causes that concern nodes or the whole cluster. `now_ms` is the cluster's wall time."""
+def find(
+    status: Status,
+    now_ms: int,
+    handshake_failures: Mapping[str, str] | None = None,
+    replaced_by: Recovery | None = None,
+) -> Iterator[Finding]:
+    """Yield the causes that concern nodes or the whole cluster.
+
+    now_ms: the cluster's wall time.
+    handshake_failures: member -> why this node cannot connect to it, although it runs.
+    replaced_by: the recovery that has replaced this cluster. Its node is in production, so nobody must be advised to
+    start or replace that node.
+    """
+    failures = handshake_failures or {}
+    if replaced_by is not None:
+        status = replace(status, peers=[peer for peer in status.peers if peer.id != replaced_by.node])
     standbys = {peer.id for peer in status.peers if peer.standby}
     yield from (reseed_rules.finding(reseed, now_ms, is_standby=reseed.node in standbys) for reseed in status.reseeds)
     # A node that waits with an empty folder sees no leader, even if the cluster has one.
     is_waiting = any(own.node == status.node_id for own in status.reseeds)
     is_leaderless = status.leaderless_seconds > LEADERLESS_SECONDS and not is_waiting
-    if is_leaderless:
-        is_standby = any(peer.standby for peer in status.peers if peer.id == status.node_id)
-        yield standby_rules.no_leader_cause(status, now_ms) if is_standby else _no_majority_cause(status, now_ms)
+    if status.node_id in standbys:
+        if not is_waiting and replaced_by is None:
+            yield from standby_rules.find_without_leader(status, now_ms, failures, is_leaderless=is_leaderless)
+    elif is_leaderless and replaced_by is None:
+        yield _no_majority_cause(status, now_ms, failures)
     if status.halt is not None:
         yield _halt_cause(status.halt, status.leader, stops_work=not standbys.issuperset(status.halt.halted))
     repairing = {reseed.node for reseed in status.reseeds if reseed.state in ("waiting", "copying")}
@@ -52,16 +79,17 @@ def find(status: Status, now_ms: int) -> Iterator[Finding]:
     for peer in (peer for peer in status.peers if peer.id not in asking and peer.id not in status.verification.damaged):
         grace_seconds = SILENT_SECONDS if peer.stopping is False else STOPPING_SECONDS
         if not peer.standby and peer.silent_seconds is not None and peer.silent_seconds > grace_seconds:
-            yield _silent_node_cause(peer, peer.silent_seconds, now_ms)
-    yield from standby_rules.find(status, now_ms)
+            yield _silent_node_cause(peer, peer.silent_seconds, now_ms, failures.get(peer.id))
+    yield from standby_rules.find(status, now_ms, failures)
     for issue in status.troubles:
         if issue.seconds >= _GRACE_SECONDS[issue.kind]:
             yield _health_cause(issue, now_ms)
 
 
-def _no_majority_cause(status: Status, now_ms: int) -> Finding:
+def _no_majority_cause(status: Status, now_ms: int, failures: Mapping[str, str]) -> Finding:
     missing = [f"`{peer.id}`" for peer in status.peers if not peer.reachable and not peer.standby]
     others = f", and does not reach {format_list(missing)}" if missing else ", although it reaches all others"
+    others += "".join(f". {describe_handshake_failure(node, reason)}" for node, reason in sorted(failures.items()))
     duration_ms = round(1000 * status.leaderless_seconds)
     since_ms = now_ms - duration_ms
     text, node = "The cluster has no leader", status.node_id
@@ -87,11 +115,22 @@ def _halt_cause(halt: HaltSummary, leader: str | None, *, stops_work: bool) -> F
     )
 
 
-def _silent_node_cause(peer: PeerStatus, seconds: float, now_ms: int) -> Finding:
+def _silent_node_cause(peer: PeerStatus, seconds: float, now_ms: int, failure: str | None) -> Finding:
     duration_ms = round(1000 * seconds)
     stopped = ", since it was stopped" if peer.stopping else ""
+    advice = (
+        f"Start it again, or look at its machine. If it is lost, replace it: `raftq cluster replace {peer.id} NEW`."
+    )
+    if failure is not None:
+        stopped, advice = f". {describe_handshake_failure(peer.id, failure)}", HANDSHAKE_ADVICE
     return make_finding(
-        "silent-node", None, now_ms - duration_ms, node=peer.id, length=format_duration(duration_ms), stopped=stopped
+        "silent-node",
+        None,
+        now_ms - duration_ms,
+        node=peer.id,
+        length=format_duration(duration_ms),
+        stopped=stopped,
+        advice=advice,
     )
 
 

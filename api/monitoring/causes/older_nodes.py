@@ -1,8 +1,8 @@
-"""Translates causes of stuck work for nodes up to version 0.4.0, which refuse a response with an unknown cause type.
+"""Translates causes of stuck work for nodes of older releases, which refuse a response with an unknown cause type.
 
-Newer nodes append the suffix `ALL_TYPES` to the names of their peer requests for causes, to show that they need no
-translation. An older leader refuses those names. The newer follower then runs the diagnosis itself, and so also finds
-the cause types that the leader does not know.
+A node appends a suffix to the names of its peer requests for causes, which says what types it knows. An older leader
+refuses a newer suffix. The newer follower then runs the diagnosis itself, and so also finds the cause types that the
+leader does not know.
 """
 
 from __future__ import annotations
@@ -15,10 +15,20 @@ from msgspec.structs import replace
 from raftq.api.monitoring.causes.cause_types import Cause, CauseType, Finding
 from raftq.api.monitoring.causes.metrics_summary import CauseLabels
 
-ALL_TYPES: Final = "-0.5"
+#: A type that a release does not know -> the closest type that it knows. The texts of a cause stay the same.
+Translation = Mapping[CauseType, CauseType]
 
-#: Each type that was added after 0.4.0 -> the closest type of 0.4.0. The texts of a cause stay the same.
-OLDER_TYPES: Final[Mapping[CauseType, CauseType]] = {
+ALL_TYPES: Final = "-0.6"
+
+#: Each type that was added after 0.5.0 -> the closest type of 0.4.0.
+TYPES_AFTER_0_5: Final[Translation] = {
+    "certificate": "clock",
+    "other-cluster": "lagging-node",
+    "few-voters": "lagging-node",
+}
+#: Each type that was added after 0.4.0 -> the closest type of 0.4.0.
+OLDER_TYPES: Final[Translation] = {
+    **TYPES_AFTER_0_5,
     "failing-queue": "failing-message",
     "failing-worker": "failing-message",
     "halted": "no-majority",
@@ -35,13 +45,20 @@ OLDER_TYPES: Final[Mapping[CauseType, CauseType]] = {
 }
 
 
-def older_cause(cause: Cause) -> Cause:
-    return replace(cause, type=OLDER_TYPES[cause.type]) if cause.type in OLDER_TYPES else cause
+def parse_request(name: str) -> tuple[str, Translation]:
+    """Return the name of a peer request without its suffix, and the translation that its sender needs."""
+    if name.endswith(ALL_TYPES):
+        return name.removesuffix(ALL_TYPES), {}
+    return (name.removesuffix("-0.5"), TYPES_AFTER_0_5) if name.endswith("-0.5") else (name, OLDER_TYPES)
 
 
-def older_finding(finding: Finding) -> Finding:
-    return Finding(finding.key, older_cause(finding.cause), older_cause(finding.redacted))
+def older_cause(cause: Cause, types: Translation) -> Cause:
+    return replace(cause, type=types[cause.type]) if cause.type in types else cause
 
 
-def older_labels(labels: CauseLabels) -> CauseLabels:
-    return labels._replace(type=OLDER_TYPES[labels.type]) if labels.type in OLDER_TYPES else labels
+def older_finding(finding: Finding, types: Translation) -> Finding:
+    return Finding(finding.key, older_cause(finding.cause, types), older_cause(finding.redacted, types))
+
+
+def older_labels(labels: CauseLabels, types: Translation) -> CauseLabels:
+    return labels._replace(type=types[labels.type]) if labels.type in types else labels

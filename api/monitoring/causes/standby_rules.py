@@ -6,34 +6,61 @@ the main site may be lost.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
-from raftq.api.monitoring.causes.cause_types import Finding, format_duration, make_finding
+from raftq.api.monitoring.causes.cause_types import (
+    HANDSHAKE_ADVICE,
+    Finding,
+    describe_handshake_failure,
+    format_duration,
+    format_list,
+    make_finding,
+)
 from raftq.replication.replica import PeerStatus, Status
 
 #: Report a standby that has lagged or been unreachable for longer than this. A restart takes less time.
 LAG_SECONDS: Final = 30.0
 
 
-def find(status: Status, now_ms: int) -> Iterator[Finding]:
+_FAILOVER_RUNBOOK: Final = "docs/standby.md#failover-recover-from-a-lost-site"
+
+
+def find(status: Status, now_ms: int, handshake_failures: Mapping[str, str]) -> Iterator[Finding]:
     for peer in status.peers:
-        if peer.standby and peer.id not in status.verification.damaged and (finding := _lag_cause(peer, now_ms)):
+        is_examined = peer.standby and peer.id not in status.verification.damaged
+        if is_examined and (finding := _lag_cause(peer, now_ms, handshake_failures.get(peer.id))):
             yield finding
     for node in status.upgrade_waits_for:
         yield make_finding("outdated-standby", None, None, node=node)
 
 
-def no_leader_cause(status: Status, now_ms: int) -> Finding:
-    """Return the cause that a standby reports about itself while it hears from no leader."""
+def find_without_leader(
+    status: Status, now_ms: int, handshake_failures: Mapping[str, str], *, is_leaderless: bool
+) -> Iterator[Finding]:
+    """Yield the cause that a standby reports about itself while it hears from no leader.
+
+    If it reaches no voter at all, there is no election to wait for, so that is reported at once.
+    """
+    voters = [peer for peer in status.peers if peer.voter]
+    is_alone = bool(voters) and not any(peer.reachable for peer in voters)
+    if not (is_leaderless or is_alone):
+        return
     duration_ms = round(1000 * status.leaderless_seconds)
-    state = f"has seen no leader for {format_duration(duration_ms)}: the voters are down, or the link to them is cut"
+    state = f"has seen no leader for {format_duration(duration_ms)}"
+    if is_alone:
+        state += f", and does not reach {format_list([f'`{peer.id}`' for peer in voters])}"
+    state += ": the voters are down, or the link to them is cut"
     advice = (
         "Run `raftq why` at the main site. Only if that site is permanently lost, stop the standby and make it a new "
-        "cluster with `raftq recover`."
+        f"cluster with `raftq recover`. The runbook is {_FAILOVER_RUNBOOK}"
     )
-    headline = "This standby reaches no leader"
-    return make_finding(
+    if running := [peer.id for peer in voters if peer.id in handshake_failures]:
+        failure = describe_handshake_failure(running[0], handshake_failures[running[0]])
+        state = f"has seen no leader for {format_duration(duration_ms)}. {failure}"
+        advice = f"Compare the secret and the certificates of both nodes. {advice}"
+    headline = "This standby reaches no voter" if is_alone else "This standby reaches no leader"
+    yield make_finding(
         "lagging-standby",
         None,
         now_ms - duration_ms,
@@ -45,7 +72,7 @@ def no_leader_cause(status: Status, now_ms: int) -> Finding:
     )
 
 
-def _lag_cause(peer: PeerStatus, now_ms: int) -> Finding | None:
+def _lag_cause(peer: PeerStatus, now_ms: int, handshake_failure: str | None) -> Finding | None:
     states, since_ms = [], None
     advice = "Check the bandwidth of its link, and the load and the disk of its machine."
     if peer.recovery_point_ms is None:
@@ -64,4 +91,7 @@ def _lag_cause(peer: PeerStatus, now_ms: int) -> Finding | None:
         advice = f"Start it, or repair its link. If it is lost: `raftq cluster replace {peer.id} NEW`."
     if not states:
         return None
-    return make_finding("lagging-standby", None, since_ms, node=peer.id, state=", and ".join(states), advice=advice)
+    state = ", and ".join(states)
+    if handshake_failure is not None:
+        state, advice = f"{state}. {describe_handshake_failure(peer.id, handshake_failure)}", HANDSHAKE_ADVICE
+    return make_finding("lagging-standby", None, since_ms, node=peer.id, state=state, advice=advice)

@@ -26,7 +26,8 @@ async def test_the_cluster_is_described(client: Client) -> None:
         "verifying": False,
         "damaged": [],
         "halt": None,
-        "nodes": [msgspec.to_builtins(peer) for peer in client.replica.status().peers],
+        "recoveries": [],
+        "nodes": [msgspec.to_builtins(peer) | {"handshake_failure": None} for peer in client.replica.status().peers],
     }
     client.node.follow(None)
     assert (await client("GET", "/v1/cluster")).json["leader"] is None

@@ -1,0 +1,101 @@
+"""Collects what only each member knows about itself: its certificates, and the other clusters that it has met.
+
+The leader polls all members in the background, so `raftq why` never waits for a distant standby. The other nodes poll
+only the leader, from which they learn of the cluster's recoveries.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from time import monotonic
+from typing import Final
+
+import msgspec
+
+from raftq.api.interfaces import Node
+from raftq.replication.network.wire import Recovery
+from raftq.replication.replica import ReplicaError
+
+PEER_CALL: Final = "member-report"
+_POLL_SECONDS: Final = 3.0
+#: The first request to a standby opens two connections, which takes ten round trips.
+_TIMEOUT_SECONDS: Final = 5.0
+#: The other clusters in a report that is older than this may be gone.
+_FRESH_SECONDS: Final = 20.0
+
+
+class OtherNode(msgspec.Struct, frozen=True):
+    """A running node of another cluster."""
+
+    cluster_id: str
+    node: str
+    #: True if the node serves no clients, because its cluster has been replaced.
+    is_stopped: bool = False
+    #: Set if the node's cluster has replaced this one.
+    recovery: Recovery | None = None
+
+
+class CertificateExpiry(msgspec.Struct, frozen=True):
+    """The certificate that expires first among all that a node depends on."""
+
+    #: Names the certificate and its file.
+    description: str
+    expires_ms: int
+
+
+class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
+    """Nodes send this to each other, so later versions may add fields."""
+
+    #: The recoveries from which the cluster descends, the oldest first.
+    recoveries: Sequence[Recovery] = ()
+    other_nodes: Sequence[OtherNode] = ()
+    #: The recovery because of which the member serves no clients.
+    stopped_by: Recovery | None = None
+    certificate: CertificateExpiry | None = None
+
+
+class MemberReports:
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        #: The node sets these three before the API starts. `own` returns this node's report.
+        self.own: Callable[[], MemberReport] = MemberReport
+        self.on_report: Callable[[MemberReport], None] = lambda _report: None
+        #: Returns member -> why this node cannot connect to it, for the members that run.
+        self.handshake_failures: Callable[[], Mapping[str, str]] = dict
+        #: Member -> its last report, and when that arrived.
+        self._reports: dict[str, tuple[MemberReport, float]] = {}
+
+    @property
+    def recoveries(self) -> Sequence[Recovery]:
+        return self.own().recoveries
+
+    def all(self) -> dict[str, MemberReport]:
+        """Return member -> its last report. Members that run an older release send none."""
+        now = monotonic()
+        reports = {
+            node: report if now - at < _FRESH_SECONDS else MemberReport(certificate=report.certificate)
+            for node, (report, at) in self._reports.items()
+        }
+        return reports | {self._node.replica.status().node_id: self.own()}
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(_POLL_SECONDS)
+            await self.poll()
+
+    async def poll(self) -> None:
+        status, leads = self._node.replica.status(), self._node.leads()
+        peers = {peer.id: peer for peer in status.peers if peer.id != status.node_id}
+        polled = [node for node in peers if leads or node == status.leader]
+        self._reports = {node: self._reports[node] for node in polled if node in self._reports}
+        await asyncio.gather(*(self._fetch(node) for node in polled if peers[node].reachable))
+
+    async def _fetch(self, node: str) -> None:
+        try:
+            data = await self._node.replica.call_peer(node, PEER_CALL, b"", _TIMEOUT_SECONDS)
+        except ReplicaError:
+            return
+        report = msgspec.msgpack.decode(data, type=MemberReport)
+        self._reports[node] = report, monotonic()
+        self.on_report(report)

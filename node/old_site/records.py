@@ -1,0 +1,75 @@
+"""The files in which a data folder remembers its cluster's recoveries, and that its cluster has been replaced.
+
+They are not part of the replicated state, so they outlast a re-seed, and releases that do not know them ignore them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final, TypeVar
+
+import msgspec
+import structlog
+
+from raftq.replication.network.wire import Recovery
+from raftq.storage.fsync import replace_file
+
+T = TypeVar("T")
+
+#: The recoveries from which the cluster descends, the oldest first.
+RECOVERIES: Final = "recoveries.json"
+#: The recovery that has stopped this node from serving clients.
+REPLACED: Final = "replaced.json"
+#: While this file exists, no recovery stops this node.
+SERVE_AGAIN: Final = "serve-again"
+
+_log = structlog.get_logger("raftq.node")
+
+
+def read_recoveries(folder: Path, cluster_id: str) -> list[Recovery]:
+    """Return the recoveries that have led to this cluster, without those that were interrupted."""
+    recoveries = _read(folder / RECOVERIES, list[Recovery]) or []
+    while recoveries and recoveries[-1].cluster_id != cluster_id:
+        recoveries.pop()
+    return recoveries
+
+
+def write_recoveries(folder: Path, recoveries: Sequence[Recovery]) -> None:
+    """Raises OSError."""
+    replace_file(folder / RECOVERIES, msgspec.json.encode(recoveries))
+
+
+def read_replaced(folder: Path, cluster_id: str) -> Recovery | None:
+    recovery = _read(folder / REPLACED, Recovery)
+    return recovery if recovery is not None and recovery.old_cluster_id == cluster_id else None
+
+
+def write_replaced(folder: Path, recovery: Recovery) -> None:
+    """Raises OSError."""
+    replace_file(folder / REPLACED, msgspec.json.encode(recovery))
+
+
+def may_serve_again(folder: Path) -> bool:
+    return (folder / SERVE_AGAIN).exists()
+
+
+def allow_serving(folder: Path) -> None:
+    """Raises OSError."""
+    replace_file(folder / SERVE_AGAIN, b"")
+
+
+def forget_replacement(folder: Path) -> None:
+    """Delete what concerns only the folder's previous cluster. Raises OSError."""
+    for name in (REPLACED, SERVE_AGAIN):
+        (folder / name).unlink(missing_ok=True)
+
+
+def _read(path: Path, kind: type[T]) -> T | None:
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=kind)
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError) as error:
+        _log.warning("the record of a recovery cannot be read, and is ignored", file=str(path), reason=str(error))
+        return None
