@@ -54,15 +54,27 @@ def keep_owner(folder: Path) -> Iterator[None]:
 
     Otherwise a command that was run with `sudo` leaves files that the node's user cannot open.
     """
+    if os.geteuid() != 0 or not folder.is_dir() or (owner := folder.stat()).st_uid == 0:
+        yield
+        return
+    before = {path for path, _, _ in _files_of_root(folder)}
     try:
         yield
     finally:
-        if os.geteuid() == 0 and folder.is_dir() and (owner := folder.stat()).st_uid != 0:
-            for _, folders, files, parent in os.fwalk(folder.resolve()):
-                for name in (*folders, *files):
-                    with suppress(OSError):  # a read-only disk, or a file that a running node has just deleted
-                        if name != "lost+found" and os.stat(name, dir_fd=parent, follow_symlinks=False).st_uid == 0:
-                            os.chown(name, owner.st_uid, owner.st_gid, dir_fd=parent, follow_symlinks=False)
+        for path, name, parent in _files_of_root(folder):
+            if path not in before:
+                with suppress(OSError):  # a running node may have deleted the file
+                    os.chown(name, owner.st_uid, owner.st_gid, dir_fd=parent, follow_symlinks=False)
+
+
+def _files_of_root(folder: Path) -> Iterator[tuple[Path, str, int]]:
+    """Yield (path, name, descriptor of its folder) for everything of root below `folder`. No link is followed."""
+    with suppress(FileNotFoundError):
+        for path, folders, files, parent in os.fwalk(folder.resolve()):
+            for name in (*folders, *files):
+                with suppress(OSError):
+                    if os.stat(name, dir_fd=parent, follow_symlinks=False).st_uid == 0:
+                        yield Path(path, name), name, parent
 
 
 def require_data_folder(folder: Path) -> None:

@@ -175,5 +175,6 @@ def test_root_leaves_no_file_that_the_owner_of_the_folder_cannot_open(tmp_path: 
     (data / "lock.mdb").unlink()
     for path in (empty, data, *data.rglob("*")):
         os.chown(path, 65534, 65534)
+    (data / "notes").touch()
     assert run(command.format(data=data, empty=empty, backup=BACKUP).split()) == 0
-    assert {path.stat().st_uid for path in (*data.rglob("*"), *empty.rglob("*"))} == {65534}
+    assert [path.name for path in (*data.rglob("*"), *empty.rglob("*")) if path.stat().st_uid == 0] == ["notes"]
