@@ -57,11 +57,14 @@ async def welcome(_ctx: RequestContext) -> Response:
 async def describe(ctx: RequestContext) -> Response:
     """GET /v1/cluster: Describe the cluster as this node sees it. Any node responds.
 
-    A standby is listed with an empty `api_url`, so that clients send it no requests.
+    A standby is listed with an empty `api_url`, so that clients send it no requests. A node that has stopped serving,
+    because a recovery has replaced its cluster, lists all nodes like that.
     """
     status, host = ctx.node.replica.status(), ctx.request.headers.get(hdrs.HOST)
     own = advertised_urls.own_urls(status)
     urls = [advertised_urls.url_for_client(advertised_urls.urls_for_clients(peer), own, host) for peer in status.peers]
+    if ctx.shared.is_replaced:
+        urls = [""] * len(urls)
     nodes = [
         # Convert None to False for `stopping`, because clients of earlier releases cannot decode null there.
         response_schemas.PeerStatus(**msgspec.structs.asdict(peer) | {"api_url": url, "stopping": bool(peer.stopping)})

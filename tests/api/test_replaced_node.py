@@ -22,6 +22,7 @@ async def test_a_replaced_node_refuses_clients_until_it_may_serve_again(client: 
     for path in ("/healthz", "/v1/cluster", "/v1/causes", "/v1/queues/jobs/causes", "/v1/cluster/snapshot"):
         async with client.session.get(client.node.url + path) as response:
             assert response.status == 200
+    assert [node["api_url"] for node in (await client("GET", "/v1/cluster")).json["nodes"]] == [""]
     assert b"\nraftq_ready 0" in (await client("GET", "/metrics")).data
     headers = {"X-Amz-Target": "AmazonSQS.ListQueues", "Content-Type": "application/x-amz-json-1.0"}
     async with client.session.post(client.node.url, data=b"{}", headers=headers) as response:
