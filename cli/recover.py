@@ -46,7 +46,8 @@ _NEXT_STEPS = """Next steps:
   2. Point producers and workers at this node, and remove the URLs of the old nodes. Tokens stay valid.
   3. Add two nodes, because a single node tolerates no failure. Start them with empty folders, join = true and
      cluster_id = "{cluster_id}", then run: raftq cluster add NODE --peer-address HOST:PORT
-     If you use raftq setup, see "After a recovery" in docs/machines.md.
+     If you use raftq setup, run this on your computer instead: raftq setup sync FOLDER --from {node}
+     See "After a recovery" in docs/machines.md.
   4. If the old nodes come back, shut them down, and keep their folders: they have the messages that are missing
      here. See docs/old-site.md."""
 
@@ -129,14 +130,16 @@ def recover(
     )
     local = _LocalCluster(data)
     try:
-        _recover(data, new_id, peer_address or local.peer_address, settings, yes=yes, stop_old_site=stop_old_site)
+        node = _recover(
+            data, new_id, peer_address or local.peer_address, settings, yes=yes, stop_old_site=stop_old_site
+        )
         local.make_single_node(new_id)
     finally:
         local.unlock()
     is_updated = False
     if settings_file is not None and settings is not None and peer_address is not None:
         is_updated = _update_settings(settings_file, settings, new_id, peer_address)
-    click.echo(local.next_steps() or _next_steps(new_id, is_updated=is_updated))
+    click.echo(local.next_steps() or _next_steps(node, new_id, is_updated=is_updated))
 
 
 def _require_secret(settings: Config | None) -> None:
@@ -178,17 +181,18 @@ def _update_settings(file: Path, settings: Config, cluster_id: str, peer_address
     return True
 
 
-def _next_steps(cluster_id: str, *, is_updated: bool) -> str:
+def _next_steps(node: str, cluster_id: str, *, is_updated: bool) -> str:
     start = "Start the node. With systemd: sudo systemctl start raftq"
     if not is_updated:
         edit = f'In the settings, set cluster_id = "{cluster_id}", list only this node in members, and remove join.'
         start = f"{edit}\n     {start}"
-    return _NEXT_STEPS.format(start=start, cluster_id=cluster_id)
+    return _NEXT_STEPS.format(start=start, node=node, cluster_id=cluster_id)
 
 
 def _recover(
     data: Path, cluster_id: str, peer_address: str | None, settings: Config | None, *, yes: bool, stop_old_site: bool
-) -> None:
+) -> str:
+    """Recover the folder, and return the name of its node."""
     summary = recovery.inspect_folder(data)
     node = summary.identity.node_id
     _print_folders([summary])
@@ -215,6 +219,7 @@ def _recover(
     click.echo(f"{node} is now the only node of the new cluster {cluster_id}")
     if stop_old_site:
         click.echo(f"each node of {summary.identity.cluster_id} stops serving clients when it reaches {node}")
+    return node
 
 
 def _refuse_useless_recovery(summary: FolderSummary, settings: Config | None) -> None:

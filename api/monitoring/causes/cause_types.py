@@ -395,7 +395,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "{advice}",
         "A standby (a non-voting node at another site) lags by more than 30 seconds, or has not responded for 30 "
         "seconds. The cause is also reported if the standby has no data yet, or is low on disk space. If you run "
-        "`raftq why` against the standby itself, the level is `stuck` after 5 seconds without a leader, and at once if "
+        "`raftq why` against the standby itself, the level is `stuck` after 2 seconds without a leader, and at once if "
         "the standby reaches no voter.",
     ),
     "outdated-standby": CauseTemplate(

@@ -65,7 +65,7 @@ def find(
     is_leaderless = status.leaderless_seconds > LEADERLESS_SECONDS and not is_waiting
     if status.node_id in standbys:
         if not is_waiting and replaced_by is None:
-            yield from standby_rules.find_without_leader(status, now_ms, failures, is_leaderless=is_leaderless)
+            yield from standby_rules.find_without_leader(status, now_ms, failures)
     elif is_leaderless and replaced_by is None:
         yield _no_majority_cause(status, now_ms, failures)
     if status.halt is not None:

@@ -23,6 +23,9 @@ from raftq.replication.replica import PeerStatus, Status
 LAG_SECONDS: Final = 30.0
 
 
+#: A standby reports a missing leader after this long, which is enough for an election or a first connection. A site
+#: that has lost power closes no connection, so this silence is its only sign.
+_LEADERLESS_SECONDS: Final = 2.0
 _FAILOVER_RUNBOOK: Final = "docs/standby.md#failover-recover-from-a-lost-site"
 
 
@@ -35,16 +38,15 @@ def find(status: Status, now_ms: int, handshake_failures: Mapping[str, str]) -> 
         yield make_finding("outdated-standby", None, None, node=node)
 
 
-def find_without_leader(
-    status: Status, now_ms: int, handshake_failures: Mapping[str, str], *, is_leaderless: bool
-) -> Iterator[Finding]:
+def find_without_leader(status: Status, now_ms: int, handshake_failures: Mapping[str, str]) -> Iterator[Finding]:
     """Yield the cause that a standby reports about itself while it hears from no leader.
 
-    If it reaches no voter at all, there is no election to wait for, so that is reported at once.
+    If it has lost all voters, there is no election to wait for, so that is reported at once.
     """
     voters = [peer for peer in status.peers if peer.voter]
     is_alone = bool(voters) and not any(peer.reachable for peer in voters)
-    if not (is_leaderless or is_alone):
+    has_met_a_voter = any(peer.version is not None for peer in voters)
+    if status.leaderless_seconds <= _LEADERLESS_SECONDS and not (is_alone and has_met_a_voter):
         return
     duration_ms = round(1000 * status.leaderless_seconds)
     state = f"has seen no leader for {format_duration(duration_ms)}"
