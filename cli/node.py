@@ -5,6 +5,7 @@ Each setting in `node/config.py` has a flag.
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from collections.abc import Callable, Iterator
@@ -80,6 +81,7 @@ def node(config_file: Path | None, until_stdin_closes: bool, **flags: str | None
     --config names.
     """
     node_config = load_config(config_file, flags)
+    gc.set_threshold(100_000)  # the imports create many objects and little garbage; a started node sets its own limit
     with hide_packages("rich", "cryptography"):
         from raftq.node import main  # slow to import, so invalid settings are reported first
 
