@@ -53,8 +53,8 @@ run: setup ## Start a cluster of three nodes, with a tour
 PARALLEL := -n 2 --dist loadgroup --no-loadscope-reorder
 QUICK := not cluster and not long and not bench and not browser
 
-test: $(DEVELOP) ## Run the quick tests, in about 10 minutes
-	.venv/bin/pytest $(PARALLEL) -p tests.cpu_report -m "$(QUICK)"
+test: $(DEVELOP) ## Run the quick tests, in under 4 minutes
+	.venv/bin/pytest -n 2 --dist loadfile --no-loadscope-reorder -p tests.cpu_report -m "$(QUICK)"
 
 test-changed: $(DEVELOP) ## Run the tests of what was changed since origin/main
 	@.venv/bin/python -m tests.changed "$(QUICK)"
@@ -63,13 +63,13 @@ test-changed: $(DEVELOP) ## Run the tests of what was changed since origin/main
 ci-cluster: $(DEVELOP)
 	.venv/bin/pytest $(PARALLEL) -m "cluster and not long and not bench"
 
-# The slow tests: killed and overloaded clusters, power cuts, schemathesis, attacks, seeds of the simulator.
+# The slow tests: all that use a second of CPU time, killed and overloaded clusters, power cuts, schemathesis, attacks, seeds of the simulator.
 test-long: $(DEVELOP)
 	.venv/bin/pytest $(PARALLEL) -m long
 
-# The quick tests of the node, with the lowest versions of its dependencies that pyproject.toml allows.
+# The tests of the API and the node, with the lowest versions of its dependencies that pyproject.toml allows.
 test-lowest: $(LOWEST)/.installed
-	$(LOWEST)/bin/pytest $(PARALLEL) -m "not long and not bench" tests/api --ignore tests/api/test_event_loop_blocking.py \
+	$(LOWEST)/bin/pytest $(PARALLEL) tests/api --ignore tests/api/test_event_loop_blocking.py \
 		tests/node/test_cluster_file.py tests/node/test_exit_codes.py tests/node/test_https.py
 
 # Test the task backend with Django 6, which needs Python 3.12 or newer. `make test` runs the same with Django 5.2.

@@ -18,8 +18,11 @@ settings.load_profile("untimed")
 # Without the system's CA certificates, which no test needs, aiohttp is imported faster.
 os.environ["SSL_CERT_FILE"] = os.devnull
 
+#: Files and tests that count as marked with `long`.
 _LONG = (
     "bench/test_against_a_cluster.py",
+    "chaos/simulation/test_clients.py",
+    "chaos/simulation/test_simulation.py",
     "chaos/test_run.py",
     "cluster/test_applications.py",
     "cluster/test_backup.py",
@@ -39,10 +42,16 @@ _LONG = (
     "cluster/test_stream.py",
     "cluster/test_up.py",
     "hostile/test_hostile.py",
+    "node/test_https.py",
     "power/test_power.py",
     "queues/test_model.py",
-    "chaos/simulation/test_clients.py",
-    "chaos/simulation/test_simulation.py",
+    "release/test_prometheus.py::test_each_alert_fires_exactly_when_it_should",
+    "replication/forwarding/test_forwarding.py::test_an_older_leader_takes_no_commands_and_is_soon_replaced",
+    "replication/network/test_security.py::test_nodes_with_security_connect_again_after_random_failures",
+    "replication/raft/test_journal.py::test_the_journal_equals_a_list",
+    "replication/raft/test_membership.py::test_random_changes_of_members_under_random_faults",
+    "replication/raft/test_raft.py::test_random_faults_keep_the_log_safe_and_the_cluster_alive",
+    "replication/test_replica.py::test_the_log_is_cut_only_below_what_all_nodes_have",
 )
 #: These files take minutes. They start first, so that no process of a parallel run is left alone with one at the end.
 _SLOWEST = (
@@ -78,5 +87,5 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.xdist_group(path.as_posix()))
         elif path.parts[0] == "docker":
             item.add_marker(pytest.mark.xdist_group("docker"))
-        if path.as_posix() in _LONG:
+        if path.as_posix() in _LONG or f"{path.as_posix()}::{item.name.partition('[')[0]}" in _LONG:
             item.add_marker(pytest.mark.long)

@@ -177,6 +177,7 @@ async def _start(nodes: Fuzzed) -> None:
     await nodes.start()
 
 
+@pytest.mark.long
 @settings(max_examples=400, deadline=None, suppress_health_check=list(HealthCheck))
 @given(data=requests(), to_leader=st.booleans())
 def test_any_request_is_answered(fuzzed: tuple[asyncio.Runner, Fuzzed], data: bytes, to_leader: bool) -> None:

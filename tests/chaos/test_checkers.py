@@ -209,6 +209,7 @@ def memory_without_bounds(model: Model) -> None:
     model.lines.append(Sample(at=model.now, node="n1", up=True, rss_bytes=1 << 33))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("wrong", "finds"),
     [

@@ -20,6 +20,7 @@ def test_each_piece_stands_there_once(broken: Mutation) -> None:
         assert source.count(edit.old) == 1, edit
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("broken", MUTATIONS, ids=lambda broken: broken.name)
 def test_a_process_runs_the_changed_source(broken: Mutation) -> None:
     modules = ", ".join(sorted({f"raftq.{edit.module}" for edit in broken.edits}))

@@ -79,6 +79,7 @@ def program(clone: Path, environ: dict[str, str]) -> Program:
     return says
 
 
+@pytest.mark.long
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(chance=st.randoms(use_true_random=False), steps=st.integers(0, 120))
 def test_the_history_of_a_correct_cluster_is_linearizable(program: Program, chance: random.Random, steps: int) -> None:

@@ -41,6 +41,7 @@ async def test_a_file_goes_through_a_queue_of_another_namespace(raftq: Raftq, so
     assert (refused.code, "out has lines of billing:jobs" in refused.error) == (Exit.FILE_REFUSED, True)
 
 
+@pytest.mark.long
 async def test_killed_and_started_again(raftq: Raftq) -> None:
     """Kill the real processes half-way. `tests/client/files` kills them at every step."""
     lines = [b"%d " % number + b"z" * (number % 300) for number in range(100)]
@@ -71,6 +72,7 @@ async def _ended(raftq: Raftq, *arguments: str, messages: int) -> bool:
     return process.returncode == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 async def test_a_signal_ends_a_read_cleanly(raftq: Raftq, source: Path, number: signal.Signals) -> None:
     process = await raftq.start("read", "jobs", "out")
@@ -86,6 +88,7 @@ async def test_a_signal_ends_a_read_cleanly(raftq: Raftq, source: Path, number: 
     assert (raftq.folder / "out").read_bytes() == CONTENT
 
 
+@pytest.mark.long
 async def test_a_signal_ends_a_write_as_unfinished(raftq: Raftq, source: Path) -> None:
     raftq.node.replica.gate = asyncio.Event()
     process = await raftq.start("write", "jobs", "in")
@@ -137,6 +140,7 @@ async def test_a_number_and_a_text_of_several_lines(raftq: Raftq) -> None:
     assert (raftq.folder / "lines").read_text() == '{"body":"two\\nlines"}\n'
 
 
+@pytest.mark.long
 async def test_a_warning_comes_before_the_first_line_is_sent(raftq: Raftq) -> None:
     (raftq.folder / "in").write_bytes(b"a\rb\r")
     raftq.node.replica.gate = asyncio.Event()

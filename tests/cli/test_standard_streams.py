@@ -62,6 +62,7 @@ async def test_a_closed_pipe_ends_a_command_like_sigpipe(raftq: Raftq) -> None:
     assert await in_shell(raftq, "raftq enqueue jobs a | true; exit ${PIPESTATUS[0]}") == (141, b"", b"")
 
 
+@pytest.mark.long
 async def test_closed_streams_do_not_stop_a_command(raftq: Raftq) -> None:
     assert await in_shell(raftq, "raftq enqueue jobs a <&- >&-") == (0, b"", b"")
     assert (await in_shell(raftq, "raftq queues purge jobs <&- 2>&-"))[0] == Exit.USAGE

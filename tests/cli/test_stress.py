@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import signal
 
+import pytest
+
 from raftq.cli.stress import Ledger, Load, Stress, histogram
 from raftq.client.client import AsyncClient
 from raftq.queues.commands import Enqueue
@@ -29,6 +31,7 @@ async def test_it_keeps_to_a_rate(raftq: Raftq) -> None:
     assert told["missing"] is None
 
 
+@pytest.mark.long
 async def test_ctrl_c_leaves_no_queue_behind(raftq: Raftq) -> None:
     """Even if the cluster is slow with the last enqueue, which would create the queue again after its deletion."""
     replica = raftq.node.replica

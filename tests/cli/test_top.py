@@ -102,6 +102,7 @@ async def test_without_a_terminal_it_is_printed_once(raftq: Raftq) -> None:
     assert (told["cluster"]["leader"], told["queues"][0]["name"]) == ("n1", "jobs")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", ["queues list", "why"])
 async def test_colors_are_for_terminals_and_can_be_turned_off_and_on(raftq: Raftq, command: str) -> None:
     await raftq("enqueue", "jobs", "a")
@@ -134,6 +135,7 @@ def test_the_screen_has_no_colors_after_no_color(top: Top, monkeypatch: pytest.M
     assert unreachable.styled() == f"\x1b[1m{unreachable.text}\x1b[0m"
 
 
+@pytest.mark.long
 async def test_a_purge_asks_at_a_terminal(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "a")
     for answer, said in (("n", "nothing was changed"), ("y", "deleted 1 message of jobs")):

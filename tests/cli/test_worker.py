@@ -130,6 +130,7 @@ async def gather(delivery: Delivery) -> None:
     assert "abandoned ignore, which keeps running" in said
 
 
+@pytest.mark.long
 async def test_without_a_url_it_works_for_the_cluster_of_this_folder(raftq: Raftq, program: Path, node: Node) -> None:
     del raftq.environment["RAFTQ_URL"]
     (program / "data").mkdir()
@@ -157,6 +158,7 @@ def test_an_empty_variable_does_not_hide_the_authority_of_this_folder(
     assert os.environ["RAFTQ_CA"] == str(ca_file_path(Path("data")))
 
 
+@pytest.mark.long
 async def test_it_serves_only_the_queues_that_are_given(raftq: Raftq, program: Path, node: Node) -> None:
     ended = await raftq.process("worker", "tasks:worker", "--until-empty", "--queue", "broken", "--queue", "jobs")
     assert (ended.code, "working on jobs, broken, at" in ended.error) == (0, True)
@@ -165,6 +167,7 @@ async def test_it_serves_only_the_queues_that_are_given(raftq: Raftq, program: P
     assert "no handler for job: there are handlers for jobs, threads, broken" in ended.error
 
 
+@pytest.mark.long
 async def test_it_works_in_the_namespace_that_is_given(raftq: Raftq, program: Path, node: Node) -> None:
     (program / "go").write_text("go")
     assert (await raftq("enqueue", "jobs", "a", "--namespace", "billing")).code == 0
@@ -172,6 +175,7 @@ async def test_it_works_in_the_namespace_that_is_given(raftq: Raftq, program: Pa
     assert (ended.code, ended.out) == (0, "begun a\n")
 
 
+@pytest.mark.long
 async def test_a_namespace_that_the_programs_own_client_does_not_have_is_refused(raftq: Raftq, program: Path) -> None:
     own = PROGRAM.replace("Worker()", 'Worker(AsyncClient(namespace="own"))')
     (program / "tasks.py").write_text(own.replace("import Delivery", "import AsyncClient, Delivery"))
@@ -207,6 +211,7 @@ async def work_in_the_loop(name: str) -> None:
 """
 
 
+@pytest.mark.long
 async def test_handlers_that_are_not_async_run_in_processes(raftq: Raftq, node: Node) -> None:
     (raftq.folder / "tasks.py").write_text(IN_PROCESSES)
     async with client_of(node) as client:
@@ -254,6 +259,7 @@ async def test_a_handler_that_is_refused_is_named_with_its_line(raftq: Raftq) ->
     assert ended.error.endswith(f"tasks.py:{line})\n")
 
 
+@pytest.mark.long
 async def test_a_failure_is_one_line_of_json(raftq: Raftq, program: Path, node: Node) -> None:
     async with client_of(node) as client:
         await client.define_queue("broken", {"max_failures": 1, "dead_letter_queue": "dead"})
@@ -345,6 +351,7 @@ def test_a_wrong_name_is_one_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     assert "cli/worker.py" not in str(caught.value)
 
 
+@pytest.mark.long
 async def test_processes_import_the_module_that_is_named(raftq: Raftq, node: Node) -> None:
     (raftq.folder / "setup.py").write_text("done = []")
     (raftq.folder / "handlers.py").write_text("""
@@ -368,6 +375,7 @@ from handlers import worker as named
     assert (answer.code, answer.out) == (Exit.STOPPED, "set up: ['models']\n")
 
 
+@pytest.mark.long
 async def test_a_process_that_dies_at_the_start_is_one_line(raftq: Raftq) -> None:
     (raftq.folder / "tasks.py").write_text("""
 import multiprocessing, os

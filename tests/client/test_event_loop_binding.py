@@ -200,6 +200,7 @@ async def test_an_unexpected_error_ends_the_iteration(monkeypatch):
         await asyncio.wait_for(client.queue("jobs").enqueue(1), 90)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
 async def test_a_used_client_is_refused_after_a_fork(node):
     program = f"""

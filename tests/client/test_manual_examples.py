@@ -13,6 +13,7 @@ from tests.client.fake_nodes import Node, without_delays
 from tests.docs.programs import Program, programs_of
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("program", programs_of("docs/client.md"), ids=lambda program: program.heading)
 async def test_a_program_prints_what_is_shown(program: Program, node: Node) -> None:
     node.replica.apply(SetVersion(VERSION_MAX))

@@ -195,6 +195,7 @@ except KeyboardInterrupt:
         assert await run(program, node.url) == (0, "waiting\ninterrupted\n", "")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("used", [False, True])
 @pytest.mark.parametrize("registered", ["before raftq is imported", "after"])
 async def test_an_exit_handler_can_use_a_client(node: Node, client: AsyncClient, used: bool, registered: str) -> None:
@@ -207,6 +208,7 @@ async def test_an_exit_handler_can_use_a_client(node: Node, client: AsyncClient,
     assert (await client.stats("jobs"))["ready"] == 1 + used
 
 
+@pytest.mark.long
 async def test_other_greenlets_run_while_one_waits_for_a_client(node: Node) -> None:
     """They do not seem to run in an event loop, where Django refuses to use its database."""
     pytest.importorskip("gevent")
@@ -242,11 +244,13 @@ def fork():
 """
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
 async def test_an_unused_client_works_after_a_fork(node: Node) -> None:
     assert await run(f"{BEGIN}{FORKED}\nfork()\nchild()", node.url) == (0, "0\n0\n", "")
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
 async def test_a_used_client_works_only_in_its_own_process_after_a_fork(node: Node) -> None:
     code, out, errors = await run(f"{BEGIN}{FORKED}\nchild()\nfork()\nchild()", node.url)

@@ -5,6 +5,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 AS_ON_WINDOWS = """
 import asyncio, os, signal, sys
 
@@ -78,6 +80,7 @@ async def test_processes_for_handlers_are_refused_on_windows(node, tmp_path):
     assert "handlers cannot run in processes on Windows: use threads, or run the worker in WSL" in ended.stderr
 
 
+@pytest.mark.long
 async def test_the_worker_of_django_runs_on_windows(node, tmp_path):
     ended = await run(node, tmp_path, 0, DJANGO_PROJECT)
     assert (ended.stdout, ended.returncode) == ("done with ada\n", 0), ended.stderr

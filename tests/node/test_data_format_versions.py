@@ -42,6 +42,7 @@ def made(request: pytest.FixtureRequest, settings: Settings) -> Path:
     return kept
 
 
+@pytest.mark.long
 def test_a_node_works_on_data_of_an_older_format(start: Start, settings: Settings, made: Path) -> None:
     known = msgspec.json.decode((made / views.EXPECTED).read_bytes())["views"]
     node = start(settings.flags)
@@ -104,6 +105,7 @@ def put(data: Path, table: bytes, key: bytes, value: bytes) -> None:
         txn.put(key, add_checksum(key, value), db=raw.open_db(table, txn, create=False))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("made", [MADE[0], MADE[-1]], ids=["oldest", "newest"], indirect=True)
 @pytest.mark.parametrize("change", [newer_format, newer_tables, newer_command, newer_entry])
 def test_a_node_refuses_data_of_a_newer_format(
@@ -119,9 +121,8 @@ def test_a_node_refuses_data_of_a_newer_format(
         assert not [line for line in lines if "exception" in line]
 
 
-def test_a_backup_of_an_older_format_is_restored_and_a_newer_one_refused(
-    start: Start, settings: Settings, made: Path, tmp_path: Path
-) -> None:
+@pytest.mark.long
+def test_a_backup_of_an_older_format_is_restored(start: Start, settings: Settings, made: Path, tmp_path: Path) -> None:
     restored = settings.but(data=str(tmp_path / "restored"), cluster_id="c2")
     assert restore(made / views.BACKUP, restored) == (0, "")
     node = start(restored.flags)
@@ -130,8 +131,10 @@ def test_a_backup_of_an_older_format_is_restored_and_a_newer_one_refused(
     node.process.terminate()
     assert node.end()[0] == Exit.STOPPED
 
+
+def test_a_backup_of_a_newer_format_is_refused(settings: Settings, tmp_path: Path) -> None:
     newer = tmp_path / "newer"
-    found = (made / views.BACKUP).read_bytes()
+    found = (MADE[-1] / views.BACKUP).read_bytes()
     prelude = found[:8] + (2).to_bytes(4, "big")
     newer.write_bytes(prelude + xxh3_64_digest(prelude) + found[20:])
     code, said = restore(newer, settings.but(data=str(tmp_path / "other"), cluster_id="c3"))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
 from raftq.client.models import NewMessage
 from raftq.client.sync import Client
 from raftq.node.polling import wait_until
@@ -17,6 +19,7 @@ def enqueued(url: str) -> int | None:
     return sum(known) if known else None
 
 
+@pytest.mark.long
 def test_the_history_survives_the_restart_of_a_node(settings: Settings, start: Callable[..., Node]) -> None:
     node = start(settings.flags)
     node.wait_ready()

@@ -47,6 +47,7 @@ def check(port: int, requests: list[Request]) -> None:
         assert views.as_known(msgspec.to_builtins(answer), known.answer) == known.answer, known
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", ["closed", "killed"])
 def test_a_node_answers_on_released_data_as_the_released_one(released: Path, end: str, tmp_path: Path) -> None:
     raftq, recorded = read(released)
@@ -55,6 +56,7 @@ def test_a_node_answers_on_released_data_as_the_released_one(released: Path, end
         check(port, recorded.requests)
 
 
+@pytest.mark.long
 def test_released_tokens_keep_their_rights_and_keys(released: Path, tmp_path: Path) -> None:
     raftq, recorded = read(released)
     views.copy(released / "closed", tmp_path / "n1")
@@ -62,6 +64,7 @@ def test_released_tokens_keep_their_rights_and_keys(released: Path, tmp_path: Pa
         check(port, recorded.with_tokens)
 
 
+@pytest.mark.long
 def test_a_restored_backup_has_every_message(released: Path, tmp_path: Path) -> None:
     raftq, recorded = read(released)
     data, cluster = tmp_path / "n1", "--cluster-id=c2"

@@ -21,6 +21,7 @@ BODIES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("story", BODIES)
 def test_a_node_that_an_exception_has_stopped_starts_and_delivers_every_message(story: str, tmp_path: Path) -> None:
     views.copy_killed(STOPPED / story, tmp_path / "n1")

@@ -39,6 +39,7 @@ environment.close()
 """
 
 
+@pytest.mark.long
 def test_a_power_cut_at_any_moment_of_an_install(tmp_path: Path) -> None:
     top = str(Path(__file__).parents[2])
     with Mount(tmp_path / "disk") as mount:

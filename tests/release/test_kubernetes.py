@@ -193,6 +193,7 @@ def test_prometheus_finds_the_nodes_and_the_alerts_their_jobs(tmp_path):
     assert yaml.safe_load(rules)["spec"] == alerts
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_three_nodes_with_these_settings_serve_any_client_at_any_node(container, tmp_path, scheme):
     (tmp_path / "cluster").mkdir()

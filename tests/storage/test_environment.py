@@ -294,6 +294,7 @@ for folder in sys.argv[1:]:
 """
 
 
+@pytest.mark.long
 def test_flipped_bits_never_return_wrong_data(folder: Path, tmp_path: Path) -> None:
     """Flip bits in all pages of the tables, including their headers, but not in LMDB's two meta pages and free list."""
     log = folder / "log.1"

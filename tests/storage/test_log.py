@@ -202,6 +202,7 @@ def damaged(whole: Path, folder: Path, change: Callable[[list[Path]], None]) -> 
     return None
 
 
+@pytest.mark.long
 def test_a_flipped_bit_is_found_with_its_file(whole: Path, tmp_path: Path) -> None:
     """In the zeros after a record it changes nothing."""
     dice = random.Random(1)
@@ -399,5 +400,6 @@ class LogIsAList(RuleBasedStateMachine):
         self.folder.cleanup()
 
 
+@pytest.mark.long
 def test_the_log_equals_a_list() -> None:
     state_machines.run(LogIsAList, examples=40, steps=40)

@@ -77,6 +77,7 @@ def path(environment: Environment, tmp_path: Path) -> Path:
 # The file.
 
 
+@pytest.mark.long
 @settings(deadline=None, max_examples=50)
 @given(
     items=st.dictionaries(st.binary(min_size=1, max_size=511), st.binary(max_size=3_000), max_size=60),
@@ -550,12 +551,11 @@ class _Full(Environment):
 STEPS = ["log", "complete", "close", "rename", "sync", "open"]
 
 #: Arguments: folder, step, "before" or "after". Installs a snapshot and ends at that point like a crash.
-_CRASH = """
+_CRASH = f"""
 import os, sys
 from pathlib import Path
 from raftq.storage import snapshot
 from raftq.storage.environment import Environment
-from tests.storage.test_snapshot import OWN
 folder, step, when = Path(sys.argv[1]), "_install_" + sys.argv[2], sys.argv[3]
 environment = Environment(folder / "data")
 head = snapshot.load(folder / "file", environment.incoming)
@@ -565,7 +565,7 @@ def crash(*arguments):
         done(*arguments)
     os._exit(77)
 setattr(environment, step, crash)
-environment.install(environment.incoming, head.values(), (head.index, head.term), named=OWN)
+environment.install(environment.incoming, head.values(), (head.index, head.term), named={OWN!r})
 """
 
 
@@ -580,7 +580,6 @@ def test_a_crash_leaves_the_old_or_the_new_one_whole(tmp_path: Path, step: str, 
         capture_output=True,
         text=True,
         check=False,
-        env=os.environ | {"PYTHONPATH": os.pathsep.join([str(Path(__file__).parents[2]), *sys.path])},
     )
     assert done.returncode == 77, done.stderr
     environment = Environment(environment.folder)

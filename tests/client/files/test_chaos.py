@@ -27,6 +27,7 @@ def lines_of(random: random.Random, name: str) -> bytes:
     return b"".join(line + b"\n" for line in lines)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
 async def test_no_line_is_lost_or_doubled(mover: Mover, seed: int) -> None:
     rng = random.Random(seed)

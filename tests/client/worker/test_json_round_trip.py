@@ -223,6 +223,7 @@ class RoundTrips:
         self.ids[index] = (await self.first.enqueue(index, then=then)).id
 
 
+@pytest.mark.long
 async def test_values_arrive_intact_and_only_those_that_cannot_are_refused(node: Node, codec: Any) -> None:
     async with AsyncClient(node.url, codec=codec) as client:
         worker, trips = Worker(client, dead_letter_queue="dead", concurrency=50), []

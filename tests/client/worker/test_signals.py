@@ -59,6 +59,7 @@ async def ended(folder: Path, node: Node, program: str, number: signal.Signals |
     return process.returncode, said.decode()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("process", [True, False])
 async def test_a_child_that_a_handler_has_forked_ends_at_sigterm_and_the_worker_goes_on(
     client: AsyncClient, node: Node, tmp_path: Path, process: bool

@@ -24,6 +24,7 @@ def test_random_commands_with_small_limits_keep_the_invariants(first: int) -> No
         Run(seed).check()
 
 
+@pytest.mark.long
 def test_every_command_is_generated_and_accepted() -> None:
     missing = set(commands.COMMANDS)
     assert missing - GENERATORS.keys() == set(), "write a generator with @generates in tests/queues/swarm"

@@ -5,6 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from raftq.api.monitoring import diagnosis_routes
 from raftq.api.monitoring.causes.cause_history import (
     CAUSES_MAX,
@@ -63,6 +65,7 @@ async def test_a_cause_that_comes_and_goes_is_one_row() -> None:
     assert seen(known) == [("mails", 0, 58, 30), ("mails", 90, None, 1)]
 
 
+@pytest.mark.long
 async def test_many_queues_with_the_same_cause_hide_nothing() -> None:
     disk = cause(1, "n2", "disk", kind="node", namespace=None)
     known = CauseHistory(LocalNode())

@@ -98,6 +98,7 @@ def work(body: str) -> None:
     assert program.done == ["mocked"]
 
 
+@pytest.mark.long
 async def test_a_job_that_crashes_its_process_fails_alone_and_the_process_is_replaced(
     client: AsyncClient, load: Load
 ) -> None:
@@ -138,6 +139,7 @@ def work(delivery: Delivery):
     assert [message.body for message in (await client.peek("later")).messages] == ["enqueues"]
 
 
+@pytest.mark.long
 async def test_errors_keep_their_name_and_their_lines(
     client: AsyncClient, load: Load, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -168,6 +170,7 @@ def work(body: str) -> None:
     assert 'raise Odd("not", " picklable")' in logging.Formatter().format(odd)
 
 
+@pytest.mark.long
 async def test_a_handler_in_a_process_uses_its_delivery_its_hooks_and_the_log(
     node: Node, client: AsyncClient, load: Load, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -226,6 +229,7 @@ def work(body: str) -> None:
     assert caplog.messages.count("paid once") == 1
 
 
+@pytest.mark.long
 async def test_a_job_that_takes_too_long_fails_where_it_hangs(
     client: AsyncClient, load: Load, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -246,6 +250,7 @@ def work(seconds: int, delivery: SyncDelivery) -> None:
     assert len([line for line in caplog.messages if line.startswith("connected")]) == 2, "the worker and one process"
 
 
+@pytest.mark.long
 async def test_a_job_that_ignores_its_end_is_killed(
     client: AsyncClient, load: Load, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -262,6 +267,7 @@ def work(body: int) -> None:
     assert await reasons(client) == {1: "rejected: TimeoutError: it took longer than timeout_seconds=0.3"}
 
 
+@pytest.mark.long
 async def test_a_cancelled_job_is_one_warning_and_no_crash(
     node: Node, client: AsyncClient, load: Load, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -392,6 +398,7 @@ def fail() -> None:
         await program.worker.run(signals=False)
 
 
+@pytest.mark.long
 async def test_a_program_that_starts_its_worker_when_it_is_imported_is_refused(load: Load) -> None:
     """Each process would start another worker."""
     load("""
@@ -417,6 +424,7 @@ def test_an_async_function_in_a_process_is_refused() -> None:
         async def work(_: Delivery) -> None: ...
 
 
+@pytest.mark.long
 async def test_parts_return_results_which_the_handler_of_what_follows_reads(
     node: Node, client: AsyncClient, load: Load
 ) -> None:
@@ -436,6 +444,7 @@ def add(body: int, delivery: SyncDelivery) -> None:
     assert await asyncio.to_thread(Path("sum").read_text) == "14 Parts(batch='import', acked=4, cancelled=0, lost=0)"
 
 
+@pytest.mark.long
 async def test_jobs_in_a_process_share_no_context_variables_and_no_flask_context(
     client: AsyncClient, load: Load
 ) -> None:

@@ -89,6 +89,7 @@ def operations_of_leases(folder: Path, count: int, group_of: Callable[[int], byt
     return found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("few", "many", "group_of"),
     [

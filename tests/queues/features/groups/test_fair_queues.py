@@ -84,6 +84,7 @@ def test_groups_take_turns_also_within_one_lease(driver: Driver, at_once: int, l
     assert not any(driver.keys(table) for table in (SUBQUEUE, SUBQUEUE_ENTRY, ROTATION, TURNS, FAIR_SCHEDULE))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(5))
 def test_leases_of_any_size_serve_the_groups_in_the_same_order(driver: Driver, seed: int) -> None:
     """The shortest program with turns says whose message is next."""

@@ -213,6 +213,7 @@ def test_the_refusal_lists_the_weights(driver: Driver, monkeypatch: pytest.Monke
     )
 
 
+@pytest.mark.long
 def test_the_number_of_subscriptions_is_limited(driver: Driver) -> None:
     driver.do(DefineTopic(TOPIC))
     for at in range(64):
