@@ -142,6 +142,15 @@ class Config(Struct, frozen=True, kw_only=True):
             "with an empty data folder, and waits until you run `raftq cluster add`."
         ),
     ] = False
+    bootstrap_record_file: Annotated[
+        OptionalFile,
+        about(
+            "File outside the data folder in which the node records its cluster, once that cluster exists. With an "
+            "empty data folder, the node then waits as with `join`, and never creates a second cluster with the same "
+            "id. If empty, the node uses the file `bootstrap-record` next to its settings file, if there is one. "
+            "`raftq setup` installs that file."
+        ),
+    ] = ""
     reseed_damaged: Annotated[
         Literal["auto", "off"],
         Word,

@@ -21,6 +21,9 @@ from raftq.node.exit_codes import Exit, Fatal
 #: The fields of `Config` by name, in the order of their definition and of the table in the docs.
 FIELDS = {field.name: field for field in msgspec.structs.fields(Config)}
 FILE_VARIABLE = "RAFTQ_CONFIG"
+#: A file of this name next to the settings file is the default of `bootstrap_record_file`. So `raftq setup` protects
+#: the nodes that an earlier release has installed without changing their settings.
+BOOTSTRAP_RECORD = "bootstrap-record"
 #: RAFTQ_* variables that are not node settings: those of client commands, and those that Kubernetes sets for a service
 #: named raftq.
 _UNRELATED_VARIABLES = re.compile(
@@ -81,6 +84,8 @@ def load(flags: Mapping[str, str], environ: Mapping[str, str], file: Path | None
         raise Fatal(
             Exit.CONFIG, f"{name} is not set: give {flag(name)}, {variable(name)}, or {name} in a --config file"
         )
+    if file is not None and not values.get("bootstrap_record_file") and (file.parent / BOOTSTRAP_RECORD).exists():
+        values["bootstrap_record_file"] = str(file.parent / BOOTSTRAP_RECORD)
     config = Config(**values)
     if conflict := find_conflict(config):
         raise Fatal(Exit.CONFIG, conflict)

@@ -19,6 +19,7 @@ import uvloop
 
 from raftq.node import (
     addresses,
+    bootstrap_record,
     damage,
     data_folders,
     identity,
@@ -35,6 +36,7 @@ from raftq.node.reseed import repair
 from raftq.node.security import Security
 from raftq.replication.commands import UnknownCommand
 from raftq.replication.raft.follower import Diverged
+from raftq.replication.raft.journal import FIRST_INDEX
 from raftq.replication.replica import EmptyFolderRefused, Fenced
 from raftq.replication.reseed.conditions import VOTERS_MIN
 from raftq.storage import damage_record
@@ -113,6 +115,7 @@ async def _run_node(
         _check_first_members(config, environment)
         incomplete = startup_checks.incomplete_record_warning(environment)
         own_identity = identity.record_start(environment, config.cluster_id, config.node_id)
+        config = bootstrap_record.restrict(config, own_identity.node_uuid, is_empty=environment.log.last <= FIRST_INDEX)
         warnings = [*filter(None, [incomplete]), *startup_checks.warnings(config, environment, files_max)]
         node = Node(config, environment, own_identity, node_security)
     except EnvironmentDamaged:
@@ -123,7 +126,7 @@ async def _run_node(
         "started", api=config.public_url, peers=config.peer_listen, data=str(config.data), start=own_identity.boot
     )
     # No members are known: the node was started with `join` and an empty data folder.
-    if not node.replica.status().peers and not repair.is_unfinished(config):
+    if not node.replica.status().peers and settings.join and not repair.is_unfinished(config):
         add_arguments = f"{config.node_id} --peer-address {config.public_peer_address}"
         _log.info(f"waiting until a node of the cluster adds this one: raftq cluster add {add_arguments}")
     for warning in [*warnings, *network_exposure.warnings(config)]:
@@ -132,7 +135,13 @@ async def _run_node(
         certificates.poll()
     _tune_memory()
     stop_or_failure: list[asyncio.Future[Any]] = [stop, node.failed]
+    recording = asyncio.ensure_future(
+        bootstrap_record.add_after_first_commit(
+            config, own_identity.node_uuid, lambda: node.replica.status().commit_index > FIRST_INDEX
+        )
+    )
     await asyncio.wait(stop_or_failure, return_when=asyncio.FIRST_COMPLETED)
+    recording.cancel()
     if node.failed.done():
         error = await _root_cause(node, node.failed.result())
         if isinstance(error, EmptyFolderRefused) or _repairable_damage(config, error):
