@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import ipaddress
 import re
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -58,12 +60,48 @@ def dev(folder: Path, nodes: tuple[str, ...]) -> None:
 
 def parse_node(text: str, source: str) -> tuple[str, list[str]]:
     """Parse NODE=HOST[,HOST] into the node's name and its hosts. `source` names the option in error messages."""
-    name, equals, hosts = text.partition("=")
-    host_list = [host.strip().strip("[]") for host in hosts.split(",") if host.strip()]
+    name, equals, hosts = (part.strip() for part in text.partition("="))
+    host_list = [host for host in re.split(r"[,;\s]+", hosts) if host]
     if not equals or not host_list:
-        raise click.UsageError(f"{source} takes NODE=HOST, such as n1=10.0.0.1, not {text!r}")
-    if not all(_HOST.fullmatch(host) or addresses.is_ip(host) for host in host_list):
-        raise click.UsageError(f"{source} takes host names and IP addresses without a port, not {hosts!r}")
+        raise click.UsageError(f"{source} takes NODE=HOST without spaces, such as n1=10.0.0.1, not {text!r}")
+    if "=" in hosts:
+        separator = " --node " if source == "--node" else " "
+        separated = separator.join(re.split(r"[,;\s]+(?=[^,;\s]+=)", text.strip()))
+        raise click.UsageError(f"{source} takes each node as an argument of its own, as in: {separated}")
     if name.lower() == "ca":
         raise click.UsageError(f"{name}.crt and {name}.key are the files of the CA: give the node another name")
-    return config_sources.parse_setting("node_id", name, source), host_list
+    parsed = [parse_host(host, source) for host in host_list]
+    return config_sources.parse_setting("node_id", name, source), list(dict.fromkeys(parsed))
+
+
+def parse_host(text: str, source: str) -> str:
+    """Return a host name or IP address in the form that clients compare with a certificate."""
+    host = text.strip().removeprefix("[").removesuffix("]")
+    if addresses.is_ip(host) and "%" not in host:
+        return str(ipaddress.ip_address(host))
+    with suppress(UnicodeError):
+        host = host.removesuffix(".").encode("idna").decode().lower()
+    if not _HOST.fullmatch(host):
+        raise click.UsageError(f"{source} takes host names and IP addresses{_explain_invalid_host(text.strip())}")
+    return host
+
+
+def _explain_invalid_host(text: str) -> str:
+    """Return the end of an error message: what `text` has besides a host, and what to write instead."""
+    if "://" in text:
+        host = re.sub(r".*://(?:[^/]*@)?(\[[^]]*\]|[^:/]*).*", r"\1", text)
+        return f", not URLs: write {host} instead of {text}"
+    if "@" in text:
+        user, _, host = text.rpartition("@")
+        return f" without a user name: write {host}, and set `User {user}` for it in ~/.ssh/config"
+    if match := re.fullmatch(r"(.+)/\d+", text):
+        return f" without a prefix length: write {match[1]} instead of {text}"
+    if "%" in text and ":" in text:
+        return f" without a zone, which differs between machines: use an address that is not link-local, not {text}"
+    if match := re.fullmatch(r"(\[.*\]|[^:]+):\d*", text):
+        return f" without a port: write {match[1]} instead of {text}"
+    if text.count(":") > 1:
+        return f", and {text} is not a valid IPv6 address"
+    if wrong := re.search(r"[^\w.-]", text):
+        return f", which cannot contain {wrong[0]!r}: correct {text!r}"
+    return f", and {text!r} is neither"

@@ -147,7 +147,7 @@ def _alternative_name(host: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(host.strip("[]")))
     except ValueError:
-        return x509.DNSName(host)
+        return x509.DNSName(host.removesuffix(".").encode("idna").decode())  # the form that clients compare
 
 
 def _key_to_pem(key: ec.EllipticCurvePrivateKey) -> bytes:

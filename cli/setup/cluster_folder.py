@@ -10,6 +10,7 @@ import re
 import shlex
 import shutil
 import tempfile
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -18,8 +19,9 @@ from typing import Any
 
 from raftq import text_files
 from raftq.cli.setup import node_folder
-from raftq.cli.setup.node_folder import CA, FIRST_TOKEN, SECRET, SETTINGS, UNIT, Network, NewNode
-from raftq.node import addresses, config_file, config_sources, first_token, secret_file
+from raftq.cli.setup.node_folder import CA, FIRST_TOKEN, RECORD, SECRET, SETTINGS, UNIT, Network, NewNode
+from raftq.cli.tls import parse_host
+from raftq.node import addresses, bootstrap_record, config_file, config_sources, first_token, secret_file
 from raftq.node.certificate_authority import CertificateAuthority
 from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
@@ -27,16 +29,21 @@ from raftq.node.local_credentials import new_secret
 
 CA_KEY = "ca.key"
 CLIENT_ENV = "client.env"
+#: Lists the names that are in the certificates of all nodes, one in each line.
+TLS_NAMES = "tls-names"
 CHANGE_CA = 'follow "Change the certificate authority" in docs/security.md'
 
 _URL_LINE = re.compile(r"^((?:export )?RAFTQ_URL=)(\S*)", re.MULTILINE)
 
 
-def create(path: Path, cluster_id: str, nodes: Sequence[NewNode], network: Network) -> None:
+def create(path: Path, cluster_id: str, nodes: Sequence[NewNode], network: Network, tls_names: Sequence[str]) -> None:
     """Create the set-up folder, either completely or not at all. Raises Fatal and OSError."""
     if path.exists():
         advice = "raftq setup add adds a node to it" if (path / CLIENT_ENV).exists() else "choose another name"
         raise Fatal(Exit.FILE_REFUSED, f"{path} already exists and is not replaced: {advice}")
+    appended = Counter(host for node in nodes for host in node.hosts[1:])
+    tls_names = [*tls_names, *(host for host, count in appended.items() if count > 1)]
+    nodes = [_without_hosts(node, tls_names) for node in nodes]
     _check_new_nodes(nodes, {})
     token, first_token_content = first_token.generate()
     members = {node.name: network.peer_address(node) for node in nodes}
@@ -48,6 +55,7 @@ def create(path: Path, cluster_id: str, nodes: Sequence[NewNode], network: Netwo
         secret_file.write(staged / FIRST_TOKEN, first_token_content)
         secret_file.write(staged / CLIENT_ENV, _client_env(urls, path.absolute() / CA, token).encode())
         secret_file.write(staged / ".gitignore", b"# This folder contains secrets.\n*\n")
+        _add_tls_names(staged, tls_names)
         for node in nodes:
             (staged / node.name).mkdir(mode=0o700)
             settings = node_folder.settings_text(cluster_id, node, network, members, {})
@@ -88,6 +96,7 @@ class ClusterFolder:
             raise Fatal(Exit.USAGE, f"{self.path} has no node {replaces}: its nodes are {', '.join(self.nodes)}")
         if not others:
             raise Fatal(Exit.USAGE, f"{replaces} is the only node: add {node.name} without --replace, then remove it")
+        node = _without_hosts(node, _tls_names(self.path))
         _check_new_nodes([node], others)
         if node.name != replaces and (self.path / node.name).exists():
             raise Fatal(Exit.FILE_REFUSED, f"{self.path / node.name} already exists: move it, or choose another name")
@@ -100,12 +109,13 @@ class ClusterFolder:
             self._update_client_urls(removed, [] if standby else network.api_urls(node)[:1])
             return self._move_aside(replaces) if replaces else None
 
-    def renew(self) -> datetime:
+    def renew(self, tls_names: Sequence[str]) -> datetime:
         """Give each node a new key and certificate, and the current secret. Return the time when the CA expires."""
         if not self.can_sign:
             line = f"{self.path / CA_KEY} is missing: restore it, or put certificates of your own CA into the folders"
             raise Fatal(Exit.FILE_REFUSED, line)
         authority = self._authority()
+        _add_tls_names(self.path, tls_names)
         for name, config in self.nodes.items():
             _complete_node(self.path, self.path / name, config, authority)
         return authority.expires
@@ -157,7 +167,7 @@ def _check_new_nodes(nodes: Sequence[NewNode], existing: Mapping[str, Config]) -
     names = {name.lower() for name in existing}
     node_by_host = {host: name for name, config in existing.items() for host in node_folder.hosts(config)}
     for node in nodes:
-        if node.name.lower() in (SECRET, FIRST_TOKEN, CA, CA_KEY, CLIENT_ENV) or node.name[0] in ".-":
+        if node.name.lower() in (SECRET, FIRST_TOKEN, CA, CA_KEY, CLIENT_ENV, TLS_NAMES) or node.name[0] in ".-":
             raise Fatal(Exit.USAGE, f"{node.name} cannot be the name of a node's folder: give the node another name")
         if node.name.lower() in names:
             advice = f", or add --replace {node.name}" if existing else ""
@@ -166,13 +176,33 @@ def _check_new_nodes(nodes: Sequence[NewNode], existing: Mapping[str, Config]) -
         for host in node.hosts:
             if (other := node_by_host.setdefault(host.lower(), node.name)) != node.name:
                 line = f"{other} and {node.name} are both at {host}: give each node a machine of its own"
-                raise Fatal(Exit.USAGE, f"{line}. raftq up runs a cluster on one machine")
+                advice = "raftq up runs a cluster on one machine"
+                if host != node.hosts[0]:
+                    advice = f"If all nodes share that name, leave it out, and use raftq setup renew --tls-name {host}"
+                raise Fatal(Exit.USAGE, f"{line}. {advice}")
     peers = {name: node_folder.hosts(config)[0] for name, config in existing.items()}
     peers |= {node.name: node.hosts[0] for node in nodes}
     local = [name for name, host in peers.items() if addresses.is_loopback(node_folder.host_and_port(host, 1))]
     if 0 < len(local) < len(peers):
         line = f"other machines cannot reach {local[0]} at {peers[local[0]]}: give its host name or IP address"
         raise Fatal(Exit.USAGE, line)
+
+
+def _without_hosts(node: NewNode, shared: Sequence[str]) -> NewNode:
+    """Remove shared names from a node's appended hosts: a redirect to such a name may reach any node."""
+    return NewNode(node.name, [node.hosts[0], *(host for host in node.hosts[1:] if host not in shared)])
+
+
+def _tls_names(cluster: Path) -> list[str]:
+    file = cluster / TLS_NAMES
+    lines = text_files.read(file).splitlines() if file.exists() else []
+    return [parse_host(name, str(file)) for line in lines for name in line.partition("#")[0].split()]
+
+
+def _add_tls_names(cluster: Path, names: Sequence[str]) -> None:
+    if names:
+        lines = (f"{name}\n" for name in dict.fromkeys([*_tls_names(cluster), *names]))
+        secret_file.replace(cluster / TLS_NAMES, "".join(lines).encode())
 
 
 @contextmanager
@@ -195,10 +225,12 @@ def _complete_node(cluster: Path, folder: Path, config: Config, authority: Certi
     """Write all files of a node folder except its settings. The operator may have edited the unit."""
     if not (folder / UNIT).exists():
         secret_file.write(folder / UNIT, node_folder.UNIT_TEXT.encode())
+    if not (folder / RECORD).exists():
+        secret_file.write(folder / RECORD, bootstrap_record.HEADER.encode())
     for name in (CA, SECRET, FIRST_TOKEN):
         secret_file.replace(folder / name, (cluster / name).read_bytes())
     if authority is not None:
-        key, certificate = authority.sign(config.node_id, node_folder.hosts(config))
+        key, certificate = authority.sign(config.node_id, [*node_folder.hosts(config), *_tls_names(cluster)])
         secret_file.replace(folder / node_folder.key_name(config.node_id), key)
         secret_file.replace(folder / node_folder.certificate_name(config.node_id), certificate)
 

@@ -16,7 +16,7 @@ from raftq.cli.option_types import FOLDER, Number
 from raftq.cli.setup import node_folder
 from raftq.cli.setup.machine import Machine
 from raftq.cli.setup.node_folder import Network, NewNode
-from raftq.cli.tls import parse_node
+from raftq.cli.tls import parse_host, parse_node
 from raftq.node import addresses, config_sources
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.secret_file import UnusableFile
@@ -30,6 +30,21 @@ def _network_options(command: Callable[..., Any]) -> Callable[..., Any]:
     peer = click.option("--peer-port", type=port, help=f"Port for the other nodes.  [default: {default} 8701]")
     ipv6 = click.option("--ipv6", is_flag=True, help="Listen on IPv6, for host names that have only IPv6 addresses.")
     return api(peer(ipv6(command)))
+
+
+def _parse_tls_names(_context: click.Context, _parameter: click.Parameter, values: tuple[str, ...]) -> list[str]:
+    return [parse_host(name, "--tls-name") for value in values for name in value.split(",")]
+
+
+_tls_name_option = click.option(
+    "--tls-name",
+    "tls_names",
+    multiple=True,
+    callback=_parse_tls_names,
+    metavar="HOST",
+    help="Put this name into the certificates of all nodes, now and later, for example the name of a load balancer. "
+    "May be repeated.",
+)
 
 
 @click.group(
@@ -53,11 +68,13 @@ def setup() -> None:
 @click.argument("folder", type=FOLDER)
 @click.argument("nodes", nargs=-1, required=True, metavar="NODE=HOST...")
 @click.option("--cluster-id", metavar="NAME", help="Name of the cluster.  [default: the name of FOLDER]")
+@_tls_name_option
 @_network_options
 def create(
     folder: Path,
     nodes: tuple[str, ...],
     cluster_id: str | None,
+    tls_names: list[str],
     api_port: int | None,
     peer_port: int | None,
     ipv6: bool,
@@ -79,7 +96,7 @@ def create(
     new_nodes = [_parse_node(text) for text in nodes]
     with _file_errors():
         network = _network(Network(7701, 8701, ipv6=False), api_port, peer_port, ipv6)
-        cluster_folder.create(folder, cluster_id, new_nodes, network)
+        cluster_folder.create(folder, cluster_id, new_nodes, network, tls_names)
     click.echo(f"wrote {folder}. Keep it private: it has the key of the CA, and a token with all rights")
     if len(new_nodes) < 3:
         click.echo("warning: a cluster of fewer than three nodes stops when one node fails")
@@ -168,7 +185,8 @@ def add(
 
 @setup.command()
 @click.argument("folder", type=FOLDER)
-def renew(folder: Path) -> None:
+@_tls_name_option
+def renew(folder: Path, tls_names: list[str]) -> None:
     """Renew the certificates of all nodes in the set-up FOLDER, and print the next steps.
 
     The node folders also get the current FOLDER/secret, so this command is part of a rotation of the secret. Nodes load
@@ -179,7 +197,7 @@ def renew(folder: Path) -> None:
 
     with _file_errors():
         cluster = ClusterFolder(folder)
-        ca_expires = cluster.renew()
+        ca_expires = cluster.renew(tls_names)
     click.echo(f"renewed the certificates of {', '.join(cluster.nodes)} for {NODE_DAYS} days")
     if ca_expires < datetime.now(UTC) + timedelta(days=NODE_DAYS):
         click.echo(
@@ -198,7 +216,7 @@ def _parse_node(text: str) -> NewNode:
         is_mistyped_ip = host.replace(".", "").isdecimal() and not addresses.is_ip(host)
         if not address or is_mistyped_ip or host.startswith("-") or addresses.is_wildcard(address):
             raise click.UsageError(f"other machines cannot reach {name} at {host}: give its host name or IP address")
-    return NewNode(name, list(dict.fromkeys(hosts)))
+    return NewNode(name, hosts)
 
 
 def _network(default: Network, api_port: int | None, peer_port: int | None, ipv6: bool) -> Network:

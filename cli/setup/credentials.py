@@ -65,18 +65,36 @@ def _check_certificate(source: Path, installed: Path, name: str) -> bool:
     """Return whether the copied certificate is new on this machine. Raises Fatal if it must not be installed."""
     ca_file = installed / CA if (installed / CA).exists() else source / CA
     chain, authorities = _read_certificates(source / name), _read_certificates(ca_file)
-    if not any(_is_issued_by(certificate, ca) for certificate in chain for ca in authorities):
+    issuers = [ca for ca in authorities if any(_is_issued_by(certificate, ca) for certificate in chain)]
+    if not issuers:
         line = f"{source / name} is not signed by the CA in {ca_file}: copy the folder of this cluster"
         raise Fatal(Exit.CONFIG, line)
     new, old = chain[0], _read_certificates(installed / name)[0] if (installed / name).exists() else None
     if new == old:
         return False
-    renew = "run raftq setup renew, and copy the folder again"
-    if old is not None and new.not_valid_before_utc < old.not_valid_before_utc:
+    now, renew = datetime.now(UTC), "run raftq setup renew, and copy the folder again"
+    # An installed certificate that is not valid yet came from a wrong clock, so its date says nothing about its age.
+    if old is not None and new.not_valid_before_utc < old.not_valid_before_utc <= now:
         raise Fatal(Exit.CONFIG, f"{source} is older than what is installed in {installed}: {renew}")
-    if new.not_valid_after_utc < datetime.now(UTC):
-        raise Fatal(Exit.CONFIG, f"{source / name} expired on {new.not_valid_after_utc:%Y-%m-%d}: {renew}")
+    _check_dates(new, str(source / name), renew, now)
+    for intermediate in chain[1:]:
+        _check_dates(intermediate, f"a CA certificate in {source / name}", "get a new chain from your CA", now)
+    if not any(ca.not_valid_before_utc <= now <= ca.not_valid_after_utc for ca in issuers):
+        _check_dates(issuers[0], f"the CA in {ca_file}", "create a new CA or a new set-up folder", now)
     return True
+
+
+def _check_dates(certificate: x509.Certificate, subject: str, advice: str, now: datetime) -> None:
+    """Raise Fatal if clients would refuse the certificate now."""
+    if certificate.not_valid_after_utc < now:
+        raise Fatal(Exit.CONFIG, f"{subject} expired on {certificate.not_valid_after_utc:%Y-%m-%d}: {advice}")
+    if now < certificate.not_valid_before_utc:
+        raise Fatal(
+            Exit.CONFIG,
+            f"{subject} is not valid before {certificate.not_valid_before_utc:%Y-%m-%d %H:%M} UTC, and this machine's "
+            f"clock shows {now:%Y-%m-%d %H:%M} UTC: check this clock, and the clock of the computer that created the "
+            f"certificate. If that one was ahead, correct it, then {advice}",
+        )
 
 
 def _check_key(key_file: Path, certificate_file: Path) -> None:

@@ -21,8 +21,8 @@ from raftq import text_files
 from raftq.cli.setup import credentials, node_folder
 from raftq.cli.setup.cluster_folder import CA_KEY, CLIENT_ENV
 from raftq.cli.setup.machine import Machine, last_line
-from raftq.cli.setup.node_folder import ETC, SECRET, SETTINGS, UNIT, UNITS, USER
-from raftq.node import addresses, config_sources, data_folders, folder_lock, identity, secret_file
+from raftq.cli.setup.node_folder import ETC, RECORD, SECRET, SETTINGS, UNIT, UNITS, USER
+from raftq.node import addresses, bootstrap_record, data_folders, folder_lock, identity, secret_file
 from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.storage.fsync import sync_folder
@@ -83,9 +83,16 @@ class Installation:
         copied = node_folder.load_settings(self._source)
         config = copied if self._is_first else node_folder.load_settings(self._etc)
         if (config.cluster_id, config.node_id) != (copied.cluster_id, copied.node_id):
-            advice = "copy the folder of this machine's node"
+            advice = (
+                "copy the folder of this machine's node. To reuse the machine instead, stop its node, and move "
+                f"{ETC} and {config.data} aside"
+            )
             if config.node_id == copied.node_id:
-                advice += ". After a recovery, first set the new cluster_id in the set-up folder"
+                advice = (
+                    f"if {config.node_id} is to join {copied.cluster_id} in a failback, stop it, and move {ETC} and "
+                    f"{config.data} aside. If it was recovered, run raftq setup sync FOLDER --from {config.node_id} on "
+                    "your computer, and copy its folder again"
+                )
             raise Fatal(
                 Exit.CONFIG,
                 f"this machine is {config.node_id} of the cluster {config.cluster_id} ({ETC / SETTINGS}), but "
@@ -93,7 +100,7 @@ class Installation:
             )
         if not config.data.is_absolute():
             raise Fatal(Exit.CONFIG, f"data is {config.data} in {SETTINGS}: give the service an absolute path")
-        if different := [name for name in config_sources.FIELDS if getattr(config, name) != getattr(copied, name)]:
+        if different := node_folder.different_settings(config, copied):
             self.notes.append(
                 f"keep {ETC / SETTINGS}: {self._source / SETTINGS} differs in {', '.join(different)}. "
                 "To change settings, edit the installed file and restart the node"
@@ -147,12 +154,28 @@ class Installation:
             self.steps.append(Step(f"create {self._etc}", self._create_settings_folder))
         names, notes = credentials.select(self._source, self._etc, self.config.node_id)
         self.notes += notes
+        self._plan_bootstrap_record()
         for name in [*names, *([SETTINGS] if self._is_first else [])]:
             target = self._etc / name
             write = partial(self._write_private, target, (self._source / name).read_bytes())
             self.steps.append(Step(f"{'replace' if target.exists() else 'write'} {target}", write))
         if self.steps or not self._is_running:
             self.steps.append(Step(f"check the settings and certificates as the user {USER}", self._run_doctor))
+
+    def _plan_bootstrap_record(self) -> None:
+        """Give the node a file in which to record its cluster. The copied folder may know that the cluster exists."""
+        target, cluster_id = self._etc / RECORD, self.config.cluster_id
+        try:
+            is_missing = cluster_id in bootstrap_record.read(self._source / RECORD).keys() - bootstrap_record.read(
+                target
+            )
+            text = text_files.read(target) if target.exists() else bootstrap_record.HEADER
+        except ValueError as error:
+            raise Fatal(Exit.FILE_REFUSED, f"{RECORD} in {self._source} or in {ETC} is not text: delete it") from error
+        if is_missing:
+            text = f"{text.rstrip()}\n{cluster_id} {bootstrap_record.NO_FOLDER}\n"
+        if is_missing or not target.exists():
+            self.steps.append(Step(f"write {target}", partial(self._write_private, target, text.encode())))
 
     def _plan_service(self, start: bool) -> None:
         machine, unit = self._machine, self._machine.path(UNITS / UNIT)

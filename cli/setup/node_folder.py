@@ -18,6 +18,7 @@ SECRET = "secret"  # noqa: S105 - a file name
 FIRST_TOKEN = "first-token.json"  # noqa: S105 - a file name
 CA = "ca.crt"
 UNIT = "raftq.service"
+RECORD = config_sources.BOOTSTRAP_RECORD
 
 USER = "raftq"
 ETC = Path("/etc/raftq")
@@ -89,6 +90,12 @@ def key_name(node: str) -> str:
 def load_settings(folder: Path) -> Config:
     """Load the settings in `folder` as the service does: without the caller's environment. Raises Fatal(CONFIG)."""
     return config_sources.load({}, {}, folder / SETTINGS)
+
+
+def different_settings(config: Config, other: Config) -> list[str]:
+    """Return the names of the settings that differ, except those that a recovery or the cluster itself changes."""
+    compared = (name for name in config_sources.FIELDS if name not in ("join", "members", "bootstrap_record_file"))
+    return [name for name in compared if getattr(config, name) != getattr(other, name)]
 
 
 def hosts(config: Config) -> list[str]:

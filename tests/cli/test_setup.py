@@ -25,7 +25,7 @@ from raftq.cli.main import run
 from raftq.cli.setup import commands, node_folder
 from raftq.cli.setup.machine import Machine
 from raftq.free_ports import free_port
-from raftq.node import certificate_authority, cluster_secrets, identity, listen_sockets, secret_file
+from raftq.node import bootstrap_record, certificate_authority, cluster_secrets, identity, listen_sockets, secret_file
 from raftq.node.certificate_authority import CertificateAuthority
 from raftq.node.config import Config
 from raftq.node.exit_codes import Fatal
@@ -203,6 +203,28 @@ def test_a_node_listens_where_its_hosts_reach_it(
     assert client_urls() == config.api_url.split(",")[0]
 
 
+@pytest.mark.parametrize(
+    ("typed", "host"),
+    [("Q1.Example.", "q1.example"), ("bücher.example", "xn--bcher-kva.example"), ("10.0.0.1,", "10.0.0.1")],
+)
+def test_a_host_is_written_as_clients_compare_it(setup: Setup, typed: str, host: str) -> None:
+    setup(f"create orders n1={typed}")
+    assert host in certified_hosts("orders/n1/n1.crt")
+    assert client_urls() == f"https://{host}:7701"
+
+
+@pytest.mark.parametrize(
+    "nodes", ["n1=10.0.0.1 n2=10.0.0.2 --tls-name lb.example", "n1=10.0.0.1,lb.example n2=10.0.0.2,lb.example"]
+)
+def test_a_shared_name_is_in_all_certificates_but_in_no_redirect(setup: Setup, nodes: str) -> None:
+    setup(f"create orders {nodes}")
+    setup("add orders n3=10.0.0.3,lb.example")
+    assert all("lb.example" in certified_hosts(f"orders/n{n}/n{n}.crt") for n in (1, 2, 3))
+    setup("renew orders --tls-name 10.0.0.100")
+    assert all({"lb.example", "10.0.0.100"} < certified_hosts(f"orders/n{n}/n{n}.crt") for n in (1, 2, 3))
+    assert all(settings(f"orders/n{n}").api_url == f"https://10.0.0.{n}:7701" for n in (1, 2, 3))
+
+
 def test_a_node_may_be_named_like_its_host(setup: Setup) -> None:
     setup("create orders q1.example=q1.example")
     assert settings("orders/q1.example").members == {"q1.example": "q1.example:8701"}
@@ -214,7 +236,17 @@ def test_a_node_may_be_named_like_its_host(setup: Setup) -> None:
         ("n1=10.0.0.1 n2=10.0.0.2", "name the cluster first"),
         ("orders 10.0.0.1", "takes NODE=HOST"),
         ("orders n1=10.0.0.1:8701", "without a port"),
-        ("orders n1=root@10.0.0.1", "takes host names and IP addresses"),
+        ("orders n1=[fd00::1]:8701", r"without a port: write \[fd00::1\] instead"),
+        ("orders n1=root@10.0.0.1", "without a user name: write 10.0.0.1, and set `User root`"),
+        ("orders n1=10.0.0.1/24", "without a prefix length: write 10.0.0.1 instead"),
+        ("orders n1=fd00::1/64", "without a prefix length: write fd00::1 instead"),
+        ("orders n1=https://q1.example:7701/", "not URLs: write q1.example instead"),
+        ("orders n1=fe80::1%eth0", "without a zone"),
+        ("orders n1=fd00:::1", "is not a valid IPv6 address"),
+        ("orders n1=10.0.0.1,n2=10.0.0.2,q2.example", "as in: n1=10.0.0.1 n2=10.0.0.2,q2.example"),
+        ("orders n1=10.0.0.1 --tls-name *.example", r"--tls-name .* cannot contain '\*'"),
+        ("orders n1=q1.example n2=Q1.example.", "n1 and n2 are both at q1.example"),
+        ("orders n1=fd00::1 n2=FD00:0::1", "n1 and n2 are both at fd00::1"),
         ("orders n1=10.0.0.256", "cannot reach n1 at 10.0.0.256"),
         ("orders n1=0.0.0.0", "cannot reach n1"),
         ("orders n1=localhost n2=10.0.0.2", "cannot reach n1 at localhost"),
@@ -272,7 +304,7 @@ def test_a_repeated_install_changes_nothing(setup: Setup) -> None:
 
 
 @pytest.mark.usefixtures("copied")
-@pytest.mark.parametrize("writes", range(7))
+@pytest.mark.parametrize("writes", range(8))
 def test_an_interrupted_install_is_completed(setup: Setup, machine: FakeMachine, writes: int) -> None:
     outcomes = [*[mock.DEFAULT] * writes, OSError(28, "No space left on device")]
     with (
@@ -460,6 +492,53 @@ def test_an_expired_certificate_is_refused(setup: Setup) -> None:
         clock.now.return_value = datetime.now(UTC) - timedelta(days=400)
         setup("renew orders")
     assert_refused(setup, "install orders/n1", "expired on .*: run raftq setup renew")
+
+
+def clock_ahead() -> Any:
+    clock = mock.Mock()
+    clock.now.return_value = datetime.now(UTC) + timedelta(hours=9)
+    return mock.patch.object(certificate_authority, "datetime", clock)
+
+
+@pytest.mark.usefixtures("installed")
+def test_a_certificate_that_is_not_valid_yet_is_refused_and_can_be_replaced(setup: Setup, machine: FakeMachine) -> None:
+    with clock_ahead():
+        setup("renew orders")
+    assert_refused(setup, "install orders/n1", "n1.crt is not valid before .*: check this clock")
+    for name in ("n1.crt", "n1.key"):
+        shutil.copy(f"orders/n1/{name}", machine.etc)
+    setup("renew orders")
+    setup("install orders/n1")
+    assert (machine.etc / "n1.crt").read_text() == Path("orders/n1/n1.crt").read_text()
+
+
+def test_a_ca_that_is_not_valid_yet_is_refused(setup: Setup) -> None:
+    with clock_ahead():
+        setup(CREATE)
+    setup("renew orders")
+    assert_refused(setup, "install orders/n1", "the CA in orders/n1/ca.crt is not valid before")
+
+
+@pytest.mark.usefixtures("installed")
+def test_install_adds_a_bootstrap_record_and_never_removes_a_cluster_from_it(
+    setup: Setup, machine: FakeMachine
+) -> None:
+    record = machine.etc / "bootstrap-record"
+    record.unlink()
+    Path("copy/bootstrap-record").unlink()
+    setup("install copy")
+    assert node_folder.load_settings(machine.etc).bootstrap_record_file == str(record)
+    bootstrap_record.add(record, "earlier", "uuid")
+    bootstrap_record.add(Path("copy/bootstrap-record"), "orders")
+    for folder in ("copy", "orders/n1"):
+        setup(f"install {folder}")
+        assert bootstrap_record.read(record) == {"earlier": "uuid", "orders": "-"}
+
+
+@pytest.mark.usefixtures("installed")
+def test_a_machine_of_the_lost_cluster_is_told_to_move_its_folders_aside(setup: Setup) -> None:
+    edit("copy/raftq.toml", '"orders"', '"recovered-1"')
+    assert_refused(setup, "install copy", "stop it, and move /etc/raftq and /var/lib/raftq aside")
 
 
 @pytest.mark.usefixtures("installed")
