@@ -1,7 +1,7 @@
 # Development tasks. `make help` lists the common targets; CONTRIBUTING.md names the others.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench lint format types contracts check hostile fuzz lock audit release publish stream client stalls docker-test filecopy compared deadletters underfire power rolling upgrades openapi simulate swarm teeth chaos soak chaos-teeth ci-cluster docs site test-site clean
+.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench lint format types contracts check hostile fuzz lock audit release publish stream client stalls docker-test drill filecopy compared deadletters underfire power rolling upgrades openapi simulate swarm teeth chaos soak chaos-teeth ci-cluster docs site test-site clean
 
 # raftq and its tests start many processes: with cached bytecode, each starts in half the time.
 unexport PYTHONDONTWRITEBYTECODE
@@ -171,6 +171,11 @@ $(BENCHMARKS): $(DEVELOP)
 # Aliases for benchmarks that were replaced.
 stalls: scale
 stream client: bench
+
+# The life of a cluster with the manual's commands, from the set-up to a failback, on hosts made of namespaces. Needs root,
+# and Debian's openssh-server, sudo, iproute2 and curl.
+drill: $(DEVELOP)
+	DRILL_TESTS=run .venv/bin/pytest --capture=no tests/drill
 
 # Build the image and test cluster.yml. Starts a Docker engine if none runs.
 docker-test: $(DEVELOP)

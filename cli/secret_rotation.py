@@ -67,6 +67,14 @@ _force_option = click.option(
     "cut off.",
 )
 
+aws_idle_option = click.option(
+    "--aws-idle",
+    type=Duration(0),
+    default="5m",
+    show_default=True,
+    help="Refuse to continue if an AWS client has used old keys within this time.",
+)
+
 
 @click.command()
 @click.argument("file", type=FILE)
@@ -105,13 +113,7 @@ def switch(file: Path, force: bool) -> None:
 
 @click.command()
 @click.argument("file", type=FILE)
-@click.option(
-    "--aws-idle",
-    type=Duration(0),
-    default="5m",
-    show_default=True,
-    help="Refuse to continue if an AWS client has used old keys within this time.",
-)
+@aws_idle_option
 @_force_option
 @connection_options
 def retire(file: Path, aws_idle: float, force: bool) -> None:
@@ -121,16 +123,7 @@ def retire(file: Path, aws_idle: float, force: bool) -> None:
     """
     secrets = _read_for_step(file, "retire")
     if not force:
-        in_use = [key for key in _old_aws_keys(_require_loaded(file, secrets)) if key.seconds_ago < aws_idle]
-        if in_use:
-            named = "; ".join(map(_describe, in_use[:_TOKENS_NAMED_MAX]))
-            if (more := len(in_use) - _TOKENS_NAMED_MAX) > 0:
-                named += f"; and {more:,} more, which raftq secret status lists"
-            raise Fatal(
-                Exit.REFUSED,
-                f"{file} was not changed, because AWS clients still use old keys: {named}. "
-                f"Give them new keys with raftq tokens aws, and try again {aws_idle:g} s later (--aws-idle)",
-            )
+        require_idle_aws_keys(file, _require_loaded(file, secrets), aws_idle)
     _write_step(file, secrets.retired(), f"removed the old secret from {file}")
 
 
@@ -144,7 +137,7 @@ def status(file: Path, wait: float) -> None:
     The exit code is 0 if they have, so that the next step of a rotation is safe, and 33 if not. Secrets are shown as
     fingerprints. Tokens whose old AWS keys were used during the rotation are listed, too.
     """
-    secrets = _read(file)
+    secrets = read_secrets(file)
     found = _query(file, secrets, wait)
     if not print_if_json(found):
         rows = [_row(node.node, node.stage, node.fingerprints) for node in found.nodes]
@@ -154,12 +147,12 @@ def status(file: Path, wait: float) -> None:
         if secrets.stage == "switched":
             for key in _old_aws_keys(found):
                 click.echo(f"old AWS keys: {_describe(key)}")
-    if obstacles := _obstacles(file, secrets, found):
+    if obstacles := find_obstacles(file, secrets, found):
         raise Fatal(Exit.REFUSED, f"not all nodes have loaded {file}: {'; '.join(obstacles)}")
     click.echo(_NEXT_STEP[secrets.stage].format(file=file), err=True)
 
 
-def _read(file: Path) -> ClusterSecrets:
+def read_secrets(file: Path) -> ClusterSecrets:
     from raftq.node import cluster_secrets  # imported lazily because it is slow to import
 
     try:
@@ -170,7 +163,7 @@ def _read(file: Path) -> ClusterSecrets:
 
 def _read_for_step(file: Path, command: str) -> ClusterSecrets:
     """Read the file. Raises Fatal unless `command` is its next step."""
-    secrets = _read(file)
+    secrets = read_secrets(file)
     if (due := _NEXT_COMMAND[secrets.stage]) != command:
         raise Fatal(
             Exit.FILE_REFUSED,
@@ -183,9 +176,23 @@ def _read_for_step(file: Path, command: str) -> ClusterSecrets:
 def _require_loaded(file: Path, secrets: ClusterSecrets) -> SecretStatus:
     """Return the status of the nodes. Raises Fatal unless all of them have loaded `secrets`."""
     found = _query(file, secrets, 0)
-    if obstacles := _obstacles(file, secrets, found):
+    if obstacles := find_obstacles(file, secrets, found):
         raise Fatal(Exit.REFUSED, f"{file} was not changed, because not all nodes have it: {'; '.join(obstacles)}")
     return found
+
+
+def require_idle_aws_keys(file: Path, found: SecretStatus, aws_idle: float) -> None:
+    """Raise Fatal if an AWS client has used old keys within the last `aws_idle` seconds."""
+    in_use = [key for key in _old_aws_keys(found) if key.seconds_ago < aws_idle]
+    if in_use:
+        named = "; ".join(map(_describe, in_use[:_TOKENS_NAMED_MAX]))
+        if (more := len(in_use) - _TOKENS_NAMED_MAX) > 0:
+            named += f"; and {more:,} more, which raftq secret status lists"
+        raise Fatal(
+            Exit.REFUSED,
+            f"{file} was not changed, because AWS clients still use old keys: {named}. "
+            f"Give them new keys with raftq tokens aws, and try again {aws_idle:g} s later (--aws-idle)",
+        )
 
 
 def _query(file: Path, secrets: ClusterSecrets, wait_seconds: float) -> SecretStatus:
@@ -200,14 +207,14 @@ def _query(file: Path, secrets: ClusterSecrets, wait_seconds: float) -> SecretSt
                 if error.status != 404:
                     raise
                 raise Fatal(Exit.REFUSED, "this node is too old to rotate the secret: upgrade all nodes") from error
-            if not _obstacles(file, secrets, found) or time.monotonic() >= deadline:
+            if not find_obstacles(file, secrets, found) or time.monotonic() >= deadline:
                 return found
             await asyncio.sleep(_POLL_SECONDS)
 
     return call_cluster(poll)
 
 
-def _obstacles(file: Path, secrets: ClusterSecrets, found: SecretStatus) -> list[str]:
+def find_obstacles(file: Path, secrets: ClusterSecrets, found: SecretStatus) -> list[str]:
     """Return a sentence for each reason why the next step is not safe, with the nodes that it applies to."""
     nodes_by_reason: dict[str, list[str]] = {}
     for node in found.nodes:

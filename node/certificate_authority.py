@@ -44,7 +44,7 @@ class CertificateAuthority:
         own = next((certificate for certificate in certificates if certificate.public_key() == key.public_key()), None)
         if own is None or not isinstance(key, ec.EllipticCurvePrivateKey):
             raise ValueError(f"{self.certificate} and ca.key are not a CA that raftq created")
-        self._key, self._ca_certificate = key, own
+        self._key, self.own_certificate = key, own
 
     @property
     def certificate(self) -> Path:
@@ -53,7 +53,7 @@ class CertificateAuthority:
     @property
     def expires(self) -> datetime:
         """The time after which no certificate of this CA is accepted."""
-        return self._ca_certificate.not_valid_after_utc
+        return self.own_certificate.not_valid_after_utc
 
     def certificate_path(self, node: str) -> Path:
         return self.folder / f"{node}.crt"
@@ -74,7 +74,7 @@ class CertificateAuthority:
         node_uri = x509.UniformResourceIdentifier(f"raftq://node/{node}")
         names = x509.SubjectAlternativeName([node_uri, *map(_alternative_name, dict.fromkeys((*hosts, *_LOCAL_HOSTS)))])
         usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
-        builder = _builder(node, self._ca_certificate.subject, key, days, authority=False)
+        builder = _builder(node, self.own_certificate.subject, key, days, authority=False)
         builder = builder.add_extension(names, critical=False).add_extension(usage, critical=False)
         signed_by = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
         certificate = builder.add_extension(signed_by, critical=False).sign(self._key, SHA256())

@@ -6,9 +6,10 @@ Error messages name the faulty line and say how to fix it.
 from __future__ import annotations
 
 import difflib
+import json
 import re
 import tomllib
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -51,14 +52,22 @@ def with_single_member(text: str, cluster_id: str, node_id: str, peer_address: s
 
     All other settings and their comments are kept. Return None if the file has a layout that cannot be edited safely.
     """
+    return with_cluster(text, cluster_id, peer_address, {node_id: peer_address}, join=False)
+
+
+def with_cluster(
+    text: str, cluster_id: str, peer_address: str, members: Mapping[str, str], *, join: bool
+) -> str | None:
+    """Return the settings file `text`, changed for another cluster, or None if it cannot be edited safely."""
     top = re.split(r"^[ \t]*\[[ \t]*members[ \t]*\]", text, maxsplit=1, flags=re.MULTILINE)[0]
     top = re.sub(r"^[ \t]*(cluster_id|peer_address|join|members)[ \t]*[=.].*\n?", "", top, flags=re.MULTILINE)
-    changed = {"cluster_id": cluster_id, "peer_address": peer_address}
-    lines = [f'{name} = "{value}"' for name, value in changed.items()]
-    edited = "\n".join([*lines, *top.strip().splitlines(), "", "[members]", f'"{node_id}" = "{peer_address}"', ""])
+    changed = {"cluster_id": cluster_id, "peer_address": peer_address} | ({"join": True} if join else {})
+    lines = [f"{name} = {json.dumps(value)}" for name, value in changed.items()]
+    table = [f'"{name}" = "{address}"' for name, address in members.items()]
+    edited = "\n".join([*lines, *top.strip().splitlines(), "", "[members]", *table, ""])
     try:
-        expected = tomllib.loads(text) | changed | {"members": {node_id: peer_address}}
-        expected.pop("join", None)
+        expected = {name: value for name, value in tomllib.loads(text).items() if name != "join"}
+        expected |= changed | {"members": dict(members)}
         return edited if tomllib.loads(edited) == expected else None
     except tomllib.TOMLDecodeError:
         return None

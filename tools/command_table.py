@@ -33,7 +33,7 @@ def commands_table() -> str:
 
 def _rows(context: click.Context, shown: set[click.Command]) -> Iterator[str]:
     command = context.command
-    if command in shown:
+    if command in shown or command.hidden:
         return
     shown.add(command)
     arguments = [usage_part for usage_part in command.collect_usage_pieces(context) if usage_part != "[OPTIONS]"]

@@ -1,13 +1,12 @@
 """The set-up folder on the operator's computer: the cluster's CA, secret and first token, and a folder for each node.
 
-There is no separate list of nodes. The settings in the node folders describe the cluster, so an operator may edit them,
-and delete the folder of a removed node. Existing settings are never rewritten.
+There is no separate list of nodes. The settings in the node folders describe the cluster, so an operator may edit them.
+Existing settings are rewritten only after a recovery. A node that the cluster has yet to add has a file `joining.json`,
+which tells it from a node that the cluster has removed.
 """
 
 from __future__ import annotations
 
-import re
-import shlex
 import shutil
 import tempfile
 from collections import Counter
@@ -17,9 +16,12 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+import msgspec
+from cryptography import x509
+
 from raftq import text_files
-from raftq.cli.setup import node_folder
-from raftq.cli.setup.node_folder import CA, FIRST_TOKEN, RECORD, SECRET, SETTINGS, UNIT, Network, NewNode
+from raftq.cli.setup import client_env, node_folder
+from raftq.cli.setup.node_folder import BACKUP_TOKEN, CA, FIRST_TOKEN, RECORD, SECRET, SETTINGS, UNIT, Network, NewNode
 from raftq.cli.tls import parse_host
 from raftq.node import addresses, bootstrap_record, config_file, config_sources, first_token, secret_file
 from raftq.node.certificate_authority import CertificateAuthority
@@ -28,18 +30,26 @@ from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local_credentials import new_secret
 
 CA_KEY = "ca.key"
-CLIENT_ENV = "client.env"
 #: Lists the names that are in the certificates of all nodes, one in each line.
 TLS_NAMES = "tls-names"
 CHANGE_CA = 'follow "Change the certificate authority" in docs/security.md'
 
-_URL_LINE = re.compile(r"^((?:export )?RAFTQ_URL=)(\S*)", re.MULTILINE)
+_JOINING = "joining.json"
+#: The files of the set-up folder of which each node has a copy.
+_SHARED = (CA, SECRET, FIRST_TOKEN, BACKUP_TOKEN)
+
+
+class Joining(msgspec.Struct, frozen=True):
+    """How a node is to be added to the cluster."""
+
+    standby: bool = False
+    replaces: str | None = None
 
 
 def create(path: Path, cluster_id: str, nodes: Sequence[NewNode], network: Network, tls_names: Sequence[str]) -> None:
     """Create the set-up folder, either completely or not at all. Raises Fatal and OSError."""
     if path.exists():
-        advice = "raftq setup add adds a node to it" if (path / CLIENT_ENV).exists() else "choose another name"
+        advice = "raftq setup add adds a node to it" if (path / client_env.NAME).exists() else "choose another name"
         raise Fatal(Exit.FILE_REFUSED, f"{path} already exists and is not replaced: {advice}")
     appended = Counter(host for node in nodes for host in node.hosts[1:])
     tls_names = [*tls_names, *(host for host, count in appended.items() if count > 1)]
@@ -53,7 +63,7 @@ def create(path: Path, cluster_id: str, nodes: Sequence[NewNode], network: Netwo
         authority = CertificateAuthority(staged, f"raftq cluster {cluster_id}")
         secret_file.write(staged / SECRET, new_secret())
         secret_file.write(staged / FIRST_TOKEN, first_token_content)
-        secret_file.write(staged / CLIENT_ENV, _client_env(urls, path.absolute() / CA, token).encode())
+        secret_file.write(staged / client_env.NAME, client_env.text(urls, path.absolute() / CA, token).encode())
         secret_file.write(staged / ".gitignore", b"# This folder contains secrets.\n*\n")
         _add_tls_names(staged, tls_names)
         for node in nodes:
@@ -77,6 +87,8 @@ class ClusterFolder:
         }
         if not self.nodes:
             raise Fatal(Exit.CONFIG, f"{path} has no node folder: copy a node's {SETTINGS} into {path}/NODE/")
+        #: The nodes that the cluster has yet to add.
+        self.joining = {name: _read_joining(file) for name in self.nodes if (file := path / name / _JOINING).exists()}
 
     @property
     def can_sign(self) -> bool:
@@ -89,25 +101,87 @@ class ClusterFolder:
         api_port, peer_port = (addresses.split(address)[1] for address in (config.api_listen, config.peer_listen))
         return Network(api_port, peer_port, ipv6=config.peer_listen.startswith("["))
 
-    def add(self, node: NewNode, network: Network, *, standby: bool, replaces: str | None) -> Path | None:
-        """Write the folder of a node that joins the cluster. Return the new path of the replaced node's folder."""
+    def certificate_path(self, node: str) -> Path:
+        return self.path / node / node_folder.certificate_name(node)
+
+    def signing_ca(self) -> x509.Certificate | None:
+        return self._authority().own_certificate if self.can_sign else None
+
+    def add(self, nodes: Sequence[NewNode], network: Network, joining: Joining) -> Path | None:
+        """Write the folders of nodes that join the cluster. Return the new path of the replaced node's folder."""
+        replaces, cluster_id = joining.replaces, self.cluster_id()
         others = {name: config for name, config in self.nodes.items() if name != replaces}
         if replaces is not None and replaces not in self.nodes:
             raise Fatal(Exit.USAGE, f"{self.path} has no node {replaces}: its nodes are {', '.join(self.nodes)}")
         if not others:
-            raise Fatal(Exit.USAGE, f"{replaces} is the only node: add {node.name} without --replace, then remove it")
-        node = _without_hosts(node, _tls_names(self.path))
-        _check_new_nodes([node], others)
-        if node.name != replaces and (self.path / node.name).exists():
-            raise Fatal(Exit.FILE_REFUSED, f"{self.path / node.name} already exists: move it, or choose another name")
+            line = f"{replaces} is the only node: add {nodes[0].name} without --replace, then remove it"
+            raise Fatal(Exit.USAGE, line)
+        nodes = [_without_hosts(node, _tls_names(self.path)) for node in nodes]
+        _check_new_nodes(nodes, others)
+        for node in nodes:
+            if node.name != replaces:
+                self._require_no_folder(node.name)
+        if replaces is not None and (earlier := self.joining.get(replaces)) is not None:
+            # This corrects a node that may not have joined, for example because its address was mistyped.
+            joining = Joining(joining.standby or earlier.standby, earlier.replaces or replaces)
         members = {name: config.public_peer_address for name, config in others.items()}
-        settings = node_folder.settings_text(self._cluster_id(), node, network, members, self._shared_settings())
-        authority = self._authority() if self.can_sign else None
-        with _new_folder(self.path / node.name) as staged:
-            _write_node(self.path, staged, settings, authority)
-            removed = self.nodes[replaces].public_url.split(",") if replaces else []
-            self._update_client_urls(removed, [] if standby else network.api_urls(node)[:1])
-            return self._move_aside(replaces) if replaces else None
+        env_file, moved = self.path / client_env.NAME, None
+        removed = self.nodes[replaces].public_url.split(",") if replaces else []
+        for node in nodes:
+            with self._new_node(node, network, cluster_id, members) as staged:
+                secret_file.write(staged / _JOINING, msgspec.json.encode(joining))
+                urls = [*(url for url in client_env.urls(env_file) if url not in removed), network.api_urls(node)[0]]
+                client_env.set_value(env_file, "RAFTQ_URL", ",".join(dict.fromkeys(urls)))
+                moved = self.move_aside(replaces, "replaced") if replaces else None
+            self.joining[node.name] = joining
+        return moved
+
+    def adopt(self, node: NewNode, network: Network, cluster_id: str, members: Mapping[str, str]) -> None:
+        """Write the folder of a node that is a member already."""
+        _check_new_nodes([node], {})
+        self._require_no_folder(node.name)
+        others = {name: address for name, address in members.items() if name != node.name}
+        with self._new_node(node, network, cluster_id, others):
+            pass
+
+    def set_cluster(self, node: str, cluster_id: str, members: Mapping[str, str]) -> None:
+        """Change the settings of a node for the cluster that a recovery has created."""
+        file, address = self.path / node / SETTINGS, self.nodes[node].public_peer_address
+        others = {name: other for name, other in members.items() if name != node}
+        text = config_file.with_cluster(
+            text_files.read(file), cluster_id, address, others or {node: address}, join=bool(others)
+        )
+        if text is None:
+            raise Fatal(Exit.CONFIG, f'cannot edit the layout of {file} safely: set cluster_id = "{cluster_id}" in it')
+        secret_file.replace(file, text.encode())
+        self.nodes[node] = node_folder.load_settings(file.parent)
+
+    def mark_joined(self, node: str) -> None:
+        (self.path / node / _JOINING).unlink(missing_ok=True)
+        self.joining.pop(node, None)
+
+    def copy_shared_files(self, node: str) -> None:
+        _copy_shared_files(self.path, self.path / node)
+
+    def files_of(self, node: str) -> dict[str, bytes]:
+        """Return the content of the files that a node's machine needs, by name."""
+        own = (SETTINGS, UNIT, RECORD, node_folder.certificate_name(node), node_folder.key_name(node))
+        files = [*(self.path / node / name for name in own), *(self.path / name for name in _SHARED)]
+        return {
+            file.name: file.read_bytes() for file in files if file.name not in (RECORD, BACKUP_TOKEN) or file.exists()
+        }
+
+    def unused_path(self, node: str, suffix: str) -> Path:
+        target = self.path / f"{node}.{suffix}"
+        while target.exists():
+            target = target.with_name(f"{target.name}.{suffix}")
+        return target
+
+    def move_aside(self, node: str, suffix: str) -> Path:
+        target = (self.path / node).rename(self.unused_path(node, suffix))
+        del self.nodes[node]
+        self.joining.pop(node, None)
+        return target
 
     def renew(self, tls_names: Sequence[str]) -> datetime:
         """Give each node a new key and certificate, and the current secret. Return the time when the CA expires."""
@@ -119,6 +193,23 @@ class ClusterFolder:
         for name, config in self.nodes.items():
             _complete_node(self.path, self.path / name, config, authority)
         return authority.expires
+
+    def _require_no_folder(self, node: str) -> None:
+        if (self.path / node).exists():
+            raise Fatal(
+                Exit.FILE_REFUSED, f"{self.path / node} already exists, but is not the folder of {node}: move it"
+            )
+
+    @contextmanager
+    def _new_node(self, node: NewNode, network: Network, cluster_id: str, members: Mapping[str, str]) -> Iterator[Path]:
+        """Yield the complete folder of a node under a temporary name."""
+        settings = node_folder.settings_text(cluster_id, node, network, members, self._shared_settings())
+        authority = self._authority() if self.can_sign else None
+        with _new_folder(self.path / node.name) as staged:
+            _write_node(self.path, staged, settings, authority)
+            bootstrap_record.add(staged / RECORD, cluster_id)
+            yield staged
+        self.nodes[node.name] = node_folder.load_settings(self.path / node.name)
 
     def _authority(self) -> CertificateAuthority:
         if not (self.path / CA).exists():  # `CertificateAuthority` would create a new CA
@@ -132,34 +223,27 @@ class ClusterFolder:
             raise Fatal(Exit.FILE_REFUSED, line)
         return authority
 
-    def _cluster_id(self) -> str:
+    def cluster_id(self) -> str:
         ids = {config.cluster_id for config in self.nodes.values()}
         if len(ids) > 1:
             listed = ", ".join(f"{name} has {config.cluster_id}" for name, config in self.nodes.items())
-            line = f"the nodes in {self.path} differ in cluster_id ({listed}): delete the folders of former members"
-            raise Fatal(Exit.CONFIG, line)
+            line = f"the nodes in {self.path} differ in cluster_id ({listed})"
+            advice = f"run raftq setup sync {self.path} --from NODE, or delete the folders of former members"
+            raise Fatal(Exit.CONFIG, f"{line}: {advice}")
         return ids.pop()
 
     def _shared_settings(self) -> dict[str, Any]:
         first, *others = (config_file.read(self.path / name / SETTINGS, config_sources.FIELDS) for name in self.nodes)
         return {name: value for name, value in first.items() if all(other.get(name) == value for other in others)}
 
-    def _update_client_urls(self, removed: Sequence[str], added: Sequence[str]) -> None:
-        def update(line: re.Match[str]) -> str:
-            urls = [url for url in line[2].strip("'\"").split(",") if url]
-            kept = [url for url in urls if url not in removed]
-            if removed and kept == urls:  # the replaced node is a standby, and so is its successor
-                return line[0]
-            return line[1] + shlex.quote(",".join(dict.fromkeys([*kept, *added])))
 
-        if (file := self.path / CLIENT_ENV).exists():
-            secret_file.replace(file, _URL_LINE.sub(update, text_files.read(file)).encode())
-
-    def _move_aside(self, node: str) -> Path:
-        target = self.path / f"{node}.replaced"
-        while target.exists():
-            target = target.with_name(f"{target.name}.replaced")
-        return (self.path / node).rename(target)
+def _read_joining(file: Path) -> Joining:
+    try:
+        return msgspec.json.decode(file.read_bytes(), type=Joining)
+    except msgspec.DecodeError as error:
+        raise Fatal(
+            Exit.FILE_REFUSED, f"{file} is damaged: delete the node's folder, and add the node again"
+        ) from error
 
 
 def _check_new_nodes(nodes: Sequence[NewNode], existing: Mapping[str, Config]) -> None:
@@ -167,7 +251,7 @@ def _check_new_nodes(nodes: Sequence[NewNode], existing: Mapping[str, Config]) -
     names = {name.lower() for name in existing}
     node_by_host = {host: name for name, config in existing.items() for host in node_folder.hosts(config)}
     for node in nodes:
-        if node.name.lower() in (SECRET, FIRST_TOKEN, CA, CA_KEY, CLIENT_ENV, TLS_NAMES) or node.name[0] in ".-":
+        if node.name.lower() in (*_SHARED, CA_KEY, client_env.NAME, TLS_NAMES) or node.name[0] in ".-":
             raise Fatal(Exit.USAGE, f"{node.name} cannot be the name of a node's folder: give the node another name")
         if node.name.lower() in names:
             advice = f", or add --replace {node.name}" if existing else ""
@@ -227,18 +311,14 @@ def _complete_node(cluster: Path, folder: Path, config: Config, authority: Certi
         secret_file.write(folder / UNIT, node_folder.UNIT_TEXT.encode())
     if not (folder / RECORD).exists():
         secret_file.write(folder / RECORD, bootstrap_record.HEADER.encode())
-    for name in (CA, SECRET, FIRST_TOKEN):
-        secret_file.replace(folder / name, (cluster / name).read_bytes())
+    _copy_shared_files(cluster, folder)
     if authority is not None:
         key, certificate = authority.sign(config.node_id, [*node_folder.hosts(config), *_tls_names(cluster)])
         secret_file.replace(folder / node_folder.key_name(config.node_id), key)
         secret_file.replace(folder / node_folder.certificate_name(config.node_id), certificate)
 
 
-def _client_env(urls: Sequence[str], ca: Path, token: str) -> str:
-    return (
-        f"export RAFTQ_URL={shlex.quote(','.join(urls))}\n"
-        f"export RAFTQ_CA={shlex.quote(str(ca))}\n"
-        "# The first token has all rights. Give each program a token of its own: raftq tokens create\n"
-        f"export RAFTQ_TOKEN={token}\n"
-    )
+def _copy_shared_files(cluster: Path, folder: Path) -> None:
+    for name in _SHARED:
+        if name != BACKUP_TOKEN or (cluster / name).exists():
+            secret_file.replace(folder / name, (cluster / name).read_bytes())

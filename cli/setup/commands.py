@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from raftq.cli.command_group import CommandGroup
 from raftq.cli.option_types import FOLDER, Number
-from raftq.cli.setup import node_folder
+from raftq.cli.setup import deploy_commands, node_folder
+from raftq.cli.setup.file_errors import file_errors
 from raftq.cli.setup.machine import Machine
 from raftq.cli.setup.node_folder import Network, NewNode
 from raftq.cli.tls import parse_host, parse_node
 from raftq.node import addresses, config_sources
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node.secret_file import UnusableFile
+
+if TYPE_CHECKING:
+    from raftq.cli.setup.cluster_folder import ClusterFolder
 
 # The modules that need the extra `server` are imported lazily: they are slow to import, and --help works without them.
 
@@ -51,16 +53,18 @@ _tls_name_option = click.option(
     cls=CommandGroup,
     examples=(
         "raftq setup create orders n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3",
-        "raftq setup install n1 --dry-run",
+        "raftq setup deploy orders --dry-run",
         "raftq setup add orders dr1=10.9.0.1 --standby",
         "raftq setup renew orders",
+        "raftq setup sync orders --from dr1",
     ),
 )
 def setup() -> None:
     """Set up a cluster on several machines.
 
-    On your computer, `create` writes a set-up folder with one folder for each node. Copy each node's folder to its
-    machine, and run `install` there as root.
+    On your computer, `create` writes a set-up folder with one folder for each node. `deploy` installs these
+    folders on the machines with ssh. Without ssh, copy each node's folder to its machine, and run `install` there as
+    root.
     """
 
 
@@ -94,7 +98,7 @@ def create(
     source = "the cluster's name" if cluster_id is None else "--cluster-id"
     cluster_id = config_sources.parse_setting("cluster_id", cluster_id or folder.absolute().name, source)
     new_nodes = [_parse_node(text) for text in nodes]
-    with _file_errors():
+    with file_errors():
         network = _network(Network(7701, 8701, ipv6=False), api_port, peer_port, ipv6)
         cluster_folder.create(folder, cluster_id, new_nodes, network, tls_names)
     click.echo(f"wrote {folder}. Keep it private: it has the key of the CA, and a token with all rights")
@@ -127,7 +131,7 @@ def install(folder: Path, dry_run: bool, no_start: bool) -> None:
     as_root = f"run it as root: sudo raftq setup install {shlex.quote(str(folder))}"
     if not (dry_run or machine.is_superuser()):
         raise Fatal(Exit.USAGE, f"the installation creates a user and a service, so {as_root}")
-    with _file_errors(missing="copy the node's folder again", denied="" if machine.is_superuser() else as_root):
+    with file_errors(missing="copy the node's folder again", denied="" if machine.is_superuser() else as_root):
         installation = Installation(folder, machine, start=not no_start)
         for note in installation.notes:
             click.echo(note)
@@ -144,7 +148,7 @@ def install(folder: Path, dry_run: bool, no_start: bool) -> None:
 
 @setup.command()
 @click.argument("folder", type=FOLDER)
-@click.argument("node_text", metavar="NODE=HOST")
+@click.argument("node_texts", nargs=-1, required=True, metavar="NODE=HOST...")
 @click.option(
     "--standby", is_flag=True, help="The node will be a standby: it does not vote, and clients do not use it."
 )
@@ -154,33 +158,39 @@ def install(folder: Path, dry_run: bool, no_start: bool) -> None:
 @_network_options
 def add(
     folder: Path,
-    node_text: str,
+    node_texts: tuple[str, ...],
     standby: bool,
     replaces: str | None,
     api_port: int | None,
     peer_port: int | None,
     ipv6: bool,
 ) -> None:
-    """Write the folder of a new node or standby into the set-up FOLDER, and print the next steps.
+    """Write the folders of new nodes or standbys into the set-up FOLDER, and print the next steps.
 
-    The node gets the settings that all other nodes in FOLDER share. The cluster itself changes only when you run the
-    printed `raftq cluster` command.
+    The nodes get the settings that all other nodes in FOLDER share. The cluster itself changes only when you run
+    `raftq setup deploy`, or the printed `raftq cluster` commands.
     """
-    from raftq.cli.setup.cluster_folder import ClusterFolder
+    from raftq.cli.setup.cluster_folder import ClusterFolder, Joining
 
-    node = _parse_node(node_text)
-    with _file_errors():
+    nodes = [_parse_node(text) for text in node_texts]
+    if replaces is not None and len(nodes) > 1:
+        raise click.UsageError(f"only one node can replace {replaces}: add the others with a second command")
+    with file_errors():
         cluster = ClusterFolder(folder)
         network = _network(cluster.network(), api_port, peer_port, ipv6)
-        moved = cluster.add(node, network, standby=standby, replaces=replaces)
-    click.echo(f"wrote {folder / node.name}" + (f", and moved the folder of {replaces} to {moved}" if moved else ""))
-    if not cluster.can_sign:
-        files = f"{node_folder.certificate_name(node.name)} and {node_folder.key_name(node.name)}"
-        click.echo(f"{folder} has no key of a CA: put {files} from your own CA into {folder / node.name}")
-    _print_install_steps(folder, {node.name: node.hosts[0]})
-    change = ["replace", replaces, node.name] if replaces else ["add", node.name, *(["--standby"] if standby else [])]
-    command = shlex.join(["raftq", "cluster", *change, "--peer-address", network.peer_address(node)])
-    _print_commands("Then add it to the cluster:", _load_client_env(folder), command)
+        moved = cluster.add(nodes, network, Joining(standby, replaces))
+    commands = []
+    for node in nodes:
+        click.echo(
+            f"wrote {folder / node.name}" + (f", and moved the folder of {replaces} to {moved}" if moved else "")
+        )
+        if not cluster.can_sign:
+            files = f"{node_folder.certificate_name(node.name)} and {node_folder.key_name(node.name)}"
+            click.echo(f"{folder} has no key of a CA: put {files} from your own CA into {folder / node.name}")
+        old = cluster.joining[node.name].replaces
+        change = ["replace", old, node.name] if old else ["add", node.name, *(["--standby"] if standby else [])]
+        commands.append(shlex.join(["raftq", "cluster", *change, "--peer-address", network.peer_address(node)]))
+    _print_install_steps(folder, {node.name: node.hosts[0] for node in nodes}, _load_client_env(folder), *commands)
 
 
 @setup.command()
@@ -189,21 +199,46 @@ def add(
 def renew(folder: Path, tls_names: list[str]) -> None:
     """Renew the certificates of all nodes in the set-up FOLDER, and print the next steps.
 
-    The node folders also get the current FOLDER/secret, so this command is part of a rotation of the secret. Nodes load
-    the installed files while they run.
+    If the cluster responds, members that have no folder in FOLDER get one first. The node folders also get the current
+    FOLDER/secret. Nodes load the installed files while they run.
     """
     from raftq.cli.setup.cluster_folder import CHANGE_CA, ClusterFolder
     from raftq.node.certificate_authority import NODE_DAYS
 
-    with _file_errors():
+    with file_errors():
         cluster = ClusterFolder(folder)
+        is_complete = cluster.can_sign and _adopt_members(cluster)
         ca_expires = cluster.renew(tls_names)
     click.echo(f"renewed the certificates of {', '.join(cluster.nodes)} for {NODE_DAYS} days")
+    if not is_complete:
+        click.echo(f"found no leader, so this list lacks any node that joined without a folder in {folder}")
     if ca_expires < datetime.now(UTC) + timedelta(days=NODE_DAYS):
         click.echo(
             f"warning: they stop working on {ca_expires:%Y-%m-%d}, when the CA expires. Before that, {CHANGE_CA}"
         )
     _print_install_steps(folder, {name: node_folder.hosts(config)[0] for name, config in cluster.nodes.items()})
+
+
+for _command in deploy_commands.COMMANDS:
+    setup.add_command(_command)
+
+
+def _adopt_members(folder: ClusterFolder) -> bool:
+    """Write a folder for each member of the cluster that has none. Return False if the members are unknown."""
+    from raftq.cli.setup import folder_sync
+    from raftq.cli.setup.live_cluster import LiveCluster
+
+    live = LiveCluster(folder)
+    views = live.survey(folder.nodes)
+    ids = {config.cluster_id for config in folder.nodes.values()}
+    cluster = live.leader_view(ids.pop(), views) if len(ids) == 1 else None
+    for step in list(folder_sync.missing_folders(folder, cluster)) if cluster else []:
+        click.echo(step.description)
+        step.run()
+    if other := next((name for name, view in views.items() if view.cluster_id != folder.nodes[name].cluster_id), None):
+        advice = f"If it was recovered, run raftq setup sync {folder.path} --from {other}, and renew again"
+        click.echo(f"warning: {other} belongs to the cluster {views[other].cluster_id}. {advice}")
+    return cluster is not None
 
 
 def _parse_node(text: str) -> NewNode:
@@ -226,27 +261,14 @@ def _network(default: Network, api_port: int | None, peer_port: int | None, ipv6
     return network
 
 
-@contextmanager
-def _file_errors(missing: str = "", denied: str = "") -> Iterator[None]:
-    """Convert errors about files to Fatal. `missing` and `denied` are the advice for these two causes."""
-    try:
-        yield
-    except UnusableFile as error:
-        raise Fatal(Exit.FILE_REFUSED, str(error)) from error
-    except OSError as error:
-        advice = {FileNotFoundError: missing, PermissionError: denied}.get(type(error))
-        parts = (error.filename, error.strerror or error, advice)
-        raise Fatal(Exit.FILE_REFUSED, ": ".join(str(part) for part in parts if part)) from error
-
-
-def _print_install_steps(folder: Path, host_by_node: Mapping[str, str]) -> None:
+def _print_install_steps(folder: Path, host_by_node: Mapping[str, str], *then: str) -> None:
+    deploy = shlex.join(["raftq", "setup", "deploy", str(folder)])
+    _print_commands("Install the files on the machines, which need the package raftq[server]:", deploy)
     commands = []
     for node, host in host_by_node.items():
         commands.append(shlex.join(["scp", "-r", str(folder / node), f"[{host}]:" if ":" in host else f"{host}:"]))
         commands.append(shlex.join(["ssh", host, "sudo", "raftq", "setup", "install", node]))
-    _print_commands(
-        "Copy each folder to its machine, which needs the package raftq[server], and install it:", *commands
-    )
+    _print_commands("Or do that by hand:", *commands, *then)
 
 
 def _load_client_env(folder: Path) -> str:

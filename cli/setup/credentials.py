@@ -22,14 +22,15 @@ from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.secret_file import UnusableFile
 
 
-def select(source: Path, installed: Path, node: str) -> tuple[list[str], list[str]]:
+def select(source: Path, installed: Path, node: str, *, is_deployed: bool = False) -> tuple[list[str], list[str]]:
     """Return the names of the files to copy from `source` to `installed`, in order, and notes on the files that stay.
 
-    The certificate comes last, so that the next run completes an interrupted one. Raises Fatal, UnusableFile and
-    OSError.
+    The certificate comes last, so that the next run completes an interrupted one. With `is_deployed`, the files come
+    straight from the set-up folder, and `raftq setup deploy` has checked that its CAs fit all nodes. Raises Fatal,
+    UnusableFile and OSError.
     """
     certificate, key = node_folder.certificate_name(node), node_folder.key_name(node)
-    is_renewed = _check_certificate(source, installed, certificate)
+    is_renewed = _check_certificate(source, installed, certificate, is_deployed)
     names, notes = [], []
     for name in (CA, FIRST_TOKEN, SECRET, key, certificate):
         new, old = source / name, installed / name
@@ -37,6 +38,15 @@ def select(source: Path, installed: Path, node: str) -> tuple[list[str], list[st
             names.append(name)
         elif not new.exists() or _is_same(new, old):
             continue
+        elif is_deployed and (name == CA or (name == SECRET and _is_later_step(new, old))):
+            names.append(name)
+        elif is_deployed and name == SECRET:
+            raise Fatal(
+                Exit.CONFIG,
+                f"the secret in the set-up folder is not the next step after {old}. If the folder is an old copy, "
+                f"replace its secret with that file. If this node has missed a rotation, stop it, delete {old}, and "
+                "deploy again",
+            )
         elif name != SECRET:
             notes.append(f"keep {old}: {new} differs")
         elif not is_renewed:
@@ -55,32 +65,32 @@ def select(source: Path, installed: Path, node: str) -> tuple[list[str], list[st
     if FIRST_TOKEN in names:
         first_token.read(source / FIRST_TOKEN)
     if SECRET in names:
-        _read_secrets(source / SECRET)
+        read_secrets(source / SECRET)
     if key in names:
         _check_key(source / key, source / certificate)
     return names, notes
 
 
-def _check_certificate(source: Path, installed: Path, name: str) -> bool:
+def _check_certificate(source: Path, installed: Path, name: str, is_deployed: bool) -> bool:
     """Return whether the copied certificate is new on this machine. Raises Fatal if it must not be installed."""
-    ca_file = installed / CA if (installed / CA).exists() else source / CA
-    chain, authorities = _read_certificates(source / name), _read_certificates(ca_file)
-    issuers = [ca for ca in authorities if any(_is_issued_by(certificate, ca) for certificate in chain)]
-    if not issuers:
+    ca_file = installed / CA if (installed / CA).exists() and not is_deployed else source / CA
+    chain, authorities = read_certificates(source / name), read_certificates(ca_file)
+    if not (signers := issuers(chain, authorities)):
         line = f"{source / name} is not signed by the CA in {ca_file}: copy the folder of this cluster"
         raise Fatal(Exit.CONFIG, line)
-    new, old = chain[0], _read_certificates(installed / name)[0] if (installed / name).exists() else None
+    new, old = chain[0], read_certificates(installed / name)[0] if (installed / name).exists() else None
     if new == old:
         return False
-    now, renew = datetime.now(UTC), "run raftq setup renew, and copy the folder again"
+    now = datetime.now(UTC)
+    renew = f"run raftq setup renew, and {'deploy' if is_deployed else 'copy the folder'} again"
     # An installed certificate that is not valid yet came from a wrong clock, so its date says nothing about its age.
     if old is not None and new.not_valid_before_utc < old.not_valid_before_utc <= now:
         raise Fatal(Exit.CONFIG, f"{source} is older than what is installed in {installed}: {renew}")
     _check_dates(new, str(source / name), renew, now)
     for intermediate in chain[1:]:
         _check_dates(intermediate, f"a CA certificate in {source / name}", "get a new chain from your CA", now)
-    if not any(ca.not_valid_before_utc <= now <= ca.not_valid_after_utc for ca in issuers):
-        _check_dates(issuers[0], f"the CA in {ca_file}", "create a new CA or a new set-up folder", now)
+    if not any(ca.not_valid_before_utc <= now <= ca.not_valid_after_utc for ca in signers):
+        _check_dates(signers[0], f"the CA in {ca_file}", "create a new CA or a new set-up folder", now)
     return True
 
 
@@ -103,14 +113,14 @@ def _check_key(key_file: Path, certificate_file: Path) -> None:
     except (ValueError, TypeError) as error:
         line = f"{key_file} has no complete private key without a passphrase: copy the folder again"
         raise Fatal(Exit.FILE_REFUSED, line) from error
-    if key.public_key() != _read_certificates(certificate_file)[0].public_key():
+    if key.public_key() != read_certificates(certificate_file)[0].public_key():
         raise Fatal(Exit.FILE_REFUSED, f"{key_file} is not the key of {certificate_file}: copy the folder again")
 
 
 def _is_same(file: Path, other_file: Path) -> bool:
     """Return whether a node reads the same from both files. An editor may have added a byte-order mark or CRLF."""
     if file.name == SECRET:
-        return _read_secrets(file) == _read_secrets(other_file)
+        return read_secrets(file) == read_secrets(other_file)
     try:
         return text_files.read(file).split() == text_files.read(other_file).split()
     except ValueError:
@@ -118,11 +128,11 @@ def _is_same(file: Path, other_file: Path) -> bool:
 
 
 def _is_later_step(file: Path, other_file: Path) -> bool:
-    secrets = _read_secrets(file)
-    return cluster_secrets.is_later_step(secrets.stage, secrets.fingerprints, _read_secrets(other_file))
+    secrets = read_secrets(file)
+    return cluster_secrets.is_later_step(secrets.stage, secrets.fingerprints, read_secrets(other_file))
 
 
-def _read_secrets(file: Path) -> cluster_secrets.ClusterSecrets:
+def read_secrets(file: Path) -> cluster_secrets.ClusterSecrets:
     try:
         return cluster_secrets.parse(file.read_bytes(), file)
     except UnusableFile as error:  # its advice to create a new secret would cut this node off
@@ -130,11 +140,16 @@ def _read_secrets(file: Path) -> cluster_secrets.ClusterSecrets:
         raise Fatal(Exit.FILE_REFUSED, line) from error
 
 
-def _read_certificates(file: Path) -> list[x509.Certificate]:
+def read_certificates(file: Path) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(text_files.read(file).encode())
     except ValueError as error:
         raise Fatal(Exit.FILE_REFUSED, f"{file} has no complete certificate in PEM: copy it again") from error
+
+
+def issuers(chain: list[x509.Certificate], cas: list[x509.Certificate]) -> list[x509.Certificate]:
+    """Return the CAs that have signed a certificate of the chain."""
+    return [ca for ca in cas if any(_is_issued_by(certificate, ca) for certificate in chain)]
 
 
 def _is_issued_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:

@@ -2,7 +2,7 @@
 
 Planning changes nothing, so a refused installation leaves the machine as it was. Each step is planned from the state of
 the machine, and each file is replaced atomically, so a repeated installation completes an interrupted one. Data, and
-settings or a unit that differ, are never overwritten.
+units that differ, are never overwritten. Settings are replaced only on request.
 
 Root runs these steps, so neither the service user nor another user of the machine may control what they change.
 """
@@ -18,26 +18,41 @@ from pathlib import Path
 from typing import NamedTuple
 
 from raftq import text_files
-from raftq.cli.setup import credentials, node_folder
-from raftq.cli.setup.cluster_folder import CA_KEY, CLIENT_ENV
+from raftq.cli.setup import client_env, credentials, nightly_backup, node_folder
+from raftq.cli.setup.cluster_folder import CA_KEY
 from raftq.cli.setup.machine import Machine, last_line
-from raftq.cli.setup.node_folder import ETC, RECORD, SECRET, SETTINGS, UNIT, UNITS, USER
-from raftq.node import addresses, bootstrap_record, data_folders, folder_lock, identity, secret_file
+from raftq.cli.setup.node_folder import BACKUP_TOKEN, ETC, RECORD, SECRET, SETTINGS, UNIT, UNITS, USER
+from raftq.client.validation import checked_token
+from raftq.node import addresses, bootstrap_record, data_folders, identity, secret_file
 from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.storage.fsync import sync_folder
 
+#: If the data folder is a mount point, the data of an old node moves into a subfolder whose name begins with this.
+MOVED_PREFIX = "moved-aside."
+
 
 class Step(NamedTuple):
     description: str
-    run: Callable[[], None]
+    run: Callable[[], object]
 
 
 class Installation:
     """The plan for one node folder. Planning and the steps raise Fatal, UnusableFile and OSError."""
 
-    def __init__(self, source: Path, machine: Machine, *, start: bool) -> None:
+    def __init__(
+        self,
+        source: Path,
+        machine: Machine,
+        *,
+        start: bool,
+        is_deployed: bool = False,
+        restart: bool = False,
+        replace_settings: bool = False,
+    ) -> None:
+        """With `is_deployed`, `source` is a temporary copy that `raftq setup deploy` has sent."""
         self._source, self._machine, self._etc = source, machine, machine.path(ETC)
+        self._is_deployed, self._replaces_settings = is_deployed, replace_settings
         self.steps: list[Step] = []
         #: What the installation leaves as it is, although the operator may expect a change.
         self.notes: list[str] = []
@@ -47,17 +62,22 @@ class Installation:
         #: The settings that the node will use: the installed ones, if there are any.
         self.config, copied = self._choose_settings()
         self._data = machine.path(self.config.data)
-        self._is_service_active = machine.has_systemd() and machine.service_is("active")
-        self._is_running = self._is_service_active or folder_lock.is_locked(self._data)
+        self._is_running = machine.runs_node(self.config)
+        self._restarts = restart and self._is_running
+        if self._restarts and not (machine.has_systemd() and machine.service_is("active")):
+            raise Fatal(Exit.CONFIG, "the node runs without the service raftq: change and restart it yourself")
         self._starts = start and machine.has_systemd() and not self._is_running
         self._check_address()
         self._plan_user()
         if self.config.data == copied.data:  # the service user can write any path into the installed settings
             self._plan_data()
         self._plan_files()
+        self._plan_restart(copied)
         if machine.has_systemd():
             self._plan_service(start)
-        self._plan_cleanup()
+        self._plan_backup(start)
+        if not is_deployed:
+            self._plan_cleanup()
 
     def outcome(self) -> str:
         """Describe the state of the node after the steps, and how to start it if it does not run."""
@@ -100,10 +120,16 @@ class Installation:
             )
         if not config.data.is_absolute():
             raise Fatal(Exit.CONFIG, f"data is {config.data} in {SETTINGS}: give the service an absolute path")
-        if different := node_folder.different_settings(config, copied):
+        different = node_folder.different_settings(config, copied)
+        self._replaces_settings &= bool(different)
+        if self._replaces_settings and "data" in different:
+            line = f"data is {config.data} on the machine, but {copied.data} in {self._source / SETTINGS}"
+            raise Fatal(Exit.CONFIG, f"{line}: the node would start without its data, so move the data by hand")
+        if different and not self._replaces_settings:
+            advice = "edit the installed file and restart the node"
             self.notes.append(
                 f"keep {ETC / SETTINGS}: {self._source / SETTINGS} differs in {', '.join(different)}. "
-                "To change settings, edit the installed file and restart the node"
+                f"To change settings, {'add --replace-settings' if self._is_deployed else advice}"
             )
         return config, copied
 
@@ -137,9 +163,9 @@ class Installation:
                 line = f"{data} contains files, but no data of a node: empty it, or set another data in {SETTINGS}"
                 raise Fatal(Exit.CONFIG, line)
             if not data.exists():
-                self.steps.append(Step(f"create {data}", self._create_data_folder))
+                self.steps.append(Step(f"create {data}", partial(self._create_service_folder, data)))
             elif _is_empty(data) and not self._is_owned(data):
-                self.steps.append(Step(f"make {USER} the owner of {data}", self._create_data_folder))
+                self.steps.append(Step(f"make {USER} the owner of {data}", partial(self._create_service_folder, data)))
             return
         if self._is_first:  # later, the lock of a reader could make a restarting node exit
             with data_folders.open_read_only(data) as reader:
@@ -152,15 +178,32 @@ class Installation:
     def _plan_files(self) -> None:
         if _is_empty(self._etc):
             self.steps.append(Step(f"create {self._etc}", self._create_settings_folder))
-        names, notes = credentials.select(self._source, self._etc, self.config.node_id)
+        names, notes = credentials.select(self._source, self._etc, self.config.node_id, is_deployed=self._is_deployed)
         self.notes += notes
         self._plan_bootstrap_record()
         for name in [*names, *([SETTINGS] if self._is_first else [])]:
             target = self._etc / name
             write = partial(self._write_private, target, (self._source / name).read_bytes())
             self.steps.append(Step(f"{'replace' if target.exists() else 'write'} {target}", write))
-        if self.steps or not self._is_running:
+        if self._replaces_settings:
+            self.steps.append(Step(f"check the new settings as the user {USER}", self._check_new_settings))
+        elif self.steps or self._restarts or not self._is_running:
             self.steps.append(Step(f"check the settings and certificates as the user {USER}", self._run_doctor))
+
+    def _plan_restart(self, copied: Config) -> None:
+        """The node stops before its settings change, so that the next run starts it after an interruption."""
+        if self._restarts:
+            stop = partial(self._machine.must_run, "systemctl", "stop", UNIT)
+            self.steps.append(Step("stop the service raftq", stop))
+        if self._replaces_settings:
+            file, previous = self._etc / SETTINGS, self._etc / f"{SETTINGS}.previous"
+            self.steps.append(
+                Step(f"copy {file} to {previous}", partial(self._write_private, previous, file.read_bytes()))
+            )
+            self.steps.append(
+                Step(f"replace {file}", partial(self._write_private, file, (self._source / SETTINGS).read_bytes()))
+            )
+            self.config = copied
 
     def _plan_bootstrap_record(self) -> None:
         """Give the node a file in which to record its cluster. The copied folder may know that the cluster exists."""
@@ -178,37 +221,68 @@ class Installation:
             self.steps.append(Step(f"write {target}", partial(self._write_private, target, text.encode())))
 
     def _plan_service(self, start: bool) -> None:
-        machine, unit = self._machine, self._machine.path(UNITS / UNIT)
-        text = node_folder.adapt_unit(text_files.read(self._source / UNIT), machine.program(), self.config.data)
-        if not unit.exists():
-            self.steps.append(Step(f"write {unit}", partial(self._write_unit, unit, text)))
-        elif text_files.read(unit) != text:
-            self.notes.append(f"keep {unit}: {self._source / UNIT} differs")
+        machine = self._machine
+        self._plan_unit(UNIT, text_files.read(self._source / UNIT), f"{self._source / UNIT} differs")
         if start and not machine.service_is("enabled"):  # `enable` also makes systemd reload its units
             self.steps.append(Step("enable the service raftq", partial(machine.must_run, "systemctl", "enable", UNIT)))
         if self._starts:
             machine.check_ports(self.config)
+        if self._starts or self._restarts:
             self.steps.append(Step("start the service raftq", partial(machine.start_service, self.config)))
+
+    def _plan_unit(self, name: str, template: str, difference: str) -> None:
+        unit = self._machine.path(UNITS / name)
+        text = node_folder.adapt_unit(template, self._machine.program(), self.config.data)
+        if not unit.exists():
+            self.steps.append(Step(f"write {unit}", partial(self._write_unit, unit, text)))
+        elif text_files.read(unit) != text:
+            self.notes.append(f"keep {unit}: {difference}")
+
+    def _plan_backup(self, start: bool) -> None:
+        """Install the nightly backup if the node's folder has a token for it."""
+        machine, source, target = self._machine, self._source / BACKUP_TOKEN, self._etc / BACKUP_TOKEN
+        if not source.exists():
+            return
+        try:
+            token = f"{checked_token(text_files.read(source))}\n".encode()
+        except ValueError as error:
+            line = f"{BACKUP_TOKEN} in the set-up folder has no token ({error}): write it with raftq tokens create"
+            raise Fatal(Exit.FILE_REFUSED, line) from error
+        if not target.exists() or target.read_bytes() != token:
+            self.steps.append(Step(f"write {target}", partial(self._write_private, target, token)))
+        if not (folder := machine.path(nightly_backup.FOLDER)).exists():
+            self.steps.append(Step(f"create {folder}", partial(self._create_service_folder, folder)))
+        if not machine.has_systemd():
+            command = shlex.join([*machine.program(), "setup", "nightly-backup", str(nightly_backup.FOLDER)])
+            self.notes.append(f"this machine has no systemd, so let the user {USER} run this every night: {command}")
+            return
+        for name, text in nightly_backup.UNIT_TEXTS.items():
+            self._plan_unit(name, text, "it was edited. Delete it to get the unit of raftq setup")
+        if start and not machine.service_is("enabled", nightly_backup.TIMER):
+            enable = partial(machine.must_run, "systemctl", "enable", "--now", nightly_backup.TIMER)
+            self.steps.append(Step("enable the nightly backup", enable))
 
     def _plan_cleanup(self) -> None:
         """Delete the secrets from the copy, which usually lies in a home folder. The set-up folder keeps its own."""
         parent = self._source.resolve().parent
-        if (parent / SECRET).exists() and any((parent / name).exists() for name in (CA_KEY, CLIENT_ENV)):
+        if (parent / SECRET).exists() and any((parent / name).exists() for name in (CA_KEY, client_env.NAME)):
             self.notes.append(f"keep {parent}: it is the whole set-up folder. Move it off this machine")
             return
-        for name in (SECRET, node_folder.key_name(self.config.node_id)):
+        for name in (SECRET, BACKUP_TOKEN, node_folder.key_name(self.config.node_id)):
             file = self._source / name
             if file.exists():
                 self.steps.append(Step(f"delete the copy {file}", partial(self._delete_copy, file)))
 
     def _is_owned(self, path: Path) -> bool:
         user = self._machine.service_user()
-        return path.name == "lost+found" or (user is not None and path.stat().st_uid == user[0])
+        return path.name.startswith(("lost+found", MOVED_PREFIX)) or (
+            user is not None and path.stat().st_uid == user[0]
+        )
 
-    def _create_data_folder(self) -> None:
+    def _create_service_folder(self, folder: Path) -> None:
         user = self._machine.service_user()
         assert user is not None
-        _create_folder(self._data, user, 0o700)
+        _create_folder(folder, user, 0o700)
 
     def _create_settings_folder(self) -> None:
         """Root keeps the folder, so that the service user cannot replace a file that root writes by a link."""
@@ -224,8 +298,16 @@ class Installation:
         secret_file.replace(file, text.encode(), mode=0o644)
         sync_folder(file.parent)
 
-    def _run_doctor(self) -> None:
-        done = self._machine.run(*self._machine.program(), "doctor", "--config", str(ETC / SETTINGS), as_service=True)
+    def _check_new_settings(self) -> None:
+        staged = self._etc / f"{SETTINGS}.new"
+        self._write_private(staged, (self._source / SETTINGS).read_bytes())
+        try:
+            self._run_doctor(staged.name)
+        finally:
+            staged.unlink()
+
+    def _run_doctor(self, settings: str = SETTINGS) -> None:
+        done = self._machine.run(*self._machine.program(), "doctor", "--config", str(ETC / settings), as_service=True)
         if done.returncode != 0:
             raise Fatal(Exit.CONFIG, f"the node would not start: {last_line(done)}")
         self.warnings += [line for line in done.stdout.splitlines() if line != "nothing is wrong"]
@@ -263,4 +345,4 @@ def _create_folder(folder: Path, owner: tuple[int, int], mode: int) -> None:
 
 def _is_empty(folder: Path) -> bool:
     """Return whether the folder is missing or empty. A newly formatted disk has a lost+found."""
-    return not folder.exists() or all(entry.name == "lost+found" for entry in folder.iterdir())
+    return not folder.exists() or all(entry.name.startswith(("lost+found", MOVED_PREFIX)) for entry in folder.iterdir())

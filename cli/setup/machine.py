@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from raftq.cli.setup.node_folder import UNIT, USER
-from raftq.node import addresses, listen_sockets
+from raftq.node import addresses, folder_lock, listen_sockets
 from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node_process import RAFTQ
@@ -89,9 +89,16 @@ class Machine:
         prefix = ("sudo", "-u", USER) if shutil.which("sudo", path=_PATH) else ("runuser", "-u", USER, "--")
         return shlex.join([*prefix, *command])
 
-    def service_is(self, state: str) -> bool:
+    def service_is(self, state: str, unit: str = UNIT) -> bool:
         """Return whether the service is "active" or "enabled"."""
-        return self.run("systemctl", f"is-{state}", "--quiet", UNIT).returncode == 0
+        return self.run("systemctl", f"is-{state}", "--quiet", unit).returncode == 0
+
+    def runs_node(self, config: Config) -> bool:
+        return (self.has_systemd() and self.service_is("active")) or folder_lock.is_locked(self.path(config.data))
+
+    def is_mount(self, folder: Path) -> bool:
+        """Return whether a disk or another folder is mounted at `folder`."""
+        return folder.is_mount() or self.run("findmnt", "--mountpoint", str(folder)).returncode == 0
 
     def has_address(self, ip: str) -> bool:
         """Return whether one of the machine's interfaces has this IP address."""

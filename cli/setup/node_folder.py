@@ -18,6 +18,7 @@ SECRET = "secret"  # noqa: S105 - a file name
 FIRST_TOKEN = "first-token.json"  # noqa: S105 - a file name
 CA = "ca.crt"
 UNIT = "raftq.service"
+BACKUP_TOKEN = "backup.token"  # noqa: S105 - a file name
 RECORD = config_sources.BOOTSTRAP_RECORD
 
 USER = "raftq"
@@ -25,7 +26,7 @@ ETC = Path("/etc/raftq")
 DATA = Path("/var/lib/raftq")
 UNITS = Path("/etc/systemd/system")
 
-_PROGRAM = "/opt/raftq/bin/raftq"
+PROGRAM = "/opt/raftq/bin/raftq"
 #: The exit codes of a node after which a restart would fail again. The codes from UNAVAILABLE on are those of commands.
 _NO_RESTART = " ".join(f"{code:d}" for code in Exit if needs_operator(code) and code < Exit.UNAVAILABLE)
 UNIT_TEXT = f"""\
@@ -39,7 +40,7 @@ StartLimitIntervalSec=0
 
 [Service]
 User={USER}
-ExecStart={_PROGRAM} node --config {ETC / SETTINGS}
+ExecStart={PROGRAM} node --config {ETC / SETTINGS}
 Restart=on-failure
 RestartSec=1
 # After these exit codes, an operator must act first. `raftq --help` explains them.
@@ -145,7 +146,7 @@ def settings_text(
 
 def adapt_unit(text: str, program: Sequence[str], data: Path) -> str:
     """Return the unit with the paths of one machine: the command that runs raftq, and the data folder."""
-    text = text.replace("\r\n", "\n").replace(f"ExecStart={_PROGRAM} ", f"ExecStart={' '.join(map(_quote, program))} ")
+    text = text.replace("\r\n", "\n").replace(f"ExecStart={PROGRAM} ", f"ExecStart={' '.join(map(_quote, program))} ")
     return text.replace(f"RequiresMountsFor={DATA}\n", f"RequiresMountsFor={_quote(str(data))}\n")
 
 

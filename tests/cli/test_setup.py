@@ -1,6 +1,6 @@
 """`raftq setup` writes the folders of nodes, and installs them on a machine that is a folder of the test.
 
-tests/docker/test_machines.py runs the same commands with real users and nodes.
+tests/docker/test_machines.py and tests/drill run the same commands with real users and nodes.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import shutil
 import stat
 import subprocess
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -25,60 +25,25 @@ from raftq.cli.main import run
 from raftq.cli.setup import commands, node_folder
 from raftq.cli.setup.machine import Machine
 from raftq.free_ports import free_port
-from raftq.node import bootstrap_record, certificate_authority, cluster_secrets, identity, listen_sockets, secret_file
+from raftq.node import (
+    bootstrap_record,
+    certificate_authority,
+    cluster_secrets,
+    http_probe,
+    identity,
+    listen_sockets,
+    secret_file,
+)
 from raftq.node.certificate_authority import CertificateAuthority
 from raftq.node.config import Config
 from raftq.node.exit_codes import Fatal
 from raftq.node.folder_lock import FolderLock
 from raftq.storage.environment import Environment
+from tests.cli.fake_machine import FakeMachine
 from tests.docs.blocks import ROOT, of
 
 CREATE = "create orders n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3"
 Setup = Callable[[str], str]
-
-
-class FakeMachine(Machine):
-    """A machine whose files are in a folder, and whose service user is the user of the test."""
-
-    def __init__(self, root: Path) -> None:
-        self.root = root
-        for folder in ("run/systemd/system", "etc/systemd/system"):
-            (root / folder).mkdir(parents=True)
-        self.etc, self.data = root / "etc/raftq", root / "var/lib/raftq"
-        self.unit = root / "etc/systemd/system/raftq.service"
-        self.superuser, self.has_user, self.node_exits = True, False, False
-        self.states: set[str] = set()
-        self.commands: list[str] = []
-        #: A word of a command -> the error with which the command fails.
-        self.failures: dict[str, str] = {}
-
-    def is_superuser(self) -> bool:
-        return self.superuser
-
-    def service_user(self) -> tuple[int, int] | None:
-        return (os.getuid(), os.getgid()) if self.has_user else None
-
-    def program(self) -> Sequence[str]:
-        return ["/srv/my venv/bin/raftq"]
-
-    def has_address(self, ip: str) -> bool:
-        return ip != "10.0.0.2"
-
-    def check_ports(self, config: Config) -> None:
-        pass
-
-    def accepts_connections(self, listen_address: str) -> bool:
-        return "active" in self.states
-
-    def run(self, *command: str, as_service: bool = False) -> subprocess.CompletedProcess[str]:
-        self.commands.append(" ".join(command))
-        if error := next((self.failures[word] for word in command if word in self.failures), None):
-            return subprocess.CompletedProcess(command, 1, "", error)
-        self.has_user |= command[0] == "useradd"
-        if command[1] == "enable" or (command[1] == "start" and not self.node_exits):
-            self.states.add({"enable": "enabled", "start": "active"}[command[1]])
-        is_false = command[1].startswith("is-") and command[1].removeprefix("is-") not in self.states
-        return subprocess.CompletedProcess(command, int(is_false), "", "")
 
 
 @pytest.fixture
@@ -93,6 +58,7 @@ def setup(machine: FakeMachine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
     """Run `raftq setup` in the test's folder, and return the output. Each command runs one minute after the last."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("SUDO_UID", raising=False)
+    monkeypatch.setattr(http_probe, "request", mock.Mock(side_effect=ConnectionRefusedError))
     clock = mock.Mock(wraps=datetime)
     clock.now.return_value = datetime.now(UTC)
     monkeypatch.setattr(certificate_authority, "datetime", clock)
@@ -166,8 +132,9 @@ def assert_refused(setup: Setup, arguments: str, reason: str) -> None:
 
 def test_create_writes_the_settings_and_prints_the_commands_of_the_manual(setup: Setup) -> None:
     output, blocks = setup(CREATE), of(ROOT / "docs" / "machines.md")
-    [printed] = (block.text for block in blocks if CREATE in block.text)
-    assert re.findall(r"^  (.*)", output, re.MULTILINE) == printed.splitlines()[1:]
+    [[_, deploy, *use]] = (block.text.splitlines() for block in blocks if CREATE in block.text)
+    [by_hand] = (block.text.splitlines() for block in blocks if "scp" in block.text)
+    assert re.findall(r"^  (.*)", output, re.MULTILINE) == [deploy, *by_hand, *use]
     [toml] = (block.text for block in blocks if block.language == "toml")
     assert Path("orders/n1/raftq.toml").read_text().endswith(toml)
     assert client_urls() == "https://10.0.0.1:7701,https://10.0.0.2:7701,https://10.0.0.3:7701"
@@ -635,11 +602,11 @@ def test_an_added_node_joins_with_the_ports_and_the_shared_settings_of_the_other
 
 
 @pytest.mark.usefixtures("copied")
-def test_clients_get_no_url_of_a_standby(setup: Setup) -> None:
+def test_the_url_of_a_standby_comes_after_those_of_the_voters(setup: Setup) -> None:
     before = client_urls()
     assert "cluster add dr1 --standby --peer-address 10.9.0.1:8701\n" in setup("add orders dr1=10.9.0.1 --standby")
     setup("add orders dr2=10.9.0.2 --replace dr1")
-    assert client_urls() == before
+    assert client_urls() == f"{before},https://10.9.0.2:7701"
 
 
 @pytest.mark.usefixtures("copied")

@@ -1,14 +1,13 @@
-"""The commands of docs/machines.md set up and maintain a secure cluster, with a container for each machine.
+"""The commands of docs/machines.md set up and maintain a secure cluster by hand, with a container for each machine.
 
 This process is the operator's computer. Shell functions stand in for ssh and scp, and for systemd, which the image
-lacks: they run the start command that `raftq setup install` prints.
+lacks: they run the start command that `raftq setup install` prints. tests/drill runs `raftq setup deploy`.
 """
 
 from __future__ import annotations
 
 import os
 import re
-import shlex
 import ssl
 import subprocess
 import sys
@@ -78,6 +77,11 @@ class Computer:
     def run_as_client(self, script: str) -> str:
         return self.run(f"source orders/client.env\n{script}")
 
+    def run_without_deploy(self, script: str) -> str:
+        """Run `script`, but replace `raftq setup deploy` by the commands that the script has printed."""
+        output = self.run_as_client(script.replace("raftq setup deploy orders", ""))
+        return self.run_as_client(output.partition("Or do that by hand:")[2])
+
 
 @pytest.fixture
 def computer(cluster: object, tmp_path: Path) -> Iterator[Computer]:  # `cluster` builds the image
@@ -104,13 +108,12 @@ def computer(cluster: object, tmp_path: Path) -> Iterator[Computer]:  # `cluster
 
 
 def test_the_manual_sets_up_a_secure_cluster_and_maintains_it(computer: Computer) -> None:
-    setup = block("raftq setup create")
-    assert len(setup.splitlines()) <= 10
+    setup = block("raftq setup create").replace("raftq setup deploy orders\n", block("scp -r"))
     output = computer.run(setup)
     assert (output.count("create the user raftq"), "warning" in output) == (3, False), output
     assert re.search(r"^cluster orders: .*\nnode .*(\nn\d +https://.*){3}", output, re.MULTILINE), output
     assert computer.run("remote 10.0.0.1 'ls n1; stat -c \"%U %a\" /etc/raftq/n1.key /var/lib/raftq'").split("\n") == [
-        *("ca.crt", "first-token.json", "n1.crt", "raftq.service", "raftq.toml"),
+        *("bootstrap-record", "ca.crt", "first-token.json", "n1.crt", "raftq.service", "raftq.toml"),
         *("raftq 600", "raftq 700", ""),
     ]
 
@@ -120,18 +123,16 @@ def test_the_manual_sets_up_a_secure_cluster_and_maintains_it(computer: Computer
     computer.run_as_client(tokens + block("raftq queues create") + prometheus)
     assert "revoked" in computer.run_as_client(f"! RAFTQ_TOKEN={first} raftq cluster 2>&1")
 
-    unit = block("raftq backup").replace("\\\n", "").replace("%%", "%")
-    environment, [command] = (re.findall(f"^{key}=(.*)", unit, re.MULTILINE) for key in ("Environment", "ExecStart"))
-    backup = shlex.quote(f"{' '.join(environment)} runuser -u raftq -- {command}")
-    assert "saved cluster orders" in computer.run_as_client(f"{block('tokens create backup')}remote 10.0.0.2 {backup}")
-
-    assert "n4 votes" in computer.run(block("raftq setup add orders n4"))
-    computer.run_as_client(block("raftq setup add orders dr1"))
+    assert "n4 votes" in computer.run_without_deploy(block("raftq setup add orders n4"))
+    computer.run_without_deploy(block("dr1=10.9.0.1 --standby"))
     assert re.search(r"dr1 .*standby", computer.run_as_client("raftq cluster"))
     secrets = computer.run_as_client("raftq secret status orders/secret --wait 1m")
     assert re.search(r"dr1 +single", secrets), "a rotation of the secret must wait for the standby"
 
-    assert "n1 of the cluster orders keeps running" in computer.run(block("raftq setup renew"))
+    output = computer.run_without_deploy(block("tokens create backup") + block("raftq setup renew"))
+    assert "n1 of the cluster orders keeps running" in output
+    backup = re.findall(r"run this every night: (.*)", output)[0]
+    assert "saved cluster orders" in computer.run(f"remote 10.0.0.2 runuser -u raftq -- {backup}")
     renewed, n1 = (computer.folder / "orders/n1/n1.crt").read_text(), computer.address_by_host["10.0.0.1"]
     wait_until(lambda: ssl.get_server_certificate((n1, 7701)) == renewed, 60, "n1 to serve its new certificate")
 

@@ -7,10 +7,10 @@ from configparser import ConfigParser
 
 import pytest
 
+from raftq.cli.setup import nightly_backup
 from raftq.cli.setup.node_folder import UNIT_TEXT, adapt_unit
 from raftq.node import config_sources
 from raftq.node.exit_codes import Exit, needs_operator
-from tests.docs.blocks import ROOT, of
 
 #: Exit codes of commands only: a node never ends with them.
 COMMANDS_ONLY = range(Exit.UNAVAILABLE, Exit.STUCK + 1)
@@ -30,9 +30,8 @@ def test_systemd_accepts_the_units(tmp_path, folder):
     program = tmp_path / folder / "raftq"
     program.parent.mkdir()
     program.touch(0o755)
-    backup, timer = (block.text for block in of(ROOT / "docs" / "machines.md") if block.language == "ini")
-    node = adapt_unit(UNIT_TEXT, [str(program)], tmp_path / folder)
-    units = {"raftq.service": node, "raftq-backup.service": backup, "raftq-backup.timer": timer}
+    templates = {"raftq.service": UNIT_TEXT} | nightly_backup.UNIT_TEXTS
+    units = {name: adapt_unit(text, [str(program)], tmp_path / folder) for name, text in templates.items()}
     for name, text in units.items():
         (tmp_path / name).write_text(text)
     command = ["systemd-analyze", "verify", *(str(tmp_path / name) for name in units)]

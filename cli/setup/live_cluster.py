@@ -1,0 +1,173 @@
+"""Queries and changes the running cluster of a set-up folder, through the API of its nodes.
+
+Each node is asked directly, and not through the client's failover, because after a recovery the nodes of one folder
+belong to two clusters.
+"""
+
+from __future__ import annotations
+
+import os
+import ssl
+import time
+from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any, TypeVar
+from urllib.parse import SplitResult, urlsplit
+
+import msgspec
+from cryptography import x509
+
+from raftq import units
+from raftq.cli.connection import TOKEN_VARIABLE
+from raftq.cli.setup import client_env
+from raftq.cli.setup.cluster_folder import ClusterFolder
+from raftq.cli.setup.node_folder import CA
+from raftq.client.models import Cluster
+from raftq.client.validation import checked_token
+from raftq.node import http_probe
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.http_probe import Credentials, ProbeResponse
+
+T = TypeVar("T")
+
+#: How long to wait for a leader, or for a node that makes no progress.
+WAIT_SECONDS = 60.0
+POLL_SECONDS = 0.3
+_PROBE_SECONDS = 3.0
+_REQUEST_SECONDS = 30.0
+
+
+class LiveCluster:
+    """The methods raise Fatal."""
+
+    def __init__(self, folder: ClusterFolder) -> None:
+        self._folder = folder
+        self._env_file = folder.path / client_env.NAME
+        #: The token in the folder may have been revoked, and the one in the environment may be for another cluster.
+        self._tokens: list[str | None] = []
+        for text in (client_env.token(self._env_file), os.environ.get(TOKEN_VARIABLE, "")):
+            with suppress(ValueError):
+                self._tokens += [checked_token(units.strip_quotes(text))] if text else []
+        self._leader_url = ""
+        #: Why the nodes gave no usable response in the last survey, by node.
+        self.errors: dict[str, Fatal] = {}
+
+    def survey(self, nodes: Collection[str]) -> dict[str, Cluster]:
+        """Return the cluster as each of these nodes sees it. Nodes that are down or wait to be added are left out."""
+        self.errors = {}
+        with ThreadPoolExecutor(len(nodes) or 1) as threads:
+            views = dict(zip(nodes, threads.map(self._ask, nodes), strict=True))
+        return {node: view for node, view in views.items() if view is not None and view.nodes}
+
+    def is_empty(self, node: str) -> bool:
+        """Return whether the node itself says that it knows no members, because it has no data."""
+        deadline = time.monotonic() + WAIT_SECONDS
+        while (view := self._ask(node)) is None:
+            if time.monotonic() > deadline:
+                raise self.errors[node]
+            time.sleep(POLL_SECONDS)
+        return not view.nodes
+
+    def leader_view(self, cluster_id: str, views: Mapping[str, Cluster]) -> Cluster | None:
+        """Return the leader's view of the cluster with this id, or None if none of the `views` leads to a leader."""
+        for view in views.values():
+            leader = next((node for node in view.nodes if node.id == view.leader), None)
+            if leader is not None and view.cluster_id == cluster_id:
+                with suppress(Fatal):
+                    found = self._view(leader.api_url)
+                    if (found.cluster_id, found.leader) == (cluster_id, leader.id):
+                        self._leader_url = leader.api_url
+                        return found
+        return None
+
+    def wait_for_leader(self, source: str | None = None) -> Cluster:
+        """Return the leader's view of the folder's cluster, or of the cluster to which the node `source` belongs."""
+        deadline = time.monotonic() + WAIT_SECONDS
+        cluster_id = self._folder.cluster_id() if source is None else f"of {source}"
+        with suppress(Fatal):
+            if self._leader_url and (found := self.leader_view(cluster_id, {"": self._view(self._leader_url)})):
+                return found
+        while True:
+            views = self.survey(self._folder.nodes if source is None else [source])
+            if source is not None and source in views:
+                cluster_id = views[source].cluster_id
+            if (found := self.leader_view(cluster_id, views)) is not None:
+                return found
+            if time.monotonic() > deadline or self.refusal() is not None:
+                raise self.no_leader_error(cluster_id)
+            time.sleep(POLL_SECONDS)
+
+    def served_certificate(self, node: str) -> x509.Certificate:
+        """Return the certificate that the node presents to clients. Raises OSError."""
+        *others, last = (urlsplit(url) for url in self._folder.nodes[node].public_url.split(","))
+        for url in others:
+            with suppress(OSError):
+                return _served_certificate(url)
+        return _served_certificate(last)
+
+    def refusal(self) -> Fatal | None:
+        """Return the error of a node that has refused the token in the last survey."""
+        return next((error for error in self.errors.values() if error.code is Exit.REFUSED), None)
+
+    def no_leader_error(self, cluster_id: str) -> Fatal:
+        reasons = "".join(f"; {node}: {error}" for node, error in sorted(self.errors.items()))
+        line = f"found no leader of the cluster {cluster_id}{reasons}. Check the nodes with journalctl -u raftq"
+        return self.refusal() or Fatal(Exit.NOT_READY, line)
+
+    def call_leader(self, method: str, path: str, result_type: type[T], body: Any = None) -> T:
+        self.wait_for_leader()
+        return self._call(method, self._leader_url + path, result_type, body, _REQUEST_SECONDS)
+
+    def _ask(self, node: str) -> Cluster | None:
+        for url in self._folder.nodes[node].public_url.split(","):
+            try:
+                view = self._view(url)
+            except Fatal as error:
+                self.errors[node] = error
+            else:
+                self.errors.pop(node, None)
+                return view
+        return None
+
+    def _view(self, url: str) -> Cluster:
+        return self._call("GET", f"{url}/v1/cluster", Cluster, None, _PROBE_SECONDS)
+
+    def _call(self, method: str, url: str, result_type: type[T], body: Any, seconds: float) -> T:
+        text = None if body is None else msgspec.json.encode(body).decode()
+        try:
+            for token in self._tokens or [None]:
+                credentials = Credentials(token, self._folder.path / CA)
+                response = http_probe.request(method, url, text, seconds=seconds, credentials=credentials)
+                if response.status not in (401, 403):
+                    break
+            if result_type is Cluster and response.status == 503 and "not-formed" in response.text:
+                response = ProbeResponse(200, None, '{"cluster_id": ""}')  # without data, a node cannot check tokens
+            if response.status >= 300:
+                raise self._error(response)
+            return msgspec.json.decode(response.text, type=result_type)
+        except (OSError, ValueError) as error:
+            raise Fatal(Exit.UNAVAILABLE, f"no response from {url} ({error})") from error
+
+    def _error(self, response: ProbeResponse) -> Fatal:
+        detail = f"status {response.status}"
+        with suppress(ValueError, TypeError, KeyError):
+            detail = response.json()["detail"].rstrip(".")
+        if response.status in (401, 403):
+            advice = f"set {TOKEN_VARIABLE} to a token with admin:* in all namespaces, or put one into {self._env_file}"
+            return Fatal(Exit.REFUSED, f"the cluster refuses the token ({detail}): {advice}")
+        return Fatal(Exit.REFUSED if 400 <= response.status < 500 else Exit.UNAVAILABLE, detail)
+
+
+def _served_certificate(url: SplitResult) -> x509.Certificate:
+    pem = ssl.get_server_certificate((url.hostname or "", url.port or 443), timeout=_PROBE_SECONDS)
+    return x509.load_pem_x509_certificate(pem.encode())
+
+
+def wait_while(find_obstacle: Callable[[], str], code: Exit = Exit.NOT_READY) -> None:
+    """Poll until `find_obstacle` returns "". Raises Fatal with the obstacle if it remains after WAIT_SECONDS."""
+    deadline = time.monotonic() + WAIT_SECONDS
+    while obstacle := find_obstacle():
+        if time.monotonic() > deadline:
+            raise Fatal(code, obstacle)
+        time.sleep(POLL_SECONDS)

@@ -1,0 +1,77 @@
+"""Compares the certificates, the trusted CAs and the secret on each machine with the set-up folder."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import click
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
+
+from raftq.cli.setup import credentials
+from raftq.cli.setup.agent import InstalledNode
+from raftq.cli.setup.cluster_folder import ClusterFolder
+from raftq.cli.setup.deployment import Deployment, parse_certificates
+from raftq.cli.setup.node_folder import CA, SECRET
+from raftq.cli.table_output import print_table
+from raftq.node.exit_codes import Exit, Fatal
+
+
+def show(folder: ClusterFolder, deployment: Deployment) -> None:
+    """Print one row for each node, and the next step of a change of the CA. Raises Fatal(REFUSED) if a node differs."""
+    cas, secrets = credentials.read_certificates(folder.path / CA), credentials.read_secrets(folder.path / SECRET)
+    signing = folder.signing_ca()
+    rows = [
+        ("node", "cluster", "expires", "signed by", "trusts", "secret"),
+        ("(folder)", folder.cluster_id(), "-", _ids([signing] if signing else []), _ids(cas), secrets.stage),
+    ]
+    problems, signers = [], set[x509.Certificate]()
+    for name in folder.nodes:
+        try:
+            node = deployment.inspect(name)
+        except Fatal as error:
+            node = None
+            problems.append(str(error))
+        else:
+            problems += [] if node else [f"{name} is not installed"]
+        if node is None:
+            rows.append((name, *"-----"))
+            continue
+        chain, trusted = parse_certificates(node.certificate), parse_certificates(node.ca)
+        issuers = credentials.issuers(chain, list(dict.fromkeys([*cas, *trusted])))
+        signers.update(issuers)
+        expires = f"{min(item.not_valid_after_utc for item in chain):%Y-%m-%d}" if chain else "-"
+        rows.append((name, node.cluster_id, expires, _ids(issuers), _ids(trusted), node.secret_stage or "-"))
+        differs = {
+            "cluster": node.cluster_id != folder.cluster_id(),
+            "certificate": chain != credentials.read_certificates(folder.certificate_path(name)),
+            "trusted CAs": set(trusted) != set(cas),
+            "secret": (node.secret_stage, node.secret_fingerprints) != (secrets.stage, secrets.fingerprints),
+        }
+        if any(differs.values()):
+            problems.append(f"{name} differs in {', '.join(part for part, found in differs.items() if found)}")
+        elif problem := _process_problem(name, node, chain[0], deployment):
+            problems.append(problem)
+    print_table(rows, head=True)
+    if problems:
+        raise Fatal(Exit.REFUSED, f"{'; '.join(problems)}. Next: raftq setup deploy {folder.path}")
+    click.echo(f"all nodes have the certificates and the secret of {folder.path}")
+    if len(cas) > 1 and signers == {cas[-1]}:
+        click.echo(f"all certificates are from the new CA. Next: remove the old CA from {folder.path / CA}, and deploy")
+    elif len(cas) > 1:
+        click.echo(f"all nodes trust the new CA. Next: give {folder.path / CA} to the clients, then renew with that CA")
+
+
+def _process_problem(name: str, node: InstalledNode, certificate: x509.Certificate, deployment: Deployment) -> str:
+    if not node.is_running:
+        return f"{name} does not run"
+    try:
+        is_loaded = deployment.cluster.served_certificate(name) == certificate
+    except OSError as error:
+        return f"{name} does not respond ({error})"
+    return "" if is_loaded else f"{name} has not loaded its certificate"
+
+
+def _ids(cas: Sequence[x509.Certificate]) -> str:
+    """Name CAs by the beginning of their SHA-256 fingerprints."""
+    return " ".join(ca.fingerprint(SHA256()).hex()[:8] for ca in cas) or "-"

@@ -1,0 +1,400 @@
+"""`raftq setup deploy` and the commands that build on it, with stand-ins for ssh, the machines and the nodes' API.
+
+tests/drill runs the same commands with a real sshd and real nodes.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import msgspec
+import pytest
+from cryptography import x509
+
+from raftq.cli.main import run
+from raftq.cli.setup import agent, client_env, live_cluster, nightly_backup, node_folder, ssh
+from raftq.node import bootstrap_record, cluster_secrets, config_file, http_probe
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.folder_lock import FolderLock
+from raftq.node.http_probe import ProbeResponse
+from raftq.restart_safety import why_needed
+from tests.cli.fake_machine import FakeMachine
+
+ENV = Path("orders/client.env")
+
+
+class Sites:
+    """Machines by their address. A running node loads its files at once, and every cluster has a leader."""
+
+    def __init__(self, root, capsys):
+        self.root, self.capsys, self.machines, self.unreachable = root, capsys, {}, set()
+        #: Cluster id -> node -> (host, whether it is a standby).
+        self.members = {"orders": {f"n{n}": (f"10.0.0.{n}", False) for n in (1, 2, 3)}}
+        self.changes, self.old_aws_keys, self.token = [], [], None
+
+    def __getitem__(self, host):
+        if host not in self.machines:
+            self.machines[host] = FakeMachine(self.root / host)
+        return self.machines[host]
+
+    def setup(self, arguments):
+        self.capsys.readouterr()
+        assert run(["setup", *arguments.split()]) == 0
+        return self.capsys.readouterr().out
+
+    def refuses(self, arguments, reason):
+        """Check that the command fails, and changes no machine and no cluster. Return the exit code."""
+        before = self.state()
+        with pytest.raises(Fatal, match=reason) as raised:
+            self.setup(arguments)
+        assert self.state() == before
+        return raised.value.code
+
+    def state(self):
+        running = {host for host, machine in self.machines.items() if "active" in machine.states}
+        return contents(self.root), running, list(self.changes)
+
+    def recover(self, host, cluster_id):
+        file, config = self[host].etc / "raftq.toml", self.config(host)
+        file.write_text(config_file.with_single_member(file.read_text(), cluster_id, config.node_id, f"{host}:8701"))
+        self.members[cluster_id] = {config.node_id: (host, False)}
+
+    def config(self, host):
+        is_up = host not in self.unreachable and "active" in self[host].states
+        return node_folder.load_settings(self[host].etc) if is_up else None
+
+    def call(self, _ssh, host, request):
+        if host in self.unreachable:
+            raise Fatal(Exit.UNAVAILABLE, "ssh failed")
+        return agent.serve(msgspec.json.decode(msgspec.json.encode(request), type=agent.Request), self[host])
+
+    def served_certificate(self, url):
+        file = self[url.hostname].etc / f"{self.config(url.hostname).node_id}.crt"
+        return x509.load_pem_x509_certificate(file.read_bytes())
+
+    def request(self, method, url, body=None, *, credentials, **_):
+        host, path = urlsplit(url).hostname, urlsplit(url).path
+        if (config := self.config(host)) is None:
+            raise ConnectionRefusedError
+        members = self.members[config.cluster_id]
+        if members.get(config.node_id, [""])[0] != host or (self[host].data / "wiped").exists():
+            return ProbeResponse(503, None, '{"type": "not-formed"}')
+        if self.token not in (None, credentials.token):
+            return ProbeResponse(401, None, '{"detail": "The token was revoked."}')
+        if method == "POST":
+            change = json.loads(body)
+            self.changes.append(change)
+            is_standby = members.pop(change["replaces"])[1] if change["replaces"] else change.get("standby", False)
+            members[change["id"]] = (new_host := change["peer_address"].removesuffix(":8701"), is_standby)
+            (self[new_host].data / "wiped").unlink(missing_ok=True)
+            return ProbeResponse(202, None, "{}")
+        return ProbeResponse(200, None, json.dumps(self._read(path, config.cluster_id)))
+
+    def _read(self, path, cluster_id):
+        members = self.members[cluster_id]
+        up = [
+            node
+            for node, (host, _) in members.items()
+            if (config := self.config(host)) and config.cluster_id == cluster_id
+            if not (self[host].data / "wiped").exists()
+        ]
+        voters = [node for node, (_, is_standby) in members.items() if not is_standby]
+        if path.endswith("restarts"):
+            reasons = {node: why_needed(node, {v: 0 if v in up else None for v in voters}) for node in members}
+            return {"nodes": [{"node": node, "safe": not why, "reason": why} for node, why in reasons.items()]}
+        if path.endswith("secrets"):
+            loaded = {node: cluster_secrets.read(self[members[node][0]].etc / "secret") for node in up}
+            same = {"problem": "", "old_aws_keys": self.old_aws_keys}
+            nodes = [{"node": n, "stage": s.stage, "fingerprints": s.fingerprints, **same} for n, s in loaded.items()]
+            return {"nodes": nodes, "silent_nodes": [node for node in members if node not in up]}
+        nodes = [
+            {"id": node, "api_url": "" if is_standby else f"https://{host}:7701", "peer_address": f"{host}:8701"}
+            | {"voter": not is_standby, "standby": is_standby, "reachable": node in up, "lag_seconds": 0}
+            for node, (host, is_standby) in members.items()
+        ]
+        return {"cluster_id": cluster_id, "leader": next((v for v in voters if v in up), None), "nodes": nodes}
+
+
+def contents(folder):
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+def hosts_in_env():
+    return [urlsplit(url).hostname for url in client_env.urls(ENV)]
+
+
+def edit_settings(old, new):
+    for file in Path("orders").glob("*/raftq.toml"):
+        file.write_text(file.read_text().replace(old, new))
+
+
+@pytest.fixture
+def new(tmp_path, monkeypatch, capsys):
+    sites = Sites(tmp_path / "machines", capsys)
+    monkeypatch.chdir(tmp_path)
+    for name in ("SUDO_UID", "RAFTQ_TOKEN"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr("os.fsync", lambda _: None)
+    monkeypatch.setattr(ssh, "call", sites.call)
+    monkeypatch.setattr(http_probe, "request", sites.request)
+    monkeypatch.setattr(live_cluster, "_served_certificate", sites.served_certificate)
+    monkeypatch.setattr(live_cluster, "WAIT_SECONDS", -1)
+    sites.setup("create orders n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3")
+    for number in (1, 2, 3):
+        assert sites[f"10.0.0.{number}"]
+    return sites
+
+
+@pytest.fixture
+def sites(new):
+    new.setup("deploy orders")
+    return new
+
+
+@pytest.fixture
+def standby(sites):
+    sites.setup("add orders dr1=10.9.0.1 --standby")
+    sites.setup("deploy orders")
+    (sites["10.9.0.1"].data / "data.mdb").write_text("of dr1")
+    return sites["10.9.0.1"]
+
+
+def test_a_dry_run_changes_nothing_and_a_second_deployment_has_nothing_to_do(new):
+    before = contents(Path())
+    assert new.setup("deploy orders --dry-run").count("would start the service") == 3
+    assert contents(Path()) == before
+    assert "the cluster orders runs at https://10.0.0.1:7701," in new.setup("deploy orders")
+    assert bootstrap_record.read(Path("orders/n3/bootstrap-record")) == {"orders": "-"}
+    new.setup("deploy orders")  # the nodes of this test do not write their records
+    assert new.setup("deploy orders").count("there is nothing to change") == 3
+    assert not list(Path("machines").glob("*/run/raftq-setup-*"))
+
+
+def test_an_unreachable_machine_stops_the_deployment_before_any_change(sites):
+    sites.setup("renew orders")
+    sites.unreachable.add("10.0.0.3")
+    sites.refuses("deploy orders", "n3: ssh failed")
+    assert "not deployed: n3" in sites.setup("deploy orders --skip n3")
+    assert sites.refuses("status orders", "n3: ssh failed") == Exit.REFUSED
+    sites.unreachable.clear()
+    sites.refuses("status orders", "^n3 differs in certificate")
+
+
+def test_a_deployment_stops_at_the_first_failure_and_can_be_repeated(new):
+    new["10.0.0.2"].node_exits = True
+    with pytest.raises(Fatal, match="n2: n2 exited at its start"):
+        new.setup("deploy orders")
+    assert not new["10.0.0.3"].etc.exists()
+    new["10.0.0.2"].node_exits = False
+    new.setup("deploy orders")
+    assert all("active" in machine.states for machine in new.machines.values())
+
+
+def test_two_deployments_of_one_folder_do_not_overlap(new):
+    lock = FolderLock(Path("orders"))
+    new.refuses("deploy orders", "another raftq setup command uses orders")
+    lock.unlock()
+
+
+def test_settings_change_only_on_request_and_only_when_a_restart_is_safe(sites):
+    edit_settings('"1d"', '"2d"')
+    assert "differs in archive_seconds. To change settings, add --replace-settings" in sites.setup("deploy orders")
+    sites.unreachable.add("10.0.0.3")
+    code = sites.refuses("deploy orders --replace-settings --skip n3", "n1: a restart would stop the cluster")
+    assert code == Exit.NEEDED
+    assert not [command for machine in sites.machines.values() for command in machine.commands if "stop" in command]
+    sites.unreachable.clear()
+    assert sites.setup("deploy orders --replace-settings").count("stop the service") == 3
+    assert sites.config("10.0.0.3").archive_seconds == 2 * 86_400
+    assert '"1d"' in (sites["10.0.0.3"].etc / "raftq.toml.previous").read_text()
+    assert "stop the service" not in sites.setup("deploy orders --replace-settings")
+
+
+def test_settings_with_which_the_node_would_fail_or_lose_its_data_are_not_installed(sites):
+    edit_settings('"1d"', '"2d"')
+    sites["10.0.0.1"].failures["/etc/raftq/raftq.toml.new"] = "raftq: the key is missing"
+    sites.setup("deploy orders")
+    sites.refuses("deploy orders --replace-settings", "would not start: the key is missing")
+    edit_settings("/var/lib/raftq", "/mnt/ssd")
+    sites.refuses("deploy orders --replace-settings", "would start without its data")
+
+
+def test_a_member_that_has_lost_its_data_is_not_replaced_without_a_person(sites):
+    (sites["10.0.0.3"].data / "wiped").touch()
+    with pytest.raises(Fatal, match="If it has lost its data, run raftq cluster replace n3 n3"):
+        sites.setup("deploy orders")
+    assert sites.changes == []
+    sites.setup("add orders n3=10.0.0.3 --replace n3")
+    for _ in range(2):
+        sites.setup("deploy orders")
+        assert sites.changes == [{"id": "n3", "peer_address": "10.0.0.3:8701", "replaces": "n3"}]
+
+
+def test_a_node_that_was_only_stopped_keeps_its_data_although_it_was_to_be_replaced(sites):
+    sites["10.0.0.3"].states.discard("active")
+    sites.setup("add orders n3=10.0.0.3 --replace n3")
+    sites.setup("deploy orders")
+    assert sites.changes == []
+
+
+def test_a_corrected_address_still_replaces_the_dead_node(sites):
+    sites.unreachable |= {"10.0.0.3", "10.0.0.44"}
+    sites.setup("add orders n4=10.0.0.44 --replace n3")
+    sites.refuses("deploy orders", "n4: ssh failed")
+    assert "raftq cluster replace n3 n4" in sites.setup("add orders n4=10.0.0.4 --replace n4")
+    sites.setup("deploy orders")
+    assert list(sites.members["orders"]) == ["n1", "n2", "n4"]
+    assert hosts_in_env() == ["10.0.0.1", "10.0.0.2", "10.0.0.4"]
+
+
+def test_the_folder_follows_members_that_were_added_and_removed_by_hand(sites):
+    members = sites.members["orders"]
+    members |= {"a0": ("10.9.0.7", True), "n5": ("10.0.0.5", False)}
+    del members["n2"]
+    client_env.set_value(ENV, "RAFTQ_URL", ",".join([*client_env.urls(ENV), "https://lb.example"]))
+    assert "certificates of n1, n2, n3, a0, n5 for" in sites.setup("renew orders")
+    assert node_folder.load_settings(Path("orders/n5")).join
+    sites.setup("sync orders")
+    assert Path("orders/n2.former").is_dir()
+    assert hosts_in_env() == ["lb.example", "10.0.0.1", "10.0.0.3", "10.0.0.5", "10.9.0.7"]
+
+
+def test_a_moved_folder_gets_its_new_path(sites):
+    Path("orders").rename("a copy")
+    assert run(["setup", "sync", "a copy"]) == 0
+    assert client_env.value(Path("a copy/client.env"), "RAFTQ_CA") == str(Path("a copy/ca.crt").absolute())
+
+
+def test_a_revoked_token_is_named_and_the_environment_can_supply_another(sites, monkeypatch):
+    sites.token = client_env.token(ENV)[:-4] + "abcd"
+    sites.refuses("deploy orders", r"refuses the token \(The token was revoked\): set RAFTQ_TOKEN")
+    monkeypatch.setenv("RAFTQ_TOKEN", sites.token)
+    sites.setup("deploy orders")
+
+
+@pytest.mark.usefixtures("standby")
+def test_a_failover_and_a_failback_need_no_edit_and_delete_no_data(sites):
+    main_site = {"10.0.0.1", "10.0.0.2", "10.0.0.3"}
+    for host in main_site:
+        (sites[host].data / "data.mdb").write_text(host)
+    sites["10.0.0.2"].mounts.add(sites["10.0.0.2"].data)
+    sites.unreachable |= main_site
+    sites.recover("10.9.0.1", "new")
+    sites.setup("add orders dr2=10.9.0.2")  # too early, but harmless
+    for command in ("deploy", "sync"):
+        sites.refuses(f"{command} orders", "raftq setup sync orders --from dr1")
+    sites.setup("sync orders --from dr1")
+    sites.setup("add orders dr3=10.9.0.3")
+    sites.setup("deploy orders")
+    assert list(sites.members["new"]) == ["dr1", "dr2", "dr3"]
+    assert hosts_in_env() == ["10.9.0.1", "10.9.0.2", "10.9.0.3"]
+
+    sites.unreachable.clear()
+    sites.setup("add orders n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 --standby")
+    sites.refuses("deploy orders", "has the node n1 of the cluster orders: add --move-aside")
+    before = sites.state()
+    assert "would move the data" in sites.setup("deploy orders --move-aside --dry-run")
+    assert sites.state() == before
+    sites.setup("deploy orders --move-aside")
+    assert sites.members["new"]["n3"] == ("10.0.0.3", True)
+    assert (sites["10.0.0.1"].root / "var/lib/raftq.orders/data.mdb").read_text() == "10.0.0.1"
+    assert (sites["10.0.0.2"].data / "moved-aside.orders/data.mdb").read_text() == "10.0.0.2"
+    assert "move" not in sites.setup("deploy orders --move-aside").replace("moved", "")
+
+
+def test_a_recovered_node_is_moved_aside_only_after_it_was_added_again(sites, standby):
+    sites.recover("10.9.0.1", "drill")
+    sites.refuses("deploy orders --move-aside", "as after a drill, run: raftq setup add orders dr1=10.9.0.1 --replace")
+    standby.states.discard("active")
+    sites.refuses("deploy orders --move-aside", "dr1 belongs to the cluster drill")
+    sites.setup("add orders dr1=10.9.0.1 --replace dr1")
+    sites.setup("deploy orders --move-aside")
+    assert sites.config("10.9.0.1").cluster_id == "orders"
+    assert (standby.root / "var/lib/raftq.drill/data.mdb").read_text() == "of dr1"
+
+
+def test_a_working_member_is_never_moved_aside(sites):
+    sites.machines["alias.example"] = sites["10.0.0.2"]
+    sites.setup("add orders n4=alias.example")
+    sites.refuses("deploy orders --move-aside", "has the node n2 .* which is a working member")
+
+
+def test_an_interrupted_rotation_continues_and_the_old_secret_stays_until_aws_clients_have_moved(sites):
+    old = cluster_secrets.read(Path("orders/secret")).accepted
+    sites["10.0.0.2"].failures["--version"] = "no memory"
+    with pytest.raises(Fatal, match="n2: "):
+        sites.setup("rotate-secret orders")
+    sites.refuses("retire-secret orders", "still use the old secret")
+    sites["10.0.0.2"].failures.clear()
+    sites.setup("rotate-secret orders")
+    switched = cluster_secrets.read(sites["10.0.0.3"].etc / "secret")
+    assert (switched.stage, switched.accepted[1:]) == ("switched", old)
+    sites.old_aws_keys = [{"token": "t1", "name": "shop", "seconds_ago": 3}]
+    sites.refuses("retire-secret orders", r"AWS clients still use old keys: token t1 \(shop\)")
+    sites.setup("retire-secret orders --aws-idle 1")
+    assert {cluster_secrets.read(machine.etc / "secret").accepted for machine in sites.machines.values()} == {
+        switched.accepted[:1]
+    }
+
+
+def test_an_old_copy_of_the_folder_does_not_give_a_new_node_a_retired_secret(sites):
+    shutil.copytree("orders", "copy")
+    sites.setup("rotate-secret orders")
+    sites.setup("retire-secret orders")
+    sites.setup("add copy a1=10.0.0.4")
+    sites.refuses("deploy copy", "n1: the secret in the set-up folder is not the next step")
+
+
+def test_no_step_of_a_change_of_the_ca_can_be_skipped(sites):
+    sites.setup("create new-ca n1=localhost")
+    shutil.copytree("orders", "hasty")
+    for folder in ("orders", "hasty"):
+        with Path(folder, "ca.crt").open("a") as file:
+            file.write(Path("new-ca/ca.crt").read_text())
+    shutil.copy("new-ca/ca.key", "hasty")
+    sites.setup("renew hasty")
+    sites.refuses("deploy hasty", "n1 does not trust the CA of the new certificates yet")
+    sites.refuses("status orders", "n3 differs in trusted CAs")
+    sites.setup("deploy orders")
+    assert "all nodes trust the new CA" in sites.setup("status orders")
+    shutil.copy("new-ca/ca.crt", "hasty")
+    sites.refuses("deploy hasty", "the certificate on n1 is not signed by a CA in hasty/ca.crt")
+    shutil.copy("new-ca/ca.key", "orders")
+    sites.setup("renew orders")
+    sites.setup("deploy orders")
+    assert "Next: remove the old CA" in sites.setup("status orders")
+
+
+def test_every_machine_gets_the_backup_timer_but_only_voters_make_backups(sites, standby):
+    Path("orders/backup.token").touch()  # as after a failed raftq tokens create
+    sites.refuses("deploy orders", "backup.token in the set-up folder has no token")
+    Path("orders/backup.token").write_text(client_env.token(ENV))
+    sites.setup("deploy orders")
+    assert all(machine.timer_states == {"enabled"} for machine in sites.machines.values())
+    assert (standby.root / "var/backups/raftq").is_dir()
+    credentials = http_probe.Credentials()
+    assert nightly_backup.voter_url(sites.config("10.9.0.1"), credentials) is None
+    sites.recover("10.9.0.1", "new")
+    assert nightly_backup.voter_url(sites.config("10.9.0.1"), credentials) == "https://10.9.0.1:7701"
+
+
+@pytest.mark.parametrize(
+    ("script", "advice"),
+    [
+        ("echo 'Permission denied (publickey).' >&2; exit 255", r"h1 failed \(Permission denied \(publickey\).\)"),
+        ("echo 'sudo: a password is required' >&2; exit 1", "allow sudo without a password"),
+        ("echo 'sudo: raftq: command not found' >&2; exit 1", "Install the package"),
+        ("echo \"raftq: No such command 'agent'.\" >&2; exit 2", "upgrade raftq on that machine"),
+    ],
+)
+def test_a_failed_login_names_its_cause(script, advice):
+    with pytest.raises(Fatal, match=advice):
+        ssh.call(["sh", "-c", script, "ssh"], "h1", agent.Request(label="orders/n1", files={}))
+
+
+def test_the_output_of_a_login_script_is_ignored():
+    script = """cat >/dev/null; echo Welcome; echo '{"lines": ["done"]}'"""
+    assert ssh.call(["sh", "-c", script, "ssh"], "h1", agent.Request(label="", files={})).lines == ["done"]

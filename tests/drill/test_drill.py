@@ -1,0 +1,217 @@
+"""The life of a cluster under load, with the manual's commands as printed: `make drill`.
+
+The hosts have a real sshd, sudo, users, TLS and tokens. Only systemd has a stand-in.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import time
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from raftq.node.polling import wait_until
+from tests.docs.blocks import ROOT, of
+from tests.drill.hosts import PATH, PROGRAMS, Network
+
+pytestmark = [
+    pytest.mark.skipif("DRILL_TESTS" not in os.environ, reason="takes minutes, and needs root: make drill"),
+    pytest.mark.timeout(1800),
+]
+
+MAIN_SITE, SECOND_SITE = ("10.0.0.1", "10.0.0.2", "10.0.0.3"), ("10.9.0.1", "10.9.0.2", "10.9.0.3")
+COMMANDS_MAX = 5
+READ_ALL = """
+from raftq import Client
+with Client() as client:
+    while messages := client.lease("orders.paid", max=1000, lease_seconds=600):
+        print(*(message.body for message in messages))
+"""
+
+
+def block(page, text):
+    """Return the only shell block of the page that contains `text`."""
+    [found] = (block.text for block in of(ROOT / "docs" / page) if block.language == "sh" and text in block.text)
+    return found
+
+
+class Drill:
+    def __init__(self, network):
+        self.network, self.computer = network, network.computer
+        self.folder = network.computer.disk / "root/orders"
+        #: Task, number of commands, and seconds.
+        self.tasks = []
+        #: The time at which each message was acknowledged.
+        self.acknowledged = {}
+        self._loads = 0
+
+    def run(self, script, typed=""):
+        """Run commands in the operator's shell."""
+        output = self.computer.run(f"test ! -e orders || source orders/client.env\n{script}", typed)
+        sys.stdout.write(f"{re.sub(r'(?m)^(?=.)', '$ ', script.strip())}\n{output}")
+        return output
+
+    def refused(self, script):
+        done = self.computer.attempt(f"source orders/client.env\n{script}")
+        sys.stdout.write(f"$ {script}\n{done.stdout}")
+        assert done.returncode != 0, done.stdout
+        return done.stdout
+
+    def task(self, name, script):
+        started = time.monotonic()
+        output = self.run(script)
+        self.tasks.append((name, len(script.strip().splitlines()), time.monotonic() - started))
+        return output
+
+    def members(self):
+        rows = re.findall(
+            r"^(\w+) +\S+ +(leader|follower|standby|learner|\S+) .* (?:safe|not now)$",
+            self.run("raftq cluster"),
+            re.MULTILINE,
+        )
+        return {node: "voter" if role in ("leader", "follower") else role for node, role in rows}
+
+    def starts(self):
+        logs = (server.disk / "var/log/raftq.service.log" for server in self.network.servers.values())
+        return sum(log.read_text().count('"event": "started"') for log in logs if log.exists())
+
+    def backup_on(self, address):
+        return self.run(
+            f"ssh {address} 'sudo systemctl start raftq-backup; tail -n 1 /var/log/raftq-backup.service.log'"
+        )
+
+    def fail_over(self, script):
+        return self.run(shlex.join(["ssh", SECOND_SITE[0], f"set -e; {script}"]), "dr1\n")
+
+    @contextmanager
+    def load(self, *, ends_with_outage=False):
+        """Run a producer. No enqueue may fail."""
+        self._loads += 1
+        log = self.computer.disk / f"load{self._loads}"
+        program = shlex.join([sys.executable, str(Path(__file__).with_name("load.py")), str(self._loads * 1_000_000)])
+        script = f"source orders/client.env; echo $$ > /run/load.pid; RAFTQ_TOKEN=$(cat shop.token) exec {program}"
+        with log.open("w") as out:
+            producer = subprocess.Popen(
+                self.computer.command(script), env={"PATH": PATH}, stdin=subprocess.PIPE, stdout=out
+            )
+        try:
+            wait_until(log.read_text, 120, "the first enqueue")
+            yield
+        finally:
+            if ends_with_outage:  # the last enqueue would wait for its timeout
+                self.computer.run("kill $(cat /run/load.pid)")
+            producer.stdin.close()
+            code = producer.wait()
+        assert code == 0 or ends_with_outage
+        results = [line.split() for line in log.read_text().splitlines()]
+        assert {outcome for _, _, outcome in results} == {"ok"}
+        self.acknowledged |= {number: float(at) for number, at, _ in results}
+
+
+@pytest.fixture
+def drill(tmp_path):
+    assert os.geteuid() == 0, "the drill creates namespaces, so it needs root"
+    missing = [program for program in PROGRAMS if shutil.which(program, path=PATH) is None]
+    assert not missing, "Debian: apt-get install openssh-server openssh-client sudo iproute2 curl"
+    network = Network(tmp_path)
+    try:
+        network.start(*MAIN_SITE, *SECOND_SITE)
+        yield Drill(network)
+    finally:
+        network.close()
+
+
+def set_up(drill):
+    output = drill.task("set up three machines", block("machines.md", "raftq setup create"))
+    assert (output.count("create the user raftq"), "warning" in output) == (3, False)
+    [first] = re.findall(r"rq_([^_]+)_", (drill.folder / "client.env").read_text())
+    drill.run(block("machines.md", "raftq tokens revoke").replace("FIRST-ID", first))
+    drill.run(block("machines.md", "raftq queues create"))
+
+
+def maintain(drill):
+    drill.task("add a standby", block("machines.md", "dr1=10.9.0.1 --standby"))
+    assert drill.members() == {"n1": "voter", "n2": "voter", "n3": "voter", "dr1": "standby"}
+    drill.task("back up every night", block("machines.md", "backup.token"))
+    assert "saved cluster orders" in drill.backup_on("10.0.0.2")
+    assert "dr1 does not vote" in drill.backup_on("10.9.0.1")
+
+    installed = drill.network.servers["10.9.0.1"].disk / "etc/raftq"
+    before = {name: (installed / name).read_text() for name in ("dr1.crt", "secret", "ca.crt")}
+    drill.task("renew the certificates", block("machines.md", "raftq setup renew"))
+    assert before["dr1.crt"] != (installed / "dr1.crt").read_text() == (drill.folder / "dr1/dr1.crt").read_text()
+    drill.task("rotate the secret", block("security.md", "raftq setup rotate-secret"))
+    assert before["secret"] != (installed / "secret").read_text() == (drill.folder / "secret").read_text()
+    assert "dr1     single" in drill.run("raftq secret status orders/secret")
+
+    assert "all nodes trust the new CA" in drill.run(block("security.md", "raftq setup create new-ca"))
+    drill.run(block("security.md", "cp new-ca/ca.key"))
+    drill.run(block("security.md", "rm -r new-ca"))
+    assert before["ca.crt"] not in (installed / "ca.crt").read_text()
+    assert drill.starts() == 4, "none of these tasks restarts a node"
+
+    drill.run('sed -i \'s/"1d"/"2d"/\' orders/*/raftq.toml\nraftq setup deploy orders --replace-settings')
+    assert drill.starts() == 8
+
+
+def rehearse(drill):
+    drill.fail_over(block("standby.md", "--stop-old-site").replace(" --stop-old-site", ""))
+    assert "--from dr1" in drill.refused("raftq setup deploy orders")
+    drill.task("end a rehearsal", block("standby.md", "--replace dr1"))
+    assert drill.members()["dr1"] == "standby"
+
+
+def test_the_life_of_a_cluster(drill):
+    network = drill.network
+    set_up(drill)
+    with drill.load(ends_with_outage=True):
+        maintain(drill)
+        rehearse(drill)
+        for address in MAIN_SITE:
+            network.servers[address].power_off()
+    before_loss = dict(drill.acknowledged)
+
+    output = drill.fail_over(block("standby.md", "--stop-old-site"))
+    point = datetime.fromisoformat(re.search(r"before\s+(\S+ \S+) UTC", output)[1]).replace(tzinfo=UTC).timestamp()
+    may_be_lost = {number for number, at in before_loss.items() if at >= point}
+    assert len(may_be_lost) < len(before_loss) / 2
+    with drill.load():
+        drill.task("grow back to three nodes", block("machines.md", "--from dr1"))
+        assert drill.members() == dict.fromkeys(["dr1", "dr2", "dr3"], "voter")
+        assert "saved cluster recovered-" in drill.backup_on("10.9.0.1")
+
+    with drill.load():
+        for address in MAIN_SITE:
+            network.power_on(address)
+        for address in MAIN_SITE:
+            wait_until(lambda address=address: is_replaced(drill, address), 120, f"{address} to stop serving")
+        drill.task("fail back", block("standby.md", "n3=10.0.0.3 --standby"))
+    assert drill.members() == dict.fromkeys(["n1", "n2", "n3"], "voter") | dict.fromkeys(
+        ["dr1", "dr2", "dr3"], "standby"
+    )
+    assert drill.run('echo "$RAFTQ_URL"').split(",")[0] == "https://10.0.0.1:7701"
+    assert (network.servers["10.0.0.1"].disk / "var/lib/raftq.orders/data.mdb").exists()
+    assert "saved cluster recovered-" in drill.backup_on("10.0.0.1")
+
+    read_all = f"source orders/client.env; {shlex.join([sys.executable, '-c', READ_ALL])}"
+    stored = drill.computer.run(read_all).split()
+    lost = drill.acknowledged.keys() - set(stored)
+    assert lost <= may_be_lost
+    assert len(stored) == len(set(stored))
+    assert max(commands for _, commands, _ in drill.tasks) <= COMMANDS_MAX
+    report = [f"{name:26}{commands:9}{seconds:9.0f}" for name, commands, seconds in drill.tasks]
+    summary = f"{len(drill.acknowledged):,} enqueues, none failed; {len(lost)} after the recovery point were lost"
+    sys.stdout.write("\n".join(["", f"{'task':26} commands  seconds", *report, summary, ""]))
+
+
+def is_replaced(drill, address):
+    request = ["curl", "--silent", "--cacert", "orders/ca.crt", f"https://{address}:7701/readyz"]
+    return "replaced" in drill.computer.attempt(shlex.join(request)).stdout
