@@ -7,6 +7,7 @@ import shlex
 import sys
 import time
 import uuid
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -15,7 +16,7 @@ from raftq import text_files
 from raftq.cli.backup_age import data_age_warning, standby_warning
 from raftq.cli.option_types import FOLDER, PATH
 from raftq.cli.table_output import print_table
-from raftq.node import config_file, config_sources, data_folders, recovery
+from raftq.node import bootstrap_record, config_file, config_sources, data_folders, recovery
 from raftq.node.cluster_file import ClusterFile, LocalClusterState
 from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
@@ -136,10 +137,20 @@ def recover(
         local.make_single_node(new_id)
     finally:
         local.unlock()
+    if settings is not None and settings.bootstrap_record_file:
+        _record_cluster(Path(settings.bootstrap_record_file), data)
     is_updated = False
     if settings_file is not None and settings is not None and peer_address is not None:
         is_updated = _update_settings(settings_file, settings, new_id, peer_address)
     click.echo(local.next_steps() or _next_steps(node, new_id, is_updated=is_updated))
+
+
+def _record_cluster(file: Path, data: Path) -> None:
+    """Record the new cluster now, because the node's first start may already find an empty disk."""
+    owner = recovery.inspect_folder(data).identity
+    with suppress(OSError, ValueError):  # the node tries again, and logs the error
+        if file.exists():  # root must not create a file that the node cannot read
+            bootstrap_record.add(file, owner.cluster_id, owner.node_uuid)
 
 
 def _require_secret(settings: Config | None) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from raftq.chaos.simulation.reference.data_folder_check import read_log
 from raftq.cli.main import run
-from raftq.node import config_sources, identity, recovery
+from raftq.node import bootstrap_record, config_sources, identity, recovery
 from raftq.node.cluster_file import ClusterFile, LocalClusterState, LocalNode
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.queues import commands
@@ -274,7 +274,9 @@ def test_a_recovery_updates_the_settings_file(tmp_path: Path, members: str, enco
     text = f'node_id = "n1"  # mine\ncluster_id = "c1"\njoin = true\npeer_address = "h:1"\ndata = "{folder}"\n{members}'
     file.write_text(text, encoding=encoding, newline=newline)
     file.chmod(0o640)
+    (record := tmp_path / "bootstrap-record").touch()
     assert run(["recover", "--config", str(file), "--cluster-id", "c2", "--yes"]) == 0
+    assert bootstrap_record.read(record) == {"c2": recovery.inspect_folder(folder).identity.node_uuid}
     settings = config_sources.load({}, {}, file)
     assert (settings.cluster_id, settings.join, settings.members, settings.data) == ("c2", False, {"n1": "h:1"}, folder)
     assert ("# mine" in file.read_text(), file.stat().st_mode & 0o777) == (True, 0o640)
