@@ -148,7 +148,7 @@ def install(folder: Path, dry_run: bool, no_start: bool) -> None:
 
 @setup.command()
 @click.argument("folder", type=FOLDER)
-@click.argument("node_texts", nargs=-1, required=True, metavar="NODE=HOST...")
+@click.argument("node_text", nargs=-1, required=True, metavar="NODE=HOST...")
 @click.option(
     "--standby", is_flag=True, help="The node will be a standby: it does not vote, and clients do not use it."
 )
@@ -158,7 +158,7 @@ def install(folder: Path, dry_run: bool, no_start: bool) -> None:
 @_network_options
 def add(
     folder: Path,
-    node_texts: tuple[str, ...],
+    node_text: tuple[str, ...],
     standby: bool,
     replaces: str | None,
     api_port: int | None,
@@ -172,7 +172,7 @@ def add(
     """
     from raftq.cli.setup.cluster_folder import ClusterFolder, Joining
 
-    nodes = [_parse_node(text) for text in node_texts]
+    nodes = [_parse_node(text) for text in node_text]
     if replaces is not None and len(nodes) > 1:
         raise click.UsageError(f"only one node can replace {replaces}: add the others with a second command")
     with file_errors():
