@@ -322,6 +322,12 @@ async def test_an_invalid_file_is_not_restored(raftq: Raftq, tmp_path: Path) -> 
     assert (ended.code, (tmp_path / "new" / "cluster.json").exists()) == (Exit.FILE_REFUSED, False)
 
 
+def test_a_joining_node_that_runs_is_not_called_stopped() -> None:
+    member = ClusterNode(id="n4", api_url="", peer_address="h:1", handshake_failure="its cluster_id is 'a', not 'b'")
+    line = cluster_members._JoinProgress("n4", None)._status_line(member, ClusterNode(id="n1", api_url=""))
+    assert line == "n4 runs at h:1, but the handshake fails: its cluster_id is 'a', not 'b'"
+
+
 async def test_the_wait_for_a_node_without_progress_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     seen = Cluster(cluster_id="c", leader="n1", nodes=[ClusterNode(id=name, api_url="") for name in ("n1", "n4")])
     seen.nodes[1] = ClusterNode(id="n4", api_url="", peer_address="h:1", role="learner", voter=False)

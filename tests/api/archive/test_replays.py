@@ -13,10 +13,12 @@ import pytest
 from raftq import AsyncClient, NewMessage
 from raftq.api import queue_copy
 from raftq.api.archive import replay
+from raftq.api.state.member_reports import MemberReport
 from raftq.client.errors import Refused
 from raftq.client.models import NextMessage
 from raftq.queues import message_format
 from raftq.replication.commands import Void
+from raftq.replication.network.wire import Recovery
 from raftq.replication.replica import OutcomeUnknown
 from tests.api.archive.conftest import Cluster
 from tests.api.archive.test_purges import JOBS, PATH, fill
@@ -157,6 +159,16 @@ async def test_a_gap_needs_partial(cluster: Cluster, library: AsyncClient) -> No
         await library.replay_archived("jobs")
     assert "gap" in (await library.replay_archived("jobs", partial=True)).left_out
     assert {"a", "b"} <= set(bodies(cluster))
+
+
+async def test_a_range_that_includes_a_recovery_needs_partial(cluster: Cluster, library: AsyncClient) -> None:
+    await cluster.run_jobs("a")
+    recovery = Recovery(cluster_id="c1", old_cluster_id="c0", node="n1", at_ms=9000, point_ms=5000, last_entry_ms=5000)
+    cluster.members[0].client.node.api.shared.members.own = lambda: MemberReport(recoveries=[recovery])
+    with pytest.raises(Refused, match=r"from 1970.* to 1970.*--partial"):
+        await library.replay_archived("jobs", since=datetime.fromtimestamp(6, UTC))
+    await library.replay_archived("jobs")
+    assert bodies(cluster) == ["a"]
 
 
 @pytest.mark.parametrize("settings", [{"max_messages": 13, "dead_letter_queue": "dead"}, {"partitions": 3}], ids=str)
