@@ -1,7 +1,7 @@
 # Development tasks. `make help` lists the common targets; CONTRIBUTING.md names the others.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench lint format types contracts check hostile fuzz lock audit release publish stream client stalls docker-test drill filecopy compared deadletters underfire power rolling upgrades openapi simulate swarm teeth chaos soak chaos-teeth ci-cluster docs site test-site clean
+.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench lint format types contracts check hostile fuzz lock audit release publish stream client stalls docker-test drill filecopy compared deadletters underfire power rolling upgrades openapi simulate swarm teeth chaos soak chaos-teeth ci-cluster ci-slow docs site test-site clean
 
 # raftq and its tests start many processes: with cached bytecode, each starts in half the time.
 unexport PYTHONDONTWRITEBYTECODE
@@ -49,27 +49,34 @@ $(INSTALLED)-%: $(DEVELOP)
 run: setup ## Start a cluster of three nodes, with a tour
 	@.venv/bin/raftq up --tour --data $(DATA)
 
-# tests/conftest.py decides the groups and their order.
-PARALLEL := -n 2 --dist loadgroup --no-loadscope-reorder
+BY_FILE := -n 2 --dist loadfile --no-loadscope-reorder
+# Slow tests often wait for elections and timeouts, so there are more workers than cores. tests/conftest.py decides the
+# groups and their order.
+BY_GROUP := -n $(or $(JOBS),3) --dist loadgroup --no-loadscope-reorder --durations 20
 QUICK := not cluster and not long and not bench and not browser
 
 test: $(DEVELOP) ## Run the quick tests, in under 4 minutes
-	.venv/bin/pytest -n 2 --dist loadfile --no-loadscope-reorder -p tests.cpu_report -m "$(QUICK)"
+	.venv/bin/pytest $(BY_FILE) -p tests.cpu_report -m "$(QUICK)"
 
 test-changed: $(DEVELOP) ## Run the tests of what was changed since origin/main
 	@.venv/bin/python -m tests.changed "$(QUICK)"
 
 # The tests on clusters of real processes.
 ci-cluster: $(DEVELOP)
-	.venv/bin/pytest $(PARALLEL) -m "cluster and not long and not bench"
+	.venv/bin/pytest $(BY_GROUP) -m "cluster and not long and not bench"
 
-# The slow tests: all that use a second of CPU time, killed and overloaded clusters, power cuts, schemathesis, attacks, seeds of the simulator.
+# The slow tests: killed and overloaded clusters, power cuts, schemathesis, attacks, seeds of the simulator, and all others
+# that use a second of CPU time or more.
 test-long: $(DEVELOP)
-	.venv/bin/pytest $(PARALLEL) -m long
+	.venv/bin/pytest $(BY_GROUP) -m long
+
+# ci-cluster and test-long in one run, in which no worker is idle until the end.
+ci-slow: $(DEVELOP)
+	.venv/bin/pytest $(BY_GROUP) -m "long or (cluster and not bench)"
 
 # The tests of the API and the node, with the lowest versions of its dependencies that pyproject.toml allows.
 test-lowest: $(LOWEST)/.installed
-	$(LOWEST)/bin/pytest $(PARALLEL) tests/api --ignore tests/api/test_event_loop_blocking.py \
+	$(LOWEST)/bin/pytest $(BY_FILE) tests/api --ignore tests/api/test_event_loop_blocking.py \
 		tests/node/test_cluster_file.py tests/node/test_exit_codes.py tests/node/test_https.py
 
 # Test the task backend with Django 6, which needs Python 3.12 or newer. `make test` runs the same with Django 5.2.

@@ -61,8 +61,11 @@ _SLOWEST = (
     "hostile/test_hostile.py",
     "queues/test_model.py",
     "release/test_build.py",
+    "released/test_upgrade.py",
 )
 _ON_CLUSTERS = ("bench", "chaos", "cli", "cluster", "hostile", "power")
+#: The tests of these files share a fixture that takes seconds.
+_SHARING = ("api/test_event_loop_blocking.py",)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -83,7 +86,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: item.path not in slowest)
     for item in items:
         path = item.path.relative_to(here)
-        if path.parts[0] in _ON_CLUSTERS:
+        if path.parts[0] in _ON_CLUSTERS or path.as_posix() in _SHARING:
             item.add_marker(pytest.mark.xdist_group(path.as_posix()))
         elif path.parts[0] == "docker":
             item.add_marker(pytest.mark.xdist_group("docker"))

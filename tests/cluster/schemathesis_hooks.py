@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import gc
 from typing import Any
 
 import msgspec
 import schemathesis
+
+# Schemathesis keeps large schemas in memory, which each garbage collection would traverse.
+gc.set_threshold(50_000)
 
 #: Longest wait of long polls.
 WAIT_SECONDS = 0.05

@@ -16,7 +16,7 @@ from tests.docker import base
 from tests.docker.engine import Missing
 
 ROOT = Path(__file__).parents[2]
-_WITHOUT = (".*", "__pycache__", "data", "wheels", "build", "tests", "docs")
+_WITHOUT = (".*", "__pycache__", "*.egg-info", "data", "wheels", "build", "tests", "docs")
 IMAGE = "raftq-test"
 _UP_SECONDS = 60.0
 
