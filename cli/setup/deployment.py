@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 
 import click
 from cryptography import x509
@@ -221,11 +222,12 @@ class Deployment:
     def _finish(self, names: list[str]) -> None:
         for name in names:
             with self._errors_of(name):
-                wait_while(lambda name=name: self._membership_obstacle(name))  # type: ignore[misc]
+                wait_while(partial(self._membership_obstacle, name))
         cluster = self.cluster.wait_for_leader()
         self._run_steps(folder_sync.plan(self._folder, cluster))
         voters = [member for member in cluster.nodes if member.voter]
-        click.echo(f"the cluster {cluster.cluster_id} runs at {','.join(member.api_url for member in voters)}")
+        urls = [self._folder.nodes[member.id].public_url for member in voters if member.id in self._folder.nodes]
+        click.echo(f"the cluster {cluster.cluster_id} runs at {','.join(url.partition(',')[0] for url in urls)}")
         if len(voters) < 3:
             click.echo("warning: a cluster of fewer than three voters stops when one of them fails")
         if left_out := [name for name in self._folder.nodes if name not in names]:

@@ -69,7 +69,7 @@ def require_one_cluster(folder: ClusterFolder, cluster_by_node: Mapping[str, str
             host = addresses.split(folder.nodes[name].public_peer_address)[0]
             raise Fatal(
                 Exit.CONFIG,
-                f"{name} belongs to the cluster {cluster_id}, but {folder.path} describes {folder.cluster_id()}. After "
+                f"{name} belongs to the cluster {cluster_id}, but the set-up folder has {folder.cluster_id()}. After "
                 f"a failover to {name}, run: raftq setup sync {folder.path} --from {name}. To let {name} join "
                 f"{folder.cluster_id()} again, as after a drill, run: raftq setup add {folder.path} {name}={host} "
                 f"--replace {name}",

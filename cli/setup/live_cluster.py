@@ -36,6 +36,7 @@ WAIT_SECONDS = 60.0
 POLL_SECONDS = 0.3
 _PROBE_SECONDS = 3.0
 _REQUEST_SECONDS = 30.0
+_WAITS = "waits to be added, or for the first start of all other nodes"
 
 
 class LiveCluster:
@@ -127,6 +128,8 @@ class LiveCluster:
                 self.errors[node] = error
             else:
                 self.errors.pop(node, None)
+                if not view.nodes:
+                    self.errors[node] = Fatal(Exit.NOT_READY, _WAITS)
                 return view
         return None
 

@@ -5,6 +5,7 @@ tests/drill runs the same commands with a real sshd and real nodes.
 
 from __future__ import annotations
 
+import functools
 import json
 import shutil
 from pathlib import Path
@@ -64,7 +65,7 @@ class Sites:
 
     def config(self, host):
         is_up = host not in self.unreachable and "active" in self[host].states
-        return node_folder.load_settings(self[host].etc) if is_up else None
+        return load_settings(self[host].etc, (self[host].etc / "raftq.toml").read_text()) if is_up else None
 
     def call(self, _ssh, host, request):
         if host in self.unreachable:
@@ -111,11 +112,20 @@ class Sites:
             nodes = [{"node": n, "stage": s.stage, "fingerprints": s.fingerprints, **same} for n, s in loaded.items()]
             return {"nodes": nodes, "silent_nodes": [node for node in members if node not in up]}
         nodes = [
-            {"id": node, "api_url": "" if is_standby else f"https://{host}:7701", "peer_address": f"{host}:8701"}
+            {
+                "id": node,
+                "api_url": "" if is_standby or node not in up else f"https://{host}:7701",
+                "peer_address": f"{host}:8701",
+            }
             | {"voter": not is_standby, "standby": is_standby, "reachable": node in up, "lag_seconds": 0}
             for node, (host, is_standby) in members.items()
         ]
         return {"cluster_id": cluster_id, "leader": next((v for v in voters if v in up), None), "nodes": nodes}
+
+
+@functools.cache
+def load_settings(folder, _text):
+    return node_folder.load_settings(folder)
 
 
 def contents(folder):
@@ -177,7 +187,7 @@ def test_an_unreachable_machine_stops_the_deployment_before_any_change(sites):
     sites.setup("renew orders")
     sites.unreachable.add("10.0.0.3")
     sites.refuses("deploy orders", "n3: ssh failed")
-    assert "not deployed: n3" in sites.setup("deploy orders --skip n3")
+    assert "https://10.0.0.3:7701\nwarning: not deployed: n3" in sites.setup("deploy orders --skip n3")
     assert sites.refuses("status orders", "n3: ssh failed") == Exit.REFUSED
     sites.unreachable.clear()
     sites.refuses("status orders", "^n3 differs in certificate")

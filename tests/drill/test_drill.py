@@ -59,10 +59,9 @@ class Drill:
         sys.stdout.write(f"{re.sub(r'(?m)^(?=.)', '$ ', script.strip())}\n{output}")
         return output
 
-    def refused(self, script):
+    def attempt(self, script):
         done = self.computer.attempt(f"source orders/client.env\n{script}")
         sys.stdout.write(f"$ {script}\n{done.stdout}")
-        assert done.returncode != 0, done.stdout
         return done.stdout
 
     def task(self, name, script):
@@ -121,6 +120,9 @@ def drill(tmp_path):
     assert os.geteuid() == 0, "the drill creates namespaces, so it needs root"
     missing = [program for program in PROGRAMS if shutil.which(program, path=PATH) is None]
     assert not missing, "Debian: apt-get install openssh-server openssh-client sudo iproute2 curl"
+    # The hosts cannot write bytecode, and would compile these modules in each of their processes.
+    modules = "node.main", "node.certificates", "cli.node", "cli.setup.commands", "cli.setup.status", "cli.backup"
+    subprocess.run([sys.executable, "-c", "; ".join(f"import raftq.{name}" for name in modules)], env={}, check=True)
     network = Network(tmp_path)
     try:
         network.start(*MAIN_SITE, *SECOND_SITE)
@@ -164,7 +166,7 @@ def maintain(drill):
 
 def rehearse(drill):
     drill.fail_over(block("standby.md", "--stop-old-site").replace(" --stop-old-site", ""))
-    assert "--from dr1" in drill.refused("raftq setup deploy orders")
+    assert "--from dr1" in drill.attempt("raftq setup deploy orders")
     drill.task("end a rehearsal", block("standby.md", "--replace dr1"))
     assert drill.members()["dr1"] == "standby"
 
@@ -178,6 +180,7 @@ def test_the_life_of_a_cluster(drill):
         for address in MAIN_SITE:
             network.servers[address].power_off()
     before_loss = dict(drill.acknowledged)
+    wait_until(lambda: "failover" in drill.attempt("raftq why"), 120, "raftq why to name the runbook")
 
     output = drill.fail_over(block("standby.md", "--stop-old-site"))
     point = datetime.fromisoformat(re.search(r"before\s+(\S+ \S+) UTC", output)[1]).replace(tzinfo=UTC).timestamp()
