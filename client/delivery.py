@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 
 import msgspec
 
-from raftq.client.errors import LeaseLost, OutcomeUnknown, RaftqError, Refused, one_line
+from raftq.client.errors import LeaseLost, OutcomeUnknown, RaftqError, Refused, Unavailable, one_line
 from raftq.client.lease_guard.guard import GuardSlot
 from raftq.client.leases import Leases, WorkSpec
 from raftq.client.models import Attribute, DeadLetter, LeasedMessage, Parts, Transacted
@@ -100,6 +100,8 @@ class Delivery:
         self._settling = False
         #: True once a node has confirmed the settlement.
         self._settled = False
+        #: True if the last ack has got no response from a node.
+        self._is_ack_unanswered = False
         self._lost: str | None = None
         #: The task that runs the innermost `async with delivery` block.
         self._task: asyncio.Task[Any] | None = None
@@ -299,6 +301,10 @@ class Delivery:
         except Refused:  # the request was refused, so the message is still unsettled
             self._settling = False
             raise
+        except (Unavailable, OutcomeUnknown):
+            self._is_ack_unanswered = verb == "ack"
+            raise
+        self._is_ack_unanswered = False
         self._leases.drop(self)
         if status != "done":
             raise LeaseLost(self._too_late_message(verb))
@@ -354,6 +360,8 @@ class Delivery:
         finally:
             if self._task is None:
                 self._leases.drop(self)  # a message that could not be settled is redelivered after its lease expires
+                if self._is_ack_unanswered:
+                    self._leases.release_after_outage(self.queue, self.own_receipt)
 
     async def _settle_on_exit(self, error: BaseException | None, task: asyncio.Task[Any], cancelling: int) -> None:
         """Settle the message when `task` leaves an `async with delivery` block, unless the message is already settled

@@ -19,7 +19,7 @@ from weakref import WeakSet
 import msgspec
 
 from raftq.client.codec import PayloadCodec
-from raftq.client.errors import RaftqError
+from raftq.client.errors import OutcomeUnknown, RaftqError, Unavailable
 from raftq.client.lease_guard.guard import GuardSlot, LeaseGuard
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import Transacted
@@ -36,6 +36,8 @@ PREFETCHED_LEASES_MAX = 10
 LOST_LEASE_SUFFIX = "; another program may have it"
 #: How long `close` waits for the cluster to confirm pending releases and other settlements.
 CLOSE_SECONDS = 5.0
+#: Pause before a release that no node has accepted is sent again.
+RELEASE_PAUSE_SECONDS = 0.5
 
 _logger = Log("raftq.client")
 _log = RateLimitedLog(_logger)
@@ -254,6 +256,20 @@ class Leases:
             futures.append(self._settlements.settle(Action(delivery.queue, "release", options), delivery.own_receipt))
         return futures
 
+    def release_after_outage(self, queue: str, receipt: str) -> None:
+        """Release a message that was given up because the cluster did not respond, as soon as it responds again.
+
+        Lease time stands still while the cluster is halted or has no leader. So the lease may still be valid then, and
+        its expiry would count a failure, although the job has not failed.
+        """
+
+        def retry(future: asyncio.Future[str]) -> None:
+            if not future.cancelled() and isinstance(future.exception(), Unavailable | OutcomeUnknown):
+                future.get_loop().call_later(RELEASE_PAUSE_SECONDS, self.release_after_outage, queue, receipt)
+
+        if not self._is_closing:
+            self._settlements.settle(Action(queue, "release"), receipt).add_done_callback(retry)
+
     async def extend(self, deliveries: Sequence[LeaseHolder], progress: bytes | None = None) -> None:
         """Extend the leases now, optionally with a progress report in msgpack.
 
@@ -342,6 +358,8 @@ class Leases:
             if left < 1 and not delivery.settling:
                 lease = f"its lease of {delivery.lease_seconds:g} s"
                 self._lose(delivery, f"{lease} could not be extended in time{self.cause()}{LOST_LEASE_SUFFIX}")
+                if not self._blocked_seconds:
+                    self.release_after_outage(delivery.queue, delivery.own_receipt)
             elif left < EXTEND_AT:
                 due.append(delivery)
         if due and (self._extending is None or self._extending.done()):

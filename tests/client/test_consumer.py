@@ -9,10 +9,11 @@ from typing import Any
 import pytest
 
 from raftq.client import consumer as consumer_module
+from raftq.client import leases
 from raftq.client.client import AsyncClient
 from raftq.client.consumer import Consumer
 from raftq.client.delivery import Delivery
-from raftq.client.errors import LeaseLost, NotFound, OutcomeUnknown, Refused
+from raftq.client.errors import LeaseLost, NotFound, OutcomeUnknown, Refused, Unavailable
 from raftq.client.models import LeasedMessage, NewMessage
 from raftq.client.request_retries import Patience
 from raftq.client.transactions import Enqueue
@@ -326,7 +327,7 @@ def looked_at(client: AsyncClient, delivery: Delivery, lasts_seconds: float = 15
     loop.call_soon(client.leases._check)
 
 
-async def test_a_lease_that_cannot_be_extended_in_time_counts_as_lost(node: Node) -> None:
+async def test_a_lease_that_cannot_be_extended_in_time_is_lost_and_later_released_without_a_failure(node: Node) -> None:
     away = False
 
     def fault(_exchange: Exchange) -> str | None:
@@ -341,6 +342,31 @@ async def test_a_lease_that_cannot_be_extended_in_time_counts_as_lost(node: Node
         with pytest.raises(LeaseLost, match="could not be extended"):
             await during(delivery, for_ever())
         away = False
+        await until_totals(client, ready=1, leased=0)
+        assert (await anext(consumer)).failures == 0
+
+
+async def test_a_job_whose_ack_no_node_accepted_is_released_without_a_failure(node, monkeypatch) -> None:
+    monkeypatch.setattr(leases, "RELEASE_PAUSE_SECONDS", 0.0)
+    async with client_of(node) as client:
+        await filled(client, 1)
+        consumer = Consumer(client, QUEUE, prefetch=0)
+        delivery, verbs = await anext(consumer), []
+        settle = client.leases._settlements.settle
+
+        def fail_twice(action, *arguments):
+            verbs.append(action.verb)
+            if len(verbs) > 2:
+                return settle(action, *arguments)
+            future = asyncio.get_running_loop().create_future()
+            future.set_exception(Unavailable("the cluster has halted"))
+            return future
+
+        monkeypatch.setattr(client.leases._settlements, "settle", fail_twice)
+        with pytest.raises(Unavailable):
+            await during(delivery, asyncio.sleep(0))
+        await until_totals(client, ready=1, leased=0)
+        assert (verbs, (await anext(consumer)).failures) == (["ack", "release", "release"], 0)
 
 
 async def test_leases_are_extended_for_all_deliveries_and_prefetched_messages(node: Node, client: AsyncClient) -> None:
