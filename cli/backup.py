@@ -57,8 +57,13 @@ _HINTS = ErrorHints(unavailable="check with raftq cluster which nodes run, and n
     multiple=True,
     help="Read the data folder of a stopped node instead of the running cluster. Repeat it for each node.",
 )
+@click.option(
+    "--stop-at-memory-error",
+    is_flag=True,
+    help="With --data: if a log entry raises MemoryError, leave out that entry and all later ones, instead of failing.",
+)
 @connection_options
-def backup(file: Path, folders: tuple[Path, ...]) -> None:
+def backup(file: Path, folders: tuple[Path, ...], stop_at_memory_error: bool) -> None:
     """Save a backup of the cluster while it runs.
 
     The backup comes from the first node in --url that can provide one, after that node has caught up. To keep the load
@@ -69,8 +74,10 @@ def backup(file: Path, folders: tuple[Path, ...]) -> None:
     their log up to the first command that cannot be applied. The output says what was left out.
     """
     if folders:
-        _backup_offline(file, folders)
+        _backup_offline(file, folders, stop_at_memory_error)
         return
+    if stop_at_memory_error:
+        raise click.UsageError("--stop-at-memory-error is for the folders of stopped nodes: name them with --data")
     is_stream = file == _STREAM
     cluster_id, saved = (None, _backup_to_stdout()) if is_stream else _backup_to_file(file)
     state = http_probe.cluster_status(saved.url, credentials=resolve_credentials())
@@ -103,7 +110,7 @@ def _backup_to_file(file: Path) -> tuple[str, BackedUp]:
     return head.cluster_id, saved
 
 
-def _backup_offline(file: Path, given: Sequence[Path]) -> None:
+def _backup_offline(file: Path, given: Sequence[Path], stop_at_memory_error: bool) -> None:
     """Make a backup from the data folders of stopped nodes. Raises Fatal."""
     # imported lazily: they load the storage layer and the state machine
     from raftq.cli.offline_backup import print_report
@@ -116,7 +123,7 @@ def _backup_offline(file: Path, given: Sequence[Path]) -> None:
         if file.resolve().is_relative_to(folder.resolve()):
             raise Fatal(Exit.FILE_REFUSED, f"{file} is inside the data folder {folder}: name a file outside of it")
     with _copying_to_stdout() if is_stream else _replacing(file) as staging:
-        saved = offline_backup.write(folders, staging)
+        saved = offline_backup.write(folders, staging, stop_at_memory_error=stop_at_memory_error)
         restore.verify_backup(staging)
         size = staging.stat().st_size
     print_report(saved, None if is_stream else str(file), size)

@@ -14,6 +14,7 @@ from raftq.cli.connection import wants_json
 from raftq.cli.table_output import format_utc
 from raftq.client.body_encoding import encode_json
 from raftq.node.offline_backup import OfflineBackup
+from raftq.replication.replica import MEMORY_ERROR
 
 
 def print_report(backup: OfflineBackup, file: str | None, size: int) -> None:
@@ -56,6 +57,8 @@ def _lines(backup: OfflineBackup, file: str | None, size: int) -> Iterator[str]:
     )
     if failed.maybe_acknowledged:
         yield f"Up to {failed.maybe_acknowledged:,} of them may have been acknowledged, but cannot be applied."
+    elif failed.error == MEMORY_ERROR:
+        yield "If a node had enough memory for that entry, it may have acknowledged them. Keep the data folders."
     else:
         yield (
             "None of them was acknowledged, unless a node has passed that entry. If one has, make the backup with "

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from raftq.api.interfaces import BackupRefused
-from raftq.storage.errors import EnvironmentDamaged, StorageError
+from raftq.storage.errors import StorageError
 from raftq.storage.snapshot import PART, SnapshotError, SnapshotHead
 
 _CHUNK_BYTES = 256 * 1024
@@ -73,8 +73,6 @@ class Backups:
             head = await self._write(self._path)
             file = self._path.open("rb")
             self._path.unlink()
-        except EnvironmentDamaged:
-            raise  # damaged data is fatal: the node exits
         except (OSError, StorageError, SnapshotError) as error:
             raise BackupRefused(f"this node cannot make a backup ({error}): ask another node") from error
         return head, file

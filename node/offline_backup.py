@@ -28,6 +28,7 @@ from raftq.replication import entries
 from raftq.replication.commands import UnknownCommand
 from raftq.replication.halts import promises
 from raftq.replication.raft.journal import REGULAR
+from raftq.replication.replica import MEMORY_ERROR
 from raftq.storage import checkpoint, digest, snapshot
 from raftq.storage.checkpoint import Checkpoint
 from raftq.storage.data_folder_reader import FolderReader
@@ -88,8 +89,11 @@ def node_folders(folders: Sequence[Path]) -> list[Path]:
     return list(found.values())
 
 
-def write(folders: Sequence[Path], file: Path) -> OfflineBackup:
-    """Write the backup to `file`. A working copy of the tables is kept next to it meanwhile. Raises Fatal, OSError."""
+def write(folders: Sequence[Path], file: Path, *, stop_at_memory_error: bool = False) -> OfflineBackup:
+    """Write the backup to `file`. A working copy of the tables is kept next to it meanwhile. Raises Fatal, OSError.
+
+    An entry that raises MemoryError may pass on another machine, so only `stop_at_memory_error` leaves it out.
+    """
     with ExitStack() as stack:
         warnings: list[str] = []
         opened = _open_folders(folders, stack, warnings)
@@ -108,11 +112,23 @@ def write(folders: Sequence[Path], file: Path) -> OfflineBackup:
                 line = f"{source.summary.folder} has data of a newer raftq: make the backup with that release"
                 raise Fatal(Exit.DAMAGED, line) from error
             else:
+                if backup.failed is not None and backup.failed.error == MEMORY_ERROR and not stop_at_memory_error:
+                    raise _memory_error(backup.failed, backup.later_commands)
                 with suppress(FileNotFoundError, PermissionError):
                     shutil.copymode(file, work / "backup")
                 (work / "backup").replace(file)
                 return backup
     raise Fatal(Exit.DAMAGED, f"{'; '.join(warnings)}. Add the folder of another node, or restore an earlier backup")
+
+
+def _memory_error(failed: FailedEntry, later_commands: int) -> Fatal:
+    return Fatal(
+        Exit.NO_MEMORY,
+        f"entry {failed.index:,} raises MemoryError, so no backup was saved: make it on a machine with more memory. If "
+        "the entry fails there too, add --stop-at-memory-error. That leaves out this entry and all later ones, with "
+        f"{failed.commands - failed.kept + later_commands:,} commands, which a node with more memory may have "
+        "acknowledged",
+    )
 
 
 class _Unusable(Exception):

@@ -6,6 +6,7 @@ an effect of a command that raised, or of any later command.
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from typing import Final
@@ -61,12 +62,12 @@ class Replay:
     def run(self) -> FailedEntry | None:
         """Apply all entries after the working copy's last one. Return the entry that ended the replay, if any.
 
-        Raises UnknownCommand, StorageError and MemoryError, which say nothing about the entry.
+        Raises UnknownCommand and StorageError, which say nothing about the entry.
         """
         while (raised := self._attempt(self._unapplied())) is not None:
             index = raised.entry[1]
             if (earlier := self._attempt(self._unapplied(below=index))) is not None:
-                raise earlier
+                raise earlier.__cause__ or earlier
             # Like a node, try the entry once more with a new state machine, whose caches are empty.
             if (raised := self._attempt([raised.entry])) is not None:
                 return self._keep_acknowledged(raised)
@@ -99,7 +100,7 @@ class Replay:
                 too_many = count
             count = (kept + too_many) // 2
         if kept and (again := self._attempt(prefix(kept))) is not None:
-            raise again
+            raise again.__cause__ or again
         return FailedEntry(index, type(raised.__cause__).__name__, len(encoded), kept, answered - kept)
 
     def _attempt(self, log: Iterable[Entry], *, saves: bool = True) -> _Raised | None:
@@ -142,7 +143,8 @@ def _apply(machine: QueueMachine, entry: Entry) -> None:
                 machine.control(meta, control)
             position += 1
         machine.end_entry(meta)
-    except (UnknownCommand, StorageError, MemoryError):
+    except (UnknownCommand, StorageError):
         raise
     except Exception as error:
+        traceback.clear_frames(error.__traceback__)  # after a MemoryError, the second attempt needs that memory
         raise _Raised(entry, position, version) from error

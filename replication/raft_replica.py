@@ -10,10 +10,12 @@ from pathlib import Path
 from typing import Any
 
 from raftq.replication.cycle import Cycle
+from raftq.replication.network.wire import Hello, ReseedDecision, ReseedRequest
 from raftq.replication.raft.state import PeerMessage
 from raftq.replication.replica import EmptyFolderRefused, PeerStatus, Status, View
 from raftq.replication.reseed.approvals import ReseedApprovals
 from raftq.replication.reseed.empty_folder import EmptyFolder
+from raftq.storage.errors import EnvironmentDamaged
 from raftq.storage.snapshot import SnapshotError, SnapshotHead
 
 
@@ -31,6 +33,9 @@ class RaftReplica(Cycle[View]):
         ready = raft.has_active_leader() and not (
             applier.stopping or hangs or stepped_down or applier.is_switching_version or applier.halts.active
         )
+        peers = [self._peer_status(node) for node in raft.configuration.members]
+        reseeds, verification = self.reseeds.reports() or self._empty_folder.reports(), self._verifier.status()
+        damaged = {*verification.damaged, *(reseed.node for reseed in reseeds if reseed.state == "waiting")}
         return Status(
             node_id=raft.id,
             cluster_id=self.config.cluster_id,
@@ -43,14 +48,14 @@ class RaftReplica(Cycle[View]):
             first_index=raft.journal.first_index,
             log_bytes=raft.journal.log_bytes,
             ready=ready,
-            peers=[self._peer_status(node) for node in raft.configuration.members],
+            peers=peers,
             clock_offset_ms=self._clock.offset_ms,
             leaderless_seconds=self._members.failure_detector.leaderless_seconds,
             troubles=self._member_health.problems,
-            reseeds=self.reseeds.reports() or self._empty_folder.reports(),
-            verification=self._verifier.status(),
+            reseeds=reseeds,
+            verification=verification,
             halts=applier.halts.members(),
-            halt=applier.decisions.summary(),
+            halt=applier.decisions.summary({peer.id for peer in peers if peer.reachable} - damaged, damaged),
             upgrade_waits_for=self._members.standbys_delaying_upgrade() if raft.standbys else [],
         )
 
@@ -107,8 +112,13 @@ class RaftReplica(Cycle[View]):
             self._peers.send([target], message, lane="work")
 
     async def backup(self, path: Path) -> SnapshotHead:
-        await self._checkpoint_now()
-        return await self._snapshots.backup(path)
+        if self._verifier.corruption.error is None:
+            await self._checkpoint_now()
+            try:
+                return await self._snapshots.backup(path)
+            except EnvironmentDamaged as error:
+                self._on_scan_failed(error)
+        raise SnapshotError("its data is damaged")
 
     async def _checkpoint_now(self) -> None:
         """Wait until a checkpoint has written everything that is applied now."""
@@ -141,6 +151,10 @@ class RaftReplica(Cycle[View]):
     def _empty_folder(self) -> EmptyFolder:
         return EmptyFolder(self.config, self._raft, self.environment.free_bytes)
 
+    def _decide_reseed(self, hello: Hello, request: ReseedRequest) -> ReseedDecision:
+        self._verifier.on_reseed_request(hello.node_id, request)
+        return self.reseeds.decide(hello, request)
+
     async def _verify_data(self) -> Mapping[str, str]:
         return (await self._verifier.run()).nodes
 
@@ -165,7 +179,7 @@ class RaftReplica(Cycle[View]):
         self._loop = asyncio.get_running_loop()
         members, empty_folder = self._members, self._empty_folder
         members.reseed_request, members.on_refusal = empty_folder.request, empty_folder.on_refused
-        members.decide_reseed = self.reseeds.decide
+        members.decide_reseed = self._decide_reseed
         await self._peers.start()
         self._ticked_at = self._monotonic()
         self._ticker = self._loop.call_later(self.config.tick, self._tick)

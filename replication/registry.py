@@ -16,13 +16,19 @@ Handler = Callable[[str, PeerMessage], None]
 class StoredState:
     """State that is stored in the named values of the log, in the same record as Raft's own changes."""
 
-    #: True if the state must be stored now, with a log record of its own if necessary.
-    dirty = False
-    #: True if the state has changes that can wait for the next log record.
-    changed = False
+    #: True if the state has changes that are in no log record yet, and whether these need a record of their own.
+    changed = dirty = False
+    #: `Registry.unsaved`, once the state is registered.
+    unsaved: list[StoredState] | None = None
+
+    def save(self, *, now: bool) -> None:
+        """Store the state with the next log record. With `now`, the next cycle writes a record in any case."""
+        if not self.changed and self.unsaved is not None:
+            self.unsaved.append(self)
+        self.changed, self.dirty = True, self.dirty or now
 
     def add_to(self, record: Record) -> None:
-        """Put the state into the log record that is written next, and clear `dirty` and `changed`."""
+        """Put the state into the log record that is written next."""
         raise NotImplementedError
 
     def on_synced(self) -> None:
@@ -39,7 +45,8 @@ class Registry:
     def __init__(self) -> None:
         self.arrival_handlers: dict[str, list[Handler]] = {}
         self.cycle_handlers: dict[str, list[Handler]] = {}
-        self.stored: list[StoredState] = []
+        #: The states that have changes for the next log record.
+        self.unsaved: list[StoredState] = []
 
     def on_arrival(self, handler: Handler, *kinds: str) -> None:
         """Handle these messages at once, even during a log write. So `handler` must not step Raft."""
@@ -52,4 +59,12 @@ class Registry:
             self.cycle_handlers.setdefault(kind, []).append(handler)
 
     def store(self, state: StoredState) -> None:
-        self.stored.append(state)
+        state.unsaved = self.unsaved
+
+    def add_unsaved_to(self, record: Record) -> list[StoredState]:
+        """Put the changed states into `record`, and return them."""
+        states, self.unsaved[:] = self.unsaved[:], []
+        for state in states:
+            state.changed = state.dirty = False
+            state.add_to(record)
+        return states

@@ -167,6 +167,10 @@ class MemberProblem(msgspec.Struct, frozen=True):
     text: str = ""
 
 
+#: `Halt.error` of a node that may only lack memory. Such a halt never leads to an automatic void or re-seed.
+MEMORY_ERROR = "MemoryError"
+
+
 class Halt(msgspec.Struct, frozen=True):
     """A member that has stopped applying the log, because the state machine raised an exception."""
 
@@ -259,7 +263,7 @@ class Status(msgspec.Struct):
     verification: VerificationStatus = msgspec.field(default_factory=VerificationStatus)
     #: The members that are halted, including this node, as far as they are connected to it.
     halts: list[Halt] = []
-    #: Describes the earliest of those halts, or is None if there is none.
+    #: Describes the leader's halt, which stops the cluster, or else the earliest one. None if there is no halt.
     halt: HaltSummary | None = None
     #: The standbys that a new machine version waits for, because they run an older release or have not connected.
     upgrade_waits_for: list[str] = []

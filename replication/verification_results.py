@@ -1,7 +1,8 @@
 """The result of a verification, and the rules that derive it from the nodes' digests.
 
 Invariants: a node is `equal` only if a majority of the voters has its digest. It `differs` only if a majority of the
-voters agrees on another digest, and runs the same release as the node.
+voters, and at least two, agree on another digest and run the same release as the node. So a single voter overrules no
+standby.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ Outcome = Literal["unfinished", "incomparable", "undecided", "damaged", "equal",
 Result = Literal["passed", "failed", "unfinished"]
 
 _RANKS: Final = get_args(Outcome)
+#: A node gives up data with valid checksums only if at least this many other voters agree on theirs.
+AGREEING_VOTERS_MIN: Final = 2
 FAILURES: Final = ("undecided", "damaged", "differs")
 
 
@@ -76,6 +79,8 @@ class VerificationStatus(msgspec.Struct, frozen=True):
     running: bool = False
     #: The members that have exited because of damage, and have not returned -> cluster time of the exit.
     damaged: dict[str, int] = {}
+    #: The voters that have found a wrong checksum, and vote until they can be re-seeded -> cluster time of the finding.
+    corrupt: dict[str, int] = {}
     #: Interval between automatic verifications. 0 if they are turned off.
     interval_seconds: float = 0.0
 
@@ -85,12 +90,14 @@ def outcome_of(node: str, reports: Mapping[str, Report], voters: Collection[str]
     own = reports[node]
     votes = [report for name, report in reports.items() if name in voters]
     majority = len(voters) // 2 + 1
-    if sum(vote.digest == own.digest for vote in votes) >= majority:
+    disagreeing = [report for report in reports.values() if report.digest != own.digest]
+    is_contradicted = any(report.release == own.release for report in disagreeing)
+    is_alone = len(disagreeing) == len(reports) - 1
+    if sum(vote.digest == own.digest for vote in votes) >= majority and not (is_alone and is_contradicted):
         return "equal"
     same_release = [vote.digest for vote in votes if vote.release == own.release]
-    if any(same_release.count(digest) >= majority for digest in same_release):
+    if any(same_release.count(digest) >= max(majority, AGREEING_VOTERS_MIN) for digest in same_release):
         return "differs"
-    disagreeing = [report for report in reports.values() if report.digest != own.digest]
-    if any(report.release == own.release for report in disagreeing):
+    if is_contradicted:
         return "undecided"
     return "incomparable" if disagreeing else "unfinished"

@@ -140,9 +140,15 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     },
     "few-voters": {"voters": "1 voter"},
     "damaged-node": {
-        "advice": "If it does not, start it with an empty folder and `--join`, then `raftq cluster replace n2 n2`."
+        "state": "has left the cluster, because its data is damaged",
+        "advice": "Its log says what is damaged, and whether the node repairs itself. If it does not, start it with an "
+        "empty folder and `--join`, then `raftq cluster replace n2 n2`.",
     },
-    "differing-nodes": {"nodes": "`n1` and `n2`"},
+    "differing-nodes": {
+        "nodes": "`n1` and `n2`",
+        "advice": "Start the nodes that are down, then run `raftq cluster verify`. If all nodes are running, save a "
+        "backup from each, and replace the nodes that you do not trust.",
+    },
     "unverified": {"length": "2 days"},
     "no-majority": {"others": ", and does not reach `n1` and `n3`"},
     "halted": {

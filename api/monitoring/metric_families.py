@@ -134,8 +134,11 @@ def _reachable(scrape: Scrape) -> Iterator[Sample]:
 
 def _halted(scrape: Scrape) -> Iterator[Sample]:
     status, halt = scrape.status, scrape.status.halt
-    if halt is None or all(other.node != status.node_id for other in status.halts):
+    own = next((other for other in status.halts if other.node == status.node_id), None)
+    if halt is None or own is None:
         yield ("", "", "", ""), 0
+    elif halt.index != own.index:  # the summary is about the halt of another node
+        yield (str(own.index), own.error, "", ""), 1
     else:
         yield (str(halt.index), halt.error, ",".join(halt.missing), halt.command), 1
 

@@ -19,7 +19,7 @@ from raftq.replication.state_machine import Meta, StateMachine
 from raftq.storage.errors import StorageError
 
 #: Faults of one node, not of an entry. They shut the node down, and never lead to a promise.
-NODE_FAULTS: Final = (StorageError, MemoryError, OSError, UnknownCommand, Diverged)
+NODE_FAULTS: Final = (StorageError, OSError, UnknownCommand, Diverged)
 
 _log = structlog.get_logger("raftq.replica")
 
@@ -37,6 +37,8 @@ class EntryFailed(Exception):
             raise
         except Exception:  # the state machine is broken, and may well fail again
             self.owner = None
+        if isinstance(error, MemoryError):
+            traceback.clear_frames(error.__traceback__)  # the second attempt needs the memory of their variables
 
     def log_fields(self) -> dict[str, Any]:
         step = "end of entry" if self.command is None else type(self.command).__name__

@@ -46,7 +46,7 @@ class Roster(StoredState):
         if known is None or (known.uuid, known.boot, known.boot_id) != (hello.node_uuid, hello.boot, hello.boot_id):
             match, term = (known.match, known.term) if known and known.uuid == hello.node_uuid else (0, 0)
             self._entries[hello.node_id] = RosterEntry(hello.node_uuid, hello.boot, match, hello.boot_id, term)
-            self.dirty = True
+            self.save(now=True)
 
     def record_match(self, node: str, index: int) -> None:
         """Record that `node` has acknowledged the committed entries up to `index`."""
@@ -54,14 +54,15 @@ class Roster(StoredState):
         if known is not None and index > known.match:
             known.match = index
             self._has_minor_changes = self.needs_broadcast = True
-            self.changed = self._may_save
+            if self._may_save:
+                self.save(now=False)
 
     def on_response(self, node: str, message: PeerMessage) -> None:
         """Record the term of a response from `node`, which proves that the term is on its disk."""
         known = self._entries.get(node)
         if known is not None and message["term"] > known.term:
             known.term = message["term"]
-            self._has_minor_changes, self.changed = True, self._may_save
+            self._on_minor_change()
 
     def merge(self, others: dict[str, Any]) -> None:
         """Merge the leader's roster into this one. Entries whose uuid differs from the one known here are ignored."""
@@ -71,7 +72,7 @@ class Roster(StoredState):
                 if boot > known.boot:
                     known.boot, known.boot_id = boot, ""
                 known.match = max(match, known.match)
-                self._has_minor_changes, self.changed = True, self._may_save
+                self._on_minor_change()
 
     def forget(self, nodes: Iterable[str]) -> None:
         """Forget nodes that were removed or will get a new data folder.
@@ -79,7 +80,8 @@ class Roster(StoredState):
         This is persisted together with that configuration change.
         """
         for node in nodes:
-            self.dirty |= self._entries.pop(node, None) is not None
+            if self._entries.pop(node, None) is not None:
+                self.save(now=True)
 
     def export(self) -> dict[str, tuple[str, int, int]]:
         """Return the roster in the form that `merge` takes on the other nodes."""
@@ -88,7 +90,14 @@ class Roster(StoredState):
 
     def allow_saving(self) -> None:
         """Let the next log record store minor changes. Call this once a second."""
-        self._may_save, self.changed = True, self._has_minor_changes
+        self._may_save = True
+        if self._has_minor_changes:
+            self.save(now=False)
+
+    def _on_minor_change(self) -> None:
+        self._has_minor_changes = True
+        if self._may_save:
+            self.save(now=False)
 
     def add_to(self, record: Record) -> None:
         record.named[metadata_keys.ROSTER] = self.encode()

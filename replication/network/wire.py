@@ -209,6 +209,8 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
     "verified": {"result": bytes},
     # The sender exits, because its data is damaged.
     "damaged": {},
+    # A scan of the sender's tables at this log index has found a wrong checksum. The sender keeps voting.
+    "corrupt": {"index": Number},
     # Asks the leader for a digest, because an entry has failed once on the sender.
     "digest_asked": {},
     # Asks the leader for a quarantine, because entries keep failing once on the sender. The fields are those of `Void`.

@@ -2,8 +2,9 @@
 
 The first, lease time, is the clock that measures lease durations. It is the sum of the time that the leaders measured
 on their monotonic clocks while they led. So a jump of a wall clock neither shortens nor lengthens a lease, and time
-without a leader does not count. The second, wall time, is the median of a majority's wall clocks, and never goes back.
-After clocks that were ahead are corrected, wall time runs at half speed until the clocks have caught up with it.
+without a leader, or with a halted one, does not count. The second, wall time, is the median of a majority's wall
+clocks, and never goes back. After clocks that were ahead are corrected, wall time runs at half speed until the clocks
+have caught up with it.
 
 Invariant: neither time decreases from entry to entry, even across leaders, and wall time advances at least half as fast
 as lease time. A new leader continues from the timestamps of the last entry in its log, or from a later lease time that
@@ -42,8 +43,8 @@ class ClusterClock:
         #: Leader: the timestamps of the last log entry.
         self._last = Clocks(0, 0)
         #: Leader: the readings of the lease clock (the cluster-wide clock that measures lease durations) and of this
-        #: node's monotonic clock at its election. From then on, both advance together.
-        self._led_from_ms, self._since = 0, 0.0
+        #: node's monotonic clock at its election. From then on, the lease clock advances by `_ms_per_second`.
+        self._led_from_ms, self._since, self._ms_per_second = 0, 0.0, 1000
         #: Number of clocks that make a majority. None while this node is not the leader.
         self._quorum: int | None = None
         #: `_leader_lease_ms` is the latest reading of the lease clock (which measures lease durations) received from a
@@ -76,6 +77,12 @@ class ClusterClock:
         self._quorum = quorum
         self._follower_offsets.clear()
         self.offset_ms = 0.0 if quorum == 1 else None
+
+    def pause_lease_time(self, *, paused: bool) -> None:
+        """Stop or continue the lease clock, because no worker can ack or extend while the leader is halted."""
+        now = self._monotonic()
+        self._led_from_ms += int((now - self._since) * self._ms_per_second)
+        self._since, self._ms_per_second = now, 0 if paused else 1000
 
     def own_wall_ms(self) -> int:
         return int(self._wall() * 1000)
@@ -157,7 +164,8 @@ class ClusterClock:
         median = offsets[(len(offsets) - 1) // 2]
         self.offset_ms = own - median
         self._compared_at = monotonic
-        return Clocks(self._led_from_ms + int((monotonic - self._since) * 1000), int(monotonic * 1000 + median))
+        lease_ms = self._led_from_ms + int((monotonic - self._since) * self._ms_per_second)
+        return Clocks(lease_ms, int(monotonic * 1000 + median))
 
     def on_appended(self, clocks: Clocks) -> None:
         """Leader: record that an entry with these timestamps, from `now`, was appended to the log."""
@@ -170,7 +178,7 @@ class ClusterClock:
         """
         if self._quorum is None:
             return self._leader_lease_ms
-        return self._led_from_ms + int((self._monotonic() - self._since) * 1000)
+        return self._led_from_ms + int((self._monotonic() - self._since) * self._ms_per_second)
 
     def _knows_quorum(self) -> bool:
         return self._quorum is not None and len(self._follower_offsets) + 1 >= self._quorum

@@ -48,6 +48,8 @@ class Journal:
         #: The commit index as it was last written to disk. It never exceeds the last index.
         self.committed = log.committed
         self.first_index, self.durable_index = log.first, log.last
+        #: An earlier process of this node may have applied the entries up to this index, but no later one.
+        self.inherited_index = log.last
         self._tail: list[Entry] = []
         self.bytes_in_memory = 0
         if self.durable_index:
@@ -83,6 +85,7 @@ class Journal:
             assert index > self.committed, f"truncation from {index} would undo what is committed"
             self._truncated = True
             self.durable_index = index - 1
+        self.inherited_index = min(self.inherited_index, index - 1)
         self._drop_tail(max(index - self._tail_first, 0))
         if not self._tail:
             self._reload_tail()

@@ -45,6 +45,8 @@ class Digests:
         self.on_begin: Callable[[int, int], None] = lambda _index, _wall_ms: None
         #: Called with (node, log index, digest) for each digest, including this node's.
         self.on_digest: Callable[[str, int, str], None] = lambda _node, _index, _digest: None
+        #: Called with (error, log index) if the tables cannot be read.
+        self.on_failure: Callable[[StorageError, int], None] = lambda _error, _index: None
         #: Digests up to this log index are not throttled.
         self.hurried = 0
         self._is_draining = False
@@ -70,10 +72,10 @@ class Digests:
         """Drop the pending digest request, because a snapshot has replaced the tables."""
         self.due = self.newest = None
 
-    def begin(self, announce: Callable[[int, str], None], on_failure: Callable[[BaseException], None]) -> None:
+    def begin(self, announce: Callable[[int, str], None]) -> None:
         """Hash the tables in a thread, once the requested index is checkpointed.
 
-        Then call `announce` with the index and the digest, or `on_failure` if the data cannot be read.
+        Then call `announce` with the index and the digest.
         """
         requested, self.due = self.due, None
         assert requested is not None
@@ -84,7 +86,7 @@ class Digests:
         if len(self._waiting) > _WAITING_MAX:
             self._waiting.popleft().close()
         if self._hashing is None:
-            self._hashing = asyncio.get_running_loop().create_task(self._hash(announce, on_failure))
+            self._hashing = asyncio.get_running_loop().create_task(self._hash(announce))
 
     async def drain(self) -> None:
         """Drop all digests, and wait until no thread reads LMDB, so that it can be closed."""
@@ -96,25 +98,23 @@ class Digests:
                 await asyncio.wait([self._hashing])
         self._is_draining = False
 
-    async def _hash(self, announce: Callable[[int, str], None], on_failure: Callable[[BaseException], None]) -> None:
+    async def _hash(self, announce: Callable[[int, str], None]) -> None:
         try:
             while self._waiting:
                 state = self._waiting.popleft()
                 try:
                     result = await self._hash_in_steps(state)
-                except StorageError:  # not `finally`: after a cancellation, the thread may still use the transaction
-                    state.close()
-                    raise
+                except StorageError as error:
+                    self.on_failure(error, state.applied)
+                    result = None
                 except (OSError, MemoryError) as error:  # these may pass, and say nothing about the data
                     _log.warning("the verification of the data was stopped", reason=repr(error))
                     result = None
-                state.close()
+                state.close()  # not `finally`: after a cancellation, the thread may still use the transaction
                 if self.newest == state.applied:
                     self.newest = None
                 if result is not None:
                     announce(state.applied, result)
-        except StorageError as error:
-            on_failure(error)
         finally:
             self._hashing = None
 

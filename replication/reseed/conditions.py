@@ -12,7 +12,8 @@ from typing import Final, NamedTuple
 
 from raftq.replication.network.wire import ReseedDecision, ReseedRequest
 from raftq.replication.raft.membership import Configuration
-from raftq.replication.replica import Status
+from raftq.replication.replica import MEMORY_ERROR, Status
+from raftq.replication.verification_results import AGREEING_VOTERS_MIN
 
 VOTERS_MIN: Final = 3
 #: A node that needs a second re-seed within this time probably has faulty hardware.
@@ -106,7 +107,10 @@ def _cause_obstacle(applicant: Applicant, facts: ClusterFacts) -> str:
     elif not request.uuid or member.uuid is None:
         return f"the cluster has not recorded this folder as that of {node}"
     elif request.cause == "digest":
-        others = [voter for voter in facts.configuration.voters if voter != node and voter in facts.live]
+        others = [voter for voter in facts.configuration.voters if voter != node]
+        if len(others) < AGREEING_VOTERS_MIN:
+            return "its checksums are valid, and a single voter cannot show that its own data is the right one"
+        others = [voter for voter in others if voter in facts.live]
         if different := [voter for voter in others if facts.versions.get(voter) != applicant.version]:
             return f"its data differs, but so does its release from that of {', '.join(different)}"
     if facts.absent_seconds is None:
@@ -149,6 +153,8 @@ def digest_obstacle(others: Collection[str], results: Mapping[str, str]) -> str:
 
     `results` has each node's result, such as "equal" or "unfinished".
     """
+    if damaged := [node for node in others if results.get(node) == "damaged"]:
+        return f"the data of {', '.join(damaged)} is damaged too"
     if unfinished := [node for node in others if results.get(node, "unfinished") == "unfinished"]:
         return f"the digest of {', '.join(unfinished)} did not finish"
     if any(results[node] != "equal" for node in others):
@@ -160,15 +166,21 @@ def is_halted_alone(status: Status) -> bool:
     """Return whether the node that has this `status` is halted at an entry that only it cannot apply.
 
     The leader must have applied the entry. All other members, at least two, must be reachable voters that run the same
-    release and are not halted. The state machine is deterministic, so the data of this node must differ from theirs.
-    Standbys other than this node do not count.
+    release, and are neither halted nor in doubt since the last verification. The state machine is deterministic, so the
+    data of this node must differ from theirs, and it can be re-seeded. Standbys other than this node do not count.
     """
-    if status.halt is None or status.halt.halted != [status.node_id] or status.leader not in status.halt.passed:
-        return False
     peers = [peer for peer in status.peers if not peer.standby or peer.id == status.node_id]
-    counted = {peer.id for peer in peers}
-    if any(halt.restarted and halt.node in counted for halt in status.halts):
-        return False  # that process only keeps a promise, and has not tried the entry
+    others = {peer.id for peer in peers} - {status.node_id}
+    own = next((halt for halt in status.halts if halt.node == status.node_id), None)
+    # After a restart, the process only keeps a promise, and has not tried the entry.
+    if own is None or own.restarted or own.error == MEMORY_ERROR or any(halt.node in others for halt in status.halts):
+        return False
+    if status.halt is None or status.halt.halted != [own.node] or status.leader not in status.halt.passed:
+        return False
+    verification = status.verification
+    outcomes = verification.last.nodes if verification.last else {}
+    if any(node in verification.corrupt or outcomes.get(node) == "undecided" for node in others):
+        return False
     return (
         len(peers) >= VOTERS_MIN
         and all((peer.voter or peer.standby) and peer.reachable for peer in peers)

@@ -72,7 +72,7 @@ class SnapshotSender:
         reserve_bytes: int = 0,
         chunk_bytes: int = CHUNK_BYTES,
     ) -> None:
-        """`on_failure` receives errors that must shut the node down.
+        """`on_failure` receives the errors from reading the tables.
 
         `queued_bytes` returns how many bytes are in the send buffer of a node's snapshot connection.
         """

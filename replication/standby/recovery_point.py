@@ -48,10 +48,9 @@ class RecoveryPoint(StoredState):
             wall_ms = next((entries.clocks(command, 1).wall_ms - 1 for command in timed), 0)
         # An earlier time also counts: the stored one may be from clocks that were ahead, and have been corrected.
         if wall_ms and wall_ms != self._wall_ms:
-            self._wall_ms, self.changed = wall_ms, True
-            self.dirty = self._monotonic() - self._saved_at >= _IDLE_WRITE_SECONDS
+            self._wall_ms = wall_ms
+            self.save(now=self._monotonic() - self._saved_at >= _IDLE_WRITE_SECONDS)
 
     def add_to(self, record: Record) -> None:
         record.named[metadata_keys.RECOVERY_POINT] = u64(self._wall_ms)
         self._saved_at = self._monotonic()
-        self.changed = self.dirty = False

@@ -118,6 +118,22 @@ def test_commands_before_a_failure_are_kept_if_a_node_may_have_responded(
     assert result["failed"] == {"index": 4, "error": "KeyError", **counts}
 
 
+def test_an_entry_that_raises_memory_error_is_left_out_only_with_the_flag(tmp_path, monkeypatch, capsys) -> None:
+    def handler(*_arguments: Any) -> None:
+        raise MemoryError
+
+    monkeypatch.setitem(HANDLERS, PurgeQueue, handler)
+    log = entry(SetVersion(13), put(b"1")), entry(put(b"2"), BAD), entry(put(b"3"))
+    command = arguments(tmp_path / "backup", folder_of(tmp_path / "n1", *log))
+    with pytest.raises(Fatal, match=r"add --stop-at-memory-error.* with 3 commands") as refusal:
+        run(command)
+    assert (refusal.value.code, (tmp_path / "backup").exists()) == (Exit.NO_MEMORY, False)
+    assert run([*command, "--stop-at-memory-error"]) == 0
+    assert "Left out: 2 of its 2 commands, and 1 commands of later entries" in capsys.readouterr().out
+    with open_backup(tmp_path / "backup") as view:
+        assert len(view.peek(QUEUE, "any", 100)[0]) == 1
+
+
 def test_a_failure_at_the_end_of_an_entry_keeps_the_commands_before_its_cause(
     tmp_path: Path, backup: Backup, monkeypatch: pytest.MonkeyPatch
 ) -> None:

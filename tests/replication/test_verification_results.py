@@ -11,6 +11,10 @@ from raftq.replication.verification_results import Report, Verification, outcome
     ("reported", "voters", "expected"),
     [
         ("a", 1, "equal"),
+        ("a b b", 1, "undecided undecided undecided"),  # a single voter overrules no standby
+        ("a a b", 1, "equal equal undecided"),
+        ("a a b", 2, "equal equal differs"),
+        ("a b-old", 1, "equal incomparable"),
         ("a a a", 3, "equal equal equal"),
         ("a a", 3, "equal equal"),
         ("a", 3, "unfinished"),

@@ -335,17 +335,17 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
     ),
     "damaged-node": CauseTemplate(
         "stuck",
-        "`{node}` has left the cluster, because its data is damaged.",
+        "`{node}` {state}.",
         "",
-        "Its log says what is damaged, and whether the node repairs itself. {advice} Check its disk and memory.",
-        "A node has found a wrong checksum, or its data differs from the data of a majority.",
+        "{advice} Check its disk and memory.",
+        "A node has found a wrong checksum, or its data differs from the data of a majority. The node has left the "
+        "cluster, or keeps voting until it can be repaired.",
     ),
     "differing-nodes": CauseTemplate(
         "stuck",
         "The data of {nodes} differs, and no majority says which is right.",
         "",
-        "Start the nodes that are down, then run `raftq cluster verify`. If all nodes are running, save a backup from "
-        "each, and replace the nodes that you do not trust.",
+        "{advice}",
         "The last verification found different data on nodes that run the same release. No majority of the nodes has "
         "the same data, so raftq cannot tell which node is damaged.",
     ),

@@ -59,7 +59,7 @@ def find(
     if replaced_by is not None:
         status = replace(status, peers=[peer for peer in status.peers if peer.id != replaced_by.node])
     standbys = {peer.id for peer in status.peers if peer.standby}
-    yield from (reseed_rules.finding(reseed, now_ms, is_standby=reseed.node in standbys) for reseed in status.reseeds)
+    yield from (reseed_rules.finding(status, reseed, now_ms) for reseed in status.reseeds)
     # A node that waits with an empty folder sees no leader, even if the cluster has one.
     is_waiting = any(own.node == status.node_id for own in status.reseeds)
     is_leaderless = status.leaderless_seconds > LEADERLESS_SECONDS and not is_waiting
@@ -71,7 +71,7 @@ def find(
     if status.halt is not None:
         yield _halt_cause(status.halt, status.leader, stops_work=not standbys.issuperset(status.halt.halted))
     repairing = {reseed.node for reseed in status.reseeds if reseed.state in ("waiting", "copying")}
-    yield from verification_rules.find(status.verification, now_ms, repairing, is_leaderless=is_leaderless)
+    yield from verification_rules.find(status, now_ms, repairing, is_leaderless=is_leaderless)
     if status.leader is None:
         return
     # A node that asks for a re-seed runs, although it does not respond as a member.

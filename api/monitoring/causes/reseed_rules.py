@@ -5,13 +5,19 @@ from __future__ import annotations
 from typing import Final
 
 from raftq.api.monitoring.causes.cause_types import Finding, Level, make_finding
-from raftq.replication.replica import Reseed
+from raftq.replication.replica import Reseed, Status
 
 #: A node that waits for longer than this probably needs a person. An empty folder must wait for a minute anyway.
 STUCK_SECONDS: Final = 90.0
+AFTER_THE_HALT: Final = "No node can be repaired or replaced while the cluster is halted, so end the halt first."
 
 
-def finding(reseed: Reseed, now_ms: int, *, is_standby: bool) -> Finding:
+def is_cluster_halted(status: Status) -> bool:
+    return any(halt.node == status.leader for halt in status.halts)
+
+
+def finding(status: Status, reseed: Reseed, now_ms: int) -> Finding:
+    is_standby = any(peer.standby for peer in status.peers if peer.id == reseed.node)
     since_ms, node = now_ms - round(1000 * reseed.seconds), reseed.node
     is_empty = reseed.cause == "empty"
     # The description of the damage may contain a key, so it is left to the node's log.
@@ -24,12 +30,14 @@ def finding(reseed: Reseed, now_ms: int, *, is_standby: bool) -> Finding:
         if not is_empty:
             advice += " Its log names the damage: check the disk and the memory of its machine."
         return make_finding("reseed", None, since_ms, node=node, state=f"had {what}. It {did}", advice=advice)
-    if is_empty:
+    if is_cluster_halted(status):
+        advice = "If its volume is only not mounted, mount it. " * is_empty + AFTER_THE_HALT
+    elif is_empty:
         advice = f"If its volume is only not mounted, mount it. If the old folder is lost: `{reseed.command}`."
     else:
         advice = (
             "The node keeps asking the leader. If you know that the other nodes have the right data, run "
-            f"`{reseed.command}`."
+            f"`{reseed.command}`. The node then gives up its data, so whatever only it had is lost."
         )
     if reseed.automatic:
         state = f"has {what}, and waits to copy the data again: {reseed.reason}"

@@ -2,38 +2,81 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Collection, Iterator
 from typing import Final
 
 from raftq.api.monitoring.causes.cause_types import Finding, format_duration, format_list, make_finding
-from raftq.replication.verification_results import VerificationStatus
+from raftq.api.monitoring.causes.reseed_rules import AFTER_THE_HALT, is_cluster_halted
+from raftq.replication.replica import Status
+from raftq.replication.verification_results import AGREEING_VOTERS_MIN
 
 #: However short the interval between verifications is, an upgrade or a repair may keep them from passing for this long.
 _GRACE_SECONDS_MIN: Final = 7200.0
+_BACKUP: Final = (
+    "stop all nodes, run `raftq backup FILE --data FOLDER` with a `--data` for each folder, and restore FILE."
+)
 
 
-def find(
-    status: VerificationStatus, now_ms: int, repairing: Collection[str] = (), *, is_leaderless: bool = False
-) -> Iterator[Finding]:
+def find(cluster: Status, now_ms: int, repairing: Collection[str], *, is_leaderless: bool) -> Iterator[Finding]:
     """`repairing` are the nodes that have a cause of their own, because they are being re-seeded."""
+    status = cluster.verification
     for node, since_ms in status.damaged.items():
         if node not in repairing:
-            yield make_finding("damaged-node", None, since_ms, node=node, advice=_repair_advice(node, is_leaderless))
+            state = "has left the cluster, because its data is damaged"
+            advice = _repair_advice(cluster, node, is_leaderless)
+            yield make_finding("damaged-node", None, since_ms, node=node, state=state, advice=advice)
+    for node, since_ms in status.corrupt.items():
+        if node not in status.damaged:
+            state = "has found a wrong checksum in its data, and keeps voting until it can be repaired"
+            advice = _corruption_advice(cluster)
+            yield make_finding("damaged-node", None, since_ms, node=node, state=state, advice=advice)
     if (last := status.last) is not None:
         undecided = [f"`{node}`" for node, outcome in last.nodes.items() if outcome == "undecided"]
         if undecided:
-            yield make_finding("differing-nodes", None, last.at_ms, nodes=format_list(undecided))
+            advice = _difference_advice(cluster)
+            yield make_finding("differing-nodes", None, last.at_ms, nodes=format_list(undecided), advice=advice)
     if status.interval_seconds and status.unverified_since_ms is not None:
         length_ms = now_ms - status.unverified_since_ms
         if length_ms > 1000 * max(2 * status.interval_seconds, _GRACE_SECONDS_MIN):
             yield make_finding("unverified", None, status.unverified_since_ms, length=format_duration(length_ms))
 
 
-def _repair_advice(node: str, is_leaderless: bool) -> str:
+def _repair_advice(cluster: Status, node: str, is_leaderless: bool) -> str:
+    advice = f"If it does not, start it with an empty folder and `--join`, then `raftq cluster replace {node} {node}`."
     if is_leaderless:
-        return (
+        advice = (
             "Keep its folder: it can only be repaired or replaced while the cluster has a leader. If too few intact "
-            "nodes are left for that, stop all nodes, run `raftq backup FILE --data FOLDER` with a `--data` for each "
-            "folder, and restore FILE."
+            f"nodes are left for that, {_BACKUP}"
         )
-    return f"If it does not, start it with an empty folder and `--join`, then `raftq cluster replace {node} {node}`."
+    elif is_cluster_halted(cluster):
+        advice = AFTER_THE_HALT
+    return f"Its log says what is damaged, and whether the node repairs itself. {advice}"
+
+
+def _corruption_advice(cluster: Status) -> str:
+    voters = [peer.id for peer in cluster.peers if not peer.standby]
+    advice = "Its log says what is damaged. It makes no backup, and stops if a client needs the damaged record."
+    if all(node in cluster.verification.corrupt or node in cluster.verification.damaged for node in voters):
+        return f"{advice} No voter has intact data: promote a standby, or {_BACKUP}"
+    if len(voters) <= AGREEING_VOTERS_MIN:
+        return f"{advice} Add or promote a third voter, and the node then repairs itself."
+    return (
+        f"{advice} It repairs itself when all other voters run, and have intact and equal data. So start or repair "
+        "the others first. If another voter also keeps voting with damaged data, replace one of the two."
+    )
+
+
+def _difference_advice(cluster: Status) -> str:
+    voters = sum(peer.voter for peer in cluster.peers)
+    standbys = [peer.id for peer in cluster.peers if peer.standby]
+    if voters <= AGREEING_VOTERS_MIN < voters + len(standbys):
+        return (
+            "Save a backup from each node. To let a majority decide, give the standbys a vote with "
+            f"`raftq cluster promote {shlex.join(standbys)}`, and run `raftq cluster verify`. A node that differs from "
+            "the majority then gives up its data."
+        )
+    return (
+        "Start the nodes that are down, then run `raftq cluster verify`. If all nodes are running, save a backup from "
+        "each, and replace the nodes that you do not trust."
+    )

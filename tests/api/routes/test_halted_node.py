@@ -6,9 +6,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from raftq.replication.halts.obstacles import Obstacles
 from raftq.replication.replica import CheckFailed, Halt, Halted
 from tests.api.conftest import Client
+from tests.replication.halts.test_obstacles import WITHOUT_N3
 
 COMMAND = "raftq cluster void --without n3"
 
@@ -16,7 +16,7 @@ COMMAND = "raftq cluster void --without n3"
 def halt(replica: Any) -> None:
     """Make the fake replica report a halt at entry 7, which n3 has not promised to skip."""
     own = Halt("n1", 7, "KeyError", "queues/leases.py:1 in lease", "queue private/jobs", promised=True)
-    summary = Obstacles(own, ["n1", "n2"], [], ["n3"], [], [], recent_voids=0, entries=2, leader="n1").summary()
+    summary = WITHOUT_N3._replace(halt=own, entries=2).summary(running=("n1", "n2"), damaged=())
     status = replace(replica.status(), ready=False, halts=[own], halt=summary)
     replica.status = lambda: status
 
@@ -47,3 +47,13 @@ async def test_the_cause_and_the_metric_name_the_entry_and_the_next_command(clie
     assert "private" not in str(cause), "every token may read this cause"
     sample = f'raftq_halted{{command="{COMMAND}",entry="7",error="KeyError",missing="n3"}} 1.0'
     assert sample.encode() in (await client("GET", "/metrics")).data
+
+
+async def test_the_metric_names_the_entry_of_this_node_if_the_cluster_has_halted_at_another(client: Client) -> None:
+    halt(client.replica)
+    status = client.replica.status()
+    status.halts = [replace(status.halts[0], index=3, error="IndexError")]
+    assert (
+        b'raftq_halted{command="",entry="3",error="IndexError",missing=""} 1.0'
+        in (await client("GET", "/metrics")).data
+    )

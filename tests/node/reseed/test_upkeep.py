@@ -85,7 +85,7 @@ async def test_the_old_files_go_early_before_they_make_the_cluster_refuse_enqueu
 
 async def test_a_node_that_stays_halted_alone_gives_up_its_data_unless_it_could_not_be_reseeded(tmp_path: Path) -> None:
     scene = Scene(tmp_path)
-    scene.status.halt = halted_at_seven("n3")
+    scene.status = halted_at_seven(scene.status, "n3")
     await scene.steps(20)  # it was re-seeded in the last 24 hours
     scene.now, scene.free = START + 86_400, GIB
     await scene.steps(20)  # its disk has no room
@@ -98,7 +98,7 @@ async def test_a_node_that_stays_halted_alone_gives_up_its_data_unless_it_could_
 
 async def test_the_setting_keeps_a_halted_node_running(tmp_path: Path) -> None:
     scene = Scene(tmp_path, reseed_damaged="off")
-    scene.status.halt, scene.now = halted_at_seven("n3"), START + 86_400
+    scene.status, scene.now = halted_at_seven(scene.status, "n3"), START + 86_400
     await scene.steps(20)
     assert scene.failures == []
 
@@ -106,7 +106,7 @@ async def test_the_setting_keeps_a_halted_node_running(tmp_path: Path) -> None:
 async def test_a_halted_node_that_is_still_catching_up_keeps_its_data(tmp_path: Path) -> None:
     """The entries that it lacks, or the snapshot that it loads, may contain the `Void`."""
     scene = Scene(tmp_path)
-    scene.status.halt, scene.now = halted_at_seven("n3"), START + 86_400
+    scene.status, scene.now = halted_at_seven(scene.status, "n3"), START + 86_400
     scene.leader_applied += 1000
     await scene.steps(20)
     assert scene.failures == []

@@ -478,7 +478,7 @@ async def test_a_halted_node_knows_that_a_leader_of_an_older_release_has_passed(
         assert "Keep n1" in summary.advice
 
 
-@pytest.mark.parametrize("error", [EnvironmentDamaged, MemoryError, UnknownCommand])
+@pytest.mark.parametrize("error", [EnvironmentDamaged, OSError, UnknownCommand])
 async def test_a_fault_of_the_node_ends_it_without_a_promise(tmp_path: Path, error: type[Exception]) -> None:
     async with cluster_in(tmp_path, 1) as cluster:
         cluster.plant(error=error)

@@ -47,6 +47,7 @@ WHOLE: dict[str, dict[str, Any]] = {
     "digest_running": {"index": 8},
     "verified": {"result": b"\x80"},
     "damaged": {},
+    "corrupt": {"index": 7},
     "standby_lags": {"lags": {"a": ("uuid", 1_700_000_000_000, 20)}, "low": ["a"]},
     "roster": {"known": {"a": ("uuid", 1, 8)}},
     "commands": {"first": 1, "seen": 8, "commands": [(b"\x92\x01", 1, "client", "token", b"digest")]},

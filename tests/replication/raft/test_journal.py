@@ -162,6 +162,15 @@ def test_truncation_lowers_the_durable_index_at_once(log: Log, journal: Journal)
         log.crash()
 
 
+def test_entries_that_replace_a_dropped_tail_are_not_inherited_from_the_last_process(log: Log) -> None:
+    log.fill(10)
+    log.crash()
+    assert log.journal.inherited_index == 10
+    log.journal.truncate(6)
+    log.journal.add(*entry(6, term=2))
+    assert log.journal.inherited_index == 5
+
+
 def test_a_truncation_without_new_entries_is_written(log: Log, journal: Journal) -> None:
     log.fill(10)
     journal.truncate(6)

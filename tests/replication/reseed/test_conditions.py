@@ -12,6 +12,7 @@ from raftq.replication.raft.membership import Configuration, Member
 from raftq.replication.replica import Halt, HaltSummary, Status
 from raftq.replication.reseed import conditions
 from raftq.replication.reseed.conditions import Applicant, ClusterFacts
+from raftq.replication.verification_results import Verification, VerificationStatus
 from tests.api.monitoring.causes.test_node_rules import peer, status
 
 MIB = 1 << 20
@@ -116,8 +117,16 @@ def test_all_other_voters_must_have_finished_equal_digests() -> None:
     assert not conditions.digest_obstacle(others, {"n1": "equal", "n2": "equal", "n3": "unfinished"})
     assert "n2 did not finish" in conditions.digest_obstacle(others, {"n1": "equal"})
     assert "n2 did not finish" in conditions.digest_obstacle(others, {"n1": "equal", "n2": "unfinished"})
-    for result in ("differs", "damaged", "undecided"):
+    assert "n2 is damaged too" in conditions.digest_obstacle(others, {"n1": "unfinished", "n2": "damaged"})
+    for result in ("differs", "undecided"):
         assert "do not agree" in conditions.digest_obstacle(others, {"n1": "equal", "n2": result})
+
+
+def test_a_standby_with_valid_checksums_is_not_reseeded_from_a_single_voter() -> None:
+    standby = Member("n3:8701", voter=False, uuid="uuid-n3", standby=True)
+    facts = {"configuration": THREE.without("n2").with_member("n3", standby)}
+    assert obstacle({"cause": "checksum"}, facts) is None
+    assert "a single voter cannot show" in obstacle({"cause": "digest"}, facts).reason
 
 
 def test_only_the_replacement_of_this_very_folder_approves() -> None:
@@ -130,16 +139,16 @@ def test_only_the_replacement_of_this_very_folder_approves() -> None:
     assert not conditions.is_approved(applicant(), with_member("n3", voter=False, uuid="new")["configuration"])
 
 
-def halted_at_seven(*nodes: str) -> HaltSummary:
-    """Return the summary of a halt of `nodes` at an entry that n1 has passed."""
-    return HaltSummary(7, "KeyError", "", None, list(nodes), ["n1"], [], "", "", "", "")
+def halted_at_seven(seen: Status, *nodes: str) -> Status:
+    """Return the status with a halt of `nodes` at an entry that n1 has passed."""
+    summary = HaltSummary(7, "KeyError", "", None, list(nodes), ["n1"], [], "", "", "", "") if nodes else None
+    return replace(seen, halt=summary, halts=[Halt(node, 7, "KeyError", "", None) for node in nodes])
 
 
 def test_a_halt_counts_as_damage_only_if_all_others_run_the_same_release_and_go_on() -> None:
     def seen(*halted: str, **second: Any) -> Status:
-        halt = halted_at_seven(*halted) if halted else None
         peers = [peer("n1"), replace(peer("n2"), **second), peer("n3")]
-        return replace(status(), node_id="n3", leader="n1", peers=peers, halt=halt)
+        return halted_at_seven(replace(status(), node_id="n3", leader="n1", peers=peers), *halted)
 
     assert conditions.is_halted_alone(seen("n3"))
     for other in (
@@ -150,6 +159,10 @@ def test_a_halt_counts_as_damage_only_if_all_others_run_the_same_release_and_go_
         seen("n3", reachable=False),
         seen("n3", voter=False),
         replace(seen("n3"), halts=[Halt("n3", 7, "KeyError", "", None, restarted=True)]),
+        replace(seen("n3"), halts=[Halt("n3", 7, "MemoryError", "", None)]),
+        replace(seen("n3"), halts=[Halt("n3", 7, "KeyError", "", None), Halt("n2", 9, "KeyError", "", None)]),
+        replace(seen("n3"), verification=VerificationStatus(corrupt={"n2": 1})),
+        replace(seen("n3"), verification=VerificationStatus(Verification(1, 1, {"n1": "undecided"}))),
         replace(seen("n3"), leader=None),
         replace(seen("n3"), leader="n2"),
         replace(seen("n3"), peers=[peer("n1"), peer("n3")]),
