@@ -186,7 +186,7 @@ class Clients:
         self._running_sessions = 0
         pause = clients * _OPS_PER_SESSION / rate
         self._clients = [
-            _Client(self, f"c{number}", cluster.rng_for(f"c{number}"), pause) for number in range(1, clients + 1)
+            SimClient(self, f"c{number}", cluster.rng_for(f"c{number}"), pause) for number in range(1, clients + 1)
         ]
 
     def start(self) -> None:
@@ -195,7 +195,7 @@ class Clients:
         # Large messages get their own client. They must go to one particular node, and a client sends all its
         # concurrent requests to the same node.
         if self._large:
-            self.start_session(_Client(self, "c99", self.cluster.rng_for("c99"), 0.0).send_large_messages())
+            self.start_session(SimClient(self, "c99", self.cluster.rng_for("c99"), 0.0).send_large_messages())
 
     def stop(self) -> None:
         """Make the clients stop starting sessions and stop retrying."""
@@ -213,6 +213,10 @@ class Clients:
     def work_at(self, node: str, queue: str) -> None:
         """Let a client lease a message of `queue` at `node`, and ack it."""
         self.start_session(self._clients[-1].work_at(node, queue))
+
+    def write_at(self, node: str, seconds: float) -> None:
+        """Let the clients send writes to `node` for `seconds`, without waiting for the responses."""
+        self.start_session(self._clients[0].write_at(node, seconds))
 
     def lift(self, owner: str) -> None:
         self.start_session(self._clients[0].lift(owner))
@@ -246,7 +250,7 @@ class Clients:
             done()
 
 
-class _Client:
+class SimClient:
     def __init__(self, clients: Clients, name: str, rng: Random, pause: float) -> None:
         self._clients, self._cluster, self.name, self._rng, self._pause = clients, clients.cluster, name, rng, pause
         self._node = ""
@@ -280,6 +284,16 @@ class _Client:
         op = await self._write(msgspec.structs.replace(self._lease(queue), max=1, settle=False))
         if op is not None and isinstance(op.reply, Leased) and op.reply.ranges:
             await self._write(Ack(queue, op.reply.queue_number, [self._receipts(op.reply)]))
+
+    async def write_at(self, node: str, seconds: float) -> None:
+        async def write() -> None:
+            self._node, command = node, self._enqueue(HOT)
+            await self._attempt_write(command, commands.encode(command), 0.5)
+
+        until = self._cluster.now() + seconds
+        while self._cluster.now() < until:
+            self._clients.start_session(write())
+            await asyncio.sleep(0.01)
 
     async def lift(self, owner: str) -> None:
         await self._write(LiftQuarantine(owner))

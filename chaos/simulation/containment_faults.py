@@ -15,8 +15,10 @@ DEFECTS: Final = "defects"
 DAMAGE: Final = "damage"
 #: Defects in a cluster with standbys, see `standby_faults`.
 STANDBYS: Final = "standbys"
+#: Two faults at a time, see `pairs`.
+PAIRS: Final = "pairs"
 #: The weathers of short runs that concentrate on these faults. With "containment", the seed picks defects or damage.
-WEATHERS: Final = ("containment", DEFECTS, DAMAGE, STANDBYS)
+WEATHERS: Final = ("containment", DEFECTS, DAMAGE, STANDBYS, PAIRS)
 #: A short run has this share of the usual time and operations.
 SHORT_SHARE: Final = 0.15
 #: Share of the other seeds that get these faults in addition to their own.
@@ -54,7 +56,7 @@ def choose_kind(rng: Random, weather: str | None, *, may_lose_data: bool) -> str
     """Return DEFECTS, DAMAGE, or None for a run without either. Damage never adds to another loss of data."""
     if weather in (DEFECTS, DAMAGE):
         return weather
-    if weather == STANDBYS:
+    if weather in (STANDBYS, PAIRS):
         return DEFECTS
     if weather not in WEATHERS and rng.random() >= ADDED_SHARE:
         return None
@@ -67,14 +69,14 @@ def schedule(rng: Random, names: list[str], seconds: float, kind: str, *, is_sho
     faults: list[Fault] = []
     for _ in range(1 if kind == DAMAGE else rng.choice((1, 2, 3))):
         at = round(CALM_SECONDS + 0.6 * seconds * rng.random(), 3)
-        faults.append(_damage(rng, at) if kind == DAMAGE else _defect(rng, at))
+        faults.append(damage(rng, at) if kind == DAMAGE else defect(rng, at))
         faults += [_aim(rng, generator, at, kind) for _ in range(rng.choice((0, 1, 2, 3)))]
     for _ in range(rng.choice((0, 1, 2, 4)) if is_short else 0):
         faults.append(generator.fault(CALM_SECONDS + (seconds - CALM_SECONDS) * rng.random(), seconds))
     return faults
 
 
-def _defect(rng: Random, at: float) -> Fault:
+def defect(rng: Random, at: float) -> Fault:
     place = rng.choice(("command", "command", "command", "timer", "timer", "end_entry", "deliveries"))
     queue: str | None = rng.choice(_QUEUES)
     command = rng.choice(_QUEUE_COMMANDS) if place == "command" else None
@@ -85,7 +87,7 @@ def _defect(rng: Random, at: float) -> Fault:
     return Fault(at, "defect", arguments)
 
 
-def _damage(rng: Random, at: float) -> Fault:
+def damage(rng: Random, at: float) -> Fault:
     arguments = {
         "node": rng.choice(("leader", "follower")),
         "how": rng.choice(("hide", "hide", "hide", "change", "flip")),

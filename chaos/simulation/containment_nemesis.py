@@ -1,7 +1,7 @@
 """Injects the faults of `containment_faults`, and follows each node through the steps that contain them.
 
-A run has at most one damaged data folder. Until that folder is replaced, its node may raise any exception, exit, and
-give wrong replies. On all other nodes, only a planted defect may raise, and no verification may fail.
+Until a damaged data folder is replaced, its node may raise any exception, and exit. At most one node of a run may also
+give wrong replies. On all other nodes, only a planted defect may raise. Without damage, no verification may fail.
 """
 
 from __future__ import annotations
@@ -27,7 +27,18 @@ _FILL_SECONDS: Final = 0.4
 _FILL_DELAY_MS: Final = 300
 #: Time after which a supervisor restarts a damaged node that has exited.
 _RESTART_SECONDS: Final = 0.1
+#: A queue that no client reads, and the body of one of its messages. Only a scan finds "cold" damage there.
+COLD: Final = "healthy/cold"
+COLD_BODY: Final = b"nobody reads this"
 _DAMAGED_TABLES: Final = (keys.RETURNED, keys.BLOCK, keys.LEASE, keys.DELAYED)
+
+
+def _overwrite(node: SimNode, old: bytes, new: bytes) -> None:
+    """Replace these bytes in the node's database file, in place, because the node may have mapped it."""
+    with (node.folder / DATA).open("r+b") as file:
+        data = file.read().replace(old, new)
+        file.seek(0)
+        file.write(data)
 
 
 class _Aim(NamedTuple):
@@ -45,9 +56,10 @@ class ContainmentNemesis:
         self._aims: list[_Aim] = []
         #: Node -> its halt, and the index of the last `Void` that it knew as leader, when it was last seen.
         self._seen: dict[str, tuple[Halt | None, int]] = {}
-        #: The node whose data folder is damaged now.
-        self._damaged: SimNode | None = None
-        #: The node that was damaged in this run, whether it has led since, and when its folder was moved.
+        #: The nodes whose data folder is damaged now -> how it was damaged.
+        self._damaged: dict[SimNode, str] = {}
+        self._had_damage = False
+        #: The node that may give wrong replies in this run, whether it has led since, and when its folder was moved.
         self._suspect, self._suspect_led, self._repaired_at = "", False, float("inf")
         self._nemesis.injectors |= {
             "defect": self._defect,
@@ -58,12 +70,17 @@ class ContainmentNemesis:
 
     # Faults
 
-    def _defect(self, node: str, place: Place, queue: str | None, command: str | None, once: bool) -> None:
-        defect = Defect(place, queue, command, self._target.checkers.history.last + 1, once)
+    def _defect(
+        self, node: str, place: Place, queue: str | None, command: str | None, once: bool, memory: bool = False
+    ) -> None:
+        defect = Defect(place, queue, command, self._target.checkers.history.last + 1, once, memory)
         spared = self._target.standbys() if node == "voters" else []
         everywhere = [machine for machine in self._target.nodes.values() if machine.id not in spared]
         for machine in everywhere if node in ("all", "voters") else [self._nemesis.resolve_node(node)]:
             machine.defects.append(defect)
+
+    def _inject(self, kind: str, arguments: dict[str, Any]) -> None:
+        self._nemesis.inject(Fault(self._scheduler.now, kind, arguments))
 
     def _damage(self, node: str, how: str, queue: str) -> None:
         self._target.clients.call_soon(self._target.workload.fill, queue, _FILL_DELAY_MS)
@@ -72,29 +89,47 @@ class ContainmentNemesis:
     def _damage_now(self, name: str, how: str, queue: str) -> None:
         """Hide or change a record so that its checksum stays valid, or flip a bit of it in the file of a stopped node.
 
-        The first record of a table is chosen, because the next commands read it. If there is none, try again later.
+        Unless the damage is cold, the first record of a table is chosen, because the next commands read it. If there is
+        none, try again later.
         """
-        node = self._nemesis.resolve_node(name)
-        key = self._first_record(node, queue) if node.has_tables and node.id in self._target.voters() else None
+        node, key = self._nemesis.resolve_node(name), None
+        if node in self._damaged:
+            name = "follower"
+        elif node.id in self._target.standbys() and not how.startswith("cold"):
+            name = "leader"
+        elif node.has_tables and node.id in (*self._target.voters(), *self._target.standbys()):
+            key = self._cold_record(node) if how.startswith("cold") else self._first_record(node, queue)
         if key is None:
             self._damage(name, how, queue)
             return
-        self._damaged, self._suspect = node, node.id
+        self._damaged[node], self._had_damage = how, True
+        if not how.startswith("cold") and not self._suspect:
+            self._suspect = node.id
         self._target.checkers.damaged.add(node.id)
         self._target.trace.line(node.id, f"has a damaged record ({how}): {key!r}")
         value = node.tables().get(key) or b"\0"
         changed = value[:-1] + bytes([value[-1] ^ 1])
-        if how != "flip":
-            node.alter_record(key, changed if how == "change" else None)
-        else:
+        if how.startswith("cold"):  # each node gets another wrong body
+            changed = value.replace(COLD_BODY, COLD_BODY[: -len(node.id)] + node.id.encode())
+        if how == "flip":
             node.kill()
-            file = node.folder / DATA
-            file.write_bytes(file.read_bytes().replace(value, changed))
+            _overwrite(node, value, changed)
             node.start()
+        elif how == "cold flip":
+            _overwrite(node, value, changed)
+        else:
+            node.alter_record(key, None if how == "hide" else changed)
         if node.replica is not None:
             node.loop.create_task(node.give_up_if_halted_alone())
         self._target.clients.call_soon(self._target.workload.work_at, node.id, queue)
         self._reached("damaged", node)
+
+    @staticmethod
+    def _cold_record(node: SimNode) -> bytes | None:
+        if (info := node.view().queue(COLD)) is None or COLD_BODY not in (node.folder / DATA).read_bytes():
+            return None
+        bounds = keys.queue_prefix(keys.BLOCK, info.number), keys.queue_prefix(keys.BLOCK, info.number + 1)
+        return next((key for key, value in node.tables().scan(*bounds) if COLD_BODY in value), None)
 
     def _first_record(self, node: SimNode, queue: str) -> bytes | None:
         info = node.view().queue(f"{queue}.0") or node.view().queue(queue)
@@ -120,9 +155,9 @@ class ContainmentNemesis:
     # Events of the nodes. Those that check something raise Violation.
 
     def stepped(self, node: SimNode) -> None:
-        if node is self._damaged:
-            self._suspect_led |= node.role == "leader"
-        elif alarm := node.alarm(after_damage=bool(self._suspect)):
+        if node in self._damaged:
+            self._suspect_led |= node.role == "leader" and node.id == self._suspect
+        elif alarm := node.alarm(after_damage=self._had_damage):
             raise Violation("no false alarm", f"{node.id}: {alarm}")
         halt, void_index = node.halt, node.void_index
         before, void_before = self._seen.get(node.id, (None, 0))
@@ -138,17 +173,21 @@ class ContainmentNemesis:
         if void_index > max(void_before, node.commit_index):
             self._reached("void appended", node)
 
+    def sent(self, node: SimNode, target: str, message: dict[str, Any]) -> None:
+        """Called with each message that a node sends."""
+
     def entry_failed(self, node: SimNode, failure: EntryFailed) -> None:
-        if node is not self._damaged and not isinstance(failure.error, PlantedDefect):
+        if node not in self._damaged and not isinstance(failure.error, PlantedDefect):
             raise Violation("no node ends by itself", f"{node.id}: {failure.error!r}, {failure.log_fields()}")
         self._reached("entry failed", node)
 
     def excuses_exit(self, node: SimNode, error: BaseException) -> bool:
         """Return whether `error` may be a result of the node's damage. If so, restart the node if it has exited."""
-        if node is not self._damaged:
+        if node not in self._damaged:
             return False
         self._scheduler.after(_RESTART_SECONDS, lambda: node.start() if node.name_in_use else None)
         if (damage := damage_record.damage_of(error, 0)) is not None:
+            self._had_damage = True
             self._nemesis.fault_counts[f"found by {damage.cause}"] += 1
             self._reached("damage found", node)
         return True
@@ -160,10 +199,12 @@ class ContainmentNemesis:
     def started(self, node: SimNode) -> None:
         """Notice that the damaged folder was replaced, by a re-seed or by an operator."""
         self._seen.pop(node.id, None)
-        if node is self._damaged and node.boot == 1:
-            self._damaged, self._repaired_at = None, self._scheduler.now
-            self._target.checkers.damaged.clear()
-        elif node is self._damaged:
+        if node in self._damaged and node.boot == 1:
+            del self._damaged[node]
+            self._target.checkers.damaged.discard(node.id)
+            if node.id == self._suspect:
+                self._repaired_at = min(self._repaired_at, self._scheduler.now)
+        elif node in self._damaged:
             node.loop.create_task(node.give_up_if_halted_alone())
 
     def may_be_wrong(self, op: Op) -> bool:
@@ -172,7 +213,7 @@ class ContainmentNemesis:
 
     def is_repaired(self, nodes: list[SimNode]) -> bool:
         """Return whether no member among the converged `nodes` is damaged. A later write may have undone the damage."""
-        if self._damaged not in nodes:
+        if not any(node in self._damaged for node in nodes):
             return True
         try:
             return len({table_digests.digest(node.tables()) for node in nodes}) == 1

@@ -7,6 +7,7 @@ must lose nothing.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Protocol
 
@@ -34,6 +35,10 @@ class ContainmentTarget(NemesisTarget, Protocol):
     clients: NodeLoop
     workload: Clients
 
+    def run_check(self, call: Callable[..., Any], *arguments: Any) -> Any:
+        """Return the result of `call`, or end the run if it raises Violation."""
+        ...
+
 
 class ContainmentOperator:
     def __init__(self, target: ContainmentTarget) -> None:
@@ -45,6 +50,7 @@ class ContainmentOperator:
         self._request: tuple[SimNode, int] | None = None
         #: Nodes named in such a request -> the uuid of their folder. With a fix, they would apply the voided entries.
         self._written_off: dict[SimNode, str] = {}
+        self.has_requested_void = False
         self._is_finishing = False
         self._has_quarantines = False
 
@@ -55,7 +61,7 @@ class ContainmentOperator:
 
     def _on_response(self, leader: SimNode, result: Any) -> None:
         """Continue outside the leader's event loop, because the operator may kill that process."""
-        self._scheduler.after(0.0, self._on_inspected, leader, result)
+        self._scheduler.after(0.0, self._target.run_check, self._on_inspected, leader, result)
 
     def finish(self) -> None:
         """From now on, install the fix on every node, and then lift all quarantines."""
@@ -93,8 +99,7 @@ class ContainmentOperator:
         if now < self._act_at:
             return
         needs_person = self._needs_person(leader, status, halt)
-        reachable = {peer.id for peer in status.peers if peer.reachable}
-        is_impatient = bool(halt.missing) and reachable.isdisjoint(halt.missing) and self._rng.random() < 0.3
+        is_impatient = self._is_impatient(status, halt)
         if not (needs_person or is_impatient):
             return
         self._act_at = now + 2 * _PATIENCE_SECONDS
@@ -106,6 +111,10 @@ class ContainmentOperator:
             self._void(leader, halt)
         elif needs_person and any(nodes[name].defects for name in leader.configuration.members):
             self._install_fix_everywhere(leader)
+
+    def _is_impatient(self, status: Status, halt: HaltSummary) -> bool:
+        reachable = {peer.id for peer in status.peers if peer.reachable}
+        return bool(halt.missing) and reachable.isdisjoint(halt.missing) and self._rng.random() < 0.3
 
     def _needs_person(self, leader: SimNode, status: Status, halt: HaltSummary) -> bool:
         """Return whether the manual says that this halt does not end by itself once all members are reachable."""
@@ -134,7 +143,7 @@ class ContainmentOperator:
 
     def _void(self, leader: SimNode, halt: HaltSummary) -> None:
         self._target.trace.line("----", f"operator: {halt.command}")
-        self._request = leader, leader.starts
+        self._request, self.has_requested_void = (leader, leader.starts), True
         for name in halt.missing:
             if name in leader.configuration.members:
                 self._written_off[self._target.nodes[name]] = self._target.nodes[name].uuid

@@ -25,6 +25,10 @@ class PlantedDefect(Exception):
     """The only exception that the state machine of an undamaged node may raise in a run."""
 
 
+class PlantedMemoryError(PlantedDefect, MemoryError):
+    pass
+
+
 @dataclass(frozen=True)
 class Defect:
     place: Place
@@ -35,6 +39,8 @@ class Defect:
     first_index: int
     #: If true, the defect strikes only once on each node, like a wrong cache.
     once: bool
+    #: If true, the exception is a MemoryError.
+    memory: bool = False
 
     def matches(self, place: Place, queue: str | None, command: Command | None) -> bool:
         if place != self.place or not (self.queue is None or (queue or "").startswith(self.queue)):
@@ -89,4 +95,4 @@ class DefectiveMachine(QueueMachine):
                 continue
             if defect.once:
                 self._defects.remove(defect)
-            raise PlantedDefect(place)
+            raise (PlantedMemoryError if defect.memory else PlantedDefect)(place)

@@ -80,7 +80,7 @@ class Nemesis:
         self.fault_counts: Counter[str] = Counter()
         #: Kind of fault -> the function that injects it, for the faults that other modules implement.
         self.injectors: dict[str, Callable[..., None]] = {}
-        self._healed = False
+        self.has_healed = False
         self._active_losses: list[MessageFaultRates] = []
         #: Number of each active fault -> the callback that repairs it.
         self._repairs: dict[int, Callable[[], None]] = {}
@@ -102,7 +102,7 @@ class Nemesis:
             self._scheduler.at(fault.at, self.inject, fault)
 
     def inject(self, fault: Fault) -> None:
-        if self._healed:
+        if self.has_healed:
             return
         self._target.trace.line("----", str(fault).strip())
         self.fault_counts[fault.kind] += 1
@@ -110,13 +110,13 @@ class Nemesis:
 
     def inject_persistent(self, fault: Fault) -> None:
         """Inject a fault that persists until the next call of `heal`."""
-        self._healed = False
+        self.has_healed = False
         self.inject(fault)
-        self._healed = True
+        self.has_healed = True
 
     def heal(self, dead: Sequence[SimNode] = ()) -> None:
         """Repair all faults, and start every node except those in `dead`. No further scheduled faults are injected."""
-        self._healed = True
+        self.has_healed = True
         self._repair_all(dead)
 
     def _repair_all(self, dead: Sequence[SimNode] = ()) -> None:
@@ -134,7 +134,7 @@ class Nemesis:
 
     def later(self, seconds: float, call: Callable[..., object], *arguments: Any) -> None:
         """Run `call` after `seconds`, unless `heal` has ended all faults by then."""
-        self._scheduler.after(seconds, lambda: self._healed or call(*arguments))
+        self._scheduler.after(seconds, lambda: self.has_healed or call(*arguments))
 
     def _repair_after(self, lasts: float, repair: Callable[[], None]) -> None:
         self._number += 1
@@ -522,6 +522,18 @@ class Nemesis:
         node.wipe()
         node.exclusion, node.join, node.name_in_use, node.version = None, True, True, VERSION_MAX
         node.start()
+
+    def wipe_once_replaced(self, node: SimNode, uuid: str) -> None:
+        """Start the node with an empty folder when its replacement is committed, which may be at any time, or never."""
+        if node.uuid != uuid or not node.name_in_use:
+            return
+        leader = self._target.leader()
+        member = leader and leader.applied_configuration[1].members.get(node.id)
+        if member and member.void == uuid:
+            self.fault_counts["standby renewed" if member.standby else "voter renewed"] += 1
+            self.start_empty(node)
+        else:
+            self._scheduler.after(_OPERATOR_SECONDS, self.wipe_once_replaced, node, uuid)
 
     def _name_if_member(self, name: str | None) -> str | None:
         """Return `name` if that node is still a member, and None otherwise."""

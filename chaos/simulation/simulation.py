@@ -47,6 +47,8 @@ from raftq.chaos.simulation.history import NodeView, Op, ReadResult, Violation
 from raftq.chaos.simulation.nemesis import Nemesis
 from raftq.chaos.simulation.network import Network
 from raftq.chaos.simulation.node import SimNode
+from raftq.chaos.simulation.pairs import faults as pair_faults
+from raftq.chaos.simulation.pairs.run import PairNemesis
 from raftq.chaos.simulation.run_results import Failure, Options, Result
 from raftq.chaos.simulation.trace import Trace
 from raftq.queues import receipt_checks
@@ -118,6 +120,7 @@ class Simulation:
         self.options, self.folder = options, folder
         self._is_short = options.weather in containment_faults.WEATHERS
         self._has_standbys = options.weather == containment_faults.STANDBYS
+        has_pairs = options.weather == containment_faults.PAIRS
         share = containment_faults.SHORT_SHARE if self._is_short else 1.0
         self._seconds, self._operations = share * options.seconds, share * options.operations
         self.scheduler = scheduler = Scheduler(seed)
@@ -126,7 +129,8 @@ class Simulation:
         rng = scheduler.rng_for("cluster")
         self.network = Network(scheduler, self.trace)
         self.network.bytes_per_second = rng.choice([50e6, 1e6, 200e3])
-        size = options.nodes or rng.choice([3, 3, 3, 5] if self._is_short else [3, 3, 3, 5, 5, 7])
+        sizes = pair_faults.VOTERS if has_pairs else (3, 3, 3, 5) if self._is_short else (3, 3, 3, 5, 5, 7)
+        size = options.nodes or rng.choice(sizes)
         self._names = [f"n{number}" for number in range(1, size + 1)]
         self._profile = _choose_profile(scheduler, options)
         self._limits = _choose_limits(scheduler, self._profile)
@@ -153,6 +157,7 @@ class Simulation:
             self._contained == containment_faults.DAMAGE
             or (self._contained and own_rng.random() < 0.8)
             or self._has_standbys
+            or has_pairs
         ):
             version = VERSION_MAX
         # Runs with large bodies need the newest version, because nodes of early versions do not forward commands to the
@@ -176,7 +181,7 @@ class Simulation:
             large=large,
         )
         self.nemesis = Nemesis(self)
-        self._containment = ContainmentNemesis(self)
+        self._containment = (PairNemesis if has_pairs else ContainmentNemesis)(self)
         rng = scheduler.rng_for("faults")
         if self._is_short:
             self.faults = []
@@ -185,7 +190,10 @@ class Simulation:
             self.faults = ahead + schedule(rng, self._names, options.seconds)
         else:
             self.faults = storm(rng, self._names, options.seconds, self._profile)
-        if self._contained is not None:
+        if has_pairs:
+            standby_faults.StandbyOperator(self)
+            self.faults = pair_faults.schedule(own_rng, self._names, self._seconds)
+        elif self._contained is not None:
             added = containment_faults.schedule(
                 own_rng, self._names, self._seconds, self._contained, is_short=self._is_short
             )
@@ -405,6 +413,7 @@ class Simulation:
 
     def sent(self, node: SimNode, target: str, message: dict[str, Any]) -> None:
         self.run_check(self.checkers.sent, node.id, target, message)
+        self.run_check(self._containment.sent, node, target, message)
 
     def entry_applied(self, node: SimNode, index: int, term: int, command: bytes) -> None:
         self.run_check(self.checkers.entry_applied, node.id, index, term, command)

@@ -12,7 +12,6 @@ from typing import Any, Final
 from raftq.chaos.simulation.containment_faults import DEFECTS, STEPS
 from raftq.chaos.simulation.containment_operator import ContainmentTarget
 from raftq.chaos.simulation.faults import CALM_SECONDS, Fault, FaultGenerator
-from raftq.chaos.simulation.node import SimNode
 
 #: The faults that hit a standby, and those that hit any node, with their weights.
 _STANDBY_WEIGHTS: Final = {
@@ -85,19 +84,7 @@ class StandbyOperator:
                 lambda replica: replica.add_standby(node.id, node.address, replaces=node.id),
                 lambda result: self._target.trace.line("----", f"renew {node.id}: {result!r}"),
             )
-            self._wipe_once_replaced(node, node.uuid)
-
-    def _wipe_once_replaced(self, node: SimNode, uuid: str) -> None:
-        """Wait for the commit of the change, which may come at any later time, or never."""
-        if node.uuid != uuid or not node.name_in_use:
-            return
-        leader = self._target.leader()
-        member = leader and leader.applied_configuration[1].members.get(node.id)
-        if member and member.void == uuid:
-            self._nemesis.fault_counts["standby renewed"] += 1
-            self._nemesis.start_empty(node)
-        else:
-            self._target.scheduler.after(_ATTEMPT_SECONDS, self._wipe_once_replaced, node, uuid)
+            self._nemesis.wipe_once_replaced(node, node.uuid)
 
     def _change_roles(self, change: str, nodes: list[str], attempts: int = _ATTEMPTS) -> None:
         def on_result(result: Any) -> None:

@@ -82,10 +82,10 @@ class Checkers:
         self._folders.check_fenced(node, uuid)
         self._majorities.check_other_copy(node)
 
-    def extend_recovery(self, now: float) -> None:
+    def extend_recovery(self, now: float, seconds: float = 0.0) -> None:
         """Called when an operator has done something that the cluster needed in order to recover."""
         if isinstance(self.liveness, RecoveryChecker):
-            self.liveness.extend(now)
+            self.liveness.extend(now, seconds)
 
     def event_counts(self) -> dict[str, int]:
         return {

@@ -65,7 +65,14 @@ def test_a_chosen_weather_repeats_exactly(weather: str) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("weather", "seed", "event"),
-    [("defects", 236, "void"), ("defects", 6, "entry failed"), ("damage", 21, "damaged"), ("standbys", 8, "void")],
+    [
+        ("defects", 236, "void"),
+        ("defects", 6, "entry failed"),
+        ("damage", 21, "damaged"),
+        ("standbys", 8, "void"),
+        ("pairs", 7, "repair by hand"),
+        ("pairs", 191, "halted"),
+    ],
 )
 def test_a_defect_or_damage_is_contained(weather: str, seed: int, event: str) -> None:
     result = simulation.run(seed, Options(weather=weather))
