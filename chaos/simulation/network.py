@@ -399,6 +399,10 @@ class SimPeers:
         connection = self._outgoing_connection(node, "main")
         return None if connection is None else connection.acceptor.address
 
+    def handshake_failures(self) -> dict[str, str]:
+        """Return no failures: they only feed `raftq why` in a real node, and simulated nodes have no certificates."""
+        return {}
+
     def queued_bytes(self, node: str, *, lane: wire.Lane = "main") -> int:
         connection = self._outgoing_connection(node, lane)
         if connection is None:
