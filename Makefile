@@ -49,10 +49,11 @@ $(INSTALLED)-%: $(DEVELOP)
 run: setup ## Start a cluster of three nodes, with a tour
 	@.venv/bin/raftq up --tour --data $(DATA)
 
-BY_FILE := -n 2 --dist loadfile --no-loadscope-reorder
-# Slow tests often wait for elections and timeouts, so there are more workers than cores. tests/conftest.py decides the
-# groups and their order.
-BY_GROUP := -n $(or $(JOBS),3) --dist loadgroup --no-loadscope-reorder --durations 20
+# Tests often wait for elections and timeouts, so three workers keep two cores busy.
+PARALLEL := -n $(or $(JOBS),3) --no-loadscope-reorder
+BY_FILE := $(PARALLEL) --dist loadfile
+# tests/conftest.py decides the groups and their order.
+BY_GROUP := $(PARALLEL) --dist loadgroup --durations 20
 QUICK := not cluster and not long and not bench and not browser
 
 test: $(DEVELOP) ## Run the quick tests, in under 4 minutes

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 
 import grimp
@@ -26,9 +27,14 @@ def is_test(name: str) -> bool:
     return name.startswith("tests/") and Path(name).match("test_*.py")
 
 
+@cache
+def import_graph() -> grimp.ImportGraph:
+    return grimp.build_graph("raftq", "tests", cache_dir=None)
+
+
 def related(files: set[str]) -> set[str]:
     """Return the folders and files with the tests of these files."""
-    graph = grimp.build_graph("raftq", "tests", cache_dir=None)
+    graph = import_graph()
     found: set[str] = set()
     for file in map(Path, files):
         # tests/ mirrors the source folders. Use the innermost folder that exists there, such as tests/api/sqs.

@@ -80,6 +80,7 @@ async def test_a_pause_of_the_server_delays_every_request_due_in_it() -> None:
     assert seen.latency_since_sent.p50_ms < 100
 
 
+@pytest.mark.long
 async def test_a_closed_loop_has_as_many_under_way_as_connections() -> None:
     waiting: list[asyncio.Future[None]] = []
 

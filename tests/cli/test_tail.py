@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 
 import msgspec
+import pytest
 
 from raftq.queues.commands import DeleteMessage, Enqueue, EnqueuePart
 from tests.cli.conftest import Raftq
@@ -12,6 +13,7 @@ from tests.client.fake_nodes import without_delays
 from tests.queues.conftest import blob
 
 
+@pytest.mark.long
 async def test_new_messages_are_shown_and_stay(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "old")
     process = await raftq.start("tail", "jobs", "--all")

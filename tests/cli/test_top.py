@@ -64,6 +64,7 @@ def test_keys_sort_filter_and_move(top: Top) -> None:
     assert top.quit.is_set()
 
 
+@pytest.mark.long
 async def test_at_a_terminal(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "a", "b")
     async with Terminal(raftq, "top", "--every", "0.1") as terminal:
@@ -119,6 +120,7 @@ async def test_colors_are_for_terminals_and_can_be_turned_off_and_on(raftq: Raft
     assert "\x1b[1m" in (await raftq(*command.split())).out
 
 
+@pytest.mark.long
 async def test_a_dumb_terminal_gets_plain_lines_once(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "a")
     raftq.environment["TERM"] = "dumb"
@@ -145,6 +147,7 @@ async def test_a_purge_asks_at_a_terminal(raftq: Raftq) -> None:
             await terminal.shows(said)
 
 
+@pytest.mark.long
 async def test_a_progress_bar_fits_its_line(raftq: Raftq) -> None:
     """However long the names are."""
     queue = "q" * 40

@@ -71,6 +71,7 @@ async def ended(process: asyncio.subprocess.Process) -> tuple[int | None, str]:
     return process.returncode, error.decode()
 
 
+@pytest.mark.long
 async def test_after_one_signal_running_handlers_finish(raftq: Raftq, program: Path, node: Node) -> None:
     async with client_of(node) as client:
         await enqueue(client, "jobs", 5)
@@ -85,6 +86,7 @@ async def test_after_one_signal_running_handlers_finish(raftq: Raftq, program: P
     assert (code, stats["totals"]["acked"], stats["ready"], stats["leased"]) == (0, 1, 4, 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("queue", ["jobs", "threads"])
 async def test_after_two_signals_messages_are_released(raftq: Raftq, program: Path, node: Node, queue: str) -> None:
     async with client_of(node) as client:
@@ -98,6 +100,7 @@ async def test_after_two_signals_messages_are_released(raftq: Raftq, program: Pa
     assert (code, again.failures) == (0, 0)
 
 
+@pytest.mark.long
 async def test_it_ends_although_tasks_of_a_handler_ignore_their_cancellation(
     raftq: Raftq, program: Path, node: Node
 ) -> None:
@@ -249,6 +252,7 @@ async def test_a_program_that_ends_itself_is_logged_and_its_message_fails(raftq:
     assert "a task of the program called sys.exit(3)" in ended.error
 
 
+@pytest.mark.long
 async def test_a_handler_that_is_refused_is_named_with_its_line(raftq: Raftq) -> None:
     program = PROGRAM + '\n@worker.handler("mails")\ndef send(to: str, text: str) -> None: ...\n'
     (raftq.folder / "tasks.py").write_text(program)
@@ -294,6 +298,7 @@ async def in_the_loop(number: int) -> None:
 """
 
 
+@pytest.mark.long
 async def test_a_line_that_a_handler_logs_has_the_fields_of_its_message(raftq: Raftq, node: Node) -> None:
     (raftq.folder / "tasks.py").write_text(LOGS)
     trace_id = "0af7651916cd43dd8448eb211c80319c"
@@ -399,12 +404,14 @@ def connect() -> None:
     )
 
 
+@pytest.mark.long
 async def test_a_health_port_that_is_taken(raftq: Raftq, program: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         answer = await raftq.process("worker", "tasks:worker", f"--health-port={taken.getsockname()[1]}")
     assert (answer.code, answer.error.count("\n")) == (Exit.PORT_TAKEN, 1)
 
 
+@pytest.mark.long
 async def test_a_token_that_is_missing(raftq: Raftq, program: Path, node: Node) -> None:
     async with client_of(node) as client:
         await enqueue(client, "jobs", 1)

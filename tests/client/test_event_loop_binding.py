@@ -51,6 +51,7 @@ async def test_a_client_works_in_one_event_loop_after_another(node, monkeypatch)
     assert await in_a_thread(program) == [0, 1, 2]
 
 
+@pytest.mark.long
 async def test_connections_close_with_their_event_loop(node):
     """Python prints no warning at the end of a program that does not close its client."""
     program = f"""

@@ -54,6 +54,7 @@ def test_raftq_does_not_import_the_client_nor_the_client_a_server() -> None:
     assert not client & {"click", "lmdb", "pysyncobj", "uvloop", "aiohttp.web"}
 
 
+@pytest.mark.essential
 def test_importing_all_names_costs_little_more_than_aiohttp() -> None:
     assert len(modules_after("from raftq import *")) < 1.5 * len(modules_after("import aiohttp"))
 

@@ -442,6 +442,7 @@ def start_workflows(url: str) -> tuple[Worker, list[Any]]:
     return worker, calls
 
 
+@pytest.mark.long
 async def test_following_failures_calls_the_same_handlers_as_a_worker_with_a_node(node: Node) -> None:
     with Recorder() as recorder:
         worker, recorded = await asyncio.to_thread(start_workflows, NOWHERE)

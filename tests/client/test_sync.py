@@ -148,10 +148,12 @@ client = Client(sys.argv[1])
 """
 
 
+@pytest.mark.long
 async def test_a_program_that_does_not_close_its_client_ends_cleanly(node: Node) -> None:
     assert await run(BEGIN + "print(client.stats()['queues'])", node.url) == (0, "0\n", "")
 
 
+@pytest.mark.long
 async def test_ctrl_c_ends_a_call_at_once(node: Node, client: AsyncClient) -> None:
     async def interrupt(process: Any) -> None:
         while not any(one.waiting for one in await client.consumers("jobs")):
@@ -173,6 +175,7 @@ except KeyboardInterrupt:
     assert ended == (0, "waiting\ninterrupted\n", "")
 
 
+@pytest.mark.long
 async def test_a_ctrl_c_before_the_wait_ends_a_call(node: Node) -> None:
     """If the signal comes just before the main thread begins to wait, it does not wake the thread."""
     program = (

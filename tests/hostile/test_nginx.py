@@ -180,6 +180,7 @@ async def test_queue_urls_lead_to_the_proxy(
             assert f"<QueueUrl>{proxy}/000000000000/jobs</QueueUrl>" in await answer.text()
 
 
+@pytest.mark.long
 async def test_the_proxy_refuses_an_address_that_floods_it(proxy: str, session: aiohttp.ClientSession) -> None:
     statuses: Counter[int] = Counter()
 

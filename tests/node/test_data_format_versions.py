@@ -132,6 +132,7 @@ def test_a_backup_of_an_older_format_is_restored(start: Start, settings: Setting
     assert node.end()[0] == Exit.STOPPED
 
 
+@pytest.mark.long
 def test_a_backup_of_a_newer_format_is_refused(settings: Settings, tmp_path: Path) -> None:
     newer = tmp_path / "newer"
     found = (MADE[-1] / views.BACKUP).read_bytes()

@@ -3,6 +3,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 #: Needed only by a web application of aiohttp, by schedules, by clients of AWS, by HTTPS, and for coloured tracebacks.
 UNNEEDED = {"aiohttp.web", "cronsim", "raftq.api.sqs.endpoint", "cryptography.fernet", "rich.console"}
 #: Import what `raftq node` does. Its settings are missing, so it ends there.
@@ -17,6 +19,7 @@ except AttributeError:
 """
 
 
+@pytest.mark.essential
 def test_a_node_imports_at_its_start_only_what_most_nodes_need() -> None:
     """Each node on a machine has its own copy of all modules in memory."""
     ended = subprocess.run([sys.executable, "-P", "-c", PROGRAM], capture_output=True, text=True, check=True)

@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -27,6 +28,7 @@ OF_PEERS = {
 OF_EVENTS = {"raftq_quarantined"} | {f"raftq_queue_{of}_{p}_seconds" for of in ("wait", "run") for p in ("p50", "p99")}
 
 
+@pytest.mark.essential
 def test_a_node_has_all_documented_metrics(start: Callable[..., Node], settings: Settings) -> None:
     node = start(settings.flags)
     node.wait_ready()

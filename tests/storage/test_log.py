@@ -253,6 +253,7 @@ def test_sectors_of_zeros_are_counted() -> None:
         assert log_format.blank_sectors(payload, offset) == expected
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("closed", [True, False])
 def test_a_log_that_was_cut_short_is_refused_with_its_file(tmp_path: Path, closed: bool) -> None:
     """Cut at any byte, also between two records."""

@@ -77,6 +77,7 @@ def ready(served: Served) -> Served:
     return served
 
 
+@pytest.mark.long
 @quick
 @given(request=requests(OPERATIONS))
 def test_any_json_is_answered(ready: Served, request: tuple[str, dict[str, Any]]) -> None:
@@ -85,6 +86,7 @@ def test_any_json_is_answered(ready: Served, request: tuple[str, dict[str, Any]]
     assert answer.status in (200, 400), (request, answer.data)
 
 
+@pytest.mark.long
 @quick
 @given(request=requests(OPERATIONS | SNS_OPERATIONS))
 def test_any_form_is_answered(ready: Served, request: tuple[str, dict[str, Any]]) -> None:

@@ -142,6 +142,7 @@ async def test_scattered_poison_messages_and_their_retries_do_not_open_the_break
     assert scenario.ended_at("poison") <= 12
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_poison_messages_at_the_front_do_not_starve_the_others() -> None:
     scenario = Scenario()

@@ -85,6 +85,7 @@ if __name__ == "__main__":
     assert (code, sorted(said.splitlines())) == (0, ["ended 1", "ended 2"])  # processes work at the same time
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", signals.NUMBERS)
 async def test_after_a_signal_the_program_goes_on_behind_its_worker(
     client: AsyncClient, node: Node, tmp_path: Path, number: signal.Signals

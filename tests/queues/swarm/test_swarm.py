@@ -52,6 +52,7 @@ def test_a_shrunk_limit_applies_where_it_was_imported_and_is_restored() -> None:
     assert (before, before) == (fair_queues.MAIN_LIST_MAX, fair_queue_audit.MAIN_LIST_MAX)
 
 
+@pytest.mark.long
 def test_a_seed_always_gives_the_same_run() -> None:
     first, second = Run(1), Run(1)
     first.check()

@@ -124,6 +124,7 @@ def work(body: str) -> None:
     }
 
 
+@pytest.mark.long
 async def test_a_job_may_return_what_it_has_enqueued_or_settled(client: AsyncClient, load: Load) -> None:
     program = load("""
 @other.handler("later")
@@ -211,6 +212,7 @@ def block(delivery: SyncDelivery) -> None:
     assert program.worker.counts.ended == {(QUEUE, "acked"): 2, (QUEUE, "settled"): 1, ("blocks", "settled"): 1}
 
 
+@pytest.mark.long
 async def test_a_handler_of_the_program_gets_a_record_of_a_process_once(
     client: AsyncClient, load: Load, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
@@ -290,6 +292,7 @@ def work(delivery: SyncDelivery) -> None:
     assert [text for text in warnings if "connected" not in text] == [f"message {job.id} of jobs: it was cancelled"]
 
 
+@pytest.mark.long
 async def test_after_a_second_stop_a_job_ends_with_all_that_it_has_started(client: AsyncClient, load: Load) -> None:
     program = load("""
 @worker.handler("jobs")
@@ -465,6 +468,7 @@ def work(user: str) -> None:
     assert await asyncio.to_thread(Path("seen").read_text) == "[] {}\n" * 2
 
 
+@pytest.mark.long
 async def test_programs_that_a_job_starts_are_detached_from_the_terminal(client: AsyncClient, load: Load) -> None:
     program = load("""
 @worker.handler("jobs")

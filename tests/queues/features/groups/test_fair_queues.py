@@ -283,6 +283,7 @@ def test_older_versions_and_partitioned_queues_cannot_be_fair() -> None:
     assert driver.do(DefineQueueWithOptions(QUEUE, QueueSettings(), partitions=2, options=FAIR)).reason == "invalid"
 
 
+@pytest.mark.long
 def test_a_lease_does_not_look_at_the_messages_that_wait(driver: Driver) -> None:
     set_up(driver)
     for first in range(0, 3_000, 1_000):

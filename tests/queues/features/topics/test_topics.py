@@ -348,6 +348,7 @@ def test_a_publish_counts_as_adding_messages() -> None:
     assert Publish(TOPIC, [EnqueuePart(0, None, blob(b"x"))]).needs_disk_space()
 
 
+@pytest.mark.long
 def test_subscriptions_without_a_queue_make_room_for_others(driver: Driver) -> None:
     """A program may create, subscribe and delete a queue at each start, for years."""
     driver.do(SetVersion(SubscribeDurable.since))
