@@ -61,7 +61,7 @@ def dev(folder: Path, nodes: tuple[str, ...]) -> None:
 def parse_node(text: str, source: str) -> tuple[str, list[str]]:
     """Parse NODE=HOST[,HOST] into the node's name and its hosts. `source` names the option in error messages."""
     name, equals, hosts = (part.strip() for part in text.partition("="))
-    host_list = [host for host in re.split(r"[,;\s]+", hosts) if host]
+    host_list = [host for host in hosts.split(",") if host.strip()]
     if not equals or not host_list:
         raise click.UsageError(f"{source} takes NODE=HOST without spaces, such as n1=10.0.0.1, not {text!r}")
     if "=" in hosts:
