@@ -14,7 +14,7 @@ from raftq.client.lease_guard.guard import GuardSlot
 from raftq.client.leases import Leases, WorkSpec
 from raftq.client.models import Attribute, DeadLetter, LeasedMessage, Parts, Transacted
 from raftq.client.pauses import PauseLength, pause_length_seconds, requested_pause_seconds
-from raftq.client.settlements import Verb
+from raftq.client.settlements import Action, Verb
 from raftq.client.transactions import Operation
 from raftq.client.validation import check_list, check_seconds
 from raftq.requests import PROGRESS_BYTES_MAX, REASON_BYTES_MAX
@@ -100,8 +100,8 @@ class Delivery:
         self._settling = False
         #: True once a node has confirmed the settlement.
         self._settled = False
-        #: True if the last ack has got no response from a node.
-        self._is_ack_unanswered = False
+        #: What to send in the background when the block ends, because the last settlement has got no response.
+        self._unanswered: tuple[Verb, Mapping[str, Any]] | None = None
         self._lost: str | None = None
         #: The task that runs the innermost `async with delivery` block.
         self._task: asyncio.Task[Any] | None = None
@@ -179,13 +179,19 @@ class Delivery:
             Unavailable: No node accepted the request in time.
             OutcomeUnknown: The response was lost.
         """
-        await self._ack(result)
+        try:
+            await self._ack(result)
+        except (Unavailable, OutcomeUnknown):
+            if self._unanswered is not None:  # the caller may now rely on another delivery
+                self._unanswered = "release", {}
+            raise
         self.acked_without_result = result is None
 
     async def ack_with_others(self, *, result: Any = None) -> None:
         """Like `ack`, but wait briefly so that the acks of several messages share a request.
 
-        Use it when latency does not matter.
+        Use it when latency does not matter. If it raises Unavailable in an `async with` block, the client keeps
+        trying in the background.
         """
         await self._ack(result, LINGER_SECONDS)
 
@@ -284,6 +290,7 @@ class Delivery:
             ack = {"ack": {"queue": self.queue, "receipts": [self.own_receipt], **results}}
             response = await self._leases.transact([ack, *operations])
         except OutcomeUnknown:
+            self._unanswered = "release", {}
             raise
         except Exception as error:  # the transaction was not applied, so the message is still unsettled
             self._settling = False
@@ -302,9 +309,9 @@ class Delivery:
             self._settling = False
             raise
         except (Unavailable, OutcomeUnknown):
-            self._is_ack_unanswered = verb == "ack"
+            self._unanswered = (verb, options) if verb in ("ack", "release") else None
             raise
-        self._is_ack_unanswered = False
+        self._unanswered = None
         self._leases.drop(self)
         if status != "done":
             raise LeaseLost(self._too_late_message(verb))
@@ -360,8 +367,10 @@ class Delivery:
         finally:
             if self._task is None:
                 self._leases.drop(self)  # a message that could not be settled is redelivered after its lease expires
-                if self._is_ack_unanswered:
-                    self._leases.release_after_outage(self.queue, self.own_receipt)
+                if self._unanswered is not None and not self._settled:
+                    verb, options = self._unanswered
+                    action = Action(self.queue, verb, tuple(item for item in options.items() if item[0] != "result"))
+                    self._leases.settle_after_outage(action, self.own_receipt, options.get("result", b""))
 
     async def _settle_on_exit(self, error: BaseException | None, task: asyncio.Task[Any], cancelling: int) -> None:
         """Settle the message when `task` leaves an `async with delivery` block, unless the message is already settled

@@ -36,8 +36,8 @@ PREFETCHED_LEASES_MAX = 10
 LOST_LEASE_SUFFIX = "; another program may have it"
 #: How long `close` waits for the cluster to confirm pending releases and other settlements.
 CLOSE_SECONDS = 5.0
-#: Pause before a release that no node has accepted is sent again.
-RELEASE_PAUSE_SECONDS = 0.5
+#: Pause before an ack or release that no node has accepted is sent again.
+REPEAT_PAUSE_SECONDS = 0.5
 
 _logger = Log("raftq.client")
 _log = RateLimitedLog(_logger)
@@ -256,8 +256,8 @@ class Leases:
             futures.append(self._settlements.settle(Action(delivery.queue, "release", options), delivery.own_receipt))
         return futures
 
-    def release_after_outage(self, queue: str, receipt: str) -> None:
-        """Release a message that was given up because the cluster did not respond, as soon as it responds again.
+    def settle_after_outage(self, action: Action, receipt: str, result: bytes = b"") -> None:
+        """Repeat an ack or a release in the background, until a node responds or the client is closed.
 
         Lease time stands still while the cluster is halted or has no leader. So the lease may still be valid then, and
         its expiry would count a failure, although the job has not failed.
@@ -265,10 +265,10 @@ class Leases:
 
         def retry(future: asyncio.Future[str]) -> None:
             if not future.cancelled() and isinstance(future.exception(), Unavailable | OutcomeUnknown):
-                future.get_loop().call_later(RELEASE_PAUSE_SECONDS, self.release_after_outage, queue, receipt)
+                future.get_loop().call_later(REPEAT_PAUSE_SECONDS, self.settle_after_outage, action, receipt, result)
 
         if not self._is_closing:
-            self._settlements.settle(Action(queue, "release"), receipt).add_done_callback(retry)
+            self._settlements.settle(action, receipt, result).add_done_callback(retry)
 
     async def extend(self, deliveries: Sequence[LeaseHolder], progress: bytes | None = None) -> None:
         """Extend the leases now, optionally with a progress report in msgpack.
@@ -359,7 +359,9 @@ class Leases:
                 lease = f"its lease of {delivery.lease_seconds:g} s"
                 self._lose(delivery, f"{lease} could not be extended in time{self.cause()}{LOST_LEASE_SUFFIX}")
                 if not self._blocked_seconds:
-                    self.release_after_outage(delivery.queue, delivery.own_receipt)
+                    # The job has until the earliest expiry of its lease to stop.
+                    release = Action(delivery.queue, "release"), delivery.own_receipt
+                    asyncio.get_running_loop().call_at(delivery.until, self.settle_after_outage, *release)
             elif left < EXTEND_AT:
                 due.append(delivery)
         if due and (self._extending is None or self._extending.done()):

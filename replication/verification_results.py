@@ -60,11 +60,17 @@ class Verification(msgspec.Struct, frozen=True):
             return other if other.index > self.index else self
         nodes, starts = dict(self.nodes), other.starts | self.starts
         for node, outcome in other.nodes.items():
-            if node not in nodes or _RANKS.index(outcome) > _RANKS.index(nodes[node]):
+            if node not in nodes or other._rank(node) > self._rank(node):
                 nodes[node] = outcome
                 if node in other.starts:  # an outcome stays with the process that it is about
                     starts[node] = other.starts[node]
         return Verification(self.index, self.at_ms, nodes, starts)
+
+    def _rank(self, node: str) -> float:
+        """A single voter is equal to itself, until the late digest of a standby contradicts it."""
+        if self.nodes[node] == "equal" and len(self.starts) == 1:
+            return _RANKS.index("undecided") - 0.5
+        return _RANKS.index(self.nodes[node])
 
 
 class VerificationStatus(msgspec.Struct, frozen=True):

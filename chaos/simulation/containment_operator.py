@@ -50,7 +50,6 @@ class ContainmentOperator:
         self._request: tuple[SimNode, int] | None = None
         #: Nodes named in such a request -> the uuid of their folder. With a fix, they would apply the voided entries.
         self._written_off: dict[SimNode, str] = {}
-        self.has_requested_void = False
         self._is_finishing = False
         self._has_quarantines = False
 
@@ -78,7 +77,7 @@ class ContainmentOperator:
         return not self._is_finishing or not (self._has_quarantines or any(node.defects for node in members))
 
     def _on_inspected(self, leader: SimNode, result: tuple[Status, list[str]] | Exception) -> None:
-        if isinstance(result, Exception) or leader is not self._target.leader() or self._is_voiding:
+        if isinstance(result, Exception) or leader is not self._target.leader() or self.is_voiding:
             return
         status, quarantined = result
         self._has_quarantines = bool(quarantined)
@@ -138,12 +137,12 @@ class ContainmentOperator:
     # Voiding by hand
 
     @property
-    def _is_voiding(self) -> bool:
+    def is_voiding(self) -> bool:
         return self._request is not None and self._request[0].up and self._request[0].starts == self._request[1]
 
     def _void(self, leader: SimNode, halt: HaltSummary) -> None:
         self._target.trace.line("----", f"operator: {halt.command}")
-        self._request, self.has_requested_void = (leader, leader.starts), True
+        self._request = leader, leader.starts
         for name in halt.missing:
             if name in leader.configuration.members:
                 self._written_off[self._target.nodes[name]] = self._target.nodes[name].uuid
@@ -181,7 +180,7 @@ class ContainmentOperator:
         """Restart the node after `down` seconds, with a release that has none of the defects."""
         leader = self._target.leader()
         was_removed = leader is not None and node.id not in leader.configuration.members
-        if self._is_voiding or node in self._written_off or was_removed:
+        if self.is_voiding or node in self._written_off or was_removed:
             return
         self._counts["fix installed"] += 1
         self._target.trace.line(node.id, "gets the fix")

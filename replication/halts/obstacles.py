@@ -33,7 +33,7 @@ class Obstacles(NamedTuple):
     halted_earlier: list[str]
     #: The members that have promised, but may have applied the entry before a restart.
     maybe_applied: list[str]
-    #: The members on which the entry raised MemoryError.
+    #: The members on which the entry, or the earlier one, raised MemoryError.
     out_of_memory: list[str]
     #: Number of voids in the last hour.
     recent_voids: int

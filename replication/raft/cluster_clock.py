@@ -78,11 +78,15 @@ class ClusterClock:
         self._follower_offsets.clear()
         self.offset_ms = 0.0 if quorum == 1 else None
 
-    def pause_lease_time(self, *, paused: bool) -> None:
-        """Stop or continue the lease clock, because no worker can ack or extend while the leader is halted."""
-        now = self._monotonic()
-        self._led_from_ms += int((now - self._since) * self._ms_per_second)
-        self._since, self._ms_per_second = now, 0 if paused else 1000
+    def pause_lease_time(self, *, paused: bool, since: float | None = None) -> None:
+        """Stop or continue the lease clock, because no worker can ack or extend while the leader is halted.
+
+        `since` is an earlier monotonic time from which on the change counts. Appended entries keep their time.
+        """
+        at = self._monotonic() if since is None else max(since, self._since)
+        lease_ms = self._led_from_ms + int((at - self._since) * self._ms_per_second)
+        self._led_from_ms = max(lease_ms, self._last.lease_ms)
+        self._since, self._ms_per_second = at, 0 if paused else 1000
 
     def own_wall_ms(self) -> int:
         return int(self._wall() * 1000)

@@ -179,7 +179,7 @@ def is_halted_alone(status: Status) -> bool:
         return False
     verification = status.verification
     outcomes = verification.last.nodes if verification.last else {}
-    if any(node in verification.corrupt or outcomes.get(node) == "undecided" for node in others):
+    if any(node in verification.corrupt or outcomes.get(node) in ("undecided", "damaged") for node in others):
         return False
     return (
         len(peers) >= VOTERS_MIN

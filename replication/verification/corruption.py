@@ -1,7 +1,7 @@
 """Handles a wrong checksum that a scan of all data has found: a digest, a snapshot or a backup.
 
 No client needs that record yet, and every read verifies it again. So a voter does not give up its vote at once. It
-sends no snapshot or backup, tells the other members, and stops only when it can be re-seeded.
+sends no snapshot or backup, tells the other members, and stops only when the other voters can re-seed it.
 
 Invariant: a scan never takes away the majority. Of two voters that find corruption, neither stops, because each needs
 an intact digest from the other. Nothing is stored: after a restart, the next scan finds the corruption again.
@@ -69,6 +69,10 @@ class Corruption:
             del self.findings[node]
             if node == self._raft.id:
                 self.error = None
+
+    def on_snapshot_installed(self) -> None:
+        self.error = None
+        self.findings.pop(self._raft.id, None)
 
     def has_failed(self, node: str, index: int) -> bool:
         """Return whether no digest at `index` is to be expected from `node`."""

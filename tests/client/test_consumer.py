@@ -338,7 +338,7 @@ async def test_a_lease_that_cannot_be_extended_in_time_is_lost_and_later_release
         consumer = Consumer(client, QUEUE, prefetch=0)
         delivery = await anext(consumer)
         away = True
-        looked_at(client, delivery, 1.0)
+        looked_at(client, delivery, 0.05)
         with pytest.raises(LeaseLost, match="could not be extended"):
             await during(delivery, for_ever())
         away = False
@@ -346,8 +346,11 @@ async def test_a_lease_that_cannot_be_extended_in_time_is_lost_and_later_release
         assert (await anext(consumer)).failures == 0
 
 
-async def test_a_job_whose_ack_no_node_accepted_is_released_without_a_failure(node, monkeypatch) -> None:
-    monkeypatch.setattr(leases, "RELEASE_PAUSE_SECONDS", 0.0)
+@pytest.mark.parametrize(
+    ("call", "sent"), [("", "ack ack ack"), ("ack", "ack release release"), ("release", "release release release")]
+)
+async def test_a_block_whose_settlement_no_node_accepted_counts_no_failure(node, monkeypatch, call, sent) -> None:
+    monkeypatch.setattr(leases, "REPEAT_PAUSE_SECONDS", 0.0)
     async with client_of(node) as client:
         await filled(client, 1)
         consumer = Consumer(client, QUEUE, prefetch=0)
@@ -364,9 +367,10 @@ async def test_a_job_whose_ack_no_node_accepted_is_released_without_a_failure(no
 
         monkeypatch.setattr(client.leases._settlements, "settle", fail_twice)
         with pytest.raises(Unavailable):
-            await during(delivery, asyncio.sleep(0))
-        await until_totals(client, ready=1, leased=0)
-        assert (verbs, (await anext(consumer)).failures) == (["ack", "release", "release"], 0)
+            await during(delivery, getattr(delivery, call)() if call else asyncio.sleep(0))
+        await until_totals(client, ready=int(bool(call)), leased=0)
+        assert verbs == sent.split()
+        assert not call or (await anext(consumer)).failures == 0
 
 
 async def test_leases_are_extended_for_all_deliveries_and_prefetched_messages(node: Node, client: AsyncClient) -> None:

@@ -43,3 +43,9 @@ def test_results_at_one_index_are_combined_and_a_later_one_replaces_them() -> No
     later = Verification(6, 0, {"n1": "equal", "n2": "damaged"})
     assert [one.result, one.merge(other).result, later.result] == ["unfinished", "passed", "failed"]
     assert one.merge(later) == later.merge(one) == later
+
+
+def test_a_late_standby_casts_doubt_on_a_single_voter_that_was_only_equal_to_itself() -> None:
+    alone = Verification(5, 0, {"n1": "equal"}, {"n1": "a/1"})
+    both = Verification(5, 0, {"n1": "undecided", "dr1": "undecided"}, {"n1": "a/1", "dr1": "b/1"})
+    assert alone.merge(both) == both.merge(alone) == both

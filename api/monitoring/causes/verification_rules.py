@@ -55,15 +55,21 @@ def _repair_advice(cluster: Status, node: str, is_leaderless: bool) -> str:
 
 
 def _corruption_advice(cluster: Status) -> str:
-    voters = [peer.id for peer in cluster.peers if not peer.standby]
+    status, voters = cluster.verification, [peer.id for peer in cluster.peers if peer.voter]
+    corrupt = [node for node in voters if node in status.corrupt]
     advice = "Its log says what is damaged. It makes no backup, and stops if a client needs the damaged record."
-    if all(node in cluster.verification.corrupt or node in cluster.verification.damaged for node in voters):
+    if all(node in corrupt or node in status.damaged for node in voters):
         return f"{advice} No voter has intact data: promote a standby, or {_BACKUP}"
     if len(voters) <= AGREEING_VOTERS_MIN:
-        return f"{advice} Add or promote a third voter, and the node then repairs itself."
+        step = "Add or promote a third voter"
+    elif len(corrupt) > 1 and not status.damaged:
+        node = max(corrupt, key=lambda name: name != cluster.leader)
+        step = f"Run `raftq cluster replace {node} {node}`, and start `{node}` with an empty folder and `--join`"
+    else:
+        step = "Start or repair the other voters"
     return (
-        f"{advice} It repairs itself when all other voters run, and have intact and equal data. So start or repair "
-        "the others first. If another voter also keeps voting with damaged data, replace one of the two."
+        f"{advice} It repairs itself when all other voters run, and have intact and equal data. {step}, and then run "
+        "`raftq cluster verify`."
     )
 
 

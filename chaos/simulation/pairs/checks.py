@@ -80,5 +80,8 @@ class PairChecks:
                 raise Violation("a scan keeps the majority", details)
 
     def void_appended(self, leader: SimNode, *, is_requested: bool) -> None:
-        if not is_requested and leader.halt is not None and leader.halt.error == "MemoryError":
-            raise Violation("a lack of memory voids nothing", f"{leader.id} voids entry {leader.halt.index}")
+        if is_requested or leader.halt is None or leader.replica is None:
+            return
+        for halt in leader.replica.status().halts:
+            if (halt.index, halt.error) == (leader.halt.index, "MemoryError"):
+                raise Violation("a lack of memory voids nothing", f"{leader.id} voids entry {halt.index}")

@@ -65,7 +65,7 @@ class PairOperator(ContainmentOperator):
 
     def _on_inspected(self, leader: SimNode, result: tuple[Status, list[str]] | Exception) -> None:
         super()._on_inspected(leader, result)
-        if isinstance(result, Exception) or leader is not self._target.leader() or self._is_voiding:
+        if isinstance(result, Exception) or leader is not self._target.leader() or self.is_voiding:
             return
         status, now = result[0], self._scheduler.now
         causes = [cause for cause in _why(status) if cause.type in ("damaged-node", "differing-nodes", "halted")]
@@ -89,12 +89,17 @@ class PairOperator(ContainmentOperator):
                 self._end_run("needs a backup")  # the damage makes the entry fail, and no fix can help
         elif (promote := _PROMOTE.search(advice)) is not None:
             self._run(leader, promote[0], lambda replica: replica.promote(promote[1].split()))
+        elif not any(step in advice for step in ("replace ", "promote ", "a release that fixes it")):
+            if "`raftq cluster verify`" in advice:  # nothing else is asked of a person
+                self._run(leader, "verify", lambda replica: replica.verify())
         elif leader in self._damaged and voters:
             self._run(leader, "transfer", lambda replica: replica.transfer(voters[0]))
         elif leader in self._damaged and standbys:
             self._run(leader, "promote", lambda replica: replica.promote(standbys))
         elif (replace := _REPLACE.search(advice)) is not None:
             self._run(leader, replace[0], lambda replica: replica.add(replace[1], replace[2], replaces=replace[1]))
+        elif "a third voter" in advice and standbys:
+            self._run(leader, "promote", lambda replica: replica.promote(standbys))
         elif node := next((node for node in members if node in self._damaged and node.replica is not None), None):
             self._run(
                 leader, f"replace {node.id}", lambda replica: replica.add(node.id, node.address, replaces=node.id)

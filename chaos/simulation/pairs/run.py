@@ -38,7 +38,7 @@ class PairNemesis(ContainmentNemesis):
 
     def _reached(self, step: str, node: SimNode) -> None:
         if step == "void appended":
-            self._checks.void_appended(node, is_requested=self.operator.has_requested_void)
+            self._checks.void_appended(node, is_requested=self.operator.is_voiding)
         super()._reached(step, node)
 
     def started(self, node: SimNode) -> None:

@@ -8,7 +8,7 @@ from raftq.replication import entries
 from raftq.replication.reseed import conditions
 from tests.replication.halts.faulty_machine import Put
 from tests.replication.halts.test_halts import BAD, cluster_in, voided
-from tests.replication.replicas import until
+from tests.replication.replicas import steady, until
 
 
 async def test_the_time_of_a_halt_does_not_count_against_a_lease(tmp_path):
@@ -28,6 +28,21 @@ async def test_the_time_of_a_halt_does_not_count_against_a_lease(tmp_path):
         void = entries.clocks(successor._raft.journal.entries(skipped.stop, 0, 1)[0][0], 1)
         assert (void.lease_ms, void.wall_ms > before.wall_ms + 100) == (before.lease_ms, True)
         await until(lambda: successor._clock.now().lease_ms > before.lease_ms)
+
+
+async def test_the_time_that_an_entry_takes_to_fail_does_not_count_against_a_lease(tmp_path):
+    skipped = [0.0]
+
+    def fail_slowly(method, command):
+        if method == "apply" and command.value == BAD:
+            skipped[0] += 3600
+            raise MemoryError
+
+    async with cluster_in(tmp_path, 1, monotonic=lambda _name: steady() + skipped[0]) as cluster:
+        cluster.defects["n1"].check = fail_slowly
+        await cluster.fail()
+        await cluster.halted("n1")
+        assert cluster.running["n1"]._clock.now().lease_ms < 3_600_000
 
 
 async def test_a_memory_error_halts_the_cluster_until_a_person_voids_the_entry(tmp_path):
@@ -81,10 +96,10 @@ async def test_a_memory_error_in_the_timers_does_not_end_the_leader(tmp_path):
         await cluster.agree_on("first", "second")
 
 
-async def halt_n3_and_then_the_cluster(cluster):
+async def halt_n3_and_then_the_cluster(cluster, error=KeyError):
     def check(method, command):
         if method == "apply" and command.value in ("early", BAD):
-            raise KeyError
+            raise error
 
     cluster.plant()
     cluster.defects["n3"].check = check
@@ -106,7 +121,8 @@ async def test_the_halt_of_the_leader_is_reported_rather_than_an_earlier_one(tmp
 async def test_a_node_that_passes_its_earlier_halt_after_a_restart_lets_the_cluster_void(tmp_path):
     """Its first promise shows that it has not applied the later entry before the restart."""
     async with cluster_in(tmp_path) as cluster:
-        _, summary = await halt_n3_and_then_the_cluster(cluster)
+        _, summary = await halt_n3_and_then_the_cluster(cluster, MemoryError)
+        assert "Give n3 more memory" in summary.advice
         await until(lambda: cluster.running["n3"]._raft.journal.durable_index >= summary.index)
         cluster.plant("n3")
         await cluster.restart("n3")

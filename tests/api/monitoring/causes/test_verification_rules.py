@@ -58,3 +58,10 @@ def test_standbys_that_differ_from_a_single_voter_can_be_promoted_so_that_a_majo
     standbys = [replace(peer(name), voter=False, standby=True) for name in ("dr1", "dr2")]
     [cause] = causes(VerificationStatus(Verification(1, 1, {"n1": "undecided", "dr1": "undecided"})), *standbys)
     assert "`raftq cluster promote dr1 dr2`" in cause.help
+
+
+def test_a_learner_is_no_intact_voter_and_of_two_corrupt_voters_a_follower_is_replaced() -> None:
+    [alone] = causes(VerificationStatus(corrupt={"n1": 1}), replace(peer("n2"), voter=False))
+    assert "No voter has intact data" in alone.help
+    first, _ = causes(VerificationStatus(corrupt={"n1": 1, "n2": 1}))
+    assert "`raftq cluster replace n2 n2`" in first.help
