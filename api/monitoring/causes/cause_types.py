@@ -429,8 +429,9 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "look",
         "On `{node}`, {certificate} {state}.",
         "",
-        "Renew it, and replace the file. The node loads the new file without a restart. If you use `raftq setup`, run "
-        "`raftq setup renew`. That does not renew a CA: for a CA's certificate, change the CA as in docs/security.md.",
+        "Renew it, and replace the file. The node loads the new file without a restart. With a set-up folder, run "
+        "`raftq setup renew`, then `raftq setup deploy`. That does not renew a CA: for a CA's certificate, change the "
+        "CA as in docs/security.md.",
         "A certificate that a member depends on expires within 30 days: its own, an intermediate CA's, or the root "
         "CA's. Standbys are included. The level becomes `stuck` when the certificate has expired.",
     ),
