@@ -5,6 +5,7 @@ The operator's computer and the machine may run different releases, so new field
 
 from __future__ import annotations
 
+import os
 import tempfile
 from collections.abc import Iterator
 from functools import partial
@@ -140,16 +141,19 @@ def _plan_move(machine: Machine, old: Config) -> list[Step]:
     elif folder_lock.is_locked(data):
         raise Fatal(Exit.FOLDER_IN_USE, f"{old.node_id} runs without the service raftq: stop it yourself")
     if (data / "data.mdb").exists():  # the service user can write any path into the settings
-        is_mount = machine.is_mount(data)
-        target = _unused(data / f"{MOVED_PREFIX}{old.cluster_id}" if is_mount else Path(f"{data}.{old.cluster_id}"))
+        if machine.is_mount(data):
+            target = _unused(data / f"{MOVED_PREFIX}{old.cluster_id}", resume=True)
+        else:
+            target = _unused(Path(f"{data}.{old.cluster_id}"))
         steps.append(Step(f"move the data in {data} to {target}", partial(_move, data, target)))
     target = _unused(Path(f"{etc}.{old.cluster_id}"))
     return [*steps, Step(f"move {etc} to {target}", partial(_move, etc, target))]
 
 
-def _unused(path: Path) -> Path:
+def _unused(path: Path, *, resume: bool = False) -> Path:
+    """With `resume`, the target of an interrupted move counts as unused. It has no data.mdb, which moves last."""
     number, found = 1, path
-    while found.exists():
+    while found.is_symlink() or (found / "data.mdb" if resume else found).exists():
         number += 1
         found = Path(f"{path}.{number}")
     return found
@@ -159,9 +163,14 @@ def _move(folder: Path, target: Path) -> None:
     """Rename a folder. A mount point cannot be renamed, so its content moves into a subfolder."""
     if target.parent == folder:
         entries = [entry for entry in folder.iterdir() if not entry.name.startswith(("lost+found", MOVED_PREFIX))]
-        target.mkdir(mode=0o700)
-        for entry in sorted(entries, key=lambda entry: entry.name == "data.mdb"):
-            entry.rename(target / entry.name)
+        target.mkdir(mode=0o700, exist_ok=True)
+        # The service user owns `folder`, and could replace `target` by a link to a folder of root.
+        descriptor = os.open(target, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+        try:
+            for entry in sorted(entries, key=lambda entry: entry.name == "data.mdb"):
+                os.rename(entry, entry.name, dst_dir_fd=descriptor)
+        finally:
+            os.close(descriptor)
         sync_folder(target)
     else:
         folder.rename(target)

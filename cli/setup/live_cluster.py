@@ -72,12 +72,14 @@ class LiveCluster:
 
     def leader_view(self, cluster_id: str, views: Mapping[str, Cluster]) -> Cluster | None:
         """Return the leader's view of the cluster with this id, or None if none of the `views` leads to a leader."""
-        for view in views.values():
+        for name, view in views.items():
             leader = next((node for node in view.nodes if node.id == view.leader), None)
             if leader is not None and view.cluster_id == cluster_id:
                 with suppress(Fatal):
-                    found = self._view(leader.api_url)
-                    if (found.cluster_id, found.leader) == (cluster_id, leader.id):
+                    found = self._view(leader.api_url) if leader.api_url else view
+                    if not any(node.api_url for node in found.nodes):
+                        self.errors[name] = self._replaced_error(cluster_id)
+                    elif leader.api_url and (found.cluster_id, found.leader) == (cluster_id, leader.id):
                         self._leader_url = leader.api_url
                         return found
         return None
@@ -108,7 +110,7 @@ class LiveCluster:
         return _served_certificate(last)
 
     def refusal(self) -> Fatal | None:
-        """Return the error of a node that has refused the token in the last survey."""
+        """Return the error of a node that has refused the token in the last survey, or that serves no clients."""
         return next((error for error in self.errors.values() if error.code is Exit.REFUSED), None)
 
     def no_leader_error(self, cluster_id: str) -> Fatal:
@@ -119,6 +121,15 @@ class LiveCluster:
     def call_leader(self, method: str, path: str, result_type: type[T], body: Any = None) -> T:
         self.wait_for_leader()
         return self._call(method, self._leader_url + path, result_type, body, _REQUEST_SECONDS)
+
+    def _replaced_error(self, cluster_id: str) -> Fatal:
+        """A node that `raftq recover --stop-old-site` has stopped lists no URL of any member."""
+        return Fatal(
+            Exit.REFUSED,
+            f"a recovery has replaced the cluster {cluster_id}, which serves no clients: run raftq setup sync "
+            f"{self._folder.path} --from NODE with the recovered node. If the recovery was a mistake, follow "
+            '"Let an old node serve again" in docs/old-site.md',
+        )
 
     def _ask(self, node: str) -> Cluster | None:
         for url in self._folder.nodes[node].public_url.split(","):

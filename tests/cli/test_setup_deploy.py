@@ -35,6 +35,8 @@ class Sites:
         #: Cluster id -> node -> (host, whether it is a standby).
         self.members = {"orders": {f"n{n}": (f"10.0.0.{n}", False) for n in (1, 2, 3)}}
         self.changes, self.old_aws_keys, self.token = [], [], None
+        #: The hosts whose nodes serve no clients, because a recovery has replaced their cluster.
+        self.replaced = set()
 
     def __getitem__(self, host):
         if host not in self.machines:
@@ -78,6 +80,7 @@ class Sites:
 
     def request(self, method, url, body=None, *, credentials, **_):
         host, path = urlsplit(url).hostname, urlsplit(url).path
+        assert host is not None
         if (config := self.config(host)) is None:
             raise ConnectionRefusedError
         members = self.members[config.cluster_id]
@@ -92,7 +95,10 @@ class Sites:
             members[change["id"]] = (new_host := change["peer_address"].removesuffix(":8701"), is_standby)
             (self[new_host].data / "wiped").unlink(missing_ok=True)
             return ProbeResponse(202, None, "{}")
-        return ProbeResponse(200, None, json.dumps(self._read(path, config.cluster_id)))
+        content = self._read(path, config.cluster_id)
+        if host in self.replaced:
+            content["nodes"] = [node | {"api_url": ""} for node in content["nodes"]]
+        return ProbeResponse(200, None, json.dumps(content))
 
     def _read(self, path, cluster_id):
         members = self.members[cluster_id]
@@ -324,6 +330,40 @@ def test_a_recovered_node_is_moved_aside_only_after_it_was_added_again(sites, st
     sites.setup("deploy orders --move-aside")
     assert sites.config("10.9.0.1").cluster_id == "orders"
     assert (standby.root / "var/lib/raftq.drill/data.mdb").read_text() == "of dr1"
+
+
+@pytest.mark.parametrize("stopped", [(1,), (1, 2, 3)], ids=["the leader", "all"])
+@pytest.mark.usefixtures("standby")
+def test_a_folder_of_a_stopped_old_site_changes_no_machine(sites, stopped):
+    sites.recover("10.9.0.1", "new")
+    sites.replaced = {f"10.0.0.{number}" for number in stopped}
+    assert "raftq setup sync orders --from dr1, and renew again" in sites.setup("renew orders")
+    sites.refuses("sync orders --from n1", "a recovery has replaced the cluster orders")
+    sites.setup("add orders dr1=10.9.0.1 --replace dr1")
+    sites.refuses("deploy orders --move-aside", "a recovery has replaced the cluster orders")
+
+
+@pytest.fixture
+def mounted(sites, standby):
+    """The machine of a standby after a drill, with a disk mounted at its data folder."""
+    standby.mounts.add(standby.data)
+    sites.recover("10.9.0.1", "drill")
+    sites.setup("add orders dr1=10.9.0.1 --replace dr1")
+    return standby
+
+
+def test_an_interrupted_move_does_not_split_the_data_of_a_mounted_disk(sites, mounted):
+    target = mounted.data / "moved-aside.drill"
+    (target / "log").mkdir(parents=True)
+    sites.setup("deploy orders --move-aside")
+    assert sorted(path.name for path in target.iterdir()) == ["data.mdb", "log"]
+
+
+def test_root_moves_no_file_through_a_link_in_the_data_folder(sites, mounted, tmp_path):
+    (elsewhere := tmp_path / "elsewhere").mkdir()
+    (mounted.data / "moved-aside.drill").symlink_to(elsewhere)
+    sites.setup("deploy orders --move-aside")
+    assert (list(elsewhere.iterdir()), (mounted.data / "moved-aside.drill.2/data.mdb").exists()) == ([], True)
 
 
 def test_a_working_member_is_never_moved_aside(sites):
