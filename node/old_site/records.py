@@ -12,8 +12,9 @@ from typing import Final, TypeVar
 import msgspec
 import structlog
 
+from raftq.node import secret_file
 from raftq.replication.network.wire import Recovery
-from raftq.storage.fsync import replace_file
+from raftq.storage.fsync import sync_folder
 
 T = TypeVar("T")
 
@@ -37,7 +38,7 @@ def read_recoveries(folder: Path, cluster_id: str) -> list[Recovery]:
 
 def write_recoveries(folder: Path, recoveries: Sequence[Recovery]) -> None:
     """Raises OSError."""
-    replace_file(folder / RECOVERIES, msgspec.json.encode(recoveries))
+    _write(folder / RECOVERIES, msgspec.json.encode(recoveries))
 
 
 def read_replaced(folder: Path, cluster_id: str) -> Recovery | None:
@@ -47,7 +48,7 @@ def read_replaced(folder: Path, cluster_id: str) -> Recovery | None:
 
 def write_replaced(folder: Path, recovery: Recovery) -> None:
     """Raises OSError."""
-    replace_file(folder / REPLACED, msgspec.json.encode(recovery))
+    _write(folder / REPLACED, msgspec.json.encode(recovery))
 
 
 def may_serve_again(folder: Path) -> bool:
@@ -56,13 +57,19 @@ def may_serve_again(folder: Path) -> bool:
 
 def allow_serving(folder: Path) -> None:
     """Raises OSError."""
-    replace_file(folder / SERVE_AGAIN, b"")
+    _write(folder / SERVE_AGAIN, b"")
 
 
 def forget_replacement(folder: Path) -> None:
     """Delete what concerns only the folder's previous cluster. Raises OSError."""
     for name in (REPLACED, SERVE_AGAIN):
         (folder / name).unlink(missing_ok=True)
+
+
+def _write(path: Path, content: bytes) -> None:
+    """Root may run this in a folder of the service user, so the temporary file must be new, and not a link."""
+    secret_file.replace(path, content)
+    sync_folder(path.parent)
 
 
 def _read(path: Path, kind: type[T]) -> T | None:

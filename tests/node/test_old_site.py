@@ -116,6 +116,15 @@ def test_a_stop_outlasts_a_restart_and_serving_again_outlasts_both(tmp_path: Pat
     assert (restarted.stops, again.stops) == ([True, False], [])
 
 
+def test_a_record_is_not_written_through_a_link_in_the_data_folder(tmp_path: Path) -> None:
+    (other := tmp_path / "other").write_text("kept")
+    for name in (records.SERVE_AGAIN, records.RECOVERIES):
+        (tmp_path / f"{name}.part").symlink_to(other)
+    records.allow_serving(tmp_path)
+    records.write_recoveries(tmp_path, [RECOVERY])
+    assert other.read_text() == "kept"
+
+
 def test_the_recovery_of_another_cluster_stops_nothing(tmp_path: Path) -> None:
     site = Site(tmp_path, "third")
     site.watch.on_refused("dr1", REFUSAL)
