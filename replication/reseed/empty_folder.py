@@ -45,7 +45,8 @@ class EmptyFolder:
     def reports(self) -> list[Reseed]:
         """Return this node's own state while its peers refuse it, because it cannot ask the leader for a report."""
         config, now = self._config, self._raft.clock()
-        if now - self._refused_at > _CURRENT_SECONDS or self._raft.leader is not None:
+        is_admitted = self._raft.leader is not None or self._raft.journal.last_index != FIRST_INDEX
+        if is_admitted or now - self._refused_at > _CURRENT_SECONDS:
             return []
         command, seconds = replace_command(config.node_id, config.peer_address), now - self._refused_since
         reason = self._logged_reason or _UNDECIDED
