@@ -182,6 +182,11 @@ def rotate_secret(folder: Path, ssh: list[str]) -> None:
     with _locked(folder) as cluster_folder:
         deployment, file = Deployment(cluster_folder, Options(ssh=ssh)), folder / SECRET
         secrets, _ = _distribute(deployment, file)
+        if secrets.stage == "switched":
+            click.echo(
+                "no secret was created, because the last rotation is not retired yet. If you need yet another secret, "
+                "run raftq setup retire-secret, and then this command again"
+            )
         while secrets.stage != "switched":
             is_first = secrets.stage == "single"
             replace_secret_file(

@@ -380,6 +380,7 @@ def test_an_interrupted_rotation_continues_and_the_old_secret_stays_until_aws_cl
     sites.refuses("retire-secret orders", "still use the old secret")
     sites["10.0.0.2"].failures.clear()
     sites.setup("rotate-secret orders")
+    assert "no secret was created" in sites.setup("rotate-secret orders")
     switched = cluster_secrets.read(sites["10.0.0.3"].etc / "secret")
     assert (switched.stage, switched.accepted[1:]) == ("switched", old)
     sites.old_aws_keys = [{"token": "t1", "name": "shop", "seconds_ago": 3}]

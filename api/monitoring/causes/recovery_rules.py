@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from raftq.api.monitoring.causes.cause_types import Finding, format_count, format_list, format_time, make_finding
+from raftq.api.monitoring.causes.node_rules import LEADERLESS_SECONDS
 from raftq.api.state.member_reports import MemberReport, OtherNode
 from raftq.replication.network.wire import Recovery
 from raftq.replication.replica import Status
@@ -57,6 +58,9 @@ def _replaced_cause(status: Status, recovery: Recovery, reports: Mapping[str, Me
         )
     else:
         advice += "If the recovery was a drill, shut down the recovered node. "
+        if status.leaderless_seconds > LEADERLESS_SECONDS:
+            state += ". This cluster has no leader"
+            advice += "Only in that case, also start the nodes of this cluster that are down. "
     headline = "This cluster has been replaced" if stopped else _HEADLINE
     advice += f"See {_PAGE}."
     return make_finding("other-cluster", None, recovery.at_ms, headline=headline, state=state, advice=advice)

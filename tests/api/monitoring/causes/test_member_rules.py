@@ -100,3 +100,9 @@ async def test_a_follower_of_0_5_gets_only_types_that_it_knows(client: Client, n
     assert b"few-voters" in await client.node.api.on_peer_request(name + ALL_TYPES, data)
     response = await client.node.api.on_peer_request(f"{name}-0.5", data)
     assert (b"few-voters" in response, TYPES_AFTER_0_5["few-voters"].encode() in response) == (False, True)
+
+
+def test_a_drill_does_not_hide_that_production_has_no_leader() -> None:
+    reports = {"n1": MemberReport(other_nodes=[OtherNode("new", "dr1", recovery=RECOVERY)])}
+    [found] = recovery_rules.find(status(leader=None, leaderless_seconds=30.0), reports, NOW_MS)
+    assert ("has no leader" in found.cause.text, "start the nodes" in found.cause.help) == (True, True)
