@@ -219,6 +219,10 @@ class Node(Protocol):
         """Shut the node down because its data is damaged."""
         ...
 
+    def on_scan_failed(self, error: Exception) -> None:
+        """Report damage that a scan has found. The node shuts down, but only when the cluster can do without it."""
+        ...
+
     def measures(self) -> Iterable[NodeMetric]:
         """Return the node's own metrics. Called for each request of `/metrics`."""
         ...

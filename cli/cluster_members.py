@@ -99,7 +99,8 @@ def replace(old: str, new: str, peer_address: str | None, wait: bool, data: Path
         _LocalCluster(data).join(new, old, wait)
         return
     if peer_address is None and old == new:
-        state = call_cluster(lambda client: client.cluster(), hints=_HINTS)
+        # The node with the empty folder may respond too, and knows no members.
+        state = call_cluster(lambda client: client.cluster(of_leader=True), hints=_HINTS)
         peer_address = next((member.peer_address for member in state.nodes if member.id == old), None)
     if peer_address is None:
         raise click.UsageError(_NO_ADDRESS)

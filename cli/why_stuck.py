@@ -57,6 +57,12 @@ def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
             if error.type.endswith("/not-found"):  # the route is missing, not the queue
                 raise Fatal(Exit.REFUSED, "this node is older than `raftq why`: upgrade it, or ask another") from error
             raise
+        if queue is None and [(cause.type, cause.level) for cause in response.causes] == [("reseed", "stuck")]:
+            # This may come from the node with the empty folder, which knows nothing about the others.
+            await client.cluster(of_leader=True)
+            others = (await client.read(path, Causes)).causes
+            known = {(cause.type, cause.node) for cause in others}
+            response.causes[:] = others + [own for own in response.causes if (own.type, own.node) not in known]
         if queue is None or response.causes:
             return response, {}
         # `client.stats` would go to the next node in rotation, which may hang, instead of the node that just responded.

@@ -175,6 +175,9 @@ class Node:
     def fail(self, error: Exception) -> None:
         self.replica.fail(error)
 
+    def on_scan_failed(self, error: Exception) -> None:
+        self.replica.on_scan_failed(error)
+
     def measures(self) -> Iterable[NodeMetric]:
         return collect_metrics(self)
 

@@ -117,7 +117,7 @@ class RaftReplica(Cycle[View]):
             try:
                 return await self._snapshots.backup(path)
             except EnvironmentDamaged as error:
-                self._on_scan_failed(error)
+                self.on_scan_failed(error)
         raise SnapshotError("its data is damaged")
 
     async def _checkpoint_now(self) -> None:

@@ -146,7 +146,7 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     },
     "differing-nodes": {
         "nodes": "`n1` and `n2`",
-        "advice": "Start the nodes that are down, then run `raftq cluster verify`. If all nodes are running, save a "
+        "advice": "Start the nodes that are down, then run `raftq cluster verify`. If they still differ, save a "
         "backup from each, and replace the nodes that you do not trust.",
     },
     "unverified": {"length": "2 days"},

@@ -73,7 +73,7 @@ class SharedState:
         self.throttle = LoopThrottle()
         self.waiters = Waiters(node, self.throttle)
         self.completions = CompletionWaiters()
-        self.scanner = Scanner(lambda: node.replica.status().applied_index, node.fail)
+        self.scanner = Scanner(lambda: node.replica.status().applied_index, node.on_scan_failed)
         self.oldest = OldestMessageFinder(self.scanner)
         self.consumers = ConsumerTracker(lambda: node.replica.wall_ms(), node.folder)
         self.producers = ProducerTracker()

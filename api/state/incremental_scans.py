@@ -84,7 +84,7 @@ class Scanner:
     """Runs and throttles all scans of a node."""
 
     def __init__(self, applied_index: Callable[[], int], fail: Callable[[Exception], None]) -> None:
-        """`applied_index` returns the index of the last applied log entry. `fail` shuts the node down."""
+        """`applied_index` returns the index of the last applied log entry. `fail` reports damaged tables."""
         self._applied_index, self._fail = applied_index, fail
         self._index = -1
         self._busy_until = 0.0
@@ -101,8 +101,8 @@ class Scanner:
         """Call `read` and return its result, after the earlier calls of all scans and after any throttling pause.
 
         `read` blocks the event loop, so it must read at most RECORDS_PER_STEP records. It sees the tables as they are
-        when it runs. If they are damaged, the node shuts down, and this raises NotLeader, as when a snapshot replaces
-        them: a scan in the background has no request that would report the damage.
+        when it runs. If they are damaged, this reports that to the node, and raises NotLeader, as when a snapshot
+        replaces them: a scan in the background has no request that would report the damage.
         """
         async with self._step_lock:
             owed = self._pause_until - monotonic()

@@ -1,6 +1,6 @@
-"""Handles a wrong checksum that a scan of all data has found: a digest, a snapshot or a backup.
+"""Handles a wrong checksum that a scan has found: a digest, a snapshot, a backup, or a listing for monitoring.
 
-No client needs that record yet, and every read verifies it again. So a voter does not give up its vote at once. It
+No command needs that record yet, and every read verifies it again. So a voter does not give up its vote at once. It
 sends no snapshot or backup, tells the other members, and stops only when the other voters can re-seed it.
 
 Invariant: a scan never takes away the majority. Of two voters that find corruption, neither stops, because each needs

@@ -305,6 +305,9 @@ class LocalNode:
     def fail(self, error: Exception) -> None:
         raise AssertionError("no test damages data") from error
 
+    def on_scan_failed(self, error: Exception) -> None:
+        raise AssertionError("no test damages data") from error
+
     def measures(self) -> Iterable[NodeMetric]:
         return [NodeMetric("raftq_leaders_met_total", "Leaders.", "counter", 7.0)]
 

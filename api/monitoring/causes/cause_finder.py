@@ -39,6 +39,7 @@ from raftq.api.state.member_reports import MemberReports
 from raftq.queues.features.quarantine.quarantines import HOLDING_SUFFIX
 from raftq.queues.views.diagnostics import QueueDiagnostics
 from raftq.queues.views.failure_streaks import FailureReads
+from raftq.replication.replica import NotLeader
 
 #: How long the result of a search over all queues is reused.
 _CACHE_SECONDS = 1.0
@@ -96,7 +97,18 @@ class CauseFinder:
         self._lock = asyncio.Lock()
 
     async def find_all(self) -> list[Finding]:
-        """Return the causes of all namespaces. Raises NotLeader while a snapshot replaces the tables."""
+        """Return the causes of all namespaces. Raises NotLeader while a snapshot replaces the tables.
+
+        If a wrong checksum keeps this node from reading its queues, return only the causes that concern nodes.
+        """
+        try:
+            return await self._find_all()
+        except NotLeader:
+            if (status := self._node.replica.status()).node_id not in status.verification.corrupt:
+                raise
+            return self._find_for_nodes()
+
+    async def _find_all(self) -> list[Finding]:
         async with self._lock:
             if monotonic() - self._findings_at >= _CACHE_SECONDS:
                 await self._refresh_queues()

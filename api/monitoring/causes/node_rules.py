@@ -59,7 +59,8 @@ def find(
     if replaced_by is not None:
         status = replace(status, peers=[peer for peer in status.peers if peer.id != replaced_by.node])
     standbys = {peer.id for peer in status.peers if peer.standby}
-    yield from (reseed_rules.finding(status, reseed, now_ms) for reseed in status.reseeds)
+    reseeds = [reseed for reseed in status.reseeds if not reseed_rules.has_failed(status, reseed, now_ms)]
+    yield from (reseed_rules.finding(status, reseed, now_ms) for reseed in reseeds)
     # A node that waits with an empty folder sees no leader, even if the cluster has one.
     is_waiting = any(own.node == status.node_id for own in status.reseeds)
     is_leaderless = status.leaderless_seconds > LEADERLESS_SECONDS and not is_waiting
@@ -70,7 +71,7 @@ def find(
         yield _no_majority_cause(status, now_ms, failures)
     if status.halt is not None:
         yield _halt_cause(status.halt, status.leader, stops_work=not standbys.issuperset(status.halt.halted))
-    repairing = {reseed.node for reseed in status.reseeds if reseed.state in ("waiting", "copying")}
+    repairing = {reseed.node for reseed in reseeds if reseed.state in ("waiting", "copying")}
     yield from verification_rules.find(status, now_ms, repairing, is_leaderless=is_leaderless)
     if status.leader is None:
         return

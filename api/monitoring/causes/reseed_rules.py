@@ -16,6 +16,12 @@ def is_cluster_halted(status: Status) -> bool:
     return any(halt.node == status.leader for halt in status.halts)
 
 
+def has_failed(status: Status, reseed: Reseed, now_ms: int) -> bool:
+    """Return whether the node has found its new copy damaged too, which is later than its request for that copy."""
+    asked_ms = now_ms - 1000 * reseed.seconds
+    return reseed.state != "waiting" and status.verification.damaged.get(reseed.node, asked_ms) > asked_ms + 1000
+
+
 def finding(status: Status, reseed: Reseed, now_ms: int) -> Finding:
     is_standby = any(peer.standby for peer in status.peers if peer.id == reseed.node)
     since_ms, node = now_ms - round(1000 * reseed.seconds), reseed.node

@@ -44,7 +44,9 @@ def find(cluster: Status, now_ms: int, repairing: Collection[str], *, is_leaderl
 
 def _repair_advice(cluster: Status, node: str, is_leaderless: bool) -> str:
     advice = f"If it does not, start it with an empty folder and `--join`, then `raftq cluster replace {node} {node}`."
-    if is_leaderless:
+    voters = [peer.id for peer in cluster.peers if peer.voter]
+    has_majority = 2 * sum(voter not in cluster.verification.damaged for voter in voters) > len(voters)
+    if is_leaderless or cluster.leader is None or not has_majority:
         advice = (
             "Keep its folder: it can only be repaired or replaced while the cluster has a leader. If too few intact "
             f"nodes are left for that, {_BACKUP}"
@@ -64,7 +66,7 @@ def _corruption_advice(cluster: Status) -> str:
         step = "Add or promote a third voter"
     elif len(corrupt) > 1 and not status.damaged:
         node = max(corrupt, key=lambda name: name != cluster.leader)
-        step = f"Run `raftq cluster replace {node} {node}`, and start `{node}` with an empty folder and `--join`"
+        step = f"Stop `{node}`, start it with an empty folder and `--join`, run `raftq cluster replace {node} {node}`"
     else:
         step = "Start or repair the other voters"
     return (
@@ -83,6 +85,6 @@ def _difference_advice(cluster: Status) -> str:
             "the majority then gives up its data."
         )
     return (
-        "Start the nodes that are down, then run `raftq cluster verify`. If all nodes are running, save a backup from "
+        "Start the nodes that are down, then run `raftq cluster verify`. If they still differ, save a backup from "
         "each, and replace the nodes that you do not trust."
     )

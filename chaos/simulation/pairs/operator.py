@@ -24,12 +24,14 @@ _REPAIR_PATIENCE_SECONDS: Final = 4.0
 #: A cluster without a majority is left alone for this long, so that `raftq why` reports that.
 _LEADERLESS_SECONDS: Final = node_rules.LEADERLESS_SECONDS + 3.0
 _REPAIR_SECONDS: Final = 20.0
+#: The time for the texts of `raftq why`, which only changes how long ago things seem to have happened.
+_LATER_MS: Final = 1_800_000_000_000
 _REPLACE: Final = re.compile(r"`raftq cluster replace (\w+) \1 --peer-address (\S+)`")
 _PROMOTE: Final = re.compile(r"`raftq cluster promote ([\w ]+)`")
 
 
 def _why(status: Status) -> list[Cause]:
-    return [finding.cause for finding in node_rules.find(status, 0)]
+    return [finding.cause for finding in node_rules.find(status, _LATER_MS)]
 
 
 class PairOperator(ContainmentOperator):

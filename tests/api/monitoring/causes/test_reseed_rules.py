@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from raftq.api.monitoring.causes import node_rules
 from raftq.api.monitoring.causes.cause_types import Cause
 from raftq.replication.replica import Reseed
+from raftq.replication.verification_results import VerificationStatus
 from tests.api.monitoring.causes.test_node_rules import NOW_MS, peer, status
 
 COMMAND = "raftq cluster replace n3 n3 --peer-address n3:8701"
@@ -43,3 +44,10 @@ def test_a_node_that_waits_with_an_empty_folder_does_not_claim_that_the_cluster_
     seen = status(leader=None, leaderless_seconds=30.0)
     seen.reseeds = [replace(WAITING, node=seen.node_id, cause="empty", automatic=False)]
     assert [found.cause.type for found in node_rules.find(seen, NOW_MS)] == ["reseed"]
+
+
+def test_a_node_whose_new_copy_is_damaged_too_is_not_reported_as_copying() -> None:
+    seen = status(peer("n2"), peer("n3"), reseeds=[replace(WAITING, state="copying", seconds=30.0)])
+    for found_ms, expected in ((NOW_MS - 30_000, "reseed"), (NOW_MS - 5_000, "damaged-node")):
+        seen.verification = VerificationStatus(damaged={"n3": found_ms})
+        assert [found.cause.type for found in node_rules.find(seen, NOW_MS)] == [expected]

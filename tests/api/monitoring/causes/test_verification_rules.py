@@ -42,6 +42,8 @@ def test_without_a_leader_nobody_is_told_to_empty_the_folder_of_a_damaged_node()
     [leaderless] = causes(damaged, is_leaderless=True)
     assert "empty folder" not in leaderless.help
     assert "`raftq backup FILE --data FOLDER`" in leaderless.help
+    just_lost = [*causes(damaged, leader=None), *causes(VerificationStatus(damaged={"n2": 1, "n3": 1}))]
+    assert ["Keep its folder" in cause.help for cause in just_lost] == [True] * 3
 
 
 def test_nobody_is_told_to_replace_a_node_while_the_leader_is_halted() -> None:
