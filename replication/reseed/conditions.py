@@ -158,7 +158,8 @@ def digest_obstacle(others: Collection[str], results: Mapping[str, str]) -> str:
     if unfinished := [node for node in others if results.get(node, "unfinished") == "unfinished"]:
         return f"the digest of {', '.join(unfinished)} did not finish"
     if any(results[node] != "equal" for node in others):
-        return f"the digests of {', '.join(others)} do not agree, so it is unknown which data is right"
+        names = ", ".join(node for node, result in results.items() if node in others or result == "undecided")
+        return f"the digests of {names} do not agree, so it is unknown which data is right"
     return ""
 
 

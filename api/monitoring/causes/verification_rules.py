@@ -77,7 +77,7 @@ def _corruption_advice(cluster: Status) -> str:
 
 def _difference_advice(cluster: Status) -> str:
     voters = sum(peer.voter for peer in cluster.peers)
-    standbys = [peer.id for peer in cluster.peers if peer.standby]
+    standbys = [peer.id for peer in cluster.peers if peer.standby and peer.reachable]
     if voters <= AGREEING_VOTERS_MIN < voters + len(standbys):
         return (
             "Save a backup from each node. To let a majority decide, give the standbys a vote with "

@@ -67,3 +67,9 @@ def test_a_learner_is_no_intact_voter_and_of_two_corrupt_voters_a_follower_is_re
     assert "No voter has intact data" in alone.help
     first, _ = causes(VerificationStatus(corrupt={"n1": 1, "n2": 1}))
     assert "`raftq cluster replace n2 n2`" in first.help
+
+
+def test_nobody_is_told_to_promote_a_standby_that_is_down() -> None:
+    standbys = [replace(each, voter=False, standby=True) for each in (peer("dr1"), peer("dr2", 60.0))]
+    [cause] = causes(VerificationStatus(Verification(1, 1, {"n1": "undecided", "dr1": "undecided"})), *standbys)
+    assert "promote" not in cause.help
