@@ -88,7 +88,7 @@ class Node:
         self._first_tokens = first_token.FirstTokens(self, self._api.shared.activity.add)
         self._api.shared.is_first_token_pending = self._first_tokens.is_pending
         members = self._api.shared.members
-        members.own, members.on_report = self._report, lambda report: self._old_site.adopt(report.recoveries)
+        members.own, members.on_report = self._report, self._old_site.on_report
         self.replica.fail_if_folder_is_empty()
         self._background_tasks: list[asyncio.Future[None]] = []
         self._backups = Backups(environment.folder, self.replica.backup, self._spare_bytes)
@@ -208,6 +208,7 @@ class Node:
             _log.warning("no leader", last=self._leader, term=term, role=role)
         elif leader is not None and leader != self._leader:
             self.leaders_met += 1
+            self._api.shared.members.poll_soon()
             _log.info("ready" if self.leaders_met == 1 else "new leader", leader=leader, term=term, role=role)
         self._role, self._leader = role, leader
         self._api.on_role(role, leader, term)

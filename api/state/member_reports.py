@@ -1,13 +1,14 @@
 """Collects what only each member knows about itself: its certificates, and the other clusters that it has met.
 
 The leader polls all members in the background, so `raftq why` never waits for a distant standby. The other nodes poll
-only the leader, from which they learn of the cluster's recoveries.
+only the leader, from which they learn of the cluster's recoveries, and that a recovery has stopped the cluster.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from time import monotonic
 from typing import Final
 
@@ -65,6 +66,7 @@ class MemberReports:
         self.handshake_failures: Callable[[], Mapping[str, str]] = dict
         #: Member -> its last report, and when that arrived.
         self._reports: dict[str, tuple[MemberReport, float]] = {}
+        self._is_due = asyncio.Event()
 
     @property
     def recoveries(self) -> Sequence[Recovery]:
@@ -79,9 +81,16 @@ class MemberReports:
         }
         return reports | {self._node.replica.status().node_id: self.own()}
 
+    def poll_soon(self) -> None:
+        """Poll without the usual delay, so that a node which has found its leader learns of a stop at once."""
+        self._is_due.set()
+
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(_POLL_SECONDS)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_POLL_SECONDS):
+                    await self._is_due.wait()
+            self._is_due.clear()
             await self.poll()
 
     async def poll(self) -> None:

@@ -3,8 +3,10 @@
 The old nodes keep dialing the recovered node, because it is still one of their members. The recovered cluster refuses
 them, and adds its `Recovery` to the refusal. So both sides learn of each other.
 
-Invariant: a node stops serving only for a refusal that the cluster secret authenticates. It keeps its data and its
-place in Raft, so an operator can undo the stop.
+An old node that cannot reach the recovered node learns of the stop from the reports of its own members.
+
+Invariant: a node stops serving only for a refusal or a report that the cluster secret authenticates. It keeps its data
+and its place in Raft, so an operator can undo the stop, and a node that serves again can use a stopped leader.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from typing import Any, Final
 import structlog
 from msgspec.structs import replace
 
-from raftq.api.state.member_reports import OtherNode
+from raftq.api.state.member_reports import MemberReport, OtherNode
 from raftq.node.old_site import records
 from raftq.replication.network.peers import Peers
 from raftq.replication.network.wire import Hello, Recovery, Refusal
@@ -66,6 +68,12 @@ class OldSiteWatch:
         self._seen = {key: seen for key, seen in self._seen.items() if seen[1] > oldest}
         return [node for node, _ in self._seen.values()]
 
+    def on_report(self, report: MemberReport) -> None:
+        """Learn from another member of this cluster. A stopped leader still commits what this node forwards."""
+        self.adopt(report.recoveries)
+        if report.stopped_by is not None and report.stopped_by.old_cluster_id == self._cluster_id:
+            self._obey(report.stopped_by)
+
     def adopt(self, recoveries: Sequence[Recovery]) -> None:
         """Store the recoveries that another member knows, so that they outlast the recovered node."""
         if len(recoveries) > len(self.recoveries) and recoveries[-1].cluster_id == self._cluster_id:
@@ -84,6 +92,9 @@ class OldSiteWatch:
         if recovery is None or recovery.old_cluster_id != self._cluster_id:
             return
         self._note(OtherNode(recovery.cluster_id, node, recovery=recovery))
+        self._obey(recovery)
+
+    def _obey(self, recovery: Recovery) -> None:
         # A node that has a secret accepts no frame without a MAC from that secret.
         if recovery.stops_old_site and self._has_secret and self.stopped_by is None and self._stop(recovery):
             self._write(lambda: records.write_replaced(self._folder, recovery))

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from raftq.api.state.member_reports import OtherNode
+from raftq.api.state.member_reports import MemberReport, OtherNode
 from raftq.cli.main import run
 from raftq.free_ports import free_port_range
 from raftq.node import recovery
@@ -114,6 +114,21 @@ def test_a_stop_outlasts_a_restart_and_serving_again_outlasts_both(tmp_path: Pat
     for site in (restarted, again):
         site.watch.on_refused("dr1", REFUSAL)
     assert (restarted.stops, again.stops) == ([True, False], [])
+
+
+@pytest.mark.parametrize(
+    ("cluster_id", "has_secret", "serves_again", "stops"),
+    [("old", True, False, [True]), ("old", True, True, []), ("old", False, False, []), ("third", True, False, [])],
+)
+def test_a_node_learns_the_stop_from_a_member_unless_it_may_serve_again(
+    tmp_path: Path, cluster_id: str, has_secret: bool, serves_again: bool, stops: list[bool]
+) -> None:
+    if serves_again:
+        records.allow_serving(tmp_path)
+    site = Site(tmp_path, cluster_id, has_secret=has_secret)
+    for report in (MemberReport(), MemberReport(stopped_by=RECOVERY), MemberReport(stopped_by=RECOVERY)):
+        site.watch.on_report(report)
+    assert site.stops == Site(tmp_path, cluster_id).stops == stops
 
 
 def test_a_record_is_not_written_through_a_link_in_the_data_folder(tmp_path: Path) -> None:
