@@ -22,6 +22,7 @@ from raftq.cli.setup.node_folder import CA, ETC, SECRET, SETTINGS, UNIT
 from raftq.node import folder_lock, secret_file
 from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.old_site import records
 from raftq.storage.fsync import sync_folder
 
 
@@ -50,6 +51,8 @@ class InstalledNode(msgspec.Struct, kw_only=True):
     ca: str = ""
     secret_stage: str = ""
     secret_fingerprints: list[str] = []
+    #: The clusters that the node's cluster has replaced -> whether the recovery had `--stop-old-site`.
+    replaced_clusters: dict[str, bool] = {}
 
 
 class Response(msgspec.Struct, kw_only=True):
@@ -90,6 +93,8 @@ def _inspect(source: Path, machine: Machine) -> InstalledNode | None:
         is_running=machine.runs_node(config),
         different_settings=node_folder.different_settings(config, node_folder.load_settings(source)),
     )
+    recoveries = records.read_recoveries(machine.path(config.data), config.cluster_id)
+    node.replaced_clusters = {item.old_cluster_id: item.stops_old_site for item in recoveries}
     certificate = etc / node_folder.certificate_name(config.node_id)
     node.certificate, node.ca = (text_files.read(file) if file.exists() else "" for file in (certificate, etc / CA))
     if (etc / SECRET).exists():

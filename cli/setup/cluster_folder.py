@@ -7,6 +7,7 @@ which tells it from a node that the cluster has removed.
 
 from __future__ import annotations
 
+import shlex
 import shutil
 import tempfile
 from collections import Counter
@@ -89,6 +90,11 @@ class ClusterFolder:
             raise Fatal(Exit.CONFIG, f"{path} has no node folder: copy a node's {SETTINGS} into {path}/NODE/")
         #: The nodes that the cluster has yet to add.
         self.joining = {name: _read_joining(file) for name in self.nodes if (file := path / name / _JOINING).exists()}
+
+    @property
+    def argument(self) -> str:
+        """The path as it must be typed in a shell."""
+        return shlex.quote(str(self.path))
 
     @property
     def can_sign(self) -> bool:

@@ -102,6 +102,15 @@ class Deployment:
             if is_same_node:
                 return False
             raise Fatal(Exit.CONFIG, f"{found}, which is a working member: stop it, or use another machine")
+        if old.is_running and folder.cluster_id() in old.replaced_clusters:
+            is_alone = name in views and len(views[name].nodes) == 1
+            if old.replaced_clusters[folder.cluster_id()] or not is_alone:  # not what a drill leaves behind
+                raise Fatal(
+                    Exit.REFUSED,
+                    f"{found}, which has replaced {folder.cluster_id()} and may be in production: use the set-up "
+                    f"folder of {old.cluster_id}, or run raftq setup sync {folder.argument} --from {name}. If you no "
+                    "longer need that cluster, stop the node yourself, and deploy again",
+                )
         if not self._options.move_aside:
             advice = f"add --move-aside, which stops that node, and renames {ETC} and its data folder"
             raise Fatal(Exit.CONFIG, f"{found}: {advice}")

@@ -21,8 +21,10 @@ from raftq.node import bootstrap_record, cluster_secrets, config_file, http_prob
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
 from raftq.node.http_probe import ProbeResponse
+from raftq.node.old_site import records
 from raftq.restart_safety import why_needed
 from tests.cli.fake_machine import FakeMachine
+from tests.node.test_old_site import RECOVERY
 
 ENV = Path("orders/client.env")
 
@@ -341,6 +343,22 @@ def test_a_folder_of_a_stopped_old_site_changes_no_machine(sites, stopped):
     sites.refuses("sync orders --from n1", "a recovery has replaced the cluster orders")
     sites.setup("add orders dr1=10.9.0.1 --replace dr1")
     sites.refuses("deploy orders --move-aside", "a recovery has replaced the cluster orders")
+
+
+@pytest.mark.parametrize(("flag", "has_grown"), [(True, False), (False, True), (False, False)])
+def test_a_running_recovered_node_is_moved_aside_only_after_a_drill(sites, standby, flag, has_grown):
+    sites.recover("10.9.0.1", "new")
+    recovery = msgspec.structs.replace(RECOVERY, old_cluster_id="orders", stops_old_site=flag)
+    records.write_recoveries(standby.data, [recovery])
+    if has_grown:
+        sites.members["new"]["dr2"] = ("10.9.0.2", False)
+        assert sites["10.9.0.2"]
+    sites.setup("add orders dr1=10.9.0.1 --replace dr1")
+    if flag or has_grown:
+        sites.refuses("deploy orders --move-aside", "has replaced orders and may be in production")
+        standby.states.discard("active")
+    sites.setup("deploy orders --move-aside")
+    assert sites.config("10.9.0.1").cluster_id == "orders"
 
 
 @pytest.fixture
