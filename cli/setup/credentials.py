@@ -32,6 +32,10 @@ def select(source: Path, installed: Path, node: str, *, is_deployed: bool = Fals
     certificate, key = node_folder.certificate_name(node), node_folder.key_name(node)
     is_renewed = _check_certificate(source, installed, certificate, is_deployed)
     names, notes = [], []
+    if is_renewed and (installed / certificate).exists():
+        lost = lost_names(read_certificates(installed / certificate)[0], read_certificates(source / certificate)[0])
+        if lost:
+            notes.append(f"warning: the new certificate lacks {', '.join(lost)}, so clients can no longer use that")
     for name in (CA, FIRST_TOKEN, SECRET, key, certificate):
         new, old = source / name, installed / name
         if not old.exists() or (is_renewed and name in (key, certificate)):
@@ -71,6 +75,19 @@ def select(source: Path, installed: Path, node: str, *, is_deployed: bool = Fals
     return names, notes
 
 
+def lost_names(old: x509.Certificate, new: x509.Certificate) -> list[str]:
+    """Return the host names and IP addresses that only the old certificate has, except those of the loopback."""
+    return sorted(_host_names(old) - _host_names(new) - {"localhost", "127.0.0.1", "::1"})
+
+
+def _host_names(certificate: x509.Certificate) -> set[str]:
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except x509.ExtensionNotFound:
+        return set()
+    return {str(name.value).lower() for name in names if isinstance(name, x509.DNSName | x509.IPAddress)}
+
+
 def _check_certificate(source: Path, installed: Path, name: str, is_deployed: bool) -> bool:
     """Return whether the copied certificate is new on this machine. Raises Fatal if it must not be installed."""
     ca_file = installed / CA if (installed / CA).exists() and not is_deployed else source / CA
@@ -85,7 +102,8 @@ def _check_certificate(source: Path, installed: Path, name: str, is_deployed: bo
     renew = f"run raftq setup renew, and {'deploy' if is_deployed else 'copy the folder'} again"
     # An installed certificate that is not valid yet came from a wrong clock, so its date says nothing about its age.
     if old is not None and new.not_valid_before_utc < old.not_valid_before_utc <= now:
-        raise Fatal(Exit.CONFIG, f"{source} is older than what is installed in {installed}: {renew}")
+        advice = f"use the current set-up folder. Only if that is lost, {renew}"
+        raise Fatal(Exit.CONFIG, f"{source} is older than what is installed in {installed}: {advice}")
     _check_dates(new, str(source / name), renew, now)
     for intermediate in chain[1:]:
         _check_dates(intermediate, f"a CA certificate in {source / name}", "get a new chain from your CA", now)

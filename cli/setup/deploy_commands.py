@@ -81,6 +81,7 @@ def _locked(path: Path) -> Iterator[ClusterFolder]:
     is_flag=True,
     help="If the machine of a new node has an old node, stop that node, and rename its settings and data folders.",
 )
+@click.option("--remove-names", is_flag=True, help="Install certificates that lack a host name of the installed ones.")
 @click.option("--no-start", is_flag=True, help="Do not start nodes. Use this if you want to run `raftq restore` first.")
 @_ssh_option
 def deploy(
@@ -90,6 +91,7 @@ def deploy(
     replace_settings: bool,
     restart: bool,
     move_aside: bool,
+    remove_names: bool,
     no_start: bool,
     ssh: list[str],
 ) -> None:
@@ -113,6 +115,7 @@ def deploy(
         restart=restart,
         replace_settings=replace_settings,
         move_aside=move_aside,
+        remove_names=remove_names,
     )
     with _locked(folder) as cluster_folder:
         Deployment(cluster_folder, options).run()

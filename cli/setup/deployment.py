@@ -38,6 +38,7 @@ class Options:
     restart: bool = False
     replace_settings: bool = False
     move_aside: bool = False
+    remove_names: bool = False
 
 
 class Deployment:
@@ -64,6 +65,8 @@ class Deployment:
         kept = {name: node for name, node in installed.items() if node and name not in replaced}
         folder_sync.require_one_cluster(folder, {name: node.cluster_id for name, node in kept.items()})
         self._check_trust(list(installed), kept)
+        if not options.remove_names:
+            self._check_names(kept)
         for name in installed:
             click.echo(f"{name} ({self._host(name)}):")
             with self._errors_of(name):
@@ -137,6 +140,23 @@ class Deployment:
                     Exit.CONFIG,
                     f"{name} does not trust the CA of the new certificates yet: copy {folder.path / CA} to the "
                     f"clients, and to {ETC / CA} on each node. Then deploy again",
+                )
+
+    def _check_names(self, installed: dict[str, InstalledNode]) -> None:
+        """Raise Fatal if a node would lose a name under which clients may reach it."""
+        folder = self._folder
+        for name, node in installed.items():
+            old, new = (
+                parse_certificates(node.certificate),
+                credentials.read_certificates(folder.certificate_path(name)),
+            )
+            if old and (lost := credentials.lost_names(old[0], new[0])):
+                raise Fatal(
+                    Exit.CONFIG,
+                    f"the certificate on {name} is valid for {', '.join(lost)}, but {folder.certificate_path(name)} is "
+                    "not: if this folder is an old copy, use the current one. To keep a name that all nodes share, run "
+                    f"raftq setup renew {folder.argument} --tls-name NAME. If no client uses it, run raftq setup "
+                    f"deploy {folder.argument} --remove-names",
                 )
 
     def _deploy(self, name: str, old: InstalledNode | None, cluster: Cluster | None, *, move_aside: bool) -> None:

@@ -417,6 +417,15 @@ def test_an_old_copy_of_the_folder_does_not_give_a_new_node_a_retired_secret(sit
     sites.refuses("deploy copy", "n1: the secret in the set-up folder is not the next step")
 
 
+def test_an_old_copy_of_the_folder_drops_a_name_of_the_certificates_only_on_request(sites):
+    shutil.copytree("orders", "copy")
+    sites.setup("renew orders --tls-name lb.example")
+    sites.setup("deploy orders")
+    sites.setup("renew copy")
+    sites.refuses("deploy copy", "n1 is valid for lb.example, .* use the current one")
+    assert "warning: the new certificate lacks lb.example" in sites.setup("deploy copy --remove-names")
+
+
 def test_no_step_of_a_change_of_the_ca_can_be_skipped(sites):
     sites.setup("create new-ca n1=localhost")
     shutil.copytree("orders", "hasty")
