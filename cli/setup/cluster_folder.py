@@ -36,6 +36,8 @@ TLS_NAMES = "tls-names"
 CHANGE_CA = 'follow "Change the certificate authority" in docs/security.md'
 
 _JOINING = "joining.json"
+#: This file exists in the folder of a member that was a standby when the folder was last updated.
+_STANDBY = "standby"
 #: The files of the set-up folder of which each node has a copy.
 _SHARED = (CA, SECRET, FIRST_TOKEN, BACKUP_TOKEN)
 
@@ -130,6 +132,8 @@ class ClusterFolder:
         if replaces is not None and (earlier := self.joining.get(replaces)) is not None:
             # This corrects a node that may not have joined, for example because its address was mistyped.
             joining = Joining(joining.standby or earlier.standby, earlier.replaces or replaces)
+        elif replaces is not None and self.is_standby(replaces):  # the cluster may lose that member before the join
+            joining = Joining(True, replaces)
         members = {name: config.public_peer_address for name, config in others.items()}
         env_file, moved = self.path / client_env.NAME, None
         removed = self.nodes[replaces].public_url.split(",") if replaces else []
@@ -166,6 +170,15 @@ class ClusterFolder:
         (self.path / node / _JOINING).unlink(missing_ok=True)
         self.joining.pop(node, None)
 
+    def is_standby(self, node: str) -> bool:
+        return (self.path / node / _STANDBY).exists()
+
+    def set_standby(self, node: str, is_standby: bool) -> None:
+        if is_standby:
+            secret_file.replace(self.path / node / _STANDBY, b"")
+        else:
+            (self.path / node / _STANDBY).unlink(missing_ok=True)
+
     def copy_shared_files(self, node: str) -> None:
         _copy_shared_files(self.path, self.path / node)
 
@@ -178,9 +191,10 @@ class ClusterFolder:
         }
 
     def unused_path(self, node: str, suffix: str) -> Path:
-        target = self.path / f"{node}.{suffix}"
+        number, target = 1, self.path / f"{node}.{suffix}"
         while target.exists():
-            target = target.with_name(f"{target.name}.{suffix}")
+            number += 1
+            target = self.path / f"{node}.{suffix}.{number}"
         return target
 
     def move_aside(self, node: str, suffix: str) -> Path:

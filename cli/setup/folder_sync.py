@@ -40,6 +40,11 @@ def plan(folder: ClusterFolder, cluster: Cluster) -> list[Step]:
             has_joined = joining.replaces not in members
         if has_joined:
             steps.append(Step(f"note that {name} has joined", partial(folder.mark_joined, name)))
+    replaced = {joining.replaces for joining in folder.joining.values()}
+    for name, member in members.items():
+        if (name in folder.nodes or name not in replaced) and member.standby != folder.is_standby(name):
+            description = f"note that {name} is {'a' if member.standby else 'no longer a'} standby"
+            steps.append(Step(description, partial(folder.set_standby, name, member.standby)))
     records = [folder.path / name / RECORD for name in folder.nodes if name not in former]
     if any(cluster.cluster_id not in bootstrap_record.read(file) for file in records):
         description = f"note that the cluster {cluster.cluster_id} exists, so that a rebuilt machine never creates it"
@@ -100,7 +105,9 @@ def _client_env_steps(folder: ClusterFolder, cluster: Cluster, former: list[str]
     standbys = {member.id for member in cluster.nodes if member.standby}
     standbys |= {name for name, joining in folder.joining.items() if joining.standby}
     urls = [url for url in listed if not any(url in own for own in urls_by_node.values())]
-    for name in sorted(urls_by_node.keys() - set(former), key=lambda name: (name in standbys, name)):
+    members = {member.id for member in cluster.nodes}
+    names = urls_by_node.keys() - set(former)
+    for name in sorted(names, key=lambda name: (name in standbys, name not in members, name)):
         urls += [url for url in urls_by_node[name] if url in listed] or urls_by_node[name][:1]
     if listed and urls != listed:
         description = f"set RAFTQ_URL={','.join(urls)} in {file}"

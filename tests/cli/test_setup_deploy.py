@@ -361,6 +361,21 @@ def test_a_running_recovered_node_is_moved_aside_only_after_a_drill(sites, stand
     assert sites.config("10.9.0.1").cluster_id == "orders"
 
 
+@pytest.mark.usefixtures("standby")
+def test_a_node_that_replaces_a_removed_standby_is_a_standby(sites):
+    sites.recover("10.9.0.1", "drill")
+    for _ in range(3):
+        sites.setup("add orders dr1=10.9.0.1 --replace dr1")
+    assert sorted(path.name for path in Path("orders").glob("dr1.*")) == [f"dr1.replaced{n}" for n in ("", ".2", ".3")]
+    del sites.members["orders"]["dr1"]
+    sites.setup("sync orders")
+    assert hosts_in_env()[-1] == "10.9.0.1"
+    sites.setup("deploy orders --move-aside")
+    assert sites.members["orders"]["dr1"] == ("10.9.0.1", True)
+    sites.members["orders"]["dr1"] = ("10.9.0.1", False)
+    assert "dr1 is no longer a standby" in sites.setup("sync orders")
+
+
 @pytest.fixture
 def mounted(sites, standby):
     """The machine of a standby after a drill, with a disk mounted at its data folder."""
