@@ -270,7 +270,10 @@ def replaced() -> Problem:
 
 
 def not_formed() -> Problem:
-    detail = "The cluster has not created its first token yet. Make sure that all its nodes run, and retry."
+    detail = (
+        "This node does not know the cluster's first token yet. Make sure that all nodes run, and retry. If the "
+        "cluster has worked before, this node may have an empty data folder: read its log, and ask another node."
+    )
     return Problem("not-formed", detail, retry_after=1)
 
 

@@ -248,7 +248,7 @@ class ClusterFolder:
         if len(ids) > 1:
             listed = ", ".join(f"{name} has {config.cluster_id}" for name, config in self.nodes.items())
             line = f"the nodes in {self.path} differ in cluster_id ({listed})"
-            advice = f"run raftq setup sync {self.path} --from NODE, or delete the folders of former members"
+            advice = f"run raftq setup sync {self.argument} --from NODE, or delete the folders of former members"
             raise Fatal(Exit.CONFIG, f"{line}: {advice}")
         return ids.pop()
 

@@ -236,7 +236,7 @@ def _adopt_members(folder: ClusterFolder) -> bool:
         click.echo(step.description)
         step.run()
     if other := next((name for name, view in views.items() if view.cluster_id != folder.nodes[name].cluster_id), None):
-        advice = f"If it was recovered, run raftq setup sync {folder.path} --from {other}, and renew again"
+        advice = f"If it was recovered, run raftq setup sync {folder.argument} --from {other}, and renew again"
         click.echo(f"warning: {other} belongs to the cluster {views[other].cluster_id}. {advice}")
     return cluster is not None
 

@@ -110,6 +110,7 @@ def deploy(
     options = Options(
         ssh=ssh,
         skip=[name for names in skip for name in names.split(",")],
+        can_skip=True,
         dry_run=dry_run,
         start=not no_start,
         restart=restart,
@@ -198,7 +199,8 @@ def rotate_secret(folder: Path, ssh: list[str]) -> None:
             click.echo(f"added a new secret to {file}" if is_first else f"switched {file} to the new secret")
             secrets, _ = _distribute(deployment, file)
     click.echo(
-        f"all nodes use the new secret. Next: give AWS clients new keys, then raftq setup retire-secret {folder}"
+        "all nodes use the new secret. Next: give AWS clients new keys, then "
+        f"raftq setup retire-secret {cluster_folder.argument}"
     )
 
 
@@ -217,7 +219,8 @@ def retire_secret(folder: Path, aws_idle: float, ssh: list[str]) -> None:
         deployment, file = Deployment(cluster_folder, Options(ssh=ssh)), folder / SECRET
         if secret_rotation.read_secrets(file).stage == "added":
             raise Fatal(
-                Exit.FILE_REFUSED, f"the nodes still use the old secret: run raftq setup rotate-secret {folder}"
+                Exit.FILE_REFUSED,
+                f"the nodes still use the old secret: run raftq setup rotate-secret {cluster_folder.argument}",
             )
         secrets, found = _distribute(deployment, file)
         if secrets.stage == "switched":

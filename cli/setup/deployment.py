@@ -33,6 +33,8 @@ _CAUGHT_UP_SECONDS = 2.0
 class Options:
     ssh: Sequence[str]
     skip: Sequence[str] = ()
+    #: Whether the command has the option --skip.
+    can_skip: bool = False
     dry_run: bool = False
     start: bool = True
     restart: bool = False
@@ -272,7 +274,13 @@ class Deployment:
         return node_folder.hosts(self._folder.nodes[name])[0]
 
     def _call(self, name: str, request: Request) -> InstalledNode | None:
-        response = ssh.call(self._options.ssh, self._host(name), request)
+        try:
+            response = ssh.call(self._options.ssh, self._host(name), request)
+        except Fatal as error:
+            if error.code is not Exit.UNAVAILABLE:
+                raise
+            advice = f"add --skip {name}" if self._options.can_skip else "start it, or remove its node from the cluster"
+            raise Fatal(error.code, f"{error}. If the machine is down, {advice}") from error
         for line in response.lines:
             click.echo(f"  {line}")
         if response.error:

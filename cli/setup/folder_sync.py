@@ -75,9 +75,9 @@ def require_one_cluster(folder: ClusterFolder, cluster_by_node: Mapping[str, str
             raise Fatal(
                 Exit.CONFIG,
                 f"{name} belongs to the cluster {cluster_id}, but the set-up folder has {folder.cluster_id()}. After "
-                f"a failover to {name}, run: raftq setup sync {folder.path} --from {name}. To let {name} join "
-                f"{folder.cluster_id()} again, as after a drill, run: raftq setup add {folder.path} {name}={host} "
-                f"--replace {name}",
+                f"a failover to {name}, run: raftq setup sync {folder.argument} --from {name}. To let {name} join "
+                f"{folder.cluster_id()} again, as after a drill, run: raftq setup add {folder.argument} "
+                f"{name}={host} --replace {name}",
             )
 
 

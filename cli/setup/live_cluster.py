@@ -36,7 +36,10 @@ WAIT_SECONDS = 60.0
 POLL_SECONDS = 0.3
 _PROBE_SECONDS = 3.0
 _REQUEST_SECONDS = 30.0
-_WAITS = "waits to be added, or for the first start of all other nodes"
+_WAITS = (
+    "has an empty data folder. A new node waits to be added, or for the first start of all other nodes. If it had "
+    'data, follow "Nodes that start with empty folders" in docs/disaster-recovery.md'
+)
 
 
 class LiveCluster:
@@ -127,7 +130,7 @@ class LiveCluster:
         return Fatal(
             Exit.REFUSED,
             f"a recovery has replaced the cluster {cluster_id}, which serves no clients: run raftq setup sync "
-            f"{self._folder.path} --from NODE with the recovered node. If the recovery was a mistake, follow "
+            f"{self._folder.argument} --from NODE with the recovered node. If the recovery was a mistake, follow "
             '"Let an old node serve again" in docs/old-site.md',
         )
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import shlex
 import subprocess
 from collections.abc import Sequence
+from contextlib import suppress
 
 import msgspec
 
@@ -35,16 +36,17 @@ def call(ssh: Sequence[str], host: str, request: Request) -> Response:
         )
     except OSError as error:
         raise Fatal(Exit.USAGE, f"cannot run {ssh[0]} ({error.strerror}): install it, or name it in --ssh") from error
-    try:  # a login script may print lines before the response
-        return msgspec.json.decode(done.stdout.strip().rpartition("\n")[2], type=Response)
-    except msgspec.DecodeError as error:
-        raise _failure(shlex.join([*ssh, host]), done) from error
+    for line in reversed(done.stdout.split("\n")):  # the login shell may print lines before and after the response
+        if '"lines":' in line:
+            with suppress(msgspec.DecodeError):
+                return msgspec.json.decode(line, type=Response)
+    raise _failure(shlex.join([*ssh, host]), done)
 
 
 def _failure(login: str, done: subprocess.CompletedProcess[str]) -> Fatal:
     reason = last_line(done)
     if done.returncode == _SSH_FAILED:
-        return Fatal(Exit.UNAVAILABLE, f"{login} failed ({reason}): make that command work, or use --skip or --ssh")
+        return Fatal(Exit.UNAVAILABLE, f"{login} failed ({reason}): make that command work, or use --ssh")
     if "No such command" in done.stderr or "no command" in done.stderr:
         advice = "upgrade raftq on that machine"
     elif "raftq: not found" in done.stderr or "raftq: command not found" in done.stderr:

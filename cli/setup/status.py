@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import UTC, datetime
 
 import click
 from cryptography import x509
@@ -10,7 +11,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 
 from raftq.cli.setup import credentials
 from raftq.cli.setup.agent import InstalledNode
-from raftq.cli.setup.cluster_folder import ClusterFolder
+from raftq.cli.setup.cluster_folder import CHANGE_CA, ClusterFolder
 from raftq.cli.setup.deployment import Deployment, parse_certificates
 from raftq.cli.setup.node_folder import CA, SECRET
 from raftq.cli.table_output import print_table
@@ -18,7 +19,9 @@ from raftq.node.exit_codes import Exit, Fatal
 
 
 def show(folder: ClusterFolder, deployment: Deployment) -> None:
-    """Print one row for each node, and the next step of a change of the CA. Raises Fatal(REFUSED) if a node differs."""
+    """Print one row for each node, and the next step of a change of the CA. Raises Fatal(REFUSED) if a node differs,
+    or if its certificate has expired.
+    """
     cas, secrets = credentials.read_certificates(folder.path / CA), credentials.read_secrets(folder.path / SECRET)
     signing = folder.signing_ca()
     rows = [
@@ -26,6 +29,7 @@ def show(folder: ClusterFolder, deployment: Deployment) -> None:
         ("(folder)", folder.cluster_id(), "-", _ids([signing] if signing else []), _ids(cas), secrets.stage),
     ]
     problems, signers = [], set[x509.Certificate]()
+    next_step = f"raftq setup deploy {folder.argument}"
     for name in folder.nodes:
         try:
             node = deployment.inspect(name)
@@ -48,13 +52,21 @@ def show(folder: ClusterFolder, deployment: Deployment) -> None:
             "trusted CAs": set(trusted) != set(cas),
             "secret": (node.secret_stage, node.secret_fingerprints) != (secrets.stage, secrets.fingerprints),
         }
-        if any(differs.values()):
+        if issuers and all(map(_has_expired, issuers)):
+            problems.append(f"the CA of {name} has expired")
+            next_step = CHANGE_CA
+        elif any(map(_has_expired, chain)):
+            problems.append(f"the certificate of {name} expired on {expires}")
+            if not differs["certificate"]:
+                renew = f"raftq setup renew {folder.argument}" if folder.can_sign else "get new ones from your CA"
+                next_step = f"{renew}, then raftq setup deploy {folder.argument}"
+        elif any(differs.values()):
             problems.append(f"{name} differs in {', '.join(part for part, found in differs.items() if found)}")
         elif problem := _process_problem(name, node, chain[0], deployment):
             problems.append(problem)
     print_table(rows, head=True)
     if problems:
-        raise Fatal(Exit.REFUSED, f"{'; '.join(problems)}. Next: raftq setup deploy {folder.path}")
+        raise Fatal(Exit.REFUSED, f"{'; '.join(problems)}. Next: {next_step}")
     click.echo(f"all nodes have the certificates and the secret of {folder.path}")
     if len(cas) > 1 and signers == {cas[-1]}:
         click.echo(f"all certificates are from the new CA. Next: remove the old CA from {folder.path / CA}, and deploy")
@@ -70,6 +82,10 @@ def _process_problem(name: str, node: InstalledNode, certificate: x509.Certifica
     except OSError as error:
         return f"{name} does not respond ({error})"
     return "" if is_loaded else f"{name} has not loaded its certificate"
+
+
+def _has_expired(certificate: x509.Certificate) -> bool:
+    return certificate.not_valid_after_utc < datetime.now(UTC)
 
 
 def _ids(cas: Sequence[x509.Certificate]) -> str:

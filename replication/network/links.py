@@ -51,6 +51,7 @@ UNIDENTIFIED_MAX: Final = 256
 #: address.
 UNIDENTIFIED_PER_ORIGIN: Final = 8
 _COMPARE_ADVICE: Final = "compare the settings peer_secret_file and peer_tls_* of both nodes"
+_RENEW_ADVICE: Final = "renew the certificate, for example with raftq setup renew, or correct the clock"
 #: Maximum number of hosts whose last authentication failure is remembered.
 _AUTH_FAILURES_MAX: Final = 100
 #: Maximum number of distinct refusals that are logged, each once, within `_LOGGED_SECONDS`. This keeps unknown hosts
@@ -300,7 +301,8 @@ class Link(asyncio.Protocol):
     def _reject(self, error: AuthenticationFailed | Malformed) -> None:
         """Close the connection because the peer failed to authenticate or sent malformed data."""
         if isinstance(error, AuthenticationFailed):
-            self.on_handshake_failed(f"{error}: {_COMPARE_ADVICE}")
+            advice = _RENEW_ADVICE if "expired" in str(error) else _COMPARE_ADVICE
+            self.on_handshake_failed(f"{error}: {advice}")
             self._links.log("unauthenticated peer", self.peer_name(), str(error))
             self._hang_up()
         else:

@@ -8,7 +8,9 @@ from __future__ import annotations
 import functools
 import json
 import shutil
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 from urllib.parse import urlsplit
 
 import msgspec
@@ -16,7 +18,7 @@ import pytest
 from cryptography import x509
 
 from raftq.cli.main import run
-from raftq.cli.setup import agent, client_env, live_cluster, nightly_backup, node_folder, ssh
+from raftq.cli.setup import agent, client_env, live_cluster, nightly_backup, node_folder, ssh, status
 from raftq.node import bootstrap_record, cluster_secrets, config_file, http_probe
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
@@ -194,7 +196,9 @@ def test_a_dry_run_changes_nothing_and_a_second_deployment_has_nothing_to_do(new
 def test_an_unreachable_machine_stops_the_deployment_before_any_change(sites):
     sites.setup("renew orders")
     sites.unreachable.add("10.0.0.3")
-    sites.refuses("deploy orders", "n3: ssh failed")
+    sites.refuses("deploy orders", "n3: ssh failed.* add --skip n3")
+    for command in ("status", "rotate-secret", "retire-secret"):
+        sites.refuses(f"{command} orders", "n3: ssh failed(?!.*--skip)")
     assert "https://10.0.0.3:7701\nwarning: not deployed: n3" in sites.setup("deploy orders --skip n3")
     assert sites.refuses("status orders", "n3: ssh failed") == Exit.REFUSED
     sites.unreachable.clear()
@@ -249,6 +253,13 @@ def test_a_member_that_has_lost_its_data_is_not_replaced_without_a_person(sites)
     for _ in range(2):
         sites.setup("deploy orders")
         assert sites.changes == [{"id": "n3", "peer_address": "10.0.0.3:8701", "replaces": "n3"}]
+
+
+def test_empty_nodes_of_a_cluster_without_a_leader_are_called_empty(sites):
+    for machine in sites.machines.values():
+        (machine.data / "wiped").touch()
+    with pytest.raises(Fatal, match=r"n3: has an empty data folder.*disaster-recovery"):
+        sites.setup("deploy orders")
 
 
 def test_a_node_that_was_only_stopped_keeps_its_data_although_it_was_to_be_replaced(sites):
@@ -441,6 +452,25 @@ def test_an_old_copy_of_the_folder_drops_a_name_of_the_certificates_only_on_requ
     assert "warning: the new certificate lacks lb.example" in sites.setup("deploy copy --remove-names")
 
 
+@pytest.mark.parametrize(
+    ("days", "words"), [(400, "n3 expired on .*Next: raftq setup renew orders"), (4000, "the CA of n3 has expired")]
+)
+def test_the_status_reports_expired_certificates(sites, monkeypatch, days, words):
+    monkeypatch.setattr(status, "datetime", SimpleNamespace(now=lambda _: datetime.now(UTC) + timedelta(days)))
+    assert sites.refuses("status orders", words) == Exit.REFUSED
+
+
+@pytest.mark.usefixtures("standby")
+def test_advice_quotes_the_path_of_the_folder(sites):
+    Path("orders").rename("a copy")
+    assert run(["setup", "rotate-secret", "a copy"]) == 0
+    assert "retire-secret 'a copy'" in sites.capsys.readouterr().out
+    sites.recover("10.9.0.1", "new")
+    for command, advice in (("sync", "sync 'a copy' --from.* add 'a copy' dr1"), ("status", "deploy 'a copy'")):
+        with pytest.raises(Fatal, match=advice):
+            run(["setup", command, "a copy"])
+
+
 def test_no_step_of_a_change_of_the_ca_can_be_skipped(sites):
     sites.setup("create new-ca n1=localhost")
     shutil.copytree("orders", "hasty")
@@ -489,5 +519,5 @@ def test_a_failed_login_names_its_cause(script, advice):
 
 
 def test_the_output_of_a_login_script_is_ignored():
-    script = """cat >/dev/null; echo Welcome; echo '{"lines": ["done"]}'"""
+    script = """cat >/dev/null; echo Welcome; echo '{"lines": ["done"]}'; echo '{}'; echo bye"""
     assert ssh.call(["sh", "-c", script, "ssh"], "h1", agent.Request(label="", files={})).lines == ["done"]
