@@ -57,7 +57,12 @@ def find(
     """
     failures = handshake_failures or {}
     if replaced_by is not None:
-        status = replace(status, peers=[peer for peer in status.peers if peer.id != replaced_by.node])
+        status = replace(
+            status,
+            peers=[peer for peer in status.peers if peer.id != replaced_by.node],
+            reseeds=[reseed for reseed in status.reseeds if reseed.node != replaced_by.node],
+            troubles=[issue for issue in status.troubles if issue.node != replaced_by.node],
+        )
     standbys = {peer.id for peer in status.peers if peer.standby}
     reseeds = [reseed for reseed in status.reseeds if not reseed_rules.has_failed(status, reseed, now_ms)]
     yield from (reseed_rules.finding(status, reseed, now_ms) for reseed in reseeds)

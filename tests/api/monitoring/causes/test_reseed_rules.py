@@ -11,6 +11,7 @@ from raftq.api.monitoring.causes.cause_types import Cause
 from raftq.replication.replica import Reseed
 from raftq.replication.verification_results import VerificationStatus
 from tests.api.monitoring.causes.test_node_rules import NOW_MS, peer, status
+from tests.node.test_old_site import RECOVERY
 
 COMMAND = "raftq cluster replace n3 n3 --peer-address n3:8701"
 WAITING = Reseed("n3", "waiting", "checksum", 5.0, COMMAND, "n4 is a learner")
@@ -51,3 +52,8 @@ def test_a_node_whose_new_copy_is_damaged_too_is_not_reported_as_copying() -> No
     for found_ms, expected in ((NOW_MS - 30_000, "reseed"), (NOW_MS - 5_000, "damaged-node")):
         seen.verification = VerificationStatus(damaged={"n3": found_ms})
         assert [found.cause.type for found in node_rules.find(seen, NOW_MS)] == [expected]
+
+
+def test_the_old_site_does_not_report_an_earlier_copy_of_the_recovered_node() -> None:
+    seen = status(peer("n2"), peer("dr1", 500.0), reseeds=[replace(WAITING, node="dr1", state="copying")])
+    assert list(node_rules.find(seen, NOW_MS, replaced_by=RECOVERY)) == []
