@@ -160,8 +160,8 @@ def sync(folder: Path, source: str | None, dry_run: bool) -> None:
 def status(folder: Path, ssh: list[str]) -> None:
     """Show whether all machines have the certificates, the CAs and the secret of the set-up FOLDER.
 
-    The exit code is 0 if they have, so that the next step of a change of the CA is safe, and 33 if not. CAs are shown
-    as fingerprints. The command uses ssh, and changes nothing.
+    The exit code is 0 if they have, so that the next step of a change of the CA is safe. It is 33 if they have
+    not, or if a certificate has expired. CAs are shown as fingerprints. The command uses ssh, and changes nothing.
     """
     from raftq.cli.setup.cluster_folder import ClusterFolder
     from raftq.cli.setup.deployment import Deployment, Options

@@ -253,6 +253,12 @@ async def test_a_wrong_secret_is_logged_as_the_reason_for_an_unreachable_peer(
             await until(lambda found=found, fault=fault: any(found(e) and fault in e["reason"] for e in logs))  # type: ignore[misc]
 
 
+async def test_the_advice_for_an_expired_certificate_is_to_renew_it(cluster: Cluster, authority: Authority) -> None:
+    a = await cluster.start("a", "ab", security=PeerSecurity(tls=authority.tls(days=-1)))
+    await cluster.start("b", "ab", security=PeerSecurity(tls=authority.tls(days=-1)))
+    await until(lambda: "raftq setup renew" in a.peers.handshake_failures().get("b", ""))
+
+
 async def test_a_dialer_tells_nothing_to_a_listener_without_the_secret(cluster: Cluster) -> None:
     """Not even its name: it sends only a nonce and a proof."""
     heard = bytearray()
