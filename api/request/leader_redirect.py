@@ -2,7 +2,7 @@
 
 A follower serves all other requests itself, and forwards their commands and reads to the leader over the peer
 connection. It does the same if all nodes are behind one URL, since a redirect would send the client to where it already
-is.
+is, and if a recovery has stopped the leader, which would refuse the client.
 """
 
 from __future__ import annotations
@@ -31,7 +31,12 @@ def should_redirect(ctx: RequestContext) -> bool:
     if ctx.proxied or headers.get(FORWARD) == "proxy" or hdrs.AUTHORIZATION in headers or FORWARDED in headers:
         return False
     url = ctx.node.leader_url(headers.get(hdrs.HOST))
-    return url is None or not _points_to_this_node(ctx, url)
+    return url is None or _is_useful(ctx, url)
+
+
+def _is_useful(ctx: RequestContext, url: str) -> bool:
+    """Return whether a client gains by going to the leader's `url`."""
+    return not (_points_to_this_node(ctx, url) or ctx.shared.members.is_leader_stopped)
 
 
 def _points_to_this_node(ctx: RequestContext, url: str) -> bool:
@@ -57,5 +62,5 @@ def redirect(ctx: RequestContext) -> Response:
 def add_leader_header(ctx: RequestContext, response: Response) -> None:
     """Add the `Raftq-Leader` header, so that the client can go to the leader directly next time, if its URL differs."""
     url = ctx.node.leader_url(ctx.request.headers.get(hdrs.HOST))
-    if url is not None and not _points_to_this_node(ctx, url):
+    if url is not None and _is_useful(ctx, url):
         response.headers = [*response.headers, (LEADER, url)]

@@ -72,6 +72,11 @@ class MemberReports:
     def recoveries(self) -> Sequence[Recovery]:
         return self.own().recoveries
 
+    @property
+    def is_leader_stopped(self) -> bool:
+        """On a follower, which polls only the leader: whether a recovery has stopped the leader from serving."""
+        return any(report.stopped_by is not None for report, _ in self._reports.values())
+
     def all(self) -> dict[str, MemberReport]:
         """Return member -> its last report. Members that run an older release send none."""
         now = monotonic()

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from raftq.free_ports import free_port_range
 from raftq.node import http_probe
+from raftq.node.old_site import records
 from raftq.node.polling import wait_until
 from tests.cluster.client import ask
 from tests.cluster.up import run
 from tests.node.conftest import Node, start  # noqa: F401 - a fixture
+from tests.node.test_old_site import RECOVERY
 
 pytestmark = pytest.mark.cluster
 
@@ -82,3 +85,36 @@ def test_the_old_site_stops_serving_and_its_stranded_messages_are_brought_over(
     must("recover", "--serve-again", f"--config={tmp_path}/n1.toml")
     wait_for("n1", "/readyz", "ready\n")
     wait_for("dr2", "/v1/causes", "Clients can still use `n1`")
+
+
+def test_a_node_stops_with_its_leader_and_can_serve_again_alone(
+    tmp_path: Path,
+    start: Callable[..., Node],  # noqa: F811
+) -> None:
+    first = free_port_range(4, 4)
+    (tmp_path / "secret").touch(0o600)
+    (tmp_path / "secret").write_text("s" * 32)
+    members = f"n1=127.0.0.1:{first + 2},n2=127.0.0.1:{first + 3}"
+    url = f"http://127.0.0.1:{first + 1}"
+
+    def launch(number: int) -> Node:
+        options = [f"--node-id=n{number + 1}", "--cluster-id=old", f"--data={tmp_path}/n{number + 1}"]
+        options += [f"--api-listen=127.0.0.1:{first + number}", f"--peer-listen=127.0.0.1:{first + 2 + number}"]
+        return start([*options, f"--members={members}", f"--peer-secret-file={tmp_path}/secret"])
+
+    def wait_for_n2(text: str) -> None:
+        wait_until(lambda: text in http_probe.request("GET", f"{url}/readyz").text, 90, f"{text} in /readyz of n2")
+
+    n1, _ = launch(0), launch(1)
+    wait_until(lambda: http_probe.cluster_status(url) is not None, 90, "n2 to start")
+    wait_for_n2("ready\n")
+    n1.process.kill()
+    n1.process.wait()
+    records.write_replaced(tmp_path / "n1", RECOVERY)
+    launch(0)
+    wait_for_n2("problems/replaced")
+    records.allow_serving(tmp_path / "n2")
+    wait_for_n2("ready\n")
+    assert ask("POST", f"{url}/v1/cluster/leader", {"node": "n1"}).status < 300
+    enqueue = partial(ask, "POST", f"{url}/v1/queues/jobs/messages", {"body": "served"})
+    wait_until(lambda: enqueue().status < 300, 90, "n2 to forward an enqueue to the stopped leader")
