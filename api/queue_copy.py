@@ -1,7 +1,8 @@
-"""Shared code of `raftq restore --queue` and undo: the conversion of an exported queue (a `QueueCopy`) into ordinary
+"""Shared code of `raftq restore --queue` and undo: the conversion of an exported queue (a `QueueCopy`) into
 API requests, and the report of what these requests cannot recreate.
 
 The restore sends the requests with the client library. The undo runs on a node, and passes them to the route handlers.
+Both enqueue the messages with `page_sender`.
 Invariant: everything in the source is either copied or listed in the `CopyReport`.
 """
 
@@ -14,13 +15,16 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from raftq.api.http import identifiers
+from raftq.api.routes.messages import message_content
 from raftq.api.routes.queues import queue_response
 from raftq.queues import message_format
-from raftq.queues.commands import FollowUp, InBatch
+from raftq.queues.commands import FollowUp, InBatch, QueueSettings
 from raftq.queues.features import message_options
 from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.queues.features.message_ttl import Expires
 from raftq.queues.features.queue_export import MessageCopy, QueueCopy, SubscriptionCopy
+from raftq.queues.features.queue_options import OPTIONS
+from raftq.queues.views.view import QueueInfo
 from raftq.requests import DELAY_SECONDS_MAX, ID_BYTES_MAX, NAME_CHARACTERS_MAX, ArchiveMode
 
 #: Maximum number of messages in one request, including chained (`then`) messages, and their maximum total size.
@@ -28,8 +32,10 @@ PAGE_MESSAGES: Final = 500
 PAGE_BYTES: Final = 256 * 1024
 #: Upper bound of the bytes that a copied message gains because it records a different sender name.
 SENDER_BYTES: Final = NAME_CHARACTERS_MAX + 16
-#: HTTP statuses with which the cluster refuses the content of a message.
-BAD_CONTENT: Final = (HTTPStatus.REQUEST_ENTITY_TOO_LARGE, HTTPStatus.UNPROCESSABLE_ENTITY)
+#: The limits that are set after the messages are copied, if the messages could exceed them.
+_SIZE_LIMITS: Final = ("max_messages", "max_bytes")
+#: These settings have a meaning only together.
+_RATE_SETTINGS: Final = ("rate_limit", "group_rate_limit", "rate_seconds")
 
 #: The kinds of data that a copy can omit, each with its label in the report. A count or details follow the label.
 LEFT_OUT: Final = {
@@ -41,6 +47,8 @@ LEFT_OUT: Final = {
     "body": "messages whose body the archive has not kept",
     "gap": "messages in gaps of the archive",
     "duplicate": "messages whose dedup id another message of the queue has",
+    "copy": "acked copies of the previous replay",
+    "order": "the order of a group, at the end of a page (its messages finished in another order)",
     "identity": "ids and enqueue times of messages (they get new ones, and retention starts again)",
     "lease": "leases (their messages are ready)",
     "attempts": "deliveries, failures, nack reasons and stories of messages that were tried",
@@ -79,9 +87,9 @@ class CopyReport(msgspec.Struct):
         if detail:
             self.details.setdefault(kind, []).append(detail)
 
-    def add_enqueued(self, copy: MessageCopy, sent: Mapping[str, Any], *, is_duplicate: bool) -> None:
-        """Count what a message has lost. `sent` is its result of `message_fields`."""
-        self.leave_out("duplicate" if is_duplicate else "identity")
+    def add_losses(self, copy: MessageCopy, sent: Mapping[str, Any]) -> None:
+        """Count what an enqueued message has lost. `sent` is its result of `message_fields`."""
+        self.leave_out("identity")
         for kind, count in _losses(copy, sent).items():
             self.leave_out(kind, count)
 
@@ -119,9 +127,7 @@ class DefinitionCopier:
         self._report = report
 
     def settings(self) -> dict[str, Any]:
-        info = self._source.info
-        settings: dict[str, Any] = msgspec.to_builtins(queue_response("", info.settings, info.options, info.partitions))
-        del settings["name"]
+        settings = settings_of(self._source.info)
         if self._source.pause is not None and self._source.pause.until_ms is not None:
             settings["paused"] = False  # a timed pause is not a setting
         # only the SQS API can set a lease of 0 seconds
@@ -149,6 +155,41 @@ class DefinitionCopier:
 
     async def set_deferred_limits(self) -> None:
         if limits := self._deferred_limits():
+            await self._requests.change_queue(self._target, limits)
+
+    async def restore_defaults(self, existing: QueueInfo, archive_mode: str, now_ms: float) -> None:
+        """Give an existing target each setting of the source that still has its default there, and report the others.
+
+        Call `restore_size_limits` after the messages are copied.
+        """
+        old, current = self.settings(), settings_of(existing)
+        defaults = msgspec.to_builtins(queue_response("", QueueSettings(), {}))
+        if existing.settings.max_failures is None:  # its default depends on the dead-letter queue
+            defaults["max_failures"] = current["max_failures"]
+        fixed = {"partitions", *unaddable_settings(self._source.info.settings, self._source.info.partitions, existing)}
+        if "max_leased_per_group" in fixed:
+            fixed |= {"group_rate_limit", "fair"}
+        if existing.partitions is not None:
+            fixed |= {option.setting for option in OPTIONS.values() if option.partition_refusal}
+        if any(current[name] not in (defaults[name], old[name]) for name in _RATE_SETTINGS):
+            fixed |= set(_RATE_SETTINGS)
+        changes = {
+            name: value
+            for name, value in old.items()
+            if name not in fixed and value != current[name] and current[name] == defaults[name]
+        }
+        if now := {name: value for name, value in changes.items() if name not in _SIZE_LIMITS}:
+            await self._requests.change_queue(self._target, now)
+        if archive_mode == "on" and self._source.archive_mode != "on":
+            archive_mode = self._source.archive_mode
+            await self._requests.set_archive_mode(self._target, self._source.archive_mode)
+        await self._copy_pause(now_ms)
+        self.report_differences(current | changes, archive_mode)
+
+    async def restore_size_limits(self, existing: QueueInfo) -> None:
+        """Set the source's `max_messages` and `max_bytes`, where the target has none."""
+        old, current = self.settings(), settings_of(existing)
+        if limits := {name: old[name] for name in _SIZE_LIMITS if current[name] is None and old[name] is not None}:
             await self._requests.change_queue(self._target, limits)
 
     def report_differences(self, existing: Mapping[str, Any], archive_mode: str) -> None:
@@ -226,26 +267,54 @@ class DefinitionCopier:
             self._report.subscribed.append(topic)
 
 
-def message_fields(
-    copy: MessageCopy, now_ms: float, *, keeps_dedup_id: bool, keeps_replace_key: bool
-) -> dict[str, Any]:
-    """Return the fields of the new message, as an enqueue request has them."""
+def settings_of(info: QueueInfo) -> dict[str, Any]:
+    settings: dict[str, Any] = msgspec.to_builtins(queue_response("", info.settings, info.options, info.partitions))
+    del settings["name"]
+    return settings
+
+
+def unaddable_settings(settings: QueueSettings, partitions: int | None, existing: QueueInfo) -> list[str]:
+    """Return the names of the settings that an existing queue lacks, and cannot get any more."""
+    names = ["partitions"] if partitions is not None and existing.partitions is None else []
+    lacks_groups = settings.max_leased_per_group is not None and existing.settings.max_leased_per_group is None
+    if lacks_groups and existing.ready + existing.delayed + existing.leased:
+        names.append("max_leased_per_group")
+    return names
+
+
+def message_fields(copy: MessageCopy, now_ms: float, *, keeps_dedup_id: bool) -> dict[str, Any]:
+    """Return the fields of the new message, as a `copies.CopiedMessage` has them."""
     due_ms = None if copy.blocks_group else copy.message.due_ms
     # A dedup id with `dedup_until` is safe to keep: it is not remembered after its message is gone. An id that is
     # longer than clients may send was generated by a node.
     keeps_id = keeps_dedup_id or copy.dedup_until is not None
     keeps_id = keeps_id and len((copy.dedup_id or "").encode()) <= ID_BYTES_MAX
-    # The copy of a dead letter is an ordinary message, so an ack would continue its chain. Drop the chain.
+    # The state machine takes the copy of a dead letter for a new step, whose ack would continue the chain.
     then = [] if is_dead_letter(copy) else copy.then
     return content_fields(copy.message.data) | {
         "priority": copy.message.priority,
         "delay_seconds": min(max((due_ms - now_ms) / 1000, 0.0), DELAY_SECONDS_MAX) if due_ms else 0.0,
         "dedup_id": copy.dedup_id if keeps_id else None,
         "dedup_until": copy.dedup_until,
-        "replace_key": copy.replace_key if keeps_replace_key else None,
+        "replace_key": copy.replace_key,
+        "enqueued_at_ms": copy.message.enqueued_at_ms,
+        "dead_letter": _origin_fields(message_format.extension_of(copy.message.data)),
         "expires_seconds": None if copy.expires_ms is None else max((copy.expires_ms - now_ms) / 1000, 0.001),
         "then": [_follow_up_fields(follow_up) for follow_up in then],
     }
+
+
+def _origin_fields(extension: message_format.Extension) -> dict[str, Any] | None:
+    if extension.dead is None:
+        return None
+    origin = message_content.dead_letter_of(extension.dead, extension.redriven)
+    return msgspec.structs.asdict(origin) | {"nack_reason": extension.nack_reason}
+
+
+def as_new_message(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert the fields of a copy to those of an ordinary enqueue."""
+    kept = {name: fields[name] for name in fields.keys() - {"attributes_json", "enqueued_at_ms", "dead_letter"}}
+    return kept | {"attributes": msgspec.json.decode(fields["attributes_json"] or "{}")}
 
 
 def is_dead_letter(copy: MessageCopy) -> bool:
@@ -253,20 +322,20 @@ def is_dead_letter(copy: MessageCopy) -> bool:
 
 
 def content_fields(data: bytes) -> dict[str, Any]:
-    """Unpack a stored message into the body, encoding, attributes and group fields of a new message."""
+    """Unpack a stored message into the body, encoding, attributes and group fields of a copy."""
     content = message_format.unpack_message(data)
     is_text = content.kind != message_format.BINARY
     return {
         "body": content.body.decode() if is_text else content.body,
         "encoding": "json" if is_text else None,
-        "attributes": msgspec.json.decode(content.attributes or b"{}"),
+        "attributes_json": "" if content.attributes == b"{}" else content.attributes.decode(),
         "group": content.group or None,
     }
 
 
 def _follow_up_fields(follow_up: FollowUp) -> dict[str, Any]:
     part = follow_up.part
-    fields = content_fields(message_format.unpack(part.blob)[0])
+    fields = as_new_message(content_fields(message_format.unpack(part.blob)[0]))
     if follow_up.takes_result:
         del fields["body"], fields["encoding"]
     for option in map(message_options.decode, follow_up.options):
@@ -295,12 +364,16 @@ def _chain_options(then: Sequence[FollowUp]) -> Iterator[InBatch]:
 def _losses(copy: MessageCopy, sent: Mapping[str, Any]) -> dict[str, int]:
     """Count what the copy of one message has lost, for each kind in `LEFT_OUT`."""
     message, extension = copy.message, message_format.extension_of(copy.message.data)
+    keeps_origin = sent["dead_letter"] is not None
+    was_tried = message.nack_reason or extension.redriven
+    if keeps_origin:
+        was_tried = message.nack_reason not in (None, extension.nack_reason)
     return {
         "lease": message.state == "leased",
-        "attempts": bool(message.deliveries or message.nack_reason or extension.redriven or message.state == "leased"),
+        "attempts": bool(message.deliveries or was_tried or message.state == "leased"),
         "retry_delay": copy.blocks_group,
         "progress": bool(copy.progress),
-        "origin": extension.dead is not None,
+        "origin": extension.dead is not None and not keeps_origin,
         "chain": bool(copy.then and not sent["then"]),
         "sender": extension.sender is not None,
         "batch": (copy.batch is not None) + sum([option.batch is not None for option in _chain_options(copy.then)]),

@@ -41,6 +41,7 @@ class _Report(msgspec.Struct):
     moved_from_holding_queue: int = 0
     left: int = 0
     missing: int = 0
+    lost_replace_keys: int = 0
     unreadable: list[str] = []
     next_steps: list[str] = []
 
@@ -104,6 +105,7 @@ async def _finish(client: AsyncClient, report: _Report, queue: str, step: MoveSt
         while True:
             moved += step.moved
             report.missing += step.missing
+            report.lost_replace_keys += step.lost_replace_keys
             show(moved, moved + step.left)
             if step.done:
                 return moved, step
@@ -123,13 +125,30 @@ async def _next_steps(client: AsyncClient, queue: str, to: str) -> list[str]:
             f"Earlier dead letters in {dead} would return to {queue}. To send all of {dead} to {to}: {redrive}"
         )
     names = {queue, *[f"{queue}.{index}" for index in range(source["partitions"] or 0)]}
+    lookups = {"queues": _dead_letter_steps, "schedules": _schedule_steps, "topics": _subscription_steps}
+    for kind, look_up in lookups.items():
+        try:
+            steps += await look_up(client, names, queue, to)
+        except Forbidden:
+            steps.append(f"This token cannot list all {kind}: check whether any of them sends to {queue}.")
+    return steps
+
+
+async def _dead_letter_steps(client: AsyncClient, names: set[str], queue: str, to: str) -> list[str]:
     senders = [item for item in await client.queues() if item["dead_letter_queue"] in names]
-    steps += [
+    return [
         f"{name} sends dead letters to {queue}: raftq queues set {name} --dead-letter-queue {to}"
         for name in dict.fromkeys([await _whole_name(client, item["name"]) for item in senders])
     ]
+
+
+async def _schedule_steps(client: AsyncClient, names: set[str], queue: str, to: str) -> list[str]:
     schedules = [item["name"] for item in await client.schedules() if item["queue"] in names]
-    steps += [f"The schedule {name} sends to {queue}: define it again with the queue {to}." for name in schedules]
+    return [f"The schedule {name} sends to {queue}: define it again with the queue {to}." for name in schedules]
+
+
+async def _subscription_steps(client: AsyncClient, names: set[str], queue: str, to: str) -> list[str]:
+    steps = []
     for topic in await client.topics():
         with suppress(NotFound, Forbidden):
             if names & {item["queue"] for item in await client.subscriptions(topic["name"])}:
@@ -156,6 +175,11 @@ def _lines(report: _Report) -> Iterator[str]:
         yield f"the counters of {report.queue} had {report.missing:,} more messages, which were not stored"
     if report.moved or report.moved_from_holding_queue:
         yield _LEFT_OUT
+    if report.lost_replace_keys:
+        yield (
+            f"{report.lost_replace_keys:,} messages lost their replace key, because {report.to} has a message with the "
+            "same key. Both are delivered, the moved one last, even if it is the older one."
+        )
     if report.next_steps:
         yield "Next steps:"
         yield from (f"  {step}" for step in report.next_steps)

@@ -9,10 +9,15 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
+
 from raftq.api.http import identifiers
-from raftq.api.queue_copy import BAD_CONTENT, CopyReport, DefinitionCopier, message_fields, paginate
+from raftq.api.page_sender import Outgoing, PageSender
+from raftq.api.queue_copy import CopyReport, DefinitionCopier, as_new_message, message_fields, paginate
+from raftq.api.routes.messages.copies import CopyResult
 from raftq.client.errors import Forbidden, Refused
 from raftq.client.models import NewMessage, NextMessage
 from raftq.queues.features.queue_export import MessageCopy, QueueCopy
@@ -36,6 +41,8 @@ class QueueCopier:
         self.report = CopyReport()
         self._definition = DefinitionCopier(client, Refused, source, target, self.report)
         self._keeps_partitions = self._keeps_dedup_ids = self._keeps_replace_keys = True
+        #: False if the nodes are too old for the route of copies, or if the token may only enqueue.
+        self._sends_copies = True
         self._is_target_partitioned = source.info.partitions is not None
         #: Cache of the internal queue number of the target or of its partitions, by name.
         self._queue_numbers: dict[str, str] = {}
@@ -89,46 +96,41 @@ class QueueCopier:
         self._definition.report_history()
 
     async def _send(self, page: Sequence[MessageCopy], request_id: str) -> None:
-        """Enqueue a page of messages of one partition.
-
-        If the cluster refuses the page, retry each message alone, so that one bad message does not block the others.
-        """
-        for item in page:
-            if item.obsolete is not None:
-                self.report.leave_out(item.obsolete)
-        if await self._enqueue([item for item in page if item.obsolete is None], request_id) is None:
-            return
-        for index, item in enumerate(page):
-            if item.obsolete is None and (error := await self._enqueue([item], f"{request_id}-{index}")) is not None:
-                message_id = identifiers.message_id(item.queue_number, item.message.priority, item.message.number)
-                self.report.leave_out("refused", detail=f"{message_id}: {error.detail}")
-
-    async def _enqueue(self, copies: Sequence[MessageCopy], request_id: str) -> Refused | None:
-        """Enqueue the messages in one request.
-
-        Return the error if the cluster refuses a message's content, and raise any other error.
-        """
-        if not copies:
-            return None
-        partition = copies[0].partition if self._keeps_partitions else None
+        """Enqueue a page of messages of one partition."""
+        partition = page[0].partition if self._keeps_partitions else None
         queue = self._target if partition is None else f"{self._target}.{partition}"
-        request_id = f"{request_id}-{await self._target_queue_number(partition)}"
-        keeps = {"keeps_dedup_id": self._keeps_dedup_ids, "keeps_replace_key": self._keeps_replace_keys}
-        fields = [message_fields(item, time.time() * 1000, **keeps) for item in copies]
-        messages = [NewMessage(**_with_next_messages(item)) for item in fields]
-        try:
-            sent = await self._client.enqueue(queue, messages, request_id=request_id, request_seconds=_REQUEST_SECONDS)
-        except Refused as error:
-            if error.status not in BAD_CONTENT:
-                raise
-            return error
-        duplicates = sum([item.duplicate for item in sent.messages])
-        repeated = sum([not item.duplicate and self._existed_before(item.id) for item in sent.messages])
-        self.report.messages += len(sent.messages) - duplicates - repeated
+        outgoing: list[Outgoing | None] = []
+        for item in page:
+            if item.obsolete is None:
+                fields = message_fields(item, time.time() * 1000, keeps_dedup_id=self._keeps_dedup_ids)
+                outgoing.append(Outgoing.of(item, queue, fields))
+            else:
+                self.report.leave_out(item.obsolete)
+                outgoing.append(None)
+        suffix = f"-{await self._target_queue_number(partition)}"
+        ids = await PageSender(self._enqueue, Refused, self.report).send(outgoing, request_id, suffix)
+        repeated = sum(map(self._existed_before, ids))
+        self.report.messages -= repeated
         self.report.restored_before += repeated
-        for copy, message, result in zip(copies, fields, sent.messages, strict=True):
-            self.report.add_enqueued(copy, message, is_duplicate=result.duplicate)
-        return None
+
+    async def _enqueue(self, queue: str, copies: list[dict[str, Any]], request_id: str) -> list[CopyResult]:
+        if self._sends_copies:
+            try:
+                results = await self._client.enqueue_copies(
+                    queue, copies, request_id=request_id, request_seconds=_REQUEST_SECONDS
+                )
+                return msgspec.convert(results, list[CopyResult])
+            except Refused as error:
+                if error.status not in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
+                    raise
+                self._sends_copies = False
+        for fields in copies:
+            fields["dead_letter"] = None
+            if not self._keeps_replace_keys:  # an ordinary enqueue would replace a newer message
+                fields["replace_key"] = None
+        messages = [NewMessage(**_with_next_messages(as_new_message(fields))) for fields in copies]
+        sent = await self._client.enqueue(queue, messages, request_id=request_id, request_seconds=_REQUEST_SECONDS)
+        return [CopyResult("duplicate" if item.duplicate else "enqueued", item.id) for item in sent.messages]
 
     def _existed_before(self, message_id: str) -> bool:
         """Return whether an earlier run enqueued this message.

@@ -659,6 +659,8 @@ class MoveStep(Model, kw_only=True):
     unreadable: list[str] = []
     #: The queue with the messages that arrived during the quarantine, if there are any. Move it next.
     holding_queue: str | None = None
+    #: Number of moved messages that have lost their replace key, because a message of the target has the same key.
+    lost_replace_keys: int = 0
 
 
 class Redrive(Model, kw_only=True):

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Any, TypeVar
+from typing import Any, TypeVar, Unpack
+
+import msgspec
 
 from raftq.client.archive import ArchivedPurge, ArchiveOperations, archive_path, to_ms
-from raftq.client.errors import NotApplied, OutcomeUnknown
+from raftq.client.errors import NotApplied, OutcomeUnknown, Refused
 from raftq.client.models import Model
+from raftq.client.operations import RequestOptions, request_fields
 from raftq.client.request_retries import ApiRequest
+from raftq.client.validation import queue_name
 from raftq.requests import ArchiveOutcome
 
 
@@ -33,6 +37,8 @@ class RunProgress(Model, kw_only=True):
     #: Number of messages that are still to do.
     left: int
     left_out: dict[str, LeftOut]
+    #: Only in a dry run: what you should know before the run, as sentences.
+    warnings: list[str] = msgspec.field(default_factory=list)
 
 
 class ReplayProgress(RunProgress, kw_only=True):
@@ -53,9 +59,14 @@ class UndoProgress(RunProgress, kw_only=True):
     defines_queue: bool
     #: The topics to which the queue was subscribed again.
     subscribed: list[str]
+    #: The queue that gets the messages, if it is another one, and what to do when the undo is done.
+    to: str | None = None
+    next_steps: list[str] = msgspec.field(default_factory=list)
 
 
 P = TypeVar("P", bound=RunProgress)
+#: How often a replay asks whether a purge is in the archive yet.
+_POLL_SECONDS = 0.25
 
 
 class ReplayOperations(ArchiveOperations):
@@ -86,7 +97,7 @@ class ReplayOperations(ArchiveOperations):
             outcomes: Only messages that left the queue in one of these ways. The default is only "acked".
             worker, text, message_id: Select messages as in `archived`.
             messages_per_second: Maximum rate of the replay.
-            again: Replay the messages of a finished replay once more.
+            again: Run a finished replay once more. If newer messages match the selection, it takes only these.
             partial: Continue even if the archive has a gap.
             dry_run: Only count the messages, as `left`. Pass the result as `counted` to replay exactly these.
             counted: The result of a dry run.
@@ -125,6 +136,7 @@ class ReplayOperations(ArchiveOperations):
         at: datetime | None = None,
         purge_id: int | None = None,
         with_parts: bool = False,
+        to: str | None = None,
         messages_per_second: float | None = None,
         again: bool = False,
         partial: bool = False,
@@ -138,18 +150,42 @@ class ReplayOperations(ArchiveOperations):
         Args:
             at, purge_id: Choose another purge, by its minute or second, or by its id from `archived_purges`.
             with_parts: Also enqueue parts of batches, and steps whose failure message was sent, as plain messages.
-            messages_per_second, again, partial, dry_run, on_progress: As for `replay_archived`.
+            to: Restore into this queue instead, which is created with the old settings.
+            partial: Continue even if the archive has a gap, or if the queue cannot get an old setting back.
+            messages_per_second, again, dry_run, on_progress: As for `replay_archived`.
         """
         path = archive_path(queue, "/undo")
-        body = {"at_ms": to_ms(at), "purge": purge_id, "with_parts": with_parts, "partial": partial}
+        body: dict[str, Any] = {"at_ms": to_ms(at), "purge": purge_id, "with_parts": with_parts, "partial": partial}
+        if to is not None:  # older nodes refuse the field
+            body["to"] = to
         plan = await self._plan(path, body, UndoProgress, again=again)
         if dry_run or plan.done:
             return plan
         fixed = {"purge": plan.purge.id, "messages_per_second": messages_per_second}
         return await self._take_steps(path, body | fixed, plan, on_progress)
 
+    async def enqueue_copies(
+        self, queue: str, messages: Sequence[Mapping[str, Any]], **request: Unpack[RequestOptions]
+    ) -> list[dict[str, Any]]:
+        """Enqueue messages from a backup, as `raftq restore --queue` does. It needs the scopes `admin` and `produce`.
+
+        Returns the `outcome` and the new `id` of each message.
+
+        Args:
+            messages: The stored messages, with the fields of `POST /v1/queues/{queue}/copies`.
+        """
+        path = f"/v1/queues/{queue_name(queue)}/copies"
+        body = {"messages": list(messages), **request_fields(**request)}
+        return list((await self._post(path, body, dict[str, Any]))["messages"])
+
     async def _step(self, path: str, body: dict[str, Any], kind: type[P]) -> P:
-        return await self._exchange(ApiRequest("POST", path, idempotent=True), kind, body)
+        while True:
+            try:
+                return await self._exchange(ApiRequest("POST", path, idempotent=True), kind, body)
+            except Refused as error:
+                if error.fields.get("reason") != "purge-recording":
+                    raise
+            await asyncio.sleep(_POLL_SECONDS)
 
     async def _plan(self, path: str, body: dict[str, Any], kind: type[P], *, again: bool) -> P:
         plan = await self._step(path, body | {"dry_run": True}, kind)
@@ -165,10 +201,10 @@ class ReplayOperations(ArchiveOperations):
             if page.done:  # another program has finished the replay
                 return page
             total.left, total.skipped, total.cursor = total.left + page.left, total.skipped + page.skipped, page.cursor
-            if (bodiless := page.left_out.get("body")) is not None:
-                total.left_out.setdefault(
-                    "body", LeftOut(text=bodiless.text, count=0, details=[])
-                ).count += bodiless.count
+            total.warnings = list(dict.fromkeys(total.warnings + page.warnings))
+            for kind in page.left_out.keys() & {"body", "copy"}:
+                found = page.left_out[kind]
+                total.left_out.setdefault(kind, LeftOut(text=found.text, count=0, details=[])).count += found.count
         return total
 
     async def _take_steps(self, path: str, body: dict[str, Any], plan: P, report: Callable[[P], object] | None) -> P:

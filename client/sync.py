@@ -228,7 +228,7 @@ class Client(SyncClient[AsyncClient]):
             outcomes: Only messages that left the queue in one of these ways. The default is only "acked".
             worker, text, message_id: Select messages as in `archived`.
             messages_per_second: Maximum rate of the replay.
-            again: Replay the messages of a finished replay once more.
+            again: Run a finished replay once more. If newer messages match the selection, it takes only these.
             partial: Continue even if the archive has a gap.
             dry_run: Only count the messages, as `left`. Pass the result as `counted` to replay exactly these.
             counted: The result of a dry run.
@@ -266,6 +266,7 @@ class Client(SyncClient[AsyncClient]):
         at: datetime | None = None,
         purge_id: int | None = None,
         with_parts: bool = False,
+        to: str | None = None,
         messages_per_second: float | None = None,
         again: bool = False,
         partial: bool = False,
@@ -279,7 +280,9 @@ class Client(SyncClient[AsyncClient]):
         Args:
             at, purge_id: Choose another purge, by its minute or second, or by its id from `archived_purges`.
             with_parts: Also enqueue parts of batches, and steps whose failure message was sent, as plain messages.
-            messages_per_second, again, partial, dry_run, on_progress: As for `replay_archived`.
+            to: Restore into this queue instead, which is created with the old settings.
+            partial: Continue even if the archive has a gap, or if the queue cannot get an old setting back.
+            messages_per_second, again, dry_run, on_progress: As for `replay_archived`.
         """
         return self._loop.run(
             self._wrapped.undelete_queue(
@@ -287,6 +290,7 @@ class Client(SyncClient[AsyncClient]):
                 at=at,
                 purge_id=purge_id,
                 with_parts=with_parts,
+                to=to,
                 messages_per_second=messages_per_second,
                 again=again,
                 partial=partial,
@@ -294,6 +298,18 @@ class Client(SyncClient[AsyncClient]):
                 on_progress=on_progress,
             )
         )
+
+    def enqueue_copies(
+        self, queue: str, messages: Sequence[Mapping[str, Any]], **request: Unpack[RequestOptions]
+    ) -> list[dict[str, Any]]:
+        """Enqueue messages from a backup, as `raftq restore --queue` does. It needs the scopes `admin` and `produce`.
+
+        Returns the `outcome` and the new `id` of each message.
+
+        Args:
+            messages: The stored messages, with the fields of `POST /v1/queues/{queue}/copies`.
+        """
+        return self._loop.run(self._wrapped.enqueue_copies(queue, messages, **request))
 
     def archived(
         self,

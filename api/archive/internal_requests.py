@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -18,9 +19,10 @@ from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import up_to_date_view
 from raftq.api.request.routing import Handler
 from raftq.api.routes import queues, topics
-from raftq.api.routes.messages import enqueue
+from raftq.api.routes.messages.copies import CopyResult, enqueue_copies
 from raftq.api.sqs import queue_metadata
 from raftq.queues.commands import Scope
+from raftq.queues.features.replay_states import KEEP_MS
 from raftq.requests import ArchiveMode
 
 
@@ -39,10 +41,13 @@ class InternalRequests:
         inner.body = b"" if body is None else msgspec.msgpack.encode(body)
         return msgspec.msgpack.decode((await handler(inner)).body)
 
-    async def enqueue(self, queue: str, messages: Sequence[Any], request_id: str, seconds: float) -> list[bool]:
-        """Return for each message whether it is a duplicate."""
-        body = {"messages": messages, "request_id": request_id, "request_seconds": seconds, "auto_create": False}
-        return [item["duplicate"] for item in (await self._call(enqueue.enqueue, "produce", [queue], body))["messages"]]
+    async def enqueue(self, queue: str, messages: list[dict[str, Any]], request_id: str) -> list[CopyResult]:
+        """Enqueue messages from the archive of the request's queue. Implements `page_sender.Enqueue`."""
+        body = {"messages": messages, "request_id": request_id, "request_seconds": KEEP_MS / 1000}
+        whole = self._ctx.node.replica.stale().names(self._ctx.queue)[-1]
+        response = await self._call(partial(enqueue_copies, archived_from=whole), "produce", [queue], body)
+        self._ctx.changed = True
+        return msgspec.convert(response["messages"], list[CopyResult])
 
     async def define_queue(self, queue: str, settings: Mapping[str, Any], /) -> None:
         await self._call(queues.define, "admin", [queue], settings)

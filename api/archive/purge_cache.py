@@ -1,24 +1,35 @@
-"""Keeps a rebuilt purged queue in memory between the steps of its undo, because rebuilding reads the whole purge."""
+"""Keeps the index of a purged queue in memory between the steps of its undo, because building it reads the whole purge.
+
+The archive has the messages in the order of the tables, and their delays, chains and keys in separate records. The
+index is the queue rebuilt from these records, with messages that have only their group key. Each step reads the
+content of its own page from the archive.
+"""
 
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_right
 from collections.abc import Iterator
-from itertools import dropwhile, islice
-from typing import Final
+from itertools import accumulate, dropwhile, groupby, islice
+from operator import attrgetter
+from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from raftq.api import queue_copy
 from raftq.api.archive.reader import ArchiveReader, Purge
 from raftq.api.request.shared_state import SharedState
-from raftq.queues import records
+from raftq.queues import message_format, records
+from raftq.queues.archive.queries import Position
 from raftq.queues.archive.records import Leftover, Messages
+from raftq.queues.blocks import Block, encode_block
 from raftq.queues.features.queue_export import MessageCopy
 
 #: A request waits this long for the rebuild, which goes on in the background afterwards.
 _WAIT_SECONDS: Final = 2.0
 #: A rebuilt queue is dropped when no step has used it for this long.
 _IDLE_SECONDS: Final = 120.0
+#: Number of messages that are added to the index before other tasks get a turn.
+_STEP_MESSAGES: Final = 5_000
 
 
 def position_of(copy: MessageCopy) -> tuple[int, int]:
@@ -26,12 +37,30 @@ def position_of(copy: MessageCopy) -> tuple[int, int]:
     return copy.partition or 0, copy.message.number
 
 
+class _BlockPlace(NamedTuple):
+    """Where a block of messages is in the archive."""
+
+    #: Queue number and sequence number of its first message.
+    first: tuple[int, int]
+    #: Counts the blocks of the purge in the order of the archive.
+    ordinal: int
+    position: Position
+    #: The size of its messages, on average.
+    message_bytes: int
+
+
 class PurgedQueue:
     """A purged queue, whose messages are read once from `after` on. Create it in a thread."""
 
     def __init__(
-        self, reader: ArchiveReader, purge: Purge, remains: list[Messages | Leftover], after: tuple[int, int]
+        self,
+        reader: ArchiveReader,
+        purge: Purge,
+        remains: list[Messages | Leftover],
+        places: list[_BlockPlace],
+        after: tuple[int, int],
     ) -> None:
+        self._places = sorted(places)
         self.source = reader.rebuild(purge, remains)
         #: Number of the purge's messages that the archive lacks.
         self.missing = purge.messages - sum(
@@ -44,12 +73,38 @@ class PurgedQueue:
         self._after, self._buffer = after, list(islice(self._messages, queue_copy.PAGE_MESSAGES))
 
     def read(self, after: tuple[int, int]) -> list[MessageCopy] | None:
-        """Return the next messages after a position, or None if the position is not near that of the last call."""
+        """Return the next messages after a position, without content. None if the last call was not near it."""
         if after != self._after and not any(position_of(copy) == after for copy in self._buffer):
             return None
         kept = [copy for copy in self._buffer if position_of(copy) > after]
         self._after, self._buffer = after, [*kept, *islice(self._messages, queue_copy.PAGE_MESSAGES - len(kept))]
         return self._buffer
+
+    def _place_of(self, copy: MessageCopy) -> _BlockPlace:
+        wanted = copy.queue_number, copy.message.number
+        return self._places[bisect_right(self._places, wanted, key=attrgetter("first")) - 1]
+
+    def about_one_page(self, copies: list[MessageCopy]) -> list[MessageCopy]:
+        """Return the first of these messages, whose content has about the size of a page."""
+        sizes = accumulate([self._place_of(copy).message_bytes for copy in copies], initial=0)
+        return [copy for copy, size in zip(copies, sizes, strict=False) if size < queue_copy.PAGE_BYTES]
+
+    async def with_content(self, reader: ArchiveReader, copies: list[MessageCopy]) -> list[MessageCopy] | None:
+        """Read the content of these messages. Return None if the archive has lost some of it meanwhile."""
+        places = [self._place_of(copy) for copy in copies]
+        blocks: dict[tuple[int, int], Block] = {}
+        in_order = sorted(set(places), key=attrgetter("ordinal"))
+        for _, run in groupby(enumerate(in_order), lambda pair: pair[1].ordinal - pair[0]):
+            positions = [place.position for _, place in run]
+            for record in await reader.purged_blocks(positions[0], positions[-1]):
+                blocks[record.queue_number, record.first] = Block(record.block)
+        if any(place.first not in blocks for place in places):
+            return None
+        found = []
+        for copy, place in zip(copies, places, strict=True):
+            [data] = blocks[place.first].messages(copy.message.number - place.first[1], 1)
+            found.append(copy._replace(message=copy.message._replace(data=data)))
+        return found
 
 
 class PurgeCache:
@@ -80,8 +135,21 @@ class PurgeCache:
 
 
 async def _load(reader: ArchiveReader, purge: Purge, after: tuple[int, int]) -> PurgedQueue:
-    remains = await reader.remains(purge) if purge.events[0].keeps == "all" else []
-    queue = await asyncio.to_thread(PurgedQueue, reader, purge, remains, after)
+    remains: list[Messages | Leftover] = []
+    places: list[_BlockPlace] = []
+    unyielded = 0
+    if purge.events[0].keeps == "all":
+        async for position, record in reader.remains(purge):
+            if isinstance(record, Messages):
+                block, first = Block(record.block), (record.queue_number, record.first)
+                places.append(_BlockPlace(first, len(places), position, block.bytes // block.count))
+                groups = [message_format.pack_message(b"", group=group) for group in block.groups()]
+                record.block = encode_block(block.enqueued_at_ms, message_format.pack(groups))
+                if (unyielded := unyielded + block.count) > _STEP_MESSAGES:
+                    unyielded = 0
+                    await asyncio.sleep(0)
+            remains.append(record)
+    queue = await asyncio.to_thread(PurgedQueue, reader, purge, remains, places, after)
     queue.has_gap = reader.has_gap(purge.events[0].index, purge.last_index)
     return queue
 

@@ -185,8 +185,8 @@ class ArchiveReader:
         """Return the queue as it was at the time of the purge. This blocks, so call it in a thread."""
         return self._archive.rebuild(self._queue, purge.events, remains)
 
-    async def remains(self, purge: Purge) -> list[Messages | Leftover]:
-        """Return the records from which `rebuild` restores a purged queue.
+    async def remains(self, purge: Purge) -> AsyncIterator[tuple[Position, Messages | Leftover]]:
+        """Yield the records from which `rebuild` restores a purged queue, with their positions.
 
         Reading may find damage, so get the purge's state again afterwards. Also compare the number of rebuilt messages
         with `Purge.messages`: a node with a smaller budget for purges supplies none.
@@ -194,12 +194,16 @@ class ArchiveReader:
         first, numbers = purge.events[0], {event.queue_number for event in purge.events}
         low, high = (first.index - 1, AFTER_ENTRY), ((purge.last_index or self.whole.last) + 1, 0)
         query = Query(self._queue, (PURGED, REMAINS), low, high, newest_first=False, limit=2000, whole_records=True)
-        found: list[Messages | Leftover] = []
         async for item in self.items(query):
             record = decode_messages(item.record) if item.kind == PURGED else _decode_leftover(item.record)
             if record.queue_number in numbers if isinstance(record, Messages) else record.purge_id == first.purge_id:
-                found.append(record)
-        return found
+                yield item.position, record
+
+    async def purged_blocks(self, first: Position, last: Position) -> list[Messages]:
+        """Return the records of purged messages from one position of `remains` to another, both included."""
+        low, high = (first[0], first[1] - 1), (last[0], last[1] + 1)
+        query = Query(self._queue, (PURGED,), low, high, newest_first=False, limit=2000, whole_records=True)
+        return [decode_messages(item.record) async for item in self.items(query)]
 
 
 async def answer_peer(node: Node, archive: Archive | None, name: str, data: bytes) -> bytes:

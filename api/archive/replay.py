@@ -2,35 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import accumulate
 from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
 from raftq.api import queue_copy
-from raftq.api.archive import run_schemas, runs
+from raftq.api.archive import replay_pages, run_schemas, runs
 from raftq.api.archive.reader import ArchiveReader, decode_messages
 from raftq.api.archive.recovery_gaps import recovery_gaps
 from raftq.api.archive.routes import archived_name
 from raftq.api.archive.run_schemas import ReplayProgress, ReplayRequest
-from raftq.api.archive.runs import Outgoing, Run, RunStore
+from raftq.api.archive.runs import Run, RunStore
 from raftq.api.http import identifiers, problems
 from raftq.api.http.responses import Response
+from raftq.api.page_sender import Outgoing
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
-from raftq.api.request.reads import linearizable_view
+from raftq.api.request.reads import PAGE_MAX, linearizable_view
 from raftq.api.request.search_text import search_forms
-from raftq.api.routes.messages.message_content import ATTRIBUTES_BYTES_MAX, ATTRIBUTES_MAX
 from raftq.queues.archive.queries import AFTER_ENTRY, Item, Query, Span
-from raftq.queues.archive.records import FINISHED, PURGE_OUTCOMES, PURGED
-from raftq.queues.blocks import Block
+from raftq.queues.archive.records import FINISHED, PURGE_OUTCOMES, PURGED, Messages
 from raftq.queues.views.view import View
 
 #: Number of messages that one request of a dry run counts.
 _COUNT_MESSAGES: Final = 5_000
-#: The attribute with the id of the archived message.
-_ORIGIN: Final = "replay_of"
+#: Number of ranges that the cluster remembers for each queue, to warn of an overlap.
+_RANGES_MAX: Final = 20
 
 
 class ReplayRun(Run, kw_only=True):
@@ -40,6 +39,15 @@ class ReplayRun(Run, kw_only=True):
     as_of: tuple[int, int]
     #: The position at which the range begins.
     start: tuple[int, int]
+    #: If the range continues that of the previous run: the time at which that range ended.
+    continues_ms: int | None = None
+
+
+class RecentRanges(Run, kw_only=True):
+    """The saved state that lists the latest replays of a queue, whatever their selection."""
+
+    #: (start index, outcomes, first wall time, last wall time) of each.
+    ranges: list[tuple[int, tuple[str, ...], int, int]]
 
 
 async def replay(ctx: RequestContext) -> Response:
@@ -66,6 +74,8 @@ class _Step:
             problem.detail = f"There is no queue {ctx.parameters[0]} to replay into: undo its deletion, or create it."
             raise problem
         self._created_index, self._partitions = info.created_index, info.partitions or 0
+        self._is_ordered = info.settings.max_leased_per_group is not None
+        self._recent = RunStore(ctx, view, RecentRanges, self._key)
         self._mode = view.archive_mode(self._key)
         self._query = _query(self._key, partition, request)
         self._reader = ArchiveReader(ctx.node, archive, view, self._key)
@@ -79,7 +89,8 @@ class _Step:
         if run is not None and run.is_done and not run.report.messages:
             run = None  # a run that enqueued nothing must not fix the range
         if run is None or (run.is_done and request.run > run.number):
-            run = self._new_run(run)
+            run = await self._new_run(run)
+            await self._check_purges(run)
         if run.is_done:
             return _progress(run)
         if request.dry_run:
@@ -92,7 +103,7 @@ class _Step:
         assert self._store.latest is not None
         return _progress(self._store.latest, runs.pause_seconds(request, run.report.messages - before))
 
-    def _new_run(self, previous: ReplayRun | None) -> ReplayRun:
+    async def _new_run(self, previous: ReplayRun | None) -> ReplayRun:
         request, whole = self._request, self._reader.whole
         index, now_ms = whole.last, max(whole.last_ms, self._ctx.node.replica.wall_ms())
         if request.as_of is not None:
@@ -101,22 +112,74 @@ class _Step:
         until_ms = _resolve(request.until_ms, request.until_seconds_ago, now_ms, 1 << 60)
         if until_ms < since_ms:
             raise problems.invalid("until_ms", "is before the start of the range: give a later time")
-        as_of, start = (index, now_ms), (0, AFTER_ENTRY)
-        if previous is not None and since_ms <= min(previous.until_ms, previous.as_of[1]):
-            # A new range would contain both the messages of the previous run and their replayed copies.
-            since_ms, until_ms, as_of, start = previous.since_ms, previous.until_ms, previous.as_of, previous.start
-        elif not since_ms:  # the range begins where the archive begins
+        start = 0, AFTER_ENTRY
+        if not since_ms:  # the range begins where the archive begins
             for gap in self._gaps():
                 start = (gap.last, AFTER_ENTRY) if gap.after <= start[0] else start
-        return ReplayRun(
+        run = ReplayRun(
             number=request.run,
             start_index=whole.last,
             cursor=start,
             start=start,
             since_ms=since_ms,
             until_ms=until_ms,
-            as_of=as_of,
+            as_of=(index, now_ms),
         )
+        if previous is None or since_ms > _end_ms(previous):
+            return run
+        # The whole range would contain both the messages of the previous run and their replayed copies.
+        rest = replace(run, continues_ms=_end_ms(previous))
+        if previous.until_ms < previous.as_of[1]:
+            rest.since_ms, after = previous.until_ms + 1, start
+        else:
+            rest.cursor = rest.start = max(start, (previous.as_of[0], AFTER_ENTRY))
+            after = max(start, (previous.start_index, AFTER_ENTRY))
+        await self._check_purges(rest)
+        if await self._has_new_messages(replace(rest, cursor=after)):
+            return rest
+        fresh = queue_copy.CopyReport()
+        return replace(
+            previous, number=run.number, start_index=run.start_index, cursor=previous.start, is_done=False, report=fresh
+        )
+
+    async def _has_new_messages(self, run: ReplayRun) -> bool:
+        """Return whether the latest messages of the range include one that is not just a replayed job."""
+        count = 0
+        async for item in self._reader.items(replace(self._rest(run, queue_copy.PAGE_MESSAGES), newest_first=True)):
+            if _skip_reason(run, decode_messages(item.record)) != "copy":
+                return True
+            if (count := count + 1) >= _COUNT_MESSAGES:
+                break
+        return False
+
+    async def _check_purges(self, run: ReplayRun) -> None:
+        """Raise Problem 409 while a purge of the range is being written, because the range would lack its rest."""
+        for purge in await self._reader.purges(PAGE_MAX) if PURGED in self._query.streams else ():
+            event = purge.events[0]
+            is_selected = event.kind in self._query.outcomes and run.since_ms <= event.at_ms <= run.until_ms
+            if purge.state == "recording" and is_selected and event.index <= run.as_of[0]:
+                detail = f"The purge of {runs.time_text(event.at_ms)} is still being archived: try again in a moment."
+                raise problems.Problem("conflict", detail, reason="purge-recording")
+
+    def _warnings(self, run: ReplayRun, records: list[Messages]) -> Iterator[str]:
+        yield (
+            "Replayed messages are ready at once, even if the originals were due later. They have no follow-up "
+            "messages (`then`), batch, expiry, dedup id or replace key."
+        )
+        if PURGED in self._query.streams:
+            yield "raftq queues undelete keeps delays and chains. If you use both commands, the jobs run twice."
+        if run.continues_ms is not None:
+            yield (
+                f"This replays only what has finished since {runs.time_text(run.continues_ms)}, where an earlier run "
+                "of this command ended. To repeat that run, give its times with --since and --until."
+            )
+        elif any(map(replay_pages.is_replayed, records)):
+            yield "The range has copies from an earlier replay. A job is enqueued once for each time that it finished."
+        for index, outcomes, since_ms, until_ms in self._recent.latest.ranges if self._recent.latest else ():
+            first_ms, last_ms = max(since_ms, _start_ms(run)), min(until_ms, _end_ms(run))
+            if index != run.start_index and first_ms < last_ms and set(outcomes) & set(self._query.outcomes):
+                period = (f"from {runs.time_text(first_ms)} " if first_ms else "") + f"until {runs.time_text(last_ms)}"
+                yield f"An earlier replay has covered the time {period}: jobs that both select are enqueued again."
 
     def _gaps(self) -> list[Span]:
         forgotten = [Span(0, 0, *self._reader.whole[:2])] if self._reader.whole.after else []
@@ -155,12 +218,22 @@ class _Step:
             run = replace(run, cursor=_parse(self._request.cursor), report=queue_copy.CopyReport())
         items, cursor = await self._reader.page(self._rest(run, _COUNT_MESSAGES))
         self._check_gaps(run)
-        left = sum(decode_messages(item.record).has_bodies for item in items)
-        run.report.leave_out("body", len(items) - left)
-        return replace(_progress(run), left=left, cursor=None if cursor is None else _token(cursor))
+        records = [decode_messages(item.record) for item in items]
+        reasons = [_skip_reason(run, record) for record in records]
+        for reason in filter(None, reasons):
+            run.report.leave_out(reason)
+        return replace(
+            _progress(run),
+            left=reasons.count(None),
+            cursor=None if cursor is None else _token(cursor),
+            warnings=list(dict.fromkeys(self._warnings(run, records))),
+        )
 
     async def _next_page(self, run: ReplayRun) -> None:
-        found, cursor = await self._reader.page(self._rest(run, runs.page_messages_max(self._ctx, self._request)))
+        count = runs.page_messages_max(self._ctx, self._request)
+        # In a queue with ordered groups, look ahead for messages that belong before one of the page.
+        limit = count + queue_copy.PAGE_MESSAGES * self._is_ordered
+        found, cursor = await self._reader.page(self._rest(run, limit))
         self._check_gaps(run)
         is_first = run is not self._store.latest
         if not found:
@@ -170,30 +243,46 @@ class _Step:
         # A page contains no gap, so that it is the same when a node that can fill the gap is back.
         first_index = found[0].position[0]
         end_index = min((gap.after for gap in self._gaps() if gap.after >= first_index), default=run.as_of[0])
-        items, size = list[Item](), 0
-        for item in found:
-            if items and (size >= queue_copy.PAGE_BYTES or item.position[0] > end_index):
-                break
-            items.append(item)
-            size += len(item.record)
-        page = list(map(self._outgoing, items))
-        count = runs.count_fitting(self._ctx, page)
+        items = [item for item in found if item.position[0] <= max(end_index, first_index)]
+        sizes = accumulate([len(item.record) for item in items[: count - 1]])
+        count = min(1 + sum(size < queue_copy.PAGE_BYTES for size in sizes), len(items))
+        page = [self._outgoing(run, item) for item in (items if self._is_ordered else items[:count])]
+        count = self._page_length(run, page, count)
         run.cursor, run.page_end = max(run.cursor, (first_index - 1, AFTER_ENTRY)), items[count - 1].position
         if await self._save(run, is_first=is_first):
-            await self._enqueue(run, page[:count], is_last=cursor is None and count == len(found))
+            await self._enqueue(run, items[:count], is_last=cursor is None and count == len(found))
 
-    async def _read_saved_page(self, run: ReplayRun, end: tuple[int, int]) -> list[Outgoing | None]:
+    def _page_length(self, run: ReplayRun, messages: list[Outgoing | None], wanted: int) -> int:
+        """Return the length of the page: near `wanted`, within the queue's limits, and keeping the order of groups."""
+        longest = min(queue_copy.PAGE_MESSAGES, self._ctx.node.limits.batch_messages)
+        longest = runs.count_fitting(self._ctx, messages[:longest])
+        if self._is_ordered:
+            if lengths := [length for length in replay_pages.safe_lengths(messages) if length <= longest]:
+                return max([length for length in lengths if length <= wanted], default=lengths[0])
+            run.report.leave_out("order")
+        return min(wanted, longest)
+
+    async def _read_saved_page(self, run: ReplayRun, end: tuple[int, int]) -> list[Item]:
         query = replace(self._rest(run, queue_copy.PAGE_MESSAGES), high=(end[0], end[1] + 1))
-        page = [self._outgoing(item) async for item in self._reader.items(query)]
+        items = [item async for item in self._reader.items(query)]
         self._check_gaps(run)
-        return page
+        return items
 
-    async def _enqueue(self, run: ReplayRun, page: Sequence[Outgoing | None], *, is_last: bool = False) -> None:
+    async def _enqueue(self, run: ReplayRun, items: Sequence[Item], *, is_last: bool = False) -> None:
         assert run.page_end is not None
-        await self._store.enqueue(run, [item for item in page if item is not None])
-        run.report.leave_out("body", page.count(None))
+        page = [self._outgoing(run, item) for item in items]
+        await self._store.enqueue(run, replay_pages.in_group_order(page) if self._is_ordered else page)
+        for item, message in zip(items, page, strict=True):
+            if message is None:
+                run.report.leave_out(str(_skip_reason(run, decode_messages(item.record))))
         run.cursor, run.page_end, run.is_done = run.page_end, None, is_last
         await self._save(run)
+
+    async def _remember_range(self, run: ReplayRun) -> None:
+        ranges = [] if self._recent.latest is None else self._recent.latest.ranges
+        if all(index != run.start_index for index, *_ in ranges):
+            ranges = [*ranges, (run.start_index, self._query.outcomes, _start_ms(run), _end_ms(run))]
+            await self._recent.save(RecentRanges(number=1, start_index=0, cursor=(0, 0), ranges=ranges[-_RANGES_MAX:]))
 
     async def _save(self, run: ReplayRun, *, is_first: bool = False) -> bool:
         is_saved = await self._store.save(run)
@@ -207,24 +296,38 @@ class _Step:
                 self._ctx.activity = RequestActivity("replay started", changes)
             elif run.report.messages:
                 self._ctx.activity = RequestActivity("replayed", {"messages": run.report.messages, **changes})
+        if is_saved and run.report.messages:
+            await self._remember_range(run)
         return is_saved
 
-    def _outgoing(self, item: Item) -> Outgoing | None:
-        """Return the new message for an archived one, or None if its body was not kept."""
+    def _outgoing(self, run: ReplayRun, item: Item) -> Outgoing | None:
+        """Return the new message for an archived one, or None if it is skipped."""
         record = decode_messages(item.record)
-        if not record.has_bodies:
+        if _skip_reason(run, record) is not None:
             return None
-        [data] = Block(record.block).messages(0, 1)
-        fields = queue_copy.content_fields(data) | {"priority": record.priority, "delay_seconds": 0.0}
         message_id = identifiers.message_id(record.queue_number, record.priority, record.first)
-        attributes = fields["attributes"] | {_ORIGIN: message_id}
-        if len(attributes) <= ATTRIBUTES_MAX and len(msgspec.json.encode(attributes)) <= ATTRIBUTES_BYTES_MAX:
-            fields["attributes"] = attributes
+        data = replay_pages.with_origin(replay_pages.message_of(record), message_id)
+        fields = queue_copy.content_fields(data) | {"priority": record.priority, "delay_seconds": 0.0}
         queue = identifiers.queue_name(self._key)
         # A queue that was created again since may have other partitions, so it routes the message itself.
         if record.partition is not None and record.partition < self._partitions and record.index >= self._created_index:
             queue = f"{queue}.{record.partition}"
-        return Outgoing(message_id, len(data) + len(_ORIGIN) + len(message_id) + 16, queue, fields)
+        return Outgoing(message_id, len(data), queue, fields)
+
+
+def _skip_reason(run: ReplayRun, record: Messages) -> str | None:
+    """Return the kind of `queue_copy.LEFT_OUT` for a message that the run does not enqueue."""
+    if run.continues_ms is not None and record.outcome == "acked" and replay_pages.is_replayed(record):
+        return "copy"
+    return None if record.has_bodies else "body"
+
+
+def _start_ms(run: ReplayRun) -> int:
+    return run.continues_ms or run.since_ms
+
+
+def _end_ms(run: ReplayRun) -> int:
+    return min(run.until_ms, run.as_of[1])
 
 
 def _query(key: str, partition: int | None, request: ReplayRequest) -> Query:
@@ -261,8 +364,9 @@ def _token(pair: tuple[int, int]) -> str:
 def _progress(run: ReplayRun, wait_seconds: float = 0.0) -> ReplayProgress:
     return ReplayProgress(
         **run.progress(wait_seconds),
-        since_ms=run.since_ms,
-        until_ms=min(run.until_ms, run.as_of[1]),
+        since_ms=_start_ms(run),
+        until_ms=_end_ms(run),
+        warnings=[],
         as_of=_token(run.as_of),
         left=0,
         cursor=None,

@@ -11,7 +11,7 @@ from raftq.api.archive.schemas import ArchivedPurge
 from raftq.api.http.request_schemas import NUMBER_MAX, MessageId, Schema
 from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
 from raftq.api.request.search_text import TEXT_CHARACTERS_MAX
-from raftq.requests import RETENTION_SECONDS_MAX, ArchiveOutcome
+from raftq.requests import RETENTION_SECONDS_MAX, ArchiveOutcome, Name
 
 _Number = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
 _Ago = Annotated[float, Meta(ge=0, le=RETENTION_SECONDS_MAX)]
@@ -21,7 +21,7 @@ _Token = Annotated[str, Meta(pattern=r"^[0-9]{1,18}-[0-9]{1,16}$")]
 class RunRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False, kw_only=True):
     #: Only report what is left to do, and change nothing.
     dry_run: bool = False
-    #: Go on although the archive lacks some of the messages.
+    #: Go on although the archive lacks some of the messages, or the queue cannot get an old setting back.
     partial: bool = False
     messages_per_second: Annotated[float, Meta(ge=0.01, le=1_000_000)] | None = None
     #: To enqueue the messages again after a run is done, give its number plus 1.
@@ -56,6 +56,8 @@ class UndoRequest(RunRequest, kw_only=True):
     at_ms: _Number | None = None
     #: Also enqueue parts of batches, and steps whose failure message was sent, as plain messages.
     with_parts: bool = False
+    #: Restore into this queue instead, which is created with the old settings. Needs `admin` and `produce` on it.
+    to: Name | None = None
 
 
 REPLAY, UNDO = Schema(ReplayRequest), Schema(UndoRequest)
@@ -78,6 +80,8 @@ class _Progress(ResponseStruct, kw_only=True):
     enqueued: Count
     skipped: Count
     left_out: dict[str, LeftOut]
+    #: Only in a dry run: what the operator should know before the run, as sentences.
+    warnings: list[str]
 
 
 class ReplayProgress(_Progress, kw_only=True):
@@ -102,3 +106,6 @@ class UndoProgress(_Progress, kw_only=True):
     defines_queue: bool
     #: The topics to which the queue was subscribed again.
     subscribed: list[str]
+    #: The queue that gets the messages, if it is another one, and what to do when the undo is done.
+    to: str | None
+    next_steps: list[str]

@@ -10,11 +10,10 @@ from __future__ import annotations
 
 import hashlib
 import math
-import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
@@ -24,17 +23,17 @@ from raftq.api.archive.run_schemas import LeftOut, RunRequest
 from raftq.api.http import identifiers, problems
 from raftq.api.http.problems import Problem
 from raftq.api.interfaces import Archive
+from raftq.api.page_sender import Outgoing, PageSender
 from raftq.api.queue_copy import CopyReport
 from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import check_version, propose
 from raftq.api.request.reads import require_queue
 from raftq.queues import commands, replies
-from raftq.queues.features.replay_states import KEEP_MS
 from raftq.queues.views.view import View
 
 #: The kinds of `queue_copy.LEFT_OUT` that count whole messages.
-_SKIPPED: Final = ("refused", "cancelled", "replaced", "expired", "part", "body", "duplicate")
+_SKIPPED: Final = ("refused", "cancelled", "replaced", "expired", "part", "body", "duplicate", "copy")
 #: A saved state has at most this many details of each kind, of at most this length.
 _DETAILS_MAX, _DETAIL_CHARACTERS_MAX = 20, 300
 
@@ -67,16 +66,6 @@ class Run(msgspec.Struct, kw_only=True):
 R = TypeVar("R", bound=Run)
 
 
-class Outgoing(NamedTuple):
-    """A message to enqueue."""
-
-    #: Its old id, its size as it was stored, and the name of the queue or partition that gets it.
-    id: str
-    size: int
-    queue: str
-    fields: dict[str, Any]
-
-
 class RunStore(Generic[R]):
     """Loads and saves the states of the runs that have one `identity`, and enqueues their pages."""
 
@@ -98,34 +87,13 @@ class RunStore(Generic[R]):
         self.latest = msgspec.msgpack.decode(reply.value, type=self._kind)
         return not reply.repeated
 
-    async def enqueue(self, run: R, page: Sequence[Outgoing]) -> dict[str, bool]:
-        """Enqueue the page of the latest state. Return for each accepted message's id whether it is a duplicate.
-
-        A message whose content the cluster refuses is reported and skipped.
-        """
-        duplicates: dict[str, bool] = {}
-        request_id = f"archive-{self._name}-{run.start_index}-{self._number}"
-        for queue in dict.fromkeys(item.queue for item in page):
-            messages = [item for item in page if item.queue == queue]
-            while messages:
-                try:
-                    fields = [item.fields for item in messages]
-                    results = await InternalRequests(self._ctx).enqueue(queue, fields, request_id, KEEP_MS / 1000)
-                except Problem as problem:
-                    named = re.match(r"messages\[(\d+)\]", str(problem.fields.get("field")))
-                    if problem.status not in queue_copy.BAD_CONTENT or not (named or len(messages) == 1):
-                        raise
-                    refused = messages.pop(int(named[1]) if named else 0)
-                    run.report.leave_out("refused", detail=f"{refused.id}: {problem.detail}")
-                    continue
-                self._ctx.changed = True
-                run.report.messages += results.count(False)
-                duplicates.update(zip([item.id for item in messages], results, strict=False))
-                break
-        return duplicates
+    async def enqueue(self, run: R, page: Sequence[Outgoing | None]) -> None:
+        """Enqueue the page of the latest state, and add the results to the report."""
+        sender = PageSender(InternalRequests(self._ctx).enqueue, Problem, run.report)
+        await sender.send(page, f"archive-{self._name}-{run.start_index}-{self._number}")
 
 
-def check_preconditions(ctx: RequestContext, view: View) -> Archive:
+def check_preconditions(ctx: RequestContext, view: View, target: str | None = None) -> Archive:
     """Check the rights, and that a run is possible now. Return the node's archive. Raises Problem 403 or 409."""
     name, archive = ctx.parameters[0], ctx.shared.archive
     auth.require(ctx, "read", name)
@@ -135,8 +103,10 @@ def check_preconditions(ctx: RequestContext, view: View) -> Archive:
         raise Problem("conflict", detail, reason="archive-off")
     check_version(ctx, commands.SaveReplayState.since, commands.SaveReplayState.feature_name)
     # The usual refusal of a quarantined queue is temporary, and would make the client wait.
-    if view.queue_quarantine(ctx.queue) is not None:
-        detail = f"{name} is quarantined, and takes no messages: lift the quarantine or delete the queue first."
+    if view.queue_quarantine(identifiers.queue_key(target or name, "to")) is not None:
+        detail = (
+            f"{target or name} is quarantined, and takes no messages: lift the quarantine or delete the queue first."
+        )
         raise Problem("conflict", detail, reason="quarantined")
     return archive
 

@@ -5,6 +5,7 @@ An undo first defines a deleted queue again, then enqueues the messages as `runs
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final, Literal
 
 import msgspec
@@ -16,18 +17,18 @@ from raftq.api.archive.purge_cache import PurgedQueue, position_of
 from raftq.api.archive.reader import ArchiveReader, Purge
 from raftq.api.archive.routes import archived_name, describe_purge
 from raftq.api.archive.run_schemas import UndoProgress, UndoRequest
-from raftq.api.archive.runs import Outgoing, Run, RunStore
+from raftq.api.archive.runs import Run, RunStore
 from raftq.api.http import identifiers, problems
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import Response
+from raftq.api.page_sender import Outgoing
 from raftq.api.queue_copy import DefinitionCopier
+from raftq.api.request import auth
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import PAGE_MAX, linearizable_view
-from raftq.api.routes.queues import queue_response
 from raftq.queues.archive.queries import Span
 from raftq.queues.archive.records import PURGED
-from raftq.queues.commands import QueueSettings
 from raftq.queues.features.batches.follow_ups import has_failure_message
 from raftq.queues.features.queue_export import MessageCopy
 from raftq.queues.views.view import QueueInfo
@@ -48,7 +49,10 @@ class UndoRun(Run, kw_only=True):
     defines_queue: bool
     is_prepared: bool = False
     keeps_dedup_ids: bool
+    #: Only nodes of 0.5.0 read this field, and they require it.
     keeps_replace_keys: bool
+    #: The name of the queue that gets the messages, if it is another one.
+    to: str | None = None
     #: Number of messages that this pass has read.
     passed: int = 0
     #: The wall time that decides which messages of the saved page have expired.
@@ -64,7 +68,12 @@ async def undo(ctx: RequestContext) -> Response:
     request = await ctx.decode(run_schemas.UNDO)
     ctx.activity = RequestActivity("")
     view = await linearizable_view(ctx)
-    archive = runs.check_preconditions(ctx, view)
+    if request.to == ctx.parameters[0]:
+        request.to = None
+    if request.to is not None:
+        auth.require(ctx, "admin", request.to)
+        auth.require(ctx, "produce", request.to)
+    archive = runs.check_preconditions(ctx, view, request.to)
     key, partition = archived_name(view, ctx.queue)
     if partition is not None:
         raise problems.invalid("queue", f"is a partition: name {identifiers.queue_name(key)}, which has their purges")
@@ -80,7 +89,7 @@ async def undo(ctx: RequestContext) -> Response:
             raise Problem(
                 "conflict", f"{detail}a later one. To undo it, name it: --purge {event.purge_id}.", reason="archive-gap"
             )
-        return ctx.respond(await _Step(ctx, request, reader, purge).take())
+        return ctx.respond(await _Step(ctx, request, reader, purge, purges).take())
 
 
 def _choose(name: str, purges: list[Purge], gaps: list[Span], request: UndoRequest) -> Purge:
@@ -109,15 +118,32 @@ def _choose(name: str, purges: list[Purge], gaps: list[Span], request: UndoReque
     raise Problem("conflict", detail, reason="unknown-purge")
 
 
+def _store_of(ctx: RequestContext, purge: Purge) -> RunStore[UndoRun]:
+    event = purge.events[0]
+    return RunStore(ctx, ctx.node.replica.stale(), UndoRun, [ctx.queue, event.purge_id, event.index])
+
+
+def _next_steps(name: str, to: str) -> list[str]:
+    return [
+        f"Stop the workers of {name}, and put its newer messages behind the old ones: raftq move {name} --to {to}",
+        f"Then send producers and workers to {to}. Or, to keep the name, stop the producers and run:",
+        f"raftq move {name} --to {to} && raftq queues delete {name} && raftq move {to} --to {name}",
+    ]
+
+
 class _Step:
-    def __init__(self, ctx: RequestContext, request: UndoRequest, reader: ArchiveReader, purge: Purge) -> None:
-        self._ctx, self._request, self._reader, self._purge = ctx, request, reader, purge
+    def __init__(
+        self, ctx: RequestContext, request: UndoRequest, reader: ArchiveReader, purge: Purge, purges: list[Purge]
+    ) -> None:
+        self._ctx, self._request, self._reader, self._purge, self._purges = ctx, request, reader, purge, purges
         self._event, self._name, self._cache = purge.events[0], ctx.parameters[0], purge_cache.cache_of(ctx.shared)
-        identity = [ctx.queue, self._event.purge_id, self._event.index]
-        self._store = RunStore(ctx, ctx.node.replica.stale(), UndoRun, identity)
+        self._store = _store_of(ctx, purge)
+        self._to = request.to or self._name
+        #: A queue that was only purged has kept its definition, which may have changed since.
+        self._restores_definition = self._event.kind == "queue-deleted" or request.to is not None
 
     def _target(self) -> QueueInfo | None:
-        return self._ctx.node.replica.stale().queue(self._ctx.queue)
+        return self._ctx.node.replica.stale().queue(identifiers.queue_key(self._to))
 
     async def take(self) -> UndoProgress:
         request, run = self._request, self._store.latest
@@ -128,6 +154,14 @@ class _Step:
             run = self._new_run()
         if run.is_done:
             return self._progress(run)
+        if run.to != request.to:
+            if run.passed or run.page_end is not None or run.takes == "parts":
+                advice = f"with --to {run.to}" if run.to else "without --to"
+                detail = f"This undo has begun to fill {run.to or self._name}: continue it {advice}."
+                raise Problem("conflict", detail, reason="other-target")
+            run = self._new_run()
+        if not run.is_prepared and not request.partial and (names := self._unaddable_settings()):
+            raise self._needs_new_queue(names)
         if self._purge.state in _NOT_KEPT and not request.partial:
             detail = f"The messages of {self._name} cannot return, because {_NOT_KEPT[self._purge.state]}. Restore a "
             raise Problem(
@@ -155,17 +189,53 @@ class _Step:
 
     def _new_run(self) -> UndoRun:
         info = self._target()
-        # A producer that goes on sending creates a deleted queue again, with default settings.
-        is_default = info is not None and info.settings == QueueSettings() and not info.options
+        # Dedup ids are remembered even after a purge, and after an earlier run.
+        is_first = self._store.latest is None or not self._store.latest.report.messages
+        knows_no_ids = info is None or not info.enqueued or (self._restores_definition and is_first)
         return UndoRun(
             number=self._request.run,
             start_index=self._reader.whole.last,
             cursor=_START,
             takes="all" if self._request.with_parts else "plain",
-            defines_queue=info is None or (is_default and self._event.kind == "queue-deleted"),
-            keeps_dedup_ids=info is None or not info.enqueued,  # dedup ids are remembered even after a purge
+            to=self._request.to,
+            defines_queue=info is None or self._restores_definition,
+            keeps_dedup_ids=knows_no_ids,
             keeps_replace_keys=info is None or not info.ready + info.delayed + info.leased,
         )
+
+    def _unaddable_settings(self) -> list[str]:
+        info, old, definition = self._target(), self._event.queue, self._event.definition
+        if info is None or old is None or definition is None or not self._restores_definition:
+            return []
+        return queue_copy.unaddable_settings(old.settings, definition.partitions, info)
+
+    def _needs_new_queue(self, names: list[str]) -> Problem:
+        new = f"restored-{self._to}"  # a prefix, because the name of a FIFO queue must keep its end
+        detail = (
+            f"The queue {self._to} exists, and cannot get {' and '.join(names)} of the old queue any more. Restore "
+            f"into a new queue: raftq queues undelete {self._name} --purge {self._event.purge_id} --to {new}. Then put "
+            f"the newer messages behind the old ones: raftq move {self._to} --to {new}. Or add --partial, to restore "
+            f"the messages into {self._to} without that setting."
+        )
+        return Problem("conflict", detail, reason="needs-new-queue")
+
+    def _warnings(self, run: UndoRun) -> Iterator[str]:
+        info, partitions = self._target(), {event.partition for event in self._purge.events}
+        if info is not None and (count := info.ready + info.delayed + info.leased) and not run.report.messages:
+            yield f"The restored messages go behind the {count:,} that {self._to} has now, also within a group."
+        if not run.is_prepared and (names := self._unaddable_settings()):
+            yield f"{self._to} does not get {' and '.join(names)} back."
+        if self._event.kind != "purged" or None in partitions:
+            return
+        for other in self._purges:
+            numbers = {event.partition for event in other.events} - partitions - {None}
+            if not numbers or not other.messages:
+                continue
+            partitions |= numbers
+            if (state := _store_of(self._ctx, other).latest) is None or not state.is_done:
+                listed, event = ", ".join(sorted(f"{self._name}.{number}" for number in numbers)), other.events[0]
+                when = f"at {runs.time_text(event.at_ms)}"
+                yield f"This leaves out the purge of {listed} {when}: undo that too, with --purge {event.purge_id}."
 
     def _check_complete(self, *, has_gap: bool) -> None:
         if has_gap and not self._request.partial:
@@ -175,35 +245,49 @@ class _Step:
             )
 
     async def _advance(self, run: UndoRun, queue: PurgedQueue, copies: list[MessageCopy]) -> None:
-        definition = DefinitionCopier(InternalRequests(self._ctx), Problem, queue.source, self._name, run.report)
+        definition = DefinitionCopier(InternalRequests(self._ctx), Problem, queue.source, self._to, run.report)
         if self._store.latest is None or run.start_index != self._store.latest.start_index:
             if await self._store.save(run):
                 self._ctx.activity = RequestActivity("undo started", {"purge": self._event.purge_id})
         elif not run.is_prepared or self._target() is None:
-            await self._prepare(run, queue, definition)
-        elif run.page_end is not None:
-            await self._enqueue(run, queue, [copy for copy in copies if position_of(copy) <= run.page_end])
-        elif copies:
-            page = next(queue_copy.paginate(copies))[: runs.page_messages_max(self._ctx, self._request)]
-            run.page_ms = self._ctx.node.replica.wall_ms()
-            page = page[: runs.count_fitting(self._ctx, [self._outgoing(run, queue, copy) for copy in page])]
-            run.page_end = position_of(page[-1])
-            if await self._store.save(run):
-                await self._enqueue(run, queue, page)
+            await self._prepare(run, definition)
+        elif run.page_end is not None or copies:
+            await self._send_page(run, queue, copies)
         else:
             await self._finish(run, definition)
 
-    async def _prepare(self, run: UndoRun, queue: PurgedQueue, definition: DefinitionCopier) -> None:
-        """Define the queue. A queue that was only purged has kept its definition, which may have changed since."""
-        info = self._target()
-        run.defines_queue = info is None or (run.defines_queue and info.partitions == queue.source.info.partitions)
+    async def _send_page(self, run: UndoRun, queue: PurgedQueue, copies: list[MessageCopy]) -> None:
+        if run.page_end is None:
+            copies = queue.about_one_page(copies[: runs.page_messages_max(self._ctx, self._request)])
+        else:
+            copies = [copy for copy in copies if position_of(copy) <= run.page_end]
+        page = await queue.with_content(self._reader, copies)
+        if page is None:
+            self._cache.drop(self._event.purge_id)  # the next step finds the gap
+            return
+        if run.page_end is None:
+            page, run.page_ms = next(queue_copy.paginate(page)), self._ctx.node.replica.wall_ms()
+            page = page[: runs.count_fitting(self._ctx, [self._outgoing(run, queue, copy) for copy in page])]
+            run.page_end = position_of(page[-1])
+            if not await self._store.save(run):
+                return
+        await self._store.enqueue(run, [self._outgoing(run, queue, copy) for copy in page])
+        for copy in page:
+            if reason := self._skip_reason(run, copy):
+                run.report.leave_out(reason)
+        run.cursor, run.page_end, run.passed = run.page_end, None, run.passed + len(page)
+        await self._store.save(run)
+
+    async def _prepare(self, run: UndoRun, definition: DefinitionCopier) -> None:
+        """Define the queue, or complete the definition of a queue that a running program has created again."""
+        info, replica = self._target(), self._ctx.node.replica
+        run.defines_queue = info is None or self._restores_definition
+        if info is None:
+            await definition.create(replica.wall_ms())
+        elif run.defines_queue:
+            await definition.restore_defaults(info, replica.stale().archive_mode(info.key).mode, replica.wall_ms())
         if run.defines_queue:
-            await definition.create(self._ctx.node.replica.wall_ms())
             self._ctx.changed = True
-        elif info is not None and self._event.kind == "queue-deleted":
-            existing = msgspec.to_builtins(queue_response(info.key, info.settings, info.options, info.partitions))
-            definition.report_differences(existing, self._ctx.node.replica.stale().archive_mode(info.key).mode)
-        if run.defines_queue or self._event.kind == "queue-deleted":
             await definition.copy_metadata()
         run.is_prepared = True
         await self._store.save(run)
@@ -221,40 +305,18 @@ class _Step:
     def _outgoing(self, run: UndoRun, queue: PurgedQueue, copy: MessageCopy) -> Outgoing | None:
         if self._skip_reason(run, copy) is not None:
             return None
+        if _is_part(copy):  # its chain is dropped on request, and does not count as a loss
+            copy = copy._replace(then=[])
         view, now_ms = self._ctx.node.replica.stale(), self._ctx.node.replica.wall_ms()
-        # A producer may have sent a newer message with this replace key since the undo began.
-        keeps_key = run.keeps_replace_keys and not (
-            copy.replace_key is not None and view.has_replace_key(self._ctx.queue, copy.replace_key)
-        )
-        fields = queue_copy.message_fields(
-            copy, now_ms, keeps_dedup_id=run.keeps_dedup_ids, keeps_replace_key=keeps_key
-        )
-        if _is_part(copy):
-            fields["then"] = []
-        keeps_partition = (
-            copy.partition is not None and view.partitions(self._ctx.queue) == queue.source.info.partitions
-        )
-        name = f"{self._name}.{copy.partition}" if keeps_partition else self._name
-        return Outgoing(_id_of(copy), len(copy.message.data), name, fields)
-
-    async def _enqueue(self, run: UndoRun, queue: PurgedQueue, copies: list[MessageCopy]) -> None:
-        assert run.page_end is not None
-        page = [self._outgoing(run, queue, copy) for copy in copies]
-        duplicates = await self._store.enqueue(run, [item for item in page if item is not None])
-        for copy, item in zip(copies, page, strict=True):
-            if reason := self._skip_reason(run, copy):
-                run.report.leave_out(reason)
-            elif item is not None and item.id in duplicates:
-                # The chain of a part is dropped on request, and is no chain of a dead letter.
-                source = copy._replace(then=[]) if _is_part(copy) else copy
-                run.report.add_enqueued(source, item.fields, is_duplicate=duplicates[item.id])
-        run.cursor, run.page_end, run.passed = run.page_end, None, run.passed + len(copies)
-        await self._store.save(run)
+        fields = queue_copy.message_fields(copy, now_ms, keeps_dedup_id=run.keeps_dedup_ids)
+        partitions = view.partitions(identifiers.queue_key(self._to))
+        keeps_partition = copy.partition is not None and partitions == queue.source.info.partitions
+        return Outgoing.of(copy, f"{self._to}.{copy.partition}" if keeps_partition else self._to, fields)
 
     async def _finish(self, run: UndoRun, definition: DefinitionCopier) -> None:
         if run.takes != "parts":
-            if run.defines_queue:
-                await definition.set_deferred_limits()
+            if run.defines_queue and (info := self._target()) is not None:
+                await definition.restore_size_limits(info)
             if run.defines_queue or self._event.kind == "queue-deleted":
                 await definition.copy_subscriptions()
                 definition.report_history()
@@ -269,19 +331,19 @@ class _Step:
             )
 
     def _progress(self, run: UndoRun, wait_seconds: float = 0.0) -> UndoProgress:
+        is_in_use = self._ctx.node.replica.stale().queue(self._ctx.queue) is not None
         return UndoProgress(
             **run.progress(wait_seconds) | {"done": run.is_done and not self._lacks_parts(run)},
             purge=describe_purge(self._purge),
             left=0 if run.is_done else max(self._purge.messages - run.passed, 0),
             defines_queue=run.defines_queue,
             subscribed=run.report.subscribed,
+            warnings=list(self._warnings(run)) if self._request.dry_run and not run.is_done else [],
+            to=run.to,
+            next_steps=_next_steps(self._name, run.to) if run.to and run.is_done and is_in_use else [],
         )
 
 
 def _is_part(copy: MessageCopy) -> bool:
     """Return whether the purge has told others that the message is lost. For a dead letter, they knew that before."""
     return not queue_copy.is_dead_letter(copy) and (copy.batch is not None or has_failure_message(copy.then))
-
-
-def _id_of(copy: MessageCopy) -> str:
-    return identifiers.message_id(copy.queue_number, copy.message.priority, copy.message.number)

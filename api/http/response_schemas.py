@@ -241,6 +241,8 @@ class MoveStep(ResponseStruct):
     unreadable: list[str]
     #: The queue with the messages that arrived during the quarantine, if there are any. Move it next.
     holding_queue: str | None
+    #: Number of moved messages that have lost their replace key, because a message of the target has the same key.
+    lost_replace_keys: Count
 
 
 class EnqueueResult(ResponseStruct):

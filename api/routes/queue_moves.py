@@ -27,6 +27,7 @@ async def step(ctx: RequestContext) -> Response:
     # The usual refusal of a quarantined queue is temporary, and would make the client wait.
     if (await up_to_date_view(ctx)).queue_quarantine(command.target) is not None:
         raise problems.invalid("to", f"{payload.to} is quarantined: name another queue, or lift its quarantine first")
+    lost_keys = read_before_change(ctx, lambda view: view.next_lost_replace_keys(queue, command.target)) or []
     reply, _ = await propose(ctx, command, replies.MessagesMoved, queue)
     ctx.activity = activity_for_messages(reply.moved)
     held = holding_queue(queue)
@@ -41,5 +42,6 @@ async def step(ctx: RequestContext) -> Response:
             missing=reply.missing,
             unreadable=[identifiers.message_id(*position) for position in reply.unreadable],
             holding_queue=identifiers.queue_name(held) if is_holding else None,
+            lost_replace_keys=sum(lost_keys[: reply.moved]),
         )
     )

@@ -17,7 +17,7 @@ from raftq.cli.confirmation import confirm, yes_option
 from raftq.cli.connection import ErrorHints, call_cluster, print_result, queue_options
 from raftq.cli.interruption import reporting_interruption
 from raftq.cli.left_out import left_out_lines
-from raftq.cli.name_arguments import queue_argument
+from raftq.cli.name_arguments import queue_argument, queue_option
 from raftq.cli.option_types import Number, PastTime, Rate, resolve_period_end
 from raftq.cli.progress import progress_bar
 from raftq.cli.table_output import format_duration, format_utc
@@ -39,11 +39,11 @@ def _run_options(command: Callable[..., Any]) -> Callable[..., Any]:
         queue_options,
         yes_option,
         click.option("--dry-run", is_flag=True, help="Only show how many messages would be enqueued."),
-        click.option("--partial", is_flag=True, help="Continue even if the archive lacks some of the messages."),
+        click.option("--partial", is_flag=True, help="Continue even if some messages or settings cannot be restored."),
         click.option(
             "--again",
             is_flag=True,
-            help="Enqueue the messages again, although an earlier run of the same command has finished.",
+            help="Run again, although an earlier run of the same command has finished.",
         ),
         click.option(
             "--messages-per-second",
@@ -93,6 +93,7 @@ def replay(
         period += f" ({format_duration((plan.until_ms - plan.since_ms) / 1000)})"
     outcomes = " or ".join(options["outcomes"] or ["acked"])
     found = f"{format_count(plan.left, f'{outcomes} message')} that left {queue} {period}"
+    _warn(plan)
     if plan.done:
         _report(
             plan,
@@ -119,12 +120,14 @@ def replay(
 )
 @click.option("--purge", "purge_id", type=Number(0), help="Undo the purge with this id.")
 @click.option("--with-parts", is_flag=True, help="Also enqueue parts of batches and failed chains, as plain messages.")
+@queue_option("--to", help="Restore into this queue instead, which is created with the old settings.")
 @_run_options
 def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
     """Undo the last purge or deletion of a queue, from the archive.
 
     A deleted queue gets its settings and subscriptions back. The restored messages get new ids, and go behind the
-    messages that were enqueued in the meantime.
+    messages that were enqueued in the meantime. If a program has created the queue again, each setting that still has
+    its default is restored.
 
     If the command is interrupted, run it again, on any computer, and it continues. The token needs the scopes admin and
     read, and every scope that enqueueing these messages would need.
@@ -132,10 +135,14 @@ def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
     plan = call_cluster(lambda client: client.undelete_queue(queue, dry_run=True, **options))
     purge = plan.purge
     event = f"the {'purge' if purge.kind == 'purged' else 'deletion'} of {queue} at {format_utc(purge.at_ms)}"
+    place = f" in {plan.to}" if plan.to else ""
+    _warn(plan)
     if plan.done or not purge.messages:  # the operator probably looks for other messages
         _name_previous_purge(queue, purge.id)
     if plan.done:
-        _report(plan, f"{event} was undone before, with {format_count(plan.enqueued)}: to repeat it, add --again")
+        _report(
+            plan, f"{event} was undone before, with {format_count(plan.enqueued)}{place}: to repeat it, add --again"
+        )
         return
     earlier = f" An earlier run has enqueued {plan.enqueued:,}." if plan.enqueued else ""
     if dry_run:
@@ -147,9 +154,19 @@ def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
         f"the undo of {queue}", plan, lambda client, show: client.undelete_queue(queue, on_progress=show, **options)
     )
     verb = "is" if result.enqueued == 1 else "are"
-    lines = [f"undid {event}: {format_count(result.enqueued)} {verb} back{_earlier_part(plan)}"]
-    lines += [f"{queue} has its old settings"] if result.defines_queue else []
-    _report(result, "\n".join(lines + [f"subscribed {queue} to the topic {topic}" for topic in result.subscribed]))
+    lines = [f"undid {event}: {format_count(result.enqueued)} {verb} back{place}{_earlier_part(plan)}"]
+    if result.defines_queue:
+        others = ", except those below" if "setting" in result.left_out else ""
+        lines.append(f"{result.to or queue} has its old settings{others}")
+    lines += [f"subscribed {queue} to the topic {topic}" for topic in result.subscribed]
+    if result.next_steps:
+        lines += ["Next steps:", *[f"  {step}" for step in result.next_steps]]
+    _report(result, "\n".join(lines))
+
+
+def _warn(plan: RunProgress) -> None:
+    for warning in plan.warnings if plan.left else ():
+        click.echo(warning, err=True)
 
 
 def _name_previous_purge(queue: str, purge_id: int) -> None:

@@ -133,7 +133,7 @@ def move(state: State, meta: Meta, command: MoveMessages) -> tuple[MessagesMoved
     if reply.created_target and (refusal := _create_target(state, meta, command, queues[0])) is not None:
         return refusal, []
     effects: list[Effect] = []
-    if pending := [index for index, queue in enumerate(queues) if _has_work(state, queue)]:
+    if pending := [index for index, queue in enumerate(queues) if has_work(state, queue)]:
         # Equal partition counts route each key alike, so a partition can keep even the messages that have no key.
         target = state.partitioned.get(command.target)
         is_alike = name is not None and target is not None and len(target.queues) == len(queues)
@@ -142,7 +142,7 @@ def move(state: State, meta: Meta, command: MoveMessages) -> tuple[MessagesMoved
     for queue in queues:
         record = find(state, queue) or MoveRecord(command.target)
         reply.left += max(_count(queue) - record.moved, 0)
-        reply.done = reply.done and not _has_work(state, queue)
+        reply.done = reply.done and not has_work(state, queue)
         reply.unreadable = [*reply.unreadable, *record.unreadable][:UNREADABLE_MAX]
     return reply, effects
 
@@ -182,7 +182,7 @@ def _create_target(state: State, meta: Meta, command: MoveMessages, queue: Queue
     return None
 
 
-def _has_work(state: State, queue: QueueRecord) -> bool:
+def has_work(state: State, queue: QueueRecord) -> bool:
     if (record := find(state, queue)) is not None:
         return not record.is_finished
     return bool(_count(queue) or state.blocks.priorities(queue.number))

@@ -44,6 +44,13 @@ class ReplaceKeys(Feature):
         """Return whether a new message with this replace key would replace a message of the queue."""
         return self._txn.get(_newest_key(queue.number, replace_key)) is not None
 
+    def enqueued_at_ms(self, queue: QueueRecord, replace_key: str) -> int | None:
+        """Return when the queue's newest message with this replace key was enqueued, or None if there is none."""
+        position_key = self._txn.get(_newest_key(queue.number, replace_key))
+        if position_key is None:
+            return None
+        return self._state.blocks.stats(keys.SIDE_BLOCK + position_key[1:]).enqueued_at_ms
+
     @override
     def mark_new_messages(self, queue: QueueRecord, part: EnqueuePart) -> list[_Mark | None] | None:
         if part.replace_keys is None:

@@ -7,13 +7,16 @@ defines what a state contains.
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Final
 
 import msgspec
 
 from raftq.queues import keys
 from raftq.queues.command_base import Effect, QueueCommand, Reply, RequestKey, handles
+from raftq.queues.features import queue_moves
 from raftq.queues.features.archive_options import ARCHIVE_VERSION
+from raftq.queues.features.queue_export import CopyReads
 from raftq.queues.features.replace_keys import ReplaceKeys
 from raftq.queues.reads import Reads
 from raftq.queues.reply_cache import decode_cached_reply
@@ -62,14 +65,33 @@ def save(_state: State, _meta: Meta, command: SaveReplayState) -> tuple[ReplaySt
 
 
 class ReplayReads(Reads):
-    """Queries about the progress of replays and undos."""
+    """Queries for copying messages: the progress of replays and undos, and the replace keys of the target."""
 
     __slots__ = ()
 
-    def has_replace_key(self, key: str, replace_key: str) -> bool:
-        """Return whether a message with this replace key would replace one in the queue, or in any partition of it."""
+    def has_replacement(self, key: str, replace_key: str, since_ms: int = 0) -> bool:
+        """Return whether the queue, or a partition of it, has a message with this replace key from that time on."""
         replace_keys = self._state.component(ReplaceKeys)
-        return any(replace_keys.has_key(queue, replace_key) for queue in self._queue_records(key))
+        times = [replace_keys.enqueued_at_ms(queue, replace_key) for queue in self._queue_records(key)]
+        return any(at_ms is not None and at_ms >= since_ms for at_ms in times)
+
+    def next_lost_replace_keys(self, key: str, target: str) -> list[bool]:
+        """Return for each message that the next step of a move takes whether the target has its replace key."""
+        state, targets = self._state, self._queue_records(target)
+        sources = [queue for queue in self._queue_records(key) if queue_moves.has_work(state, queue)]
+        if not sources or not sources[0].with_replace_key or not any(queue.with_replace_key for queue in targets):
+            return []
+        record = queue_moves.find(state, sources[0])
+        stored = CopyReads(state).stored_messages(sources[0], record.next_number if record else 0, 0)
+        found: list[bool] = []
+        size = 0
+        for _, copy in islice(stored, queue_moves.STEP_MESSAGES_MAX):
+            if copy is not None:
+                found.append(copy.replace_key is not None and self.has_replacement(target, copy.replace_key))
+                size += len(copy.message.data)
+            if size >= queue_moves.STEP_BYTES_MAX:
+                break
+        return found
 
     def replay_state(self, replay: str) -> tuple[int, bytes | None]:
         """Return the number and the value of a replay's latest state. The value is None if there is none."""

@@ -260,7 +260,7 @@ QUERIES = {
 def body_of(route: Route, held: Held) -> dict[str, Any]:
     message = {"body": held.body}
     match route.method, route.pattern.removeprefix("/v1").removeprefix("/queues/{queue}"):
-        case _, "/messages":
+        case _, "/messages" | "/copies":
             return {"messages": [message] * held.batch}
         case _, "/topics/{topic}/messages":
             return message

@@ -6,6 +6,8 @@ from typing import Any
 
 import pytest
 
+from raftq.client.client import AsyncClient
+from raftq.client.errors import Forbidden
 from raftq.node.exit_codes import Exit
 from raftq.queues import commands as c
 from raftq.queues import message_format
@@ -81,3 +83,21 @@ async def test_a_refusal_names_its_cause(raftq: Raftq) -> None:
     ):
         ended = await raftq("move", queue, "--to", to)
         assert (ended.code, text in ended.error) == (Exit.REFUSED, True), ended
+
+
+async def test_a_move_says_how_many_messages_lost_their_replace_key(raftq: Raftq) -> None:
+    for key, replace_keys in (("default/old", ["a", "b", "c"]), ("default/new", ["c", "d", "a"])):
+        raftq.node.replica.apply(
+            c.Enqueue(key, [c.EnqueuePart(0, None, blob(b"1", b"2", b"3"), replace_keys=[*replace_keys])])
+        )
+    assert "2 messages lost their replace key" in (await raftq("move", "old", "--to", "new")).out
+
+
+async def test_a_move_succeeds_with_a_token_that_cannot_list(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def refuse(*_arguments: Any, **_options: Any) -> None:
+        raise Forbidden(403, {})
+
+    for listing in ("queues", "schedules", "topics"):
+        monkeypatch.setattr(AsyncClient, listing, refuse)
+    ended = await raftq("move", "jobs", "--to", "fresh")
+    assert (ended.code, ended.out.count("This token cannot list")) == (0, 3), ended

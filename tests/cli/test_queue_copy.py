@@ -6,6 +6,7 @@ import signal
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import nullcontext
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -18,6 +19,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.errors import Forbidden, Refused
 from raftq.client.models import NewMessage, NextMessage
 from raftq.node.exit_codes import Exit
+from raftq.node.restore import verify_backup
 from raftq.queues import keys, message_format
 from raftq.queues.commands import (
     VERSION_MAX,
@@ -92,7 +94,7 @@ FIELDS: dict[Any, dict[str, str]] = {
     },
     message_format.UnpackedMessage: {RESTORED: "kind group attributes body", INTERNAL: "extension"},
     message_format.Extension: {
-        "origin": "dead",
+        RESTORED: "dead",
         "attempts": "redriven nack_reason",
         "sender": "sender",
         INTERNAL: "replace_key",
@@ -200,9 +202,10 @@ async def test_the_ack_of_a_restored_dead_letter_does_not_continue_its_chain(sce
     await client.define_queue("charges", {"dead_letter_queue": "jobs"})
     await client.enqueue("charges", [NewMessage(body=1, then=NextMessage(queue="ship", body=1))])
     await client.reject("charges", [one.receipt for one in await client.lease("charges")])
+    before = next(scene.copy().messages).message.data
     await scene.lose()
-    assert await scene.restore() == {"origin": 1, "chain": 1}
-    assert [one.then for one in scene.copy().messages] == [[]]
+    assert await scene.restore() == {"chain": 1}
+    assert [(one.then, one.message.data) for one in scene.copy().messages] == [([], before)]
 
 
 async def test_the_queue_has_its_settings_notes_and_subscriptions_again(scene: Scene) -> None:
@@ -323,7 +326,7 @@ async def test_the_history_of_messages_is_printed_as_left_out(scene: Scene) -> N
     await client.reject("first", [one.receipt for one in await client.lease("first")])
     scene.apply(Redrive(JOBS, "default/first", per_second=1))
     await scene.lose()
-    once = ["lease", "attempts", "progress", "origin", "sender", "finished_dedup_id", "result", "redrive"]
+    once = ["lease", "attempts", "progress", "sender", "finished_dedup_id", "result", "redrive"]
     assert await scene.restore() == {**dict.fromkeys(once, 1), "batch": 3}
     assert [len(one.then) for one in scene.copy().messages] == [1, 0, 0]
 
@@ -360,11 +363,11 @@ async def test_an_existing_queue_keeps_its_newer_messages_settings_and_notes(sce
     await scene.enqueue(NewMessage(body=3, replace_key="key"), held)
     assert await scene.restore("--add") == {
         "duplicate": 1,
-        "replace_key": 1,
+        "replaced": 1,
         "setting": ["lease_seconds was 5.0"],
         "note": ["tag.team was red, the existing queue keeps its own"],
     }
-    assert (scene.bodies(), scene.copy().metadata) == ([b"3", b"2", b"1"], {"tag.team": "blue"})
+    assert (scene.bodies(), scene.copy().metadata) == ([b"3", b"2"], {"tag.team": "blue"})
 
 
 @pytest.mark.parametrize(("partitions", "may_read"), [(None, True), (2, True), (None, False)])
@@ -416,7 +419,7 @@ async def test_a_queue_above_its_limits_or_without_a_visibility_timeout_is_resto
 
 
 async def test_a_refused_message_is_named_and_does_not_stop_the_others(scene: Scene) -> None:
-    large = message_format.pack_message(b"2", attributes=b'{"from-sqs":"%b"}' % (b"x" * 9_000))
+    large = message_format.pack_message(b"2", attributes=b'{"beyond-64-bits":%d}' % 2**64)
     scene.apply(
         Enqueue(
             JOBS,
@@ -433,6 +436,57 @@ async def test_a_refused_message_is_named_and_does_not_stop_the_others(scene: Sc
     ended = await scene.run()
     assert (ended.code, "1-0-2: " in ended.out, "refused 1 of" in ended.error) == (Exit.REFUSED, True, True), ended
     assert scene.bodies() == [b"1", b"3"]
+
+
+def lose_route(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Answer like a node of 0.5.0, which has no route for copies."""
+
+    async def refuse(*_arguments: Any, **_options: Any) -> None:
+        raise Refused(404, {})
+
+    monkeypatch.setattr(AsyncClient, "enqueue_copies", refuse)
+
+
+async def test_a_restore_that_0_5_0_has_begun_gets_only_its_large_sqs_message_added(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    large = message_format.pack_message(b"2", attributes=b'{"n":1.50,"from-sqs":"%b"}' % (b"x" * 9_000))
+    stored = [message_format.pack_message(b"1"), large, message_format.pack_message(b"3")]
+    scene.apply(Enqueue(JOBS, [EnqueuePart(0, 0, message_format.pack(stored))]))
+    await scene.lose()
+    request_ids, enqueue = [], AsyncClient.enqueue
+
+    async def record(client: AsyncClient, *arguments: Any, **options: Any) -> Any:
+        request_ids.append(options["request_id"])
+        return await enqueue(client, *arguments, **options)
+
+    with monkeypatch.context() as patch:
+        lose_route(patch)
+        patch.setattr(AsyncClient, "enqueue", record)
+        assert (await scene.run()).code == Exit.REFUSED
+    page, number = f"restore-{verify_backup(Path(BACKUP)).digest}-1-0", scene.copy().info.number
+    assert request_ids == [f"{page}-{number}", *[f"{page}-{index}-{number}" for index in range(3)]]
+    assert await scene.restore("--add") == {}
+    assert [one.message.data for one in scene.copy().messages] == [stored[0], stored[2], large]
+
+
+async def test_older_nodes_get_ordinary_messages_that_replace_nothing(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await scene.enqueue(NewMessage(body=1, replace_key="key", attributes={"a": 1}))
+    await scene.lose()
+    await scene.enqueue(NewMessage(body=2, replace_key="key"))
+    lose_route(monkeypatch)
+    assert (await scene.restore("--add"), scene.bodies()) == ({"replace_key": 1}, [b"2", b"1"])
+
+
+async def test_a_restored_message_replaces_an_older_one(scene: Scene, raftq: Raftq) -> None:
+    await scene.client.enqueue("other", [NewMessage(body=1, replace_key="key")])
+    raftq.node.replica.later(1)
+    await scene.enqueue(NewMessage(body=2, replace_key="key"))
+    await scene.lose()
+    await scene.restore("--as", "other", "--add")
+    assert [one.body for one in await scene.client.lease("other", max=9)] == [2]
 
 
 @pytest.mark.parametrize(

@@ -70,6 +70,7 @@ const warnings = (plan) =>
     plan.enqueued > 0 && `An earlier run has enqueued ${count(plan.enqueued)}, and this one continues it.`,
     plan.hasGap && "The archive has a gap, so some messages may be missing.",
     plan.skipped > 0 && `${pluralize(plan.skipped, "other message")} cannot be enqueued.`,
+    ...(plan.warnings ?? []),
   ]
     .filter(Boolean)
     .map((text) => h("p", { class: "level look" }, text));
@@ -92,6 +93,7 @@ export const replay = async (queue, { outcome, ...selection }) => {
         progress.onProgress(`${count(plan.left)} found …`);
         const page = await request("POST", target, { ...body, dry_run: true, cursor: plan.cursor });
         Object.assign(plan, { left: plan.left + page.left, skipped: plan.skipped + page.skipped, cursor: page.cursor });
+        plan.warnings = [...new Set([...(plan.warnings ?? []), ...(page.warnings ?? [])])];
       }
       if (!plan.left && !plan.enqueued) throw new Error(plan.skipped ? "The archive has no bodies of these jobs." : "No job matches.");
       render(notes, h("p", {}, `They finished ${plan.since_ms ? `from ${time(plan.since_ms)} ` : ""}until ${time(plan.until_ms)}.`), warnings(plan));

@@ -24,8 +24,6 @@ from raftq.queues.records import MessagePosition
 
 #: Maximum number of dead-letter queues that are reported for one batch.
 _DEAD_LETTER_QUEUES_MAX: Final = 10
-#: Maximum number of results in one PART_RESULTS record, which holds the results of at most one ack.
-_RESULTS_MAX: Final = 1_000
 
 
 class BatchState(Reply, tag=28):
@@ -133,9 +131,9 @@ class BatchReads(Reads):
         """
         batches = self._state.component(Batches)
         results = [b""] * max(min(limit, batches.read(number).parts - first), 0)
-        # A record holds up to `_RESULTS_MAX` consecutive results, and its key is the index of the first. So the record
-        # that contains the result `first` may start that much earlier.
-        low, high = part_key(number, max(first - _RESULTS_MAX, 0)), part_key(number, first + len(results))
+        # A record holds consecutive results, and its key is the index of the first.
+        low, high = part_key(number, first), part_key(number, first + len(results))
+        low = next(iter(self._state.txn.keys(part_key(number, 0), low + b"\0", reverse=True)), low)
         for key, value in self._state.txn.scan(low, high):
             begin = int.from_bytes(key[9:], "big") - first
             for offset, result in enumerate(decode_results(value), begin):

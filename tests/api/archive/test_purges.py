@@ -57,7 +57,7 @@ async def rebuilt(cluster: Cluster, now_ms: int, node: int = 0) -> QueueCopy:
     reader = ArchiveReader(member.client.node, member.archive, member.machine.view(), JOBS)  # type: ignore[arg-type]
     [purge] = await reader.purges(10)
     assert (purge.state, purge.messages) == ("complete", 13)
-    return rebuild(JOBS, purge.events, await reader.remains(purge), now_ms)
+    return rebuild(JOBS, purge.events, [record async for _, record in reader.remains(purge)], now_ms)
 
 
 async def states(cluster: Cluster, node: int = 0) -> list[str]:

@@ -134,16 +134,15 @@ async def test_a_replay_keeps_to_its_rate_and_to_the_limits_of_the_queue(
     assert bodies(cluster) == [*"abcde"]
 
 
-async def test_messages_without_a_body_or_over_the_size_limit_are_reported(
+async def test_a_replay_reports_missing_bodies_and_ignores_a_lowered_size_limit(
     cluster: Cluster, library: AsyncClient
 ) -> None:
-    _, large, _ = await cluster.run_jobs("a", "x" * 100, "b")
+    await cluster.run_jobs("a", "x" * 100, "b")
     await library.set_archive_mode("jobs", "no-bodies")
     await cluster.run_jobs("secret")
     cluster.client.node.limits = type(cluster.client.node.limits)(body_bytes=50)
     result = await library.replay_archived("jobs")
-    assert (bodies(cluster), result.skipped, result.left_out["body"].count) == (["a", "b"], 2, 1)
-    assert result.left_out["refused"].details[0].startswith(large)
+    assert (bodies(cluster), result.skipped, result.left_out["body"].count) == (["a", "x" * 100, "b"], 1, 1)
     await purge(cluster)
     with pytest.raises(Refused, match="kept no bodies"):
         await library.undelete_queue("jobs")
@@ -266,16 +265,14 @@ async def test_a_quarantined_queue_is_refused_at_once(cluster: Cluster, library:
         await library.replay_archived("jobs")
 
 
-async def test_an_undo_does_not_replace_a_message_that_was_sent_after_it_began(
-    cluster: Cluster, library: AsyncClient
-) -> None:
+async def test_an_undo_skips_a_message_that_was_replaced_after_it_began(cluster: Cluster, library: AsyncClient) -> None:
     await library.enqueue("jobs", [NewMessage(body="old", replace_key="k"), NewMessage(body="other", replace_key="o")])
     await purge(cluster)
     assert not (await cluster.client("POST", UNDO, {})).json["enqueued"]
     await library.enqueue("jobs", [NewMessage(body="new", replace_key="k")])
-    await library.undelete_queue("jobs")
-    assert bodies(cluster) == ["new", "old", "other"]
-    assert [copy.replace_key for copy in live(cluster)] == ["k", None, "o"]
+    assert (await library.undelete_queue("jobs")).left_out["replaced"].count == 1
+    assert bodies(cluster) == ["new", "other"]
+    assert [copy.replace_key for copy in live(cluster)] == ["k", "o"]
 
 
 async def test_a_purge_is_not_called_undoable_while_the_disk_is_full(cluster: Cluster, library: AsyncClient) -> None:

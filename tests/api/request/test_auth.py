@@ -27,6 +27,7 @@ each_route = pytest.mark.parametrize("route", ROUTES, ids=lambda route: f"{route
 BODIES: dict[str, Any] = {
     "PUT /v1/schedules/{schedule}": {"queue": "jobs", "interval_seconds": 5, "message": {"body": 1}},
     "POST /v1/queues/{queue}/messages": {"body": 1},
+    "POST /v1/queues/{queue}/copies": {"messages": [{"body": 1}]},
     "POST /v1/queues/{queue}/move": {"to": "target"},
     "POST /v1/topics/{topic}/messages": {"body": 1},
     "POST /v1/transactions": {"operations": [{"enqueue": {"queue": "jobs", "messages": [{"body": 1}]}}]},
@@ -41,6 +42,7 @@ BESIDE = {
     "GET /v1/queues/{queue}/archive/purges": ["read:jobs"],
     "POST /v1/queues/{queue}/archive/replay": ["read:jobs", "produce:jobs"],
     "POST /v1/queues/{queue}/archive/undo": ["read:jobs", "produce:jobs"],
+    "POST /v1/queues/{queue}/copies": ["produce:jobs"],
     "POST /v1/queues/{queue}/move": ["admin:target", "produce:target"],
 }
 #: Permission -> (grants that are sufficient, their namespace), for the name `jobs`.

@@ -58,6 +58,7 @@ BODIES: dict[str, Any] = {
     f"POST {SCHEDULE}/run": {},
     "PUT /v1/batches/{batch}": {},
     "POST /v1/batches/{batch}/close": {},
+    f"POST {QUEUE}/copies": {"messages": [{"body": 1}]},
     f"PUT {QUEUE}/notes": {"notes": {"tag.team": "red"}},
     f"PUT {QUEUE}/muted": {"types": ["paused"]},
     "POST /v1/tokens": {"name": "t", "grants": [{"scope": "admin", "names": "*"}]},

@@ -32,7 +32,6 @@ STEP_LIMITS: dict[str, tuple[int, ...]] = {
     "blocks._LARGE_BYTES": _SIZES,
     "blocks._STATS_CACHE_MAX": _COUNTS,
     "batches.follow_up_backlog.FOLLOW_UPS_PER_ENTRY_MAX": _COUNTS,
-    "batches.batch_reads._RESULTS_MAX": _COUNTS,
     "batches.queues_with_parts.RECORD_BYTES_MAX": _SIZES,
     "expiry.LEASE_BYTES_PER_UNIT": _SIZES,
     "expiry.READ_BYTES_PER_UNIT": _SIZES,

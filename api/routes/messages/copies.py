@@ -1,0 +1,210 @@
+"""The route that enqueues copies of stored messages, for a restore, an undo or a replay.
+
+A copy differs from a new message in three ways. It may exceed the size limits of an enqueue, as the messages of SQS
+clients do. It may be a dead letter. And it is older than its request, so it gives way to a newer message with the same
+replace key.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec import UNSET, Meta
+
+from raftq.api.http import identifiers, problems
+from raftq.api.http.request_schemas import NUMBER_MAX, MessageId, MessageRequest, Schema
+from raftq.api.http.response_schemas import ResponseStruct
+from raftq.api.http.responses import Response
+from raftq.api.request import auth
+from raftq.api.request.context import RequestContext
+from raftq.api.request.proposals import propose, request_key
+from raftq.api.request.reads import up_to_date_view
+from raftq.api.routes.messages import batch_access, message_content, message_options, value_conversion
+from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_parts
+from raftq.queues import commands, message_format, replies
+from raftq.queues.views.view import View
+from raftq.requests import Id, Name, Period
+
+#: The largest stored body of an SQS message: 1 MiB of characters that JSON escapes, in quotation marks.
+_SQS_BODY_BYTES_MAX: Final = 2 * 2**20 + 2
+#: The storage format has two bytes for the size of the attributes.
+_ATTRIBUTES_BYTES_MAX: Final = 2**16 - 1
+
+_Number = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
+_Reason = Annotated[str, Meta(max_length=4096)]
+_decode_attributes = msgspec.json.Decoder(dict[str, str | int | float | bool]).decode
+
+
+class CopiedOrigin(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """Where a dead letter came from, and why. It needs the scope `produce` on that queue."""
+
+    queue: Name
+    id: MessageId
+    reason: _Reason
+    failures: _Number
+    deliveries: _Number
+    enqueued_at_ms: _Number
+    dead_at_ms: _Number
+    redriven: _Number
+    nack_reason: _Reason | None = None
+
+
+class CopiedMessage(MessageRequest, forbid_unknown_fields=True, gc=False, kw_only=True):
+    """A message that was stored before. It belongs to no batch."""
+
+    #: Instead of `attributes`: their JSON text, which is stored unchanged.
+    attributes_json: Annotated[str, Meta(max_length=_ATTRIBUTES_BYTES_MAX)] = ""
+    #: When the original was enqueued. A message of the queue with the same replace key wins unless it is older.
+    enqueued_at_ms: _Number = 0
+    dead_letter: CopiedOrigin | None = None
+
+
+class CopyRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """Copies to enqueue atomically. A message that exceeds the size limits of an enqueue must be the only one."""
+
+    messages: Annotated[list[CopiedMessage], Meta(min_length=1)]
+    request_id: Id | None = None
+    request_seconds: Period | None = None
+
+
+class CopyResult(ResponseStruct):
+    """What became of one copy."""
+
+    #: `refused` occurs only in the response to a repeated request, whose first attempt lacked the message.
+    outcome: Literal["enqueued", "duplicate", "replaced", "refused"]
+    id: str | None = None
+
+
+class CopyResponse(ResponseStruct):
+    """One result for each message, in the order of the request."""
+
+    messages: list[CopyResult]
+
+
+COPY: Final = Schema(CopyRequest)
+
+
+async def enqueue(ctx: RequestContext) -> Response:
+    """POST /v1/queues/{queue}/copies: Enqueue messages from a backup, as `raftq restore --queue` does. The queue must
+    exist. Also needs `produce`.
+    """
+    return await enqueue_copies(ctx, archived_from=None)
+
+
+async def enqueue_copies(ctx: RequestContext, *, archived_from: str | None) -> Response:
+    """`archived_from` is the key of the queue in whose archive this node found the messages. They are then known to be
+    genuine, and the newer messages of that queue can replace them too.
+    """
+    auth.require(ctx, "produce", ctx.parameters[0])
+    payload = await ctx.decode(COPY)
+    messages, request = payload.messages, request_key(payload.request_id, payload.request_seconds)
+    if len(messages) > ctx.node.limits.batch_messages:
+        raise problems.too_large("messages", f"A request takes at most {ctx.node.limits.batch_messages:,} messages.")
+    message_options.refuse_options(messages, "messages[{}].", "batch")
+    if ctx.token is not None:
+        await batch_access.authorize(ctx, messages)
+    await value_conversion.convert_in_steps([payload], ctx.content_type)
+    view = await up_to_date_view(ctx)
+    # Look for an earlier attempt first: its messages hold their replace keys now, and it may have lacked a refused one.
+    probe = commands.Enqueue(ctx.queue, [commands.EnqueuePart(0, None, b"")], request, auto_create=False)
+    if request is not None and view.has_cached_reply(probe):
+        with suppress(_Expired):
+            return _respond(ctx, messages, await _cached_reply(ctx, probe), None)
+        view = await up_to_date_view(ctx)
+    packed = [
+        _pack(ctx, message, f"messages[{index}].", is_genuine=archived_from is not None, is_alone=len(messages) == 1)
+        for index, message in enumerate(messages)
+    ]
+    queues = [ctx.queue] if archived_from in (None, view.names(ctx.queue)[-1]) else [ctx.queue, str(archived_from)]
+    indexes = [index for index, message in enumerate(messages) if not _is_replaced(view, queues, message)]
+    if not indexes:
+        return ctx.respond(CopyResponse([CopyResult("replaced")] * len(messages)))
+    kept = [messages[index] for index in indexes]
+    parts = split_into_parts(kept, [packed[index] for index in indexes], None)
+    command = message_options.enqueue_command(ctx, ctx.queue, kept, parts, request, auto_create=False)
+    reply, _ = await propose(ctx, command, replies.Enqueued, ctx.queue)
+    return _respond(ctx, messages, reply, indexes if reply.count == len(indexes) else None)
+
+
+class _Expired(Exception):
+    """The reply to an earlier attempt is no longer cached."""
+
+
+async def _cached_reply(ctx: RequestContext, probe: commands.Enqueue) -> replies.Enqueued:
+    try:
+        return (await propose(ctx, probe, replies.Enqueued, ctx.queue))[0]
+    except problems.Problem as problem:
+        if problem.kind == "invalid":  # the state machine has run the probe, which has no messages
+            raise _Expired from problem
+        raise
+
+
+def _is_replaced(view: View, queues: Sequence[str], message: CopiedMessage) -> bool:
+    key = message.replace_key
+    return key is not None and any(view.has_replacement(queue, key, message.enqueued_at_ms) for queue in queues)
+
+
+def _pack(ctx: RequestContext, message: CopiedMessage, field: str, *, is_genuine: bool, is_alone: bool) -> bytes:
+    """Return the message in its storage format. Raises Problem 403, 413 or 422."""
+    if message.attributes is not UNSET:
+        raise problems.invalid(f"{field}attributes", "give attributes_json instead")
+    body, kind = value_conversion.convert_body(message, ctx.content_type, field)
+    attributes = message.attributes_json.encode()
+    if not is_genuine:
+        _check_content(ctx, body, attributes, field, is_alone=is_alone)
+    group = b"" if message.group is None else identifiers.checked_id(f"{field}group", message.group).encode()
+    data = message_format.pack_message(body, kind=kind, group=group, attributes=attributes)
+    if (sender := sender_name(ctx)) is not None:
+        [data] = message_format.with_sender([data], sender)
+    if (origin := message.dead_letter) is None:
+        return data
+    if not is_genuine:  # a redrive would send the message to that queue
+        auth.require(ctx, "produce", origin.queue)
+    queue = identifiers.queue_key(origin.queue, f"{field}dead_letter.queue")
+    position = identifiers.checked_message_id(f"{field}dead_letter.id", origin.id)
+    counts = origin.failures, origin.deliveries, origin.enqueued_at_ms, origin.dead_at_ms
+    dead = message_format.DeadLetter(queue, position[0], position[1], position[2], origin.reason, *counts)
+    return message_format.for_move(data, dead, origin.redriven, origin.nack_reason)
+
+
+def _check_content(ctx: RequestContext, body: bytes, attributes: bytes, field: str, *, is_alone: bool) -> None:
+    """Refuse what no client could have sent.
+
+    Several messages have the limits of an enqueue. So a restore splits the same pages as with the enqueue route, and
+    uses the same request ids, whichever route an earlier run has taken.
+    """
+    if not is_alone or len(body) > _SQS_BODY_BYTES_MAX:
+        message_content.check_size(body, f"{field}body", ctx.node.limits)
+    try:
+        values = _decode_attributes(attributes or b"{}")
+    except msgspec.MsgspecError as error:
+        raise problems.invalid(f"{field}attributes_json", str(error)) from error
+    numbers = [value for value in values.values() if not isinstance(value, str)]
+    if attributes != attributes.strip() or (attributes and not values):
+        raise problems.invalid(f"{field}attributes_json", "give compact JSON with at least one attribute")
+    if not all(math.isfinite(n) if isinstance(n, float) else -(1 << 63) <= n < 1 << 63 for n in numbers):
+        raise problems.invalid(f"{field}attributes_json", "a number does not fit in 64 bits")
+    bytes_max = _ATTRIBUTES_BYTES_MAX if is_alone else message_content.ATTRIBUTES_BYTES_MAX
+    if len(attributes) > bytes_max or (not is_alone and len(values) > message_content.ATTRIBUTES_MAX):
+        raise problems.too_large(f"{field}attributes_json", "The attributes are too large.")
+
+
+def _respond(
+    ctx: RequestContext, messages: Sequence[CopiedMessage], reply: replies.Enqueued, indexes: Sequence[int] | None
+) -> Response:
+    """`indexes` are those of the messages in the reply, or None if an earlier attempt has chosen them."""
+    if indexes is None:
+        # The reply tells only how many were left out. They had a replace key, or an older node refused their size.
+        def likelihood(index: int) -> tuple[bool, int]:
+            message = messages[index]
+            return message.replace_key is not None, len(message.body) + len(message.attributes_json)
+
+        indexes = sorted(sorted(range(len(messages)), key=likelihood)[: reply.count])
+    results = [CopyResult("refused" if message.replace_key is None else "replaced") for message in messages]
+    for index, (*position, is_duplicate) in zip(indexes, reply.messages(), strict=False):
+        results[index] = CopyResult("duplicate" if is_duplicate else "enqueued", identifiers.message_id(*position))
+    return ctx.respond(CopyResponse(results))
