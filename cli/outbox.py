@@ -52,8 +52,8 @@ def relay(outbox: str | None) -> None:
     The relay runs until SIGTERM or Ctrl-C. It connects to RAFTQ_URL with RAFTQ_TOKEN and RAFTQ_CA. Without RAFTQ_URL,
     it uses the cluster in ./data. Several relays can run at the same time.
 
-    This command cannot encrypt bodies, because it has no codec. To encrypt them, call raftq.outbox.relay with your
-    program's worker instead.
+    This command has no codec, so it leaves the messages for a handler with a codec to the relay of that handler's
+    worker: `raftq worker --outbox`. It also leaves the messages for other namespaces.
     """
     if not outbox:
         raise Fatal(Exit.USAGE, f"name the database: add --outbox URL, or set {OUTBOX_VARIABLE}")

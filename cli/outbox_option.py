@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.units import strip_quotes
 
 if TYPE_CHECKING:
     from raftq.client.worker.worker import Worker
@@ -23,6 +24,7 @@ def outbox_option(command: Callable[..., Any]) -> Callable[..., Any]:
         metavar="URL",
         envvar=OUTBOX_VARIABLE,
         show_envvar=True,
+        callback=lambda _context, _option, url: url if url and strip_quotes(url) else None,  # `""` in an env file
         help="Send the messages and Django tasks in the outbox of this database, such as postgresql://host/name.",
     )(command)
 

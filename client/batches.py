@@ -19,6 +19,7 @@ from msgspec import structs
 from raftq.client.codec import PayloadCodec, require_decoded
 from raftq.client.errors import Refused
 from raftq.client.models import BatchResults, BatchState, Job, Jobs, NextMessage, PendingParts, following
+from raftq.client.recipients import recipients
 from raftq.client.request_retries import ApiRequest
 from raftq.client.tracing import outgoing_attributes
 from raftq.client.validation import check_seconds, queue_name
@@ -65,21 +66,29 @@ class Batch:
         Raises:
             Refused: A different batch has this name.
         """
-        try:
-            return await self._create(self._definition)
-        except Refused as error:
-            if error.fields.get("reason") != "batch_exists" or not _has_marks(self._definition["then"]):
-                raise
-        # The existing batch may be this same batch, created by an earlier attempt with raftq 0.4.0 or older. Those
-        # versions did not add `raftq_` attributes to the follow-up messages, so retry without these attributes.
-        return await self._create({**self._definition, "then": _without_marks(self._definition["then"])})
+        # The existing batch may be this same batch, created by an earlier attempt with an older raftq. Up to 0.5.0, all
+        # follow-up messages got the codec of this client. Up to 0.4.0, they also had no `raftq_` attributes.
+        then = self._definition["then"]
+        variants = [then]
+        if any(recipient.codec is not self._coding.codec for recipient in recipients(then)):
+            variants.append(_as_older_version(then, keeps_marks=True))
+        if _has_marks(then):
+            variants.append(_as_older_version(then, keeps_marks=False))
+        for variant in variants[:-1]:
+            try:
+                return await self._create({**self._definition, "then": variant})
+            except Refused as error:
+                if error.fields.get("reason") != "batch_exists":
+                    raise
+        return await self._create({**self._definition, "then": variants[-1]})
 
     async def _create(self, definition: Mapping[str, Any]) -> BatchState:
         try:
             return await self._put(definition)
         except Refused as error:
             stored = error.fields.get("encoded_bodies")
-            if not stored or not self._coding.is_used:
+            has_codec = self._coding.is_used or any(each.codec is not None for each in recipients(definition))
+            if not stored or not has_codec:
                 raise
         # The node compares this definition with the stored one, but a codec may encrypt the same body to different
         # bytes each time. So retry with the encrypted bodies that the node has stored.
@@ -108,7 +117,8 @@ class Batch:
         messages = []
         for message in then:
             text = next(stored, None)
-            body = message.body if text is None else self._coding.reuse_encoding(message.body, b64decode(text))
+            coding = self._coding.for_body(message.attributes)
+            body = message.body if text is None else coding.reuse_encoding(message.body, b64decode(text))
             later = message.then and self._with_stored_bodies(following(message.then), stored)
             messages.append(structs.replace(message, body=body, then=later))
         return messages
@@ -204,12 +214,17 @@ def _has_marks(then: Sequence[NextMessage]) -> bool:
     )
 
 
-def _without_marks(then: Sequence[NextMessage]) -> list[NextMessage]:
+def _as_older_version(then: Sequence[NextMessage], *, keeps_marks: bool) -> list[NextMessage]:
+    """Return the messages without their recipients and, unless `keeps_marks`, without `raftq_` attributes."""
     return [
         structs.replace(
             message,
-            attributes={name: value for name, value in message.attributes.items() if not name.startswith(_MARK_PREFIX)},
-            then=message.then and _without_marks(following(message.then)),
+            attributes={
+                name: value
+                for name, value in message.attributes.items()
+                if keeps_marks or not name.startswith(_MARK_PREFIX)
+            },
+            then=message.then and _as_older_version(following(message.then), keeps_marks=keeps_marks),
         )
         for message in then
     ]

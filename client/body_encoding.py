@@ -16,6 +16,7 @@ from msgspec import structs
 
 from raftq.client.errors import one_line
 from raftq.client.models import NewMessage, NextMessage, following
+from raftq.client.recipients import addressed, recipient_of
 from raftq.client.tracing import outgoing_attributes
 from raftq.requests import DELAY_SECONDS_MAX
 
@@ -185,7 +186,7 @@ def _with_trace(message: M, trace: Mapping[str, str]) -> M:
         message = structs.replace(message, then=[_with_trace(follower, trace) for follower in following(message.then)])
     if "traceparent" in message.attributes:
         return message
-    attributes = {**trace, **message.attributes}
+    attributes = addressed({**trace, **message.attributes}, recipient_of(message.attributes))
     if not _within_attribute_limits(attributes) and "baggage" not in message.attributes:
         attributes.pop("baggage", None)
     return structs.replace(message, attributes=attributes) if _within_attribute_limits(attributes) else message

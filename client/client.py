@@ -37,6 +37,7 @@ from raftq.client.models import (
 )
 from raftq.client.operations import FRESH, Consistency, RequestId, reply_cache_seconds, request_fields
 from raftq.client.producer import Batching, Producer
+from raftq.client.recipients import addressed, check_namespaces, named_namespaces, recipient_of
 from raftq.client.replays import ReplayOperations
 from raftq.client.request_retries import ApiRequest, Patience, RequestSender
 from raftq.client.settings import Filter, QueueChanges, QueueSettings, QueueState
@@ -105,6 +106,7 @@ class AsyncClient(ReplayOperations):
         self._patience, self._batching = patience, batching or Batching()
         self._constructor_arguments = {"urls": urls, "namespace": namespace, "token": token, "ca_file": ca_file}
         self._custom_transport, self._coding = transport, PayloadCodec(codec)
+        self._token_namespace: str | None = None
         self._loop = EventLoopBinding(self._on_new_loop)
         if urls is not None:
             self._caller  # noqa: B018 - it raises errors of the arguments
@@ -131,6 +133,25 @@ class AsyncClient(ReplayOperations):
     def namespace(self) -> str | None:
         namespace: str | None = self._access["namespace"]
         return namespace
+
+    async def resolve_namespace(self) -> str:
+        """Return the namespace in which this client works: the one that it names, or its token's, or `default`.
+
+        If only the token can tell, the first call asks a node.
+        """
+        self._caller  # noqa: B018 - it raises errors of the environment's settings
+        if self.namespace is not None or self._access["token"] is None:
+            return self.namespace or "default"
+        if self._token_namespace is None:
+            token = (await self._exchange(ApiRequest("GET", "/v1/token", idempotent=True), dict[str, Any]))["token"]
+            self._token_namespace = "default" if token is None or token["namespace"] == "*" else token["namespace"]
+        return self._token_namespace
+
+    async def _check_recipients(self, request: Any) -> None:
+        if named := named_namespaces(request):
+            # A Recorder does not know the namespaces of tokens.
+            is_unknown = self._coding.is_suspended and self.namespace is None and self._access["token"] is not None
+            check_namespaces(named, min(named) if is_unknown else await self.resolve_namespace())
 
     @property
     def arguments(self) -> dict[str, Any] | None:
@@ -261,7 +282,7 @@ class AsyncClient(ReplayOperations):
                 async for message in await stream.subscribe("mails", credit=10):
                     await stream.ack("mails", [message.receipt])
         """
-        stream = Stream(await self._caller.connect("/v1/stream", PROTOCOL), self._coding)
+        stream = Stream(await self._caller.connect("/v1/stream", PROTOCOL), self._coding, self._check_recipients)
         try:
             yield stream
         finally:
@@ -351,7 +372,7 @@ class Queue:
         """
         message = NewMessage(
             body=body,
-            attributes=dict(attributes or {}),
+            attributes=addressed(attributes, recipient_of(attributes)) if attributes is not None else {},
             group=group,
             priority=priority,
             delay_seconds=delay_seconds,
@@ -363,6 +384,8 @@ class Queue:
             batch=batch,
             then=then,
         )
+        if message.then:
+            await self.client._check_recipients(message)
         # Fast path: a program that has not imported OpenTelemetry skips the overhead of `producer_span`.
         if OPENTELEMETRY in sys.modules:
             with producer_span(self.name):

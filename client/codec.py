@@ -20,6 +20,7 @@ from msgspec import structs
 
 from raftq.client import body_encoding
 from raftq.client.errors import one_line
+from raftq.client.recipients import Verbatim, addressed, recipient_of, recipients
 from raftq.requests import CODEC_MARK, REASON_BYTES_MAX, RESULT_BYTES_MAX
 
 T = TypeVar("T")
@@ -64,6 +65,10 @@ class Codec(Protocol):
         ...
 
 
+class CodecFailure(ValueError):
+    """The program's codec raised an error. The cause may be temporary, such as an outage of a key service."""
+
+
 class _PreEncoded(NamedTuple):
     """A body that is already encoded and must be sent unchanged."""
 
@@ -71,7 +76,10 @@ class _PreEncoded(NamedTuple):
 
 
 class PayloadCodec:
-    """Applies a `Codec` to the payloads in requests and responses. Without a codec, they pass through unchanged."""
+    """Applies a `Codec` to the payloads in requests and responses. Without a codec, they pass through unchanged.
+
+    The body of a message that a handler has built gets the codec of that handler instead, or none.
+    """
 
     #: True while a `Recorder` is active, so that tests see the plaintext of what the program enqueues.
     is_suspended = False
@@ -88,7 +96,13 @@ class PayloadCodec:
 
     def encode(self, request: Any) -> bytes:
         """Encode a request or a message as msgpack. Raises TypeError or ValueError for values that cannot be sent."""
-        return body_encoding.encode(self._with_encoded(request) if self.is_used else request)
+        has_codec = self.codec is not None or any(recipient.codec is not None for recipient in recipients(request))
+        return body_encoding.encode(self._with_encoded(request) if has_codec and not self.is_suspended else request)
+
+    def for_body(self, attributes: object) -> PayloadCodec:
+        """Return the coding for the body of the message with these attributes."""
+        recipient = recipient_of(attributes)
+        return self if recipient is None or recipient.codec is self.codec else PayloadCodec(recipient.codec)
 
     def encode_limited(self, value: Any, bytes_max: int) -> bytes:
         """Encode a job result or progress report as msgpack.
@@ -116,7 +130,8 @@ class PayloadCodec:
         """Return a stand-in for `body` that is sent as exactly the `stored` bytes, since the codec may produce
         different bytes each time. If `stored` decodes to a different value, return `body` itself.
         """
-        assert self.codec is not None
+        if self.codec is None:
+            return body
         try:
             is_same = self.codec.decode(stored.removeprefix(_BYTES_MARK)) == _serialize(body)
         except Exception:  # for example, the stored body was encrypted with another key
@@ -144,14 +159,14 @@ class PayloadCodec:
     def _encode_value(self, value: Any) -> bytes:
         """Serialize a value and pass it through the codec.
 
-        Raises ValueError if the codec fails, and the errors of `body_encoding.encode`.
+        Raises CodecFailure, and the errors of `body_encoding.encode`.
         """
         assert self.codec is not None
         plain = _serialize(value)
         try:
             data = self.codec.encode(plain)
         except Exception as error:
-            raise ValueError(f"the codec cannot encode it: {one_line(error)}") from error
+            raise CodecFailure(f"the codec cannot encode it: {one_line(error)}") from error
         if not isinstance(data, bytes):
             raise TypeError(f"`encode` of the codec must return bytes, not {type(data).__name__}")
         return data
@@ -178,14 +193,20 @@ class PayloadCodec:
             plain = msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=body_encoding.encode_hook)
             return self._with_encoded(plain) if isinstance(plain, dict | list) else value
         fields = value if isinstance(value, Mapping) else structs.asdict(value)
-        changed: dict[str, Any] = {}
+        changed = self._replaced_fields(fields)
         for name, field in fields.items():
             if name == "body" and isinstance(field, _PreEncoded):
                 changed[name] = field.data
             elif name == "body" and field is not msgspec.UNSET:
-                changed |= {name: _BYTES_MARK + self._encode_value(_body(field, fields.get("encoding")))}
-                changed |= {"encoding": None} if fields.get("encoding") else {}
-            elif field is None or field is msgspec.UNSET or name in _PLAINTEXT_FIELDS:
+                if (coding := self.for_body(fields.get("attributes"))).codec is not None:
+                    changed |= {name: _BYTES_MARK + coding._encode_value(_body(field, fields.get("encoding")))}
+                    changed |= {"encoding": None} if fields.get("encoding") else {}
+            elif (
+                field is None
+                or field is msgspec.UNSET
+                or name in _PLAINTEXT_FIELDS
+                or (self.codec is None and name in ("results", "progress", "reason"))
+            ):
                 continue
             elif name == "results":
                 changed[name] = [self._encode_result_field(result) for result in field]
@@ -196,6 +217,10 @@ class PayloadCodec:
             else:
                 changed[name] = self._with_encoded(field)
         return {**value, **changed} if isinstance(value, Mapping) else structs.replace(value, **changed)
+
+    def _replaced_fields(self, _fields: Mapping[str, Any]) -> dict[str, Any]:
+        """Hook: return new values for fields of a part of a request, other than its payloads."""
+        return {}
 
     def _encode_result_field(self, value: Any) -> Any:
         """Encode the result or progress field of a request with the codec.
@@ -256,6 +281,22 @@ class PayloadCodec:
             return _REASON.sub(self._decode_reason, field) if MARK in field else field
         self._decode_fields(field)
         return field
+
+
+class _Detacher(PayloadCodec):
+    def _replaced_fields(self, fields: Mapping[str, Any]) -> dict[str, Any]:
+        recipient = recipient_of(fields.get("attributes"))
+        return (
+            {} if recipient is None else {"attributes": addressed(fields["attributes"], Verbatim(recipient.namespace))}
+        )
+
+
+def for_another_process(value: Any) -> Any:
+    """Prepare a value for pickling: encode the messages in it that handlers have built, with the handlers' codecs.
+
+    Raises the errors of `PayloadCodec.encode`.
+    """
+    return _Detacher()._with_encoded(value) if recipients(value) else value
 
 
 def require_decoded(result: Any) -> Any:

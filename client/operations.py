@@ -241,6 +241,10 @@ class Operations(SettleOperations):
     def _body_filters(self) -> BodyFilterCheck:
         return BodyFilterCheck()
 
+    @abstractmethod
+    async def _check_recipients(self, request: Any) -> None:
+        """Raise ValueError if a message of the request would not reach the handler that built it."""
+
     async def enqueue(
         self,
         queue: str,
@@ -782,6 +786,8 @@ class Operations(SettleOperations):
             await client.publish("news", [NewMessage(body="hello", attributes={"language": "en"})])
         """
         check_list("messages", messages, "[NewMessage(body=...)]")
+        if NextMessage in map(type, messages):
+            raise ValueError("a handler's message is for its own queue, not for a topic: publish NewMessage(body=...)")
         with producer_span(topic, len(messages)):
             body = {"messages": prepare_messages(messages), **request_fields(request_id, request_seconds)}
             published = await self._post(_topic(topic, "/messages"), body, Published)
@@ -1144,6 +1150,7 @@ class Operations(SettleOperations):
         """Send the request, with `value` as its body unless that is None, and decode the response as `kind`."""
         if isinstance(value, Mapping):
             check_fields(value)
+        await self._check_recipients(value)
         body = api_request.body if value is None else self._coding.encode(value)
         return self._coding.decode(_decode(await self._caller.call(api_request._replace(body=body)), kind))
 

@@ -15,6 +15,7 @@ from raftq.client.codec import PayloadCodec
 from raftq.client.delivery import Delivery
 from raftq.client.leases import Leases
 from raftq.client.models import Attribute, LeasedMessage, Transacted
+from raftq.client.recipients import check_namespaces, named_namespaces
 from raftq.client.transactions import to_api_operation
 from raftq.client.worker.delivery import HandlerDelivery, WorkerLoop
 from raftq.client.worker.parameters import Parameters
@@ -30,6 +31,8 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
 
     queue: str | None = None
     topic: str | None = None
+    #: The namespace in which the message was sent. None if the program has not named one.
+    namespace: str | None = None
     #: The message id. Empty for a follow-up message (in `then`) of another message or of a batch.
     id: str = ""
     #: Bytes, or a JSON value after serialization: a dataclass has become a dict, and a date a string.
@@ -56,7 +59,9 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
             Rejected: The body does not match the type of the handler's parameter.
         """
         ended: dict[str, Attribute] = {} if results is None else {"batch": "recorded", "batch_acked": len(results)}
-        delivery = self.delivery(RecordedLease(results), attributes=self.attributes | ended, progress=progress)
+        delivery = self.delivery(
+            RecordedLease(results, self.namespace), attributes=self.attributes | ended, progress=progress
+        )
         return handler(*Parameters(handler, sys._getframe(1).f_locals).arguments(delivery))
 
     def delivery(self, leases: RecordedLease, progress: Any = None, **fields: Any) -> HandlerDelivery:
@@ -73,13 +78,14 @@ class RecordedLease:
     It records transactions and progress reports. A plain ack, nack, release or reject raises RuntimeError.
 
     batch_results: the results of the batch that the message follows.
+    namespace: the namespace of the message, if the program has named one.
     """
 
     #: Callback that records the messages of a transaction. None while no recorder is active.
-    record_transaction: ClassVar[Callable[[Sequence[dict[str, Any]]], Transacted] | None] = None
+    record_transaction: ClassVar[Callable[[Sequence[dict[str, Any]], str | None], Transacted] | None] = None
 
-    def __init__(self, batch_results: Sequence[Any] | None) -> None:
-        self._batch_results = batch_results
+    def __init__(self, batch_results: Sequence[Any] | None, namespace: str | None) -> None:
+        self._batch_results, self._namespace = batch_results, namespace
         self.coding = PayloadCodec()
         #: How the message was settled: the verb (ack, nack, release or reject) and its options. None if it is
         #: unsettled.
@@ -93,8 +99,12 @@ class RecordedLease:
     async def transact(self, operations: Sequence[Any]) -> Transacted:
         if RecordedLease.record_transaction is None:
             raise RuntimeError("the recorder has ended: call the handler within its block")
-        ack, *others = msgspec.msgpack.decode(encode([to_api_operation(operation) for operation in operations]))
-        done = RecordedLease.record_transaction(others)
+        request = [to_api_operation(operation) for operation in operations]
+        named = named_namespaces(request)
+        namespace = self._namespace or min(named, default=None)
+        check_namespaces(named, namespace or "default")
+        ack, *others = msgspec.msgpack.decode(encode(request))
+        done = RecordedLease.record_transaction(others, namespace)
         self.settlement = "ack", {"result": ack["ack"].get("results", [None])[0]}
         return done
 

@@ -87,14 +87,17 @@ class Recorder:
         """Return the messages that were published to this topic."""
         return [message for message in self.messages if message.topic == topic]
 
-    def record(self, queue: str, message: NewMessage) -> None:
-        """Record a message that the program has stored in its own database (the outbox) to send later."""
-        self.messages += self._convert_messages(msgspec.msgpack.decode(encode([message])), queue=queue)
+    def record(self, queue: str, message: NewMessage, namespace: str | None = None) -> None:
+        """Record a `message` that the program has stored in its own database (the outbox), to send it later to a
+        `queue` in a `namespace`.
+        """
+        self.messages += self._convert_messages(msgspec.msgpack.decode(encode([message])), namespace, queue=queue)
 
     def work(self, worker: Worker, *, follow_failures: bool = False, seconds: float | None = None) -> Awaitable[None]:
         """Call the worker's handlers in this thread with all recorded messages, including those that handlers
         enqueue and the follow-up messages of jobs and batches. In an async test, await the call. Messages without a
-        handler are left alone. Middlewares, hooks, timeouts and processes are not used.
+        handler, or for another namespace, are left alone. Middlewares, hooks, timeouts and processes are not
+        used.
 
         The first error of a handler propagates. The next call retries that message, unless the error was
         `Rejected`.
@@ -138,11 +141,14 @@ class Recorder:
 
     def _handle_request(self, exchange: Exchange, body: Mapping[str, Any]) -> Any:
         method, path = exchange.method, "/v1/" + exchange.url.partition("/v1/")[2]
+        namespace = exchange.headers.get("Raftq-Namespace")
         if found := _BATCH.fullmatch(path):
             if method == "PUT":
                 if any(follower.get("takes_result") for follower in body["then"]):
                     raise ValueError("then: a batch has many results: read them with delivery.results()")
-                self.batches[found[1]] = msgspec.convert(_then_as_received(body["then"]), list[RecordedMessage])
+                self.batches[found[1]] = msgspec.convert(
+                    _then_as_received(body["then"], namespace), list[RecordedMessage]
+                )
                 self._jobs.create_batch(found[1], self.batches[found[1]], body)
             elif found[2]:
                 self._jobs.close_batch(found[1])
@@ -156,13 +162,13 @@ class Recorder:
         if method == "POST" and (found := _NEW_MESSAGES.fullmatch(path)):
             kind, name = found.groups()
             self._check_count(len(body["messages"]))
-            new = self._convert_messages(body["messages"], **{kind: name})
+            new = self._convert_messages(body["messages"], namespace, **{kind: name})
             self.messages += new
             if kind == "queue":
                 return Enqueued(messages=_ids(new), index=1)
             return Published(messages=[PublishedMessage(queues=1) for _ in new], index=1)
         if path == "/v1/transactions":
-            return self.transacted(body["operations"])
+            return self.transacted(body["operations"], namespace)
         if method == "GET" and (found := _JOBS.fullmatch(path)):
             return {"jobs": [self._jobs.status(name) for name in found[1].split(",")]}
         if method == "GET" and (found := _MESSAGE.fullmatch(path)):
@@ -171,13 +177,15 @@ class Recorder:
                 return status
         raise RuntimeError(f"a Recorder only takes new messages, not {method} {path}: {NEEDS_A_NODE}")
 
-    def transacted(self, operations: Sequence[dict[str, Any]]) -> Transacted:
-        """Record the messages of a transaction. Raises RuntimeError for other operations."""
+    def transacted(self, operations: Sequence[dict[str, Any]], namespace: str | None = None) -> Transacted:
+        """Record the messages of a transaction in a `namespace`. Raises RuntimeError for other operations."""
         if others := sorted({name for operation in operations for name in operation if name != "enqueue"}):
             raise RuntimeError(f"a Recorder only takes new messages, not {', '.join(others)}: {NEEDS_A_NODE}")
         enqueues = [operation["enqueue"] for operation in operations]
         self._check_count(sum(len(enqueue["messages"]) for enqueue in enqueues))
-        all_new = [self._convert_messages(enqueue["messages"], queue=enqueue["queue"]) for enqueue in enqueues]
+        all_new = [
+            self._convert_messages(enqueue["messages"], namespace, queue=enqueue["queue"]) for enqueue in enqueues
+        ]
         self.messages += chain(*all_new)
         return Transacted(operations=[OperationDone(messages=_ids(new)) for new in all_new], index=1)
 
@@ -191,13 +199,15 @@ class Recorder:
     def _new_id(self) -> str:
         return f"1-0-{next(self._numbers)}"
 
-    def _convert_messages(self, messages: Sequence[dict[str, Any]], **to: str) -> list[RecordedMessage]:
+    def _convert_messages(
+        self, messages: Sequence[dict[str, Any]], namespace: str | None, **to: str
+    ) -> list[RecordedMessage]:
         """Convert the messages of a request, and assign their ids.
 
         Raises ValueError or msgspec.ValidationError if a node would refuse one.
         """
         return [
-            msgspec.convert({**_as_received(message), **to, "id": self._new_id()}, RecordedMessage)
+            msgspec.convert({**_as_received(message, namespace), **to, "id": self._new_id()}, RecordedMessage)
             for message in messages
         ]
 
@@ -211,17 +221,22 @@ def _json(value: Any) -> Any:
     return json.loads(json.dumps(msgspec.to_builtins(value, str_keys=True), allow_nan=False))
 
 
-def _as_received(message: dict[str, Any]) -> dict[str, Any]:
+def _as_received(message: dict[str, Any], namespace: str | None) -> dict[str, Any]:
     """Return the message with its body as a worker would receive it."""
     body: Any = message.get("body")
     if message.pop("encoding", None) == "json":
         body = json.loads(body)
     elif not isinstance(body, bytes):
         body = _json(body)
-    return {**message, "body": body, "then": _then_as_received(message.get("then", ()))}
+    return {
+        **message,
+        "body": body,
+        "namespace": namespace,
+        "then": _then_as_received(message.get("then", ()), namespace),
+    }
 
 
-def _then_as_received(then: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+def _then_as_received(then: Sequence[dict[str, Any]], namespace: str | None) -> list[dict[str, Any]]:
     """Like `_as_received`, for the follow-up messages of a job or a batch.
 
     Raises ValueError if a node would refuse them.
@@ -231,7 +246,7 @@ def _then_as_received(then: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     for follower, name in product(then, ("dedup_id", "replace_key", "dedup_until")):
         if follower.get(name) is not None:
             raise ValueError(f"then: leave out {name}, since this message is sent exactly once")
-    return [_as_received(follower) for follower in then]
+    return [_as_received(follower, namespace) for follower in then]
 
 
 async def _refuse_connection(_transport: AiohttpTransport) -> NoReturn:

@@ -74,6 +74,7 @@ class Patience(msgspec.Struct, frozen=True, kw_only=True):
         look_seconds: Timeout of a request that asks a node for the current leader.
         first_delay_seconds, max_delay_seconds: The exponential backoff between attempts. The delay doubles each
             time, with jitter.
+        waits_for_queue: Retry while the queue is full or quarantined. If false, the operation raises `Busy` at once.
 
     Example::
 
@@ -85,6 +86,7 @@ class Patience(msgspec.Struct, frozen=True, kw_only=True):
     look_seconds: float = 1.0
     first_delay_seconds: float = 0.02
     max_delay_seconds: float = 1.0
+    waits_for_queue: bool = True
 
     def __post_init__(self) -> None:
         check_fields(structs.asdict(self))
@@ -165,9 +167,9 @@ class _RetryState:
     that is safe, and every error becomes OutcomeUnknown.
     """
 
-    def __init__(self, request: ApiRequest, timeout: float) -> None:
+    def __init__(self, request: ApiRequest, timeout: float, *, waits_for_queue: bool = True) -> None:
         """`timeout` is the number of seconds for all attempts, not counting the waiting time of a long poll."""
-        self._request = request
+        self._request, self._waits_for_queue = request, waits_for_queue
         last_attempt_seconds = min(_LAST_ATTEMPT_SECONDS, timeout * _LAST_ATTEMPT_FRACTION)
         #: In event loop time: when the long poll ends, and the latest time at which an attempt may start.
         self._polls_until = _now() + request.wait_seconds
@@ -212,8 +214,12 @@ class _RetryState:
         """Raise the operation's final error if no further attempt is allowed. `nodes` is the number of known nodes."""
         self.raise_if_unsafe()
         assert self._last_failure is not None
-        busy, waits_if_full = self._last_failure.busy, self._request.waits_if_full or self._in_doubt_since is not None
-        is_refused = busy is not None and busy.is_queue_full and not waits_if_full
+        busy, is_refused = self._last_failure.busy, False
+        if busy is not None and self._in_doubt_since is None:
+            if self._waits_for_queue:
+                is_refused = busy.is_queue_full and not self._request.waits_if_full
+            else:
+                is_refused = busy.is_queue_full or busy.type.endswith("/quarantined")
         if is_refused or _now() >= self.last_start or self._untrusted_count > nodes:
             self.give_up(self._last_failure)
 
@@ -292,7 +298,7 @@ class RequestSender:
         """
         self._loop.enter()
         timeout = request.timeout_seconds or self.patience.timeout_seconds
-        attempts = _RetryState(request, timeout)
+        attempts = _RetryState(request, timeout, waits_for_queue=self.patience.waits_for_queue)
         self._warn_later(request.wait_seconds + SLOW_SECONDS, attempts, timeout)
         is_counted = not request.wait_seconds
         self._in_flight += is_counted

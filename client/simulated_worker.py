@@ -62,6 +62,7 @@ class SimulatedWorker:
     ) -> None:
         self._worker, self._jobs, self._messages = worker, jobs, messages
         self._handlers = worker.child_program(()).handlers
+        self._namespace = worker._client.namespace
         self._breakers, self._follow_failures = breakers, follow_failures
         #: Message id -> number of handler runs that led to this message, each caused by the previous one, during the
         #: current `Recorder.work` call. Used to detect endless loops.
@@ -109,6 +110,8 @@ class SimulatedWorker:
             jobs.now_seconds = until_seconds
 
     def _handlers_of(self, message: RecordedMessage) -> list[Handler]:
+        if self._namespace is not None and message.namespace not in (None, self._namespace):
+            return []
         for (queue, groups), handlers in self._handlers.items():
             if queue == message.queue and (not groups or message.group in groups):
                 return cast("list[Handler]", handlers)
@@ -120,7 +123,7 @@ class SimulatedWorker:
         if depth >= DEPTH_MAX:
             raise RuntimeError(_endless_job_message(job, handlers[0]))
         job.deliveries += 1
-        lease = _Lease(job.batch_results)
+        lease = _Lease(job.batch_results, message.namespace or self._namespace)
         delivery = message.delivery(
             lease,
             attributes=message.attributes | job.attributes,

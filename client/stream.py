@@ -9,16 +9,17 @@ stream.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
 import msgspec
 
-from raftq.client.body_encoding import encode_hook, prepare_messages
+from raftq.client.body_encoding import as_new_message, encode_hook, prepare_messages
 from raftq.client.codec import PayloadCodec
 from raftq.client.errors import Busy, OutcomeUnknown, RaftqError, Unavailable, error_for_refusal
 from raftq.client.models import Enqueued, EnqueuedMessage, Leased, LeasedMessage, NewMessage, Results
 from raftq.client.operations import RequestOptions, SettleOperations, request_fields
+from raftq.client.recipients import recipients
 from raftq.client.transport import Lost, Socket
 
 T = TypeVar("T")
@@ -102,8 +103,10 @@ class Stream(SettleOperations):
     Its operations raise Refused, Unavailable or OutcomeUnknown, like the client's.
     """
 
-    def __init__(self, socket: Socket, coding: PayloadCodec) -> None:
-        self._socket, self._coding = socket, coding
+    def __init__(
+        self, socket: Socket, coding: PayloadCodec, check_recipients: Callable[[Any], Awaitable[None]]
+    ) -> None:
+        self._socket, self._coding, self._check_recipients = socket, coding, check_recipients
         self._loop = asyncio.get_running_loop()
         self._last_id = 0
         self._in_flight_limit = asyncio.Semaphore(IN_FLIGHT_MAX)
@@ -124,7 +127,12 @@ class Stream(SettleOperations):
             message: The message.
             auto_create: Create the queue if it does not exist.
         """
-        fields = msgspec.to_builtins(prepare_messages([message])[0], builtin_types=(bytes,), enc_hook=encode_hook)
+        await self._check_recipients(message)
+        [message] = prepare_messages([as_new_message(message, queue)])
+        fields = msgspec.to_builtins(message, builtin_types=(bytes,), enc_hook=encode_hook)
+        # The conversion has dropped the recipients, which select the codecs of the bodies.
+        if isinstance(message, NewMessage) and recipients(message):
+            fields |= {"attributes": message.attributes, "then": message.then}
         if request_id is not None:
             fields["request_id"] = request_id
         if not auto_create:

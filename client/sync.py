@@ -143,6 +143,13 @@ class Client(SyncClient[AsyncClient]):
         )
         super().__init__(wrapped, LoopThread(wrapped, patience or Patience()))
 
+    def resolve_namespace(self) -> str:
+        """Return the namespace in which this client works: the one that it names, or its token's, or `default`.
+
+        If only the token can tell, the first call asks a node.
+        """
+        return self._loop.run(self._wrapped.resolve_namespace())
+
     def __enter__(self) -> Client:
         self._loop.run(self._wrapped.__aenter__())
         return self

@@ -17,6 +17,7 @@ from msgspec import UNSET, structs
 from raftq.client.codec import LOOKS_ENCODED, is_encoded
 from raftq.client.delivery import Delivery
 from raftq.client.models import Attribute, BatchName, EnqueuedMessage, NewMessage, NextMessage, Then
+from raftq.client.recipients import Recipient, addressed, recipient_of
 from raftq.client.sync import SyncDelivery
 from raftq.client.worker.kind_routing import with_kind
 from raftq.client.worker.parameters import RESULT_MARK, BodyConverter
@@ -315,9 +316,8 @@ class EnqueueTarget(NamedTuple):
     middlewares: Sized
     #: Returns the `kind` attribute that routes messages to this handler, or None if they need none.
     kind: Callable[[], str | None] = lambda: None
-    #: Returns whether the worker has a codec. A worker without a codec never processes a body that starts with the
-    #: prefix of encoded values, so such a body is refused at enqueue time.
-    has_codec: Callable[[], bool] = lambda: True
+    #: The handler's worker. None for messages that are addressed by queue name.
+    recipient: Recipient | None = None
 
     def prepare_enqueue(self, bodies: tuple[Any, ...], options: dict[str, Any]) -> Callable[[Any], Any]:
         """Validate the arguments of `enqueue`, and return a function that sends the message with a given client.
@@ -325,7 +325,7 @@ class EnqueueTarget(NamedTuple):
         Raises TypeError for invalid arguments, and for a body that the worker would reject.
         """
         body = self._body("enqueue", bodies, options, Options)
-        options["attributes"] = with_kind(options.get("attributes"), self.kind(), self.queue)
+        options["attributes"] = self._attributes(options.get("attributes"))
         return lambda client: client.queue(self.queue).enqueue(body, **options)
 
     def prepare_enqueue_many(self, bodies: Iterable[Any], options: dict[str, Any]) -> Callable[[Any], Any] | None:
@@ -364,7 +364,10 @@ class EnqueueTarget(NamedTuple):
         return self._next_message(takes_result=True, **options)
 
     def _next_message(self, attributes: Mapping[str, Attribute] | None = None, **fields: Any) -> NextMessage:
-        return NextMessage(queue=self.queue, attributes=with_kind(attributes, self.kind(), self.queue), **fields)
+        return NextMessage(queue=self.queue, attributes=self._attributes(attributes), **fields)
+
+    def _attributes(self, attributes: Mapping[str, Attribute] | None) -> dict[str, Attribute]:
+        return addressed(with_kind(attributes, self.kind(), self.queue), self.recipient)
 
     def _body(self, method: str, bodies: tuple[Any, ...], options: dict[str, Any], known: type) -> Any:
         """Validate the arguments and return the single body, which may also be passed as the keyword `body`.
@@ -380,7 +383,8 @@ class EnqueueTarget(NamedTuple):
             return None
         if len(bodies) != 1:
             raise TypeError(f"{self.name}.{method}() takes one body, not {len(bodies)}: {_ONE_BODY}")
-        if is_encoded(bodies[0]) and not self.has_codec():
+        # A worker without a codec never processes a body that starts with the prefix of encoded values.
+        if is_encoded(bodies[0]) and self.recipient is not None and self.recipient.codec is None:
             raise TypeError(f"{self.name} would never get this body: {LOOKS_ENCODED}")
         if self.body is not None and (reason := self.body.mismatch(bodies[0], may_be_rewritten=bool(self.middlewares))):
             kind = self.body.kind
@@ -407,5 +411,7 @@ def _with_options(message: NextMessage, options: Mapping[str, Any]) -> NextMessa
     # options that apply to all messages.
     if message.eta is not None or message.delay_seconds is not None:
         fields |= {"eta": message.eta, "delay_seconds": message.delay_seconds}
-    fields["attributes"] = {**(options.get("attributes") or {}), **message.attributes}
+    fields["attributes"] = addressed(
+        {**(options.get("attributes") or {}), **message.attributes}, recipient_of(message.attributes)
+    )
     return NextMessage(**fields)

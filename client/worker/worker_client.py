@@ -37,10 +37,13 @@ FOREIGN_NAMES = ("delay", "apply_async", "send")
 
 
 class WorkerClient:
-    """Provides the clients of one worker. `patience` and `codec` are passed to each client that it creates."""
+    """Provides the clients of one worker. `patience` and `codec` are passed to each client that it creates.
+
+    It is also the `Recipient` of the messages that the worker's handlers build.
+    """
 
     def __init__(self, urls: Callable[[], Urls], patience: Patience | None, codec: Codec | None) -> None:
-        self._urls, self._client_options = urls, {"patience": patience, "codec": codec}
+        self._urls, self._patience, self._codec = urls, patience, codec
         #: While the worker runs: (its process id, (its client, its event loop)). Otherwise None.
         self._opened: tuple[int, tuple[AsyncClient, WorkerLoop]] | None = None
         self._lock = threading.Lock()
@@ -81,7 +84,7 @@ class WorkerClient:
         existing = getattr(function, "enqueue", None)
         with suppress(AttributeError):  # attributes cannot be set on bound methods or on functions written in C
             if existing is None:
-                target = EnqueueTarget(name, queue, body, middlewares, kind, self._may_have_codec)
+                target = EnqueueTarget(name, queue, body, middlewares, kind, self)
                 for method in self._methods(target, is_async=is_async):
                     if getattr(function, vars(method)["__name__"], None) is None:
                         setattr(function, vars(method)["__name__"], method)
@@ -112,11 +115,17 @@ class WorkerClient:
             HandlerMethod.of(target, "with_result", EnqueueTarget.with_result),
         ]
 
-    def _may_have_codec(self) -> bool:
+    @property
+    def codec(self) -> Codec | None:
         urls = self._urls()
-        if isinstance(urls, AsyncClient):
-            return urls.arguments is None or urls.arguments.get("codec") is not None
-        return self._client_options["codec"] is not None
+        return urls._coding.codec if isinstance(urls, AsyncClient) else self._codec
+
+    @property
+    def namespace(self) -> str | None:
+        """The namespace that the program has named for the worker, if any."""
+        running = self._running
+        client = self._urls() if running is None else running[0]
+        return client.namespace if isinstance(client, AsyncClient) else environment.access().namespace
 
     @property
     def _running(self) -> tuple[AsyncClient, WorkerLoop] | None:
@@ -222,7 +231,12 @@ class WorkerClient:
             return self._separate[1]
 
     def _arguments(self, urls: str | Sequence[str] | None) -> dict[str, Any]:
-        return {"urls": urls or environment.urls(), **self._client_options, **environment.access()._asdict()}
+        return {
+            "urls": urls or environment.urls(),
+            "patience": self._patience,
+            "codec": self._codec,
+            **environment.access()._asdict(),
+        }
 
 
 class _AsyncEnqueue(HandlerMethod):

@@ -304,6 +304,26 @@ def test_a_relay_without_django_reports_tasks_of_another_namespace(
     assert line.endswith("run `manage.py raftq_worker --backend reports`")
 
 
+@pytest.mark.parametrize("kind", ["relay", "standalone"])
+def test_tenants_that_share_a_backend_get_only_their_own_tasks(client, kind, request, monkeypatch, caplog):
+    with transaction.atomic():
+        for namespace in ("7", "", "7", "default"):
+            monkeypatch.setenv("RAFTQ_NAMESPACE", namespace)
+            note.enqueue(namespace)
+    relay = request.getfixturevalue(kind)
+    relay.send_waiting()
+    assert bodies(client) == ["", "default"]
+    relay.survey()
+    relay.survey()
+    [line] = caplog.messages
+    assert line.startswith("tasks of the backend default wait")
+    monkeypatch.setenv("RAFTQ_NAMESPACE", "7")
+    with Client() as tenant:
+        Relay(ProjectOutbox("default", 0), tenant).send_waiting()
+        assert bodies(tenant) == ["7", "7"]
+        tenant.delete_queue("default")
+
+
 def test_a_worker_reports_the_rows_that_it_does_not_send(client: Client, caplog: pytest.LogCaptureFixture) -> None:
     with transaction.atomic():
         note.enqueue("task")
@@ -386,4 +406,4 @@ def test_a_worker_leaves_messages_that_need_a_codec_to_another_relay(
     assert line.startswith("messages for secrets wait")
     assert "need a codec" in line
     standalone.send_waiting()
-    assert sent("secrets") == ["before", "secret", "after"]
+    assert sent("secrets") == ["before"]

@@ -78,3 +78,9 @@ def test_a_url_may_name_schemas() -> None:
 @pytest.mark.parametrize("url", ["sqlite+aiosqlite:////var/a.db?timeout=3", "sqlite:///file:/var/a.db?uri=true"])
 def test_a_url_of_sqlite_names_its_file(url: str) -> None:
     assert urls.parse(url) == Path("/var/a.db")
+
+
+@pytest.mark.parametrize("form", ["{}\r", '"{}"', '"{}"\r\n', "\ufeff {} "])
+@pytest.mark.parametrize("url", ["sqlite:///shop.db", "postgresql://db/shop?schema=a", "host=db password='a b'"])
+def test_quotes_and_line_ends_of_an_env_file_are_not_part_of_the_url(form: str, url: str) -> None:
+    assert urls.parse(form.format(url)) == urls.parse(url)

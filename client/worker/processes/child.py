@@ -27,6 +27,7 @@ from typing import Any
 import msgspec
 
 from raftq.client import tracing
+from raftq.client.codec import for_another_process
 from raftq.client.leases import WorkSpec
 from raftq.client.sync import SyncDelivery
 from raftq.client.sync_base import LoopThread
@@ -236,6 +237,11 @@ class RemoteDelivery(HandlerDelivery):
             self._worker = None
 
     def call_method(self, method: Callable[..., Any], arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
+        if method.__name__ == "transact":
+            arguments = tuple(map(for_another_process, arguments))
+            options = {
+                name: for_another_process(value) if name == "operations" else value for name, value in options.items()
+            }
         worker = self._worker
         if worker is not None:
             with worker.lock:

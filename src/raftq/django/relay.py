@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from django.db import DEFAULT_DB_ALIAS, connections, router, transaction
-from django.db.models import Min
+from django.db.models import Min, TextField, Value
+from django.db.models.fields.json import KT
+from django.db.models.functions import Cast, Coalesce
 from django.utils import timezone
 
 from raftq.client.log import Log
@@ -59,7 +61,7 @@ class ProjectOutbox(Outbox):
     ) -> None:
         self._connection = _DjangoConnection(router.db_for_write(OutboxTask))
         self.name = self._connection.name
-        self._tasks = _Tasks(self._connection, backend, keep_seconds)
+        self._tasks = _Tasks(self._connection, backend, keep_seconds, lambda: self.sender.namespace)
         self._sends_messages, self._surveyed = sends_messages, surveyed
         self._message_aliases = sorted({self._connection.alias, DEFAULT_DB_ALIAS})
         self._messages: list[Table] = []
@@ -90,7 +92,7 @@ class ProjectOutbox(Outbox):
             return None
         if not any(entry.name == TABLE and entry.is_visible for entry in read_catalog(connection)):
             return None
-        table = MessageTable(connection, None, plain_only=True)
+        table = MessageTable(connection, None, self.sender)
         table.name = f"{TABLE} of {connection.name}"
         table.definition_seconds = DEFINITION_SECONDS
         return table
@@ -106,9 +108,9 @@ class ProjectOutbox(Outbox):
         self._tasks.delete_expired()
 
     def unserved(self) -> dict[str, int]:
+        found = self._tasks.left_to_other_relays()
         if self._surveyed is None:
-            return {}
-        found = {}
+            return found
         waiting = OutboxTask.objects.using(self._connection.alias).filter(expires_at=None).order_by()
         for column, first in waiting.values_list("backend").annotate(Min("number")):
             if (backend := column.removesuffix(ESCAPED)) not in self._surveyed.backends:
@@ -127,7 +129,7 @@ class ProjectOutbox(Outbox):
     def _unserved_in(self, connection: _DjangoConnection, scope: WorkerScope) -> dict[str, int]:
         if not connection.may_have_outbox():
             return {}
-        found = {}
+        found: dict[str, int] = {}
         is_served = scope.has_messages and connection.alias in self._message_aliases
         for entry in read_catalog(connection):
             if not entry.is_readable:
@@ -141,14 +143,12 @@ class ProjectOutbox(Outbox):
                 )
             else:
                 if entry.name == TABLE:
-                    for queue, number in MessageTable(connection, entry.schema).waiting_for_codec().items():
-                        found[
-                            f"messages for {queue} wait in {TABLE} of {connection.name}, since they need a codec: "
-                            "run the worker of their handler with `--outbox URL`"
-                        ] = number
+                    messages = MessageTable(connection, entry.schema, self.sender)
+                    messages.name = f"{TABLE} of {connection.name}"
+                    found |= messages.left_to_other_relays()
                 continue
             table = (
-                MessageTable(connection, entry.schema)
+                MessageTable(connection, entry.schema, self.sender)
                 if entry.name == TABLE
                 else TaskTable(connection, entry.schema, Destination())
             )
@@ -251,18 +251,40 @@ class _DjangoConnection(Connection):
 
 
 class _Tasks(Table):
+    """The tasks of one backend. `namespace` returns the relay's namespace; tasks that name another one are skipped."""
+
     name = TASK_TABLE
 
-    def __init__(self, connection: _DjangoConnection, backend: str, keep_seconds: float) -> None:
+    def __init__(
+        self, connection: _DjangoConnection, backend: str, keep_seconds: float, namespace: Callable[[], str]
+    ) -> None:
         self._connection, self._backend, self._keep_seconds = connection, backend, keep_seconds
+        self._namespace = namespace
 
     @property
     def _rows(self) -> Any:
         backends = [self._backend, self._backend + ESCAPED]
         return OutboxTask.objects.using(self._connection.alias).filter(backend__in=backends)
 
+    @property
+    def _pending(self) -> Any:
+        """The pending rows, with the alias `namespace`. A row that names no namespace gets the relay's."""
+        named = Cast(KT("job__relay__destination__namespace"), TextField())
+        namespace = Coalesce(named, Value(self._namespace()), output_field=TextField())
+        return self._rows.filter(expires_at=None).alias(namespace=namespace)
+
+    def left_to_other_relays(self) -> dict[str, int]:
+        """Find the rows that this relay must not send. Return warning text -> number of the oldest such row."""
+        first = self._pending.exclude(namespace=self._namespace()).aggregate(first=Min("number"))["first"]
+        warning = (
+            f"tasks of the backend {self._backend} wait in {TASK_TABLE}, since they are not for the namespace "
+            f"{self._namespace()}: run `manage.py raftq_worker` with their namespace"
+        )
+        return {} if first is None else {warning: first}
+
     def queues(self) -> list[str]:
-        return list(self._rows.filter(expires_at=None).order_by().values_list("queue", flat=True).distinct())
+        waiting = self._pending.filter(namespace=self._namespace())
+        return list(waiting.order_by().values_list("queue", flat=True).distinct())
 
     def delete_expired(self) -> None:
         expired = self._rows.filter(expires_at__lt=timezone.now())
@@ -283,7 +305,7 @@ class _Tasks(Table):
         Other relays wait for the locks, which preserves the order. SQLite has no row locks, so two relays may send the
         same row; the queue drops the duplicate by its dedup id.
         """
-        waiting = self._rows.filter(expires_at=None, queue=queue)
+        waiting = self._pending.filter(namespace=self._namespace(), queue=queue)
         with self._connection.send_transaction():
             if self._connection.dialect == "postgresql":
                 self._connection.execute(f"SELECT {SET_IDLE_TIMEOUT}")

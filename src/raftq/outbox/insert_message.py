@@ -11,13 +11,13 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Protocol, Unpack, overload
-from uuid import uuid4
 
 from msgspec import UNSET
 
+from raftq.client.recipients import named_namespaces
 from raftq.client.worker.handler_function import HandlerFunction, Options
-from raftq.outbox import message_json, sqlalchemy_sessions
-from raftq.outbox.schema import CODEC_SUFFIX, TABLE_MISSING_TEXT, insert_statement, is_table_missing
+from raftq.outbox import message_json, row_ids, sqlalchemy_sessions
+from raftq.outbox.schema import TABLE_MISSING_TEXT, insert_statement, is_table_missing
 
 
 class _Async(Protocol):
@@ -41,14 +41,15 @@ def enqueue(connection: Any, to: Any, body: Any = UNSET, **options: Any) -> Any:
     Args:
         connection: A session or a connection of SQLAlchemy, or a connection of psycopg 3, asyncpg, sqlite3 or
             Django.
-        to: A handler of a `Worker`, or the name of a queue.
+        to: A handler of a `Worker`, whose codec and namespace the message gets. Or the name of a queue: the message
+            then gets the codec and namespace of the relay.
         body: May be left out if the handler takes none.
         **options: The options of `Queue.enqueue`, except `batch`. Delays count from this call.
 
     Raises:
         TypeError: The body or an option has the wrong type.
-        ValueError: No node would accept the message, or the session writes to another database than that of the
-            outbox.
+        ValueError: No node would accept the message, a follow-up message is for another namespace, or the session
+            writes to another database than that of the outbox.
         RuntimeError: The outbox table is missing.
 
     Example::
@@ -67,12 +68,12 @@ def enqueue(connection: Any, to: Any, body: Any = UNSET, **options: Any) -> Any:
         if getattr(connection, "new", None):
             raise TypeError(f"{error}. If the database makes an id in it, call session.flush() before") from None
         raise
-    text = message_json.to_json(message)
+    text, key = message_json.to_json(message), row_ids.new_id(message)
     tests = sys.modules.get("raftq.client.recorder")
     if tests is not None and tests.Recorder.running is not None:
-        tests.Recorder.running.record(queue, message_json.from_json(text, 0.0))
-    suffix = CODEC_SUFFIX if message_json.needs_codec(to) else ""
-    return store((f"{uuid4()}{suffix}", queue, text))
+        namespace = min(named_namespaces(message), default=None)
+        tests.Recorder.running.record(queue, message_json.from_json(text, 0.0), namespace)
+    return store((key, queue, text))
 
 
 #: The values of an outbox row: id, queue, and message as JSON.

@@ -39,33 +39,27 @@ def build_message(to: Any, body: Any, options: dict[str, Any]) -> AddressedMessa
 
     Raises TypeError and ValueError, as a handler's `enqueue` does.
     """
-    recipient: Any
+    target: Any
     if isinstance(to, str):
-        recipient = EnqueueTarget("outbox", queue_name(to), None, ())
+        target = EnqueueTarget("outbox", queue_name(to), None, ())
     else:
-        recipient = _recipient(to)
+        target = _target(to)
         # For a handler that serves several queues, `enqueue` is a stub bound to ValueError. Call it, so that it raises
         # its explanation.
-        if recipient is ValueError:
+        if target is ValueError:
             to.enqueue(body)
-        if not isinstance(recipient, EnqueueTarget):
+        if not isinstance(target, EnqueueTarget):
             raise TypeError(f"outbox.enqueue() takes a handler of a Worker, or the name of a queue, not {to!r}")
     if options.get("batch") is not None:
         raise ValueError(
             "a message of the outbox cannot be part of a batch, which may end before the message is sent: "
             "put one message into the outbox, and let its handler create the batch and add the parts"
         )
-    found: AddressedMessage = recipient.prepare_enqueue((body,), options)(_Capture())
+    found: AddressedMessage = target.prepare_enqueue((body,), options)(_Capture())
     return found
 
 
-def needs_codec(to: Any) -> bool:
-    """Return whether `to` is a handler of a worker with a codec."""
-    recipient = _recipient(to)
-    return isinstance(recipient, EnqueueTarget) and recipient.has_codec()
-
-
-def _recipient(handler: Any) -> Any:
+def _target(handler: Any) -> Any:
     return next(iter(getattr(getattr(handler, "enqueue", None), "args", ())), None)
 
 
@@ -76,8 +70,8 @@ class _Capture:
         self._name = name
         return self
 
-    def enqueue(self, body: Any, *, attributes: Any = None, **options: Any) -> AddressedMessage:
-        return AddressedMessage(self._name, NewMessage(body=body, attributes=dict(attributes or {}), **options))
+    def enqueue(self, body: Any, *, attributes: Any, **options: Any) -> AddressedMessage:
+        return AddressedMessage(self._name, NewMessage(body=body, attributes=attributes, **options))
 
 
 def to_json(message: NewMessage) -> str:
@@ -117,6 +111,8 @@ def from_json(text: str, age_seconds: float) -> NewMessage:
 def _to_fields(message: NewMessage) -> dict[str, Any]:
     alone = structs.replace(message, then=()) if message.then else message
     fields: dict[str, Any] = msgspec.to_builtins(alone, enc_hook=encode_hook, str_keys=True)
+    if not message.attributes:  # msgspec omits only a plain dict, and not one that carries a recipient
+        fields.pop("attributes", None)
     if isinstance(message.body, bytes | bytearray | memoryview):
         fields["encoding"] = "base64"
     if message.then:

@@ -7,10 +7,11 @@ from contextlib import contextmanager
 
 from raftq.client.errors import one_line
 from raftq.client.log import Log
+from raftq.outbox import row_ids
 from raftq.outbox.connections import Connection
 from raftq.outbox.message_json import from_json
-from raftq.outbox.relay_thread import Outcomes, Row, Table
-from raftq.outbox.schema import CODEC_SUFFIX, SET_IDLE_TIMEOUT, TABLE, qualified_name
+from raftq.outbox.relay_thread import Outcomes, Row, Sender, Table
+from raftq.outbox.schema import SET_IDLE_TIMEOUT, TABLE, qualified_name
 
 #: No further message is added to an enqueue request once it has this size. By default, nodes accept up to 8 MiB.
 BATCH_BYTES = 4 << 20
@@ -36,30 +37,46 @@ _log = Log("raftq.worker")
 class MessageTable(Table):
     """The outbox table of messages in one database schema.
 
-    plain_only: the relay has no codec. It leaves a row that must be encrypted with a codec to another relay, together
-    with all later rows of the same queue.
+    The relay skips the rows of other namespaces. If it has no codec, it leaves a row that needs one to another relay,
+    together with all later rows of the same queue.
     """
 
-    def __init__(self, connection: Connection, schema: str | None, *, plain_only: bool = False) -> None:
-        self._plain_only = plain_only
+    def __init__(self, connection: Connection, schema: str | None, sender: Sender) -> None:
+        self._sender = sender
+        self._is_ours, self._is_ours_parameters = row_ids.namespace_condition(sender.namespace)
         self.name = f"{schema}.{TABLE}" if schema else TABLE
         self._connection, self._schema = connection, schema
         self._table = qualified_name(schema, TABLE).replace("%", "%%")
 
     def queues(self) -> list[str]:
-        held = self.waiting_for_codec() if self._plain_only else {}
-        return [queue for (queue,) in self._connection.execute(_QUEUES.format(table=self._table)) if queue not in held]
+        return [queue for queue, _, key in self._oldest_rows(self._is_ours) if not self._lacks_codec(key)]
 
-    def waiting_for_codec(self) -> dict[str, int]:
-        """Return queue -> number of its oldest pending row, for each queue where that row must be encrypted with a
-        codec.
-        """
-        found = self._connection.execute(
+    def _lacks_codec(self, key: str) -> bool:
+        return row_ids.needs_codec(key) and not self._sender.has_codec
+
+    def _oldest_rows(self, condition: str) -> list[tuple[str, int, str]]:
+        """Return the queue, number and id of each queue's oldest pending row that meets the namespace condition."""
+        return self._connection.execute(
             f"SELECT queue, number, id FROM {self._table} WHERE number IN ("
-            f"SELECT (SELECT min(number) FROM {self._table} WHERE refusal IS NULL AND queue = queues.queue) "
-            f"FROM ({_QUEUES.format(table=self._table)}) AS queues)"
+            f"SELECT (SELECT min(number) FROM {self._table} WHERE refusal IS NULL AND queue = queues.queue "
+            f"AND {condition}) FROM ({_QUEUES.format(table=self._table)}) AS queues) ORDER BY queue",
+            *self._is_ours_parameters,
         )
-        return {queue: number for queue, number, key in found if key.endswith(CODEC_SUFFIX)}
+
+    def left_to_other_relays(self) -> dict[str, int]:
+        """Find the rows that this relay must not send. Return warning text -> number of the oldest such row."""
+        advice = "run the worker of their handler with `--outbox URL`"
+        found = {
+            f"messages for {queue} wait in {self.name}, since they need a codec: {advice}": number
+            for queue, number, key in self._oldest_rows(self._is_ours)
+            if self._lacks_codec(key)
+        }
+        for queue, number, key in self._oldest_rows(f"NOT {self._is_ours}"):
+            found[
+                f"messages for {queue} wait in {self.name}, since they are for the namespace "
+                f"{row_ids.namespace_of(key)}, and this relay sends to {self._sender.namespace}: {advice}"
+            ] = number
+        return found
 
     def first_waiting(self) -> int | None:
         """Return the number of the oldest pending row."""
@@ -95,14 +112,16 @@ class MessageTable(Table):
         found = self._connection.execute(
             f"SELECT number, id, message, {age} FROM ("
             f"SELECT *, sum({size}) OVER (ORDER BY number) - {size} AS bytes_before FROM ("
-            f"SELECT * FROM {self._table} WHERE queue = %s AND refusal IS NULL ORDER BY number LIMIT %s"
+            f"SELECT * FROM {self._table} WHERE queue = %s AND refusal IS NULL AND {self._is_ours} "
+            "ORDER BY number LIMIT %s"
             f") AS oldest) AS summed WHERE bytes_before < {BATCH_BYTES} ORDER BY number",
             queue,
+            *self._is_ours_parameters,
             count,
         )
         rows = []
         for number, key, text, age_seconds in found:
-            if self._plain_only and key.endswith(CODEC_SUFFIX):
+            if self._lacks_codec(key):
                 break
             try:
                 message = from_json(text, float(age_seconds))
@@ -111,6 +130,7 @@ class MessageTable(Table):
                     self._refuse(number, one_line(error))
                 _log.error("the row %s of %s is not a message, and stays there: %s", key, self.name, one_line(error))
                 continue
+            row_ids.protect_plain_bodies(key, message)
             message.dedup_id = message.dedup_id or key
             rows.append(Row(number, key, message, f"the message {key} for {queue}"))
         return rows

@@ -4,7 +4,7 @@ The relay deletes a row, or marks it as sent, only after the cluster has stored 
 between, the row is sent again with the same dedup id, and the queue drops the duplicate. Marking rows before sending
 them would take one more commit per request.
 
-A row that the cluster refuses for its content stays in the table with the reason. After any other error, the rows stay
+A row that the cluster will never accept stays in the table with the reason. After any other error, the rows stay
 pending. `Outbox` and `Table` are the relay's interface to a database. The relay polls, since a notification would slow
 down the application's commits.
 """
@@ -12,6 +12,7 @@ down the application's commits.
 from __future__ import annotations
 
 import math
+import re
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -20,11 +21,12 @@ from contextlib import AbstractContextManager
 from itertools import groupby
 from typing import Any, NamedTuple
 
+from raftq.client.codec import CodecFailure
 from raftq.client.errors import Busy, NotFound, OutcomeUnknown, RaftqError, Refused, Unavailable, one_line
 from raftq.client.log import Log
 from raftq.client.models import NewMessage
 from raftq.client.request_retries import Patience
-from raftq.client.sync import Client, SyncQueue
+from raftq.client.sync import Client
 
 #: Maximum number of messages in one request.
 MESSAGES_PER_REQUEST = 100
@@ -41,15 +43,25 @@ COMMIT_SECONDS = 2.0
 #: Initial and maximum interval between two searches for pending outbox rows that this relay does not send, which only
 #: cause a warning. The interval doubles after each search.
 SURVEY_SECONDS = (2.0, 30.0)
-#: Timeout for sending messages. It is short, because the rows of other queues wait meanwhile.
-CLIENT_TIMEOUTS = Patience(timeout_seconds=5)
+#: Timeout for sending messages. It is short, because the rows of other queues wait meanwhile. For the same
+#: reason, the relay does not wait for room in a queue, and retries after RETRY_SECONDS instead.
+CLIENT_TIMEOUTS = Patience(timeout_seconds=5, waits_for_queue=False)
 #: How long nodes remember the request id of a message with `dedup_until`. Its dedup id may be forgotten early, so the
 #: request id is what keeps a resent row from being enqueued twice.
 REQUEST_SECONDS = 86_400.0
 #: HTTP statuses which mean that a message in the request is malformed, too large, or invalid.
 CONTENT_ERROR_STATUSES = (400, 413, 422)
+#: Matches the limit and the size of the new messages in the refusal of a full queue. Nodes of all versions write this.
+_BYTES_LIMIT = re.compile(r"max_bytes is (\d+), the queue has \d+, and (\d+) more would come")
 
 _log = Log("raftq.worker")
+
+
+class Sender(NamedTuple):
+    """What a relay can provide for the messages that it sends."""
+
+    namespace: str
+    has_codec: bool
 
 
 class Row(NamedTuple):
@@ -76,9 +88,6 @@ class Table(ABC):
 
     #: Name of the table, unique within its outbox.
     name: str
-    #: Whether messages are encoded with the client's codec. False if the workers that receive them could not decode
-    #: them.
-    uses_codec = True
     #: How long the rows for a missing queue wait for a program to define that queue. After that, the relay sends them,
     #: which creates the queue.
     definition_seconds = 0.0
@@ -109,6 +118,8 @@ class Outbox(ABC):
 
     #: Description of the database, for log lines.
     name: str
+    #: Set by the relay before it calls `tables` or `unserved`.
+    sender: Sender
 
     @abstractmethod
     def tables(self) -> Sequence[Table]:
@@ -146,12 +157,13 @@ _Skipped = dict[_Source, _Failure | None]
 class Relay(threading.Thread):
     """Polls an outbox and sends its rows, until it is stopped.
 
-    plain_client: a client like `client` but without its codec, if it has one.
+    has_codec: whether `client` has a codec.
     """
 
-    def __init__(self, outbox: Outbox, client: Client, plain_client: Client | None = None) -> None:
+    def __init__(self, outbox: Outbox, client: Client, *, has_codec: bool = False) -> None:
         super().__init__(name="raftq-outbox", daemon=True)
-        self._outbox, self._client, self._plain_client = outbox, client, plain_client or client
+        self._outbox, self._client, self._has_codec = outbox, client, has_codec
+        self._is_identified = False
         self._is_stopping = threading.Event()
         #: (table, queue) -> reduced number of messages per request, after that queue was found full.
         self._request_sizes: dict[_Source, int] = {}
@@ -214,6 +226,7 @@ class Relay(threading.Thread):
         call.
         """
         try:
+            self._identify()
             found = self._outbox.unserved()
         # Do not log the error here. If it affects the tables that this relay sends from, the next poll logs it.
         except Exception as error:
@@ -226,6 +239,12 @@ class Relay(threading.Thread):
                 _log.warning("%s", warning)
         self._unserved = found
 
+    def _identify(self) -> None:
+        """Tell the outbox which rows this relay can send. Raises RaftqError if a node must be asked, and fails."""
+        if not self._is_identified:
+            self._outbox.sender = Sender(self._client.resolve_namespace(), self._has_codec)
+            self._is_identified = True
+
     def _poll(self, deadline: float, *, is_retry: bool) -> None:
         """Send the pending rows of all queues round robin, until the monotonic time `deadline`.
 
@@ -233,6 +252,7 @@ class Relay(threading.Thread):
         """
         skipped: _Skipped = {} if is_retry else {key: why for key, why in self._failures.items() if key != _EVERYTHING}
         try:
+            self._identify()
             if is_retry:
                 self._outbox.clean()
             waiting = [(table, queue) for table in self._outbox.tables() for queue in self._queues(table, skipped)]
@@ -308,13 +328,14 @@ class Relay(threading.Thread):
         except NotFound:
             self._create_times.setdefault(queue, time.monotonic() + seconds)
             return True
-        except Refused:  # the attempt to send will report the error
+        except (Refused, ValueError):  # the attempt to send will report the error
             return False
         self._create_times[queue] = 0.0
         return False
 
     def _send_oldest(self, table: Table, queue: str, skipped: _Skipped) -> bool:
-        source, failed = (table.name, queue), None
+        source = table.name, queue
+        failed: Exception | None = None
         count = self._request_sizes.get(source, MESSAGES_PER_REQUEST)
         with table.claim_oldest(queue, count) as rows:
             if not rows:
@@ -323,10 +344,9 @@ class Relay(threading.Thread):
                 return False
             outcomes = self._unrecorded[source] = _known_outcomes(rows, self._unrecorded.get(source))
             done = {row.key for row, _ in outcomes.sent + outcomes.refused}
-            client = self._client if table.uses_codec else self._plain_client
             try:
-                _send(client.queue(queue), [row for row in rows if row.key not in done], outcomes)
-            except RaftqError as error:
+                _send(self._client, queue, [row for row in rows if row.key not in done], outcomes)
+            except (RaftqError, CodecFailure) as error:
                 failed = error
             if any(outcomes):
                 table.record_outcomes(outcomes)
@@ -336,8 +356,8 @@ class Relay(threading.Thread):
         if failed is None:
             self._request_sizes.pop(source, None)
             return len(rows) == count or recorded < len(rows)
-        if isinstance(failed, Busy):  # the queue is full, but a smaller request may fit
-            self._request_sizes[source] = max(len(rows) // 2, 1)
+        if isinstance(failed, Busy):  # until the queue has room again, one row is enough to find out
+            self._request_sizes[source] = 1
         elif isinstance(failed, OutcomeUnknown | Unavailable):
             raise failed
         skipped[source] = _Failure(type(failed), f"{queue}: {failed}")
@@ -355,33 +375,56 @@ def _known_outcomes(rows: Sequence[Row], earlier: Outcomes | None) -> Outcomes:
     return Outcomes(sent, refused)
 
 
-def _send(queue: SyncQueue, rows: Sequence[Row], outcomes: Outcomes) -> None:
+def _send(client: Client, queue: str, rows: Sequence[Row], outcomes: Outcomes) -> None:
     """Enqueue the rows in order, as many as COMMIT_SECONDS allows, and append the results to `outcomes`.
 
-    Raises RaftqError.
+    Raises RaftqError and CodecFailure.
     """
     deadline = time.monotonic() + COMMIT_SECONDS
     # With `dedup_until`, a dedup id lasts only until the message is leased or done, so it may not catch a resent row.
     # Such a message is sent in a request of its own, with the row's id as the request id.
     for alone, some in groupby(rows, lambda row: row.id if row.message.dedup_until else None):
         options: Any = {} if alone is None else {"request_id": alone, "request_seconds": REQUEST_SECONDS}
-        _send_part(queue, list(some), options, outcomes, deadline)
+        _send_part(client, queue, list(some), options, outcomes, deadline)
 
 
-def _send_part(queue: SyncQueue, rows: Sequence[Row], options: Any, outcomes: Outcomes, deadline: float) -> None:
+def _send_part(
+    client: Client, queue: str, rows: Sequence[Row], options: Any, outcomes: Outcomes, deadline: float
+) -> None:
+    """Send the rows in one request. If the rows are refused or do not all fit into the queue, bisect them."""
     if any(outcomes) and time.monotonic() >= deadline:
         return
     try:
-        found = queue.enqueue_many([row.message for row in rows], **options).messages
-    except Refused as error:
-        if error.status not in CONTENT_ERROR_STATUSES:
-            raise
-        if len(rows) > 1:
+        found = client.queue(queue).enqueue_many([row.message for row in rows], **options).messages
+    except (Refused, ValueError) as error:
+        is_permanent = _is_permanent(error)
+        if len(rows) > 1 and (is_permanent or (isinstance(error, Busy) and error.is_queue_full)):
             middle = len(rows) // 2
-            _send_part(queue, rows[:middle], options, outcomes, deadline)
-            _send_part(queue, rows[middle:], options, outcomes, deadline)
+            _send_part(client, queue, rows[:middle], options, outcomes, deadline)
+            _send_part(client, queue, rows[middle:], options, outcomes, deadline)
             return
-        outcomes.refused.append((rows[0], str(error)))
-        _log.error("the cluster refuses %s, which stays in the outbox: %s", rows[0].name, error)
+        if not is_permanent:
+            raise
+        reason = _never_fits(error) or str(error)
+        outcomes.refused.append((rows[0], reason))
+        _log.error("the cluster refuses %s, which stays in the outbox: %s", rows[0].name, reason)
         return
     outcomes.sent.extend((row, message.id) for row, message in zip(rows, found, strict=True))
+
+
+def _is_permanent(error: Refused | ValueError) -> bool:
+    """Return whether the same request would fail again, however long the relay waits."""
+    if isinstance(error, Refused):
+        return error.status in CONTENT_ERROR_STATUSES or _never_fits(error) is not None
+    # The client has refused the request, for example because a row that was written by hand has an invalid queue name.
+    return not isinstance(error, CodecFailure)
+
+
+def _never_fits(error: Exception) -> str | None:
+    """Return the reason if the error says that the request would not even fit into the empty queue."""
+    found = _BYTES_LIMIT.search(error.detail) if isinstance(error, Busy) else None
+    if found is None or int(found[2]) <= int(found[1]):
+        return None
+    return (
+        f"The message has {int(found[2]):,} bytes, and max_bytes of its queue is {int(found[1]):,}: raise that limit."
+    )

@@ -1,7 +1,7 @@
 """Defines the outbox table `raftq_outbox_messages`, for PostgreSQL and SQLite.
 
 A row is pending until it is sent and deleted, or until the cluster refuses it. `message` is JSON, as in the HTTP API,
-so that people can read it.
+so that people can read it. `row_ids.py` describes `id`.
 """
 
 from __future__ import annotations
@@ -17,9 +17,6 @@ if TYPE_CHECKING:
 #: indexes share a namespace in PostgreSQL.
 TABLE = "raftq_outbox_messages"
 INDEX = f"{TABLE}_waiting"
-#: Suffix of a row's id that says that the message must be encrypted, because its handler's worker has a codec. Relays
-#: of version 0.4.0 do not know the suffix, and treat it as part of the id.
-CODEC_SUFFIX = "-codec"
 #: SQL expression that makes PostgreSQL abort an idle transaction, which releases the locks of a relay whose machine has
 #: died.
 SET_IDLE_TIMEOUT = "set_config('idle_in_transaction_session_timeout', '30s', true)"

@@ -80,7 +80,7 @@ class SqlOutbox(Outbox):
 
     def _open(self, entry: CatalogEntry) -> MessageTable | TaskTable:
         if entry.name == TABLE:
-            return MessageTable(self._connection, entry.schema)
+            return MessageTable(self._connection, entry.schema, self.sender)
         return TaskTable(self._connection, entry.schema, self.destination)
 
     def _serves(self, entry: CatalogEntry) -> bool:
@@ -98,13 +98,8 @@ class SqlOutbox(Outbox):
             if not self._serves(entry):
                 if first := table.first_waiting():
                     found[other_schema_warning(entry)] = first
-            elif isinstance(table, TaskTable):
-                for backend, first in table.first_waiting_by_backend().items():
-                    if not table.serves(backend):
-                        found[
-                            f"tasks of the backend {backend} wait in {table.name}, but they are for another cluster or "
-                            f"namespace, or from an older raftq: run `manage.py raftq_worker --backend {backend}`"
-                        ] = first
+            else:
+                found |= table.left_to_other_relays()
         return found
 
     def handle_error(self, error: Exception) -> str | None:

@@ -14,6 +14,8 @@ from typing import Any
 
 import msgspec
 
+from raftq.units import strip_quotes
+
 TASK_TABLE = "raftq_outboxtask"
 #: How long the row of a refused task is kept.
 REFUSED_SECONDS = 30 * 86_400.0
@@ -40,7 +42,7 @@ class Destination(msgspec.Struct, frozen=True, omit_defaults=True):
         urls, namespace, token = access.get("urls") or (), access.get("namespace"), access.get("token")
         return cls(
             namespace,
-            tuple(url.strip().rstrip("/") for url in (urls.split(",") if isinstance(urls, str) else urls)),
+            tuple(strip_quotes(url).rstrip("/") for url in (urls.split(",") if isinstance(urls, str) else urls)),
             hashlib.sha256(token.encode()).hexdigest()[:8] if token and not namespace else None,
         )
 

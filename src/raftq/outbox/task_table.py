@@ -13,33 +13,47 @@ from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
 from raftq.client.models import NewMessage
+from raftq.client.recipients import PLAIN, addressed
 from raftq.outbox import task_rows
 from raftq.outbox.connections import Connection
 from raftq.outbox.relay_thread import Outcomes, Row, Table
 from raftq.outbox.schema import SET_IDLE_TIMEOUT, qualified_name
 from raftq.outbox.task_rows import ESCAPED, REFUSED_SECONDS, TASK_TABLE, Destination, RelayInstructions
 
+#: Dialect -> SQL expression for the namespace in a row's instructions. NULL for a row without instructions.
+_NAMESPACE = {
+    "postgresql": (
+        "CASE WHEN job->'relay' IS NOT NULL THEN coalesce(job#>>'{relay,destination,namespace}', 'default') END"
+    ),
+    "sqlite": (
+        "CASE WHEN json_type(job, '$.relay') IS NOT NULL "
+        "THEN coalesce(json_extract(job, '$.relay.destination.namespace'), 'default') END"
+    ),
+}
+
 
 class TaskTable(Table):
     """The outbox table of Django tasks in one database schema.
 
-    The relay sends the tasks of a Django backend if that backend's newest pending task is for the relay's own cluster
-    and namespace.
+    The relay skips the tasks of other namespaces. It sends the remaining tasks of a Django backend if the newest of
+    them is for the relay's own cluster.
     """
-
-    uses_codec = False
 
     def __init__(self, connection: Connection, schema: str | None, destination: Destination) -> None:
         self.name = f"{schema}.{TASK_TABLE}" if schema else TASK_TABLE
         self._connection, self._destination = connection, destination
         self._table = qualified_name(schema, TASK_TABLE).replace("%", "%%")
+        #: SQL condition for the rows of the relay's namespace, which is its parameter.
+        self._is_ours = f"coalesce({_NAMESPACE[connection.dialect]} = %s, true)"
+        self._namespace = destination.namespace or "default"
         #: Each Django backend whose tasks this relay sends -> how long its rows are kept after sending.
         self._keep_seconds: dict[str, float] = {}
 
     def queues(self) -> list[str]:
         waiting = self._connection.execute(
-            f"SELECT backend, queue, max(number) FROM {self._table} WHERE expires_at IS NULL "
-            "GROUP BY backend, queue ORDER BY 3"
+            f"SELECT backend, queue, max(number) FROM {self._table} WHERE expires_at IS NULL AND {self._is_ours} "
+            "GROUP BY backend, queue ORDER BY 3",
+            self._namespace,
         )
         newest = {backend.removesuffix(ESCAPED): number for backend, _, number in waiting}
         for backend, number in newest.items():
@@ -50,24 +64,32 @@ class TaskTable(Table):
                 self._keep_seconds[backend] = instructions.keep_seconds
             else:
                 self._keep_seconds.pop(backend, None)
-        return sorted({queue for backend, queue, _ in waiting if self.serves(backend.removesuffix(ESCAPED))})
+        return sorted({queue for backend, queue, _ in waiting if self._serves(backend.removesuffix(ESCAPED))})
 
     def _instructions(self, number: int) -> RelayInstructions | None:
         found = self._connection.execute(f"SELECT CAST(job AS text) FROM {self._table} WHERE number = %s", number)
         return task_rows.unpack(json.loads(found[0][0]))[1] if found else None
 
-    def serves(self, backend: str) -> bool:
+    def _serves(self, backend: str) -> bool:
         return backend in self._keep_seconds
 
     def first_waiting(self) -> int | None:
         """Return the number of the oldest pending row."""
-        return min(self.first_waiting_by_backend().values(), default=None)
+        [(number,)] = self._connection.execute(f"SELECT min(number) FROM {self._table} WHERE expires_at IS NULL")
+        return None if number is None else int(number)
 
-    def first_waiting_by_backend(self) -> dict[str, int]:
-        found = self._connection.execute(
-            f"SELECT backend, min(number) FROM {self._table} WHERE expires_at IS NULL GROUP BY backend"
+    def left_to_other_relays(self) -> dict[str, int]:
+        """Find the rows that this relay must not send. Return warning text -> number of the oldest such row."""
+        waiting = self._connection.execute(
+            f"SELECT backend, {self._is_ours}, min(number) FROM {self._table} WHERE expires_at IS NULL GROUP BY 1, 2",
+            self._namespace,
         )
-        return {backend.removesuffix(ESCAPED): number for backend, number in found}
+        return {
+            f"tasks of the backend {backend} wait in {self.name}, but they are for another cluster or namespace, or "
+            f"from an older raftq: run `manage.py raftq_worker --backend {backend}`": number
+            for column, is_ours, number in waiting
+            if not (self._serves(backend := column.removesuffix(ESCAPED)) and is_ours)
+        }
 
     @contextmanager
     def claim_oldest(self, queue: str, count: int) -> Iterator[Sequence[Row]]:
@@ -84,9 +106,10 @@ class TaskTable(Table):
             found = self._connection.execute(
                 f"SELECT number, backend, result_id, CAST(job AS text), CAST(trace AS text) FROM {self._table} "
                 f"WHERE expires_at IS NULL AND queue = %s AND backend IN ({', '.join(['%s'] * len(backends))}) "
-                f"ORDER BY number LIMIT %s{' FOR UPDATE' if has_row_locks else ''}",
+                f"AND {self._is_ours} ORDER BY number LIMIT %s{' FOR UPDATE' if has_row_locks else ''}",
                 queue,
                 *backends,
+                self._namespace,
                 count,
             )
             yield [_row(*columns) for columns in found]
@@ -117,5 +140,6 @@ def _row(number: int, backend: str, result_id: object, column: str, trace: str) 
     if eta is None and job.get("run_after"):
         eta = datetime.fromisoformat(job["run_after"]).astimezone()
     priority = task_rows.priority(job.get("priority", 0))
-    message = NewMessage(body=job, priority=priority, eta=eta, attributes=json.loads(trace), dedup_id=key)
+    attributes = addressed(json.loads(trace), PLAIN)  # Django's workers have no codec
+    message = NewMessage(body=job, priority=priority, eta=eta, attributes=attributes, dedup_id=key)
     return Row((number, backend.removesuffix(ESCAPED)), key, message, f"the task {job['task']} {key}")

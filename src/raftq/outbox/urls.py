@@ -21,6 +21,7 @@ _IGNORED = {
     "prepared_statement_cache_size",
     "statement_cache_size",
 }
+_PADDING = " \t\r\n\ufeff"
 _INVALID = "the URL of the outbox is invalid: write postgresql://user:password@host:5432/name"
 
 
@@ -37,6 +38,7 @@ def parse(url: Any) -> PostgresUrl | Path:
 
     url: a string, or a `URL` of SQLAlchemy."""
     text: str = url.render_as_string(hide_password=False) if hasattr(url, "render_as_string") else str(url)
+    text = unwrap(text)
     if found := _SCHEME.match(text):
         rest = text[found.end() :]
         return _sqlite(rest) if found[1].lower() == "sqlite" else _postgres(rest)
@@ -47,6 +49,15 @@ def parse(url: Any) -> PostgresUrl | Path:
         f"the outbox needs the URL of a database, such as postgresql://user@host/name or sqlite:///file.db"
         f"{f', not {scheme}://' if re.fullmatch('[a-z0-9+]+', scheme) else ''}"
     )
+
+
+def unwrap(text: str) -> str:
+    """Return a URL without the quotes, spaces and line end that an env file may leave around it.
+
+    Only a pair of quotes is removed, since libpq's keyword form may end with a quote of its own: `password='a b'`.
+    """
+    text = text.strip(_PADDING)
+    return text[1:-1].strip(_PADDING) if len(text) > 1 and text[0] == text[-1] and text[0] in "'\"" else text
 
 
 def _sqlite(rest: str) -> Path:

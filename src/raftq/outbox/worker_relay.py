@@ -36,12 +36,9 @@ def relay(worker: Worker, url: str | URL) -> None:
         if arguments is None:
             raise ValueError("the outbox needs a client of its own, so give the worker URLs, not your own transport")
         outbox.destination = Destination.from_access(arguments)
-        client = plain_client = Client(**arguments | {"patience": CLIENT_TIMEOUTS})
+        client = Client(**arguments | {"patience": CLIENT_TIMEOUTS})
         running.callback(client.close)
-        if arguments.get("codec") is not None:
-            plain_client = Client(**arguments | {"patience": CLIENT_TIMEOUTS, "codec": None})
-            running.callback(plain_client.close)
-        started = Relay(outbox, client, plain_client)
+        started = Relay(outbox, client, has_codec=arguments["codec"] is not None)
         running.callback(started.stop)
         # Send pending rows before the worker starts, so that a worker with `until_empty` finds their messages.
         await asyncio.to_thread(started.send_waiting, LIST_SECONDS)
