@@ -6,7 +6,7 @@ import asyncio
 import subprocess
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +16,7 @@ import pytest
 from sqlalchemy import MetaData, create_engine
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from raftq import Client, outbox
+from raftq import Client, Worker, outbox
 from raftq.bench import temporary_postgres
 from raftq.node.polling import wait_until
 from raftq.outbox import table_discovery
@@ -136,6 +136,22 @@ def test_a_commit_notifies_nobody_and_the_relay_finds_its_rows(
     finally:
         relay.stop()
     assert list(db.notifies(timeout=0)) == []
+
+
+def test_a_relay_sends_only_the_rows_of_its_namespace(client, database, db, monkeypatch, caplog):
+    @Worker().handler("jobs")
+    def job(text: str) -> None: ...
+
+    for namespace in ("europe", "default", ""):
+        monkeypatch.setenv("RAFTQ_NAMESPACE", namespace)
+        outbox.enqueue(db, job, namespace)
+    with closing(table_discovery.open_outbox(database.url)) as tables:
+        relay = Relay(tables, client)
+        relay.send_waiting()
+        relay.survey()
+        relay.survey()
+    assert (bodies(client), rows(db)) == (["default", ""], 1)
+    assert "they are for the namespace europe" in caplog.text
 
 
 def test_several_relays_keep_the_order_though_one_is_killed_at_each_step(

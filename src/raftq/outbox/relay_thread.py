@@ -118,8 +118,8 @@ class Outbox(ABC):
 
     #: Description of the database, for log lines.
     name: str
-    #: Set by the relay before it calls `tables` or `unserved`.
-    sender: Sender
+    #: The relay sets this before it calls `tables` or `unserved`.
+    sender = Sender("default", has_codec=False)
 
     @abstractmethod
     def tables(self) -> Sequence[Table]:

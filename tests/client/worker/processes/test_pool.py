@@ -85,6 +85,26 @@ async def reasons(client: AsyncClient) -> dict[Any, str]:
     return {letter.body: letter.dead_letter.reason for letter in letters if letter.dead_letter}
 
 
+@pytest.mark.long  # starts a handler process
+async def test_a_transaction_in_a_process_uses_the_codec_of_each_handler(client: AsyncClient, load: Load) -> None:
+    program = load("""
+class Reversed:
+    def __init__(self):
+        self.encode = self.decode = lambda data: data[::-1]  # cannot be pickled
+
+@Worker(codec=Reversed()).handler("secrets")
+def keep(body: str) -> None: ...
+
+@worker.handler("jobs", process=True)
+def work(body: str, delivery: SyncDelivery) -> None:
+    delivery.transact([keep.message(body), others.message(body)])
+""")
+    await enqueued(client, "abc")
+    await program.worker.run(signals=False, until_empty=True)
+    stored = [message.body for queue in ("secrets", "others") for message in (await client.peek(queue)).messages]
+    assert stored == [b'raftq-codec:"cba"', "abc"]
+
+
 async def test_a_test_may_keep_handlers_in_its_own_process(client: AsyncClient, load: Load) -> None:
     program = load("""
 done = []
