@@ -310,4 +310,4 @@ def test_the_worker_of_django_yields_to_a_dedicated_relay(
     (tmp_path / "project.py").write_text(PROJECT + TAKEOVER)
     done(start("project"))
     new_relay(url).send_waiting()
-    assert bodies(client) == ["public", "secret"]
+    assert bodies(client) == ["public"], "this relay has no codec either"
