@@ -60,9 +60,16 @@ class QueueCopier:
 
         They keep their dedup ids, so that a message which its producer has sent again is not added twice.
         """
+        whole_definition = self._definition
+        enqueued = (await self._client.stats(self._target))["totals"]["enqueued"]
         self._source = self._source._replace(metadata={}, subscriptions=[])
         self._definition = DefinitionCopier(self._client, Refused, self._source, self._target, CopyReport())
         await self.add(keeps_dedup_ids=True)
+        # A queue that has had no other messages may be from an interrupted run, so finish its definition.
+        if enqueued == self.report.restored_before:
+            await whole_definition.copy_metadata()
+            await whole_definition.copy_subscriptions()
+            await whole_definition.set_deferred_limits()
 
     async def add(self, *, keeps_dedup_ids: bool = False) -> None:
         """Copy into an existing queue, which keeps its own settings and messages."""

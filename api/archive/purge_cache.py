@@ -23,6 +23,7 @@ from raftq.queues.archive.queries import Position
 from raftq.queues.archive.records import Leftover, Messages
 from raftq.queues.blocks import Block, encode_block
 from raftq.queues.features.queue_export import MessageCopy
+from raftq.queues.features.replace_keys import REPLACE_KEY
 
 #: A request waits this long for the rebuild, which goes on in the background afterwards.
 _WAIT_SECONDS: Final = 2.0
@@ -61,6 +62,11 @@ class PurgedQueue:
         after: tuple[int, int],
     ) -> None:
         self._places = sorted(places)
+        #: For each replace key of the purge: the enqueue time of the newest message with it that has finished since.
+        self.finished_keys = {
+            item.value.decode(): -1 for item in remains if isinstance(item, Leftover) and item.key[:1] == REPLACE_KEY
+        }
+        self._finished_index = purge.events[0].index
         self.source = reader.rebuild(purge, remains)
         #: Number of the purge's messages that the archive lacks.
         self.missing = purge.messages - sum(
@@ -79,6 +85,13 @@ class PurgedQueue:
         kept = [copy for copy in self._buffer if position_of(copy) > after]
         self._after, self._buffer = after, [*kept, *islice(self._messages, queue_copy.PAGE_MESSAGES - len(kept))]
         return self._buffer
+
+    async def update_finished_keys(self, reader: ArchiveReader) -> None:
+        if self.finished_keys and self._finished_index < reader.whole.last:
+            async for key, enqueued_at_ms in reader.finished_keys(self._finished_index):
+                if key in self.finished_keys:
+                    self.finished_keys[key] = max(self.finished_keys[key], enqueued_at_ms)
+            self._finished_index = reader.whole.last
 
     def _place_of(self, copy: MessageCopy) -> _BlockPlace:
         wanted = copy.queue_number, copy.message.number
@@ -150,6 +163,7 @@ async def _load(reader: ArchiveReader, purge: Purge, after: tuple[int, int]) -> 
                     await asyncio.sleep(0)
             remains.append(record)
     queue = await asyncio.to_thread(PurgedQueue, reader, purge, remains, places, after)
+    await queue.update_finished_keys(reader)
     queue.has_gap = reader.has_gap(purge.events[0].index, purge.last_index)
     return queue
 

@@ -16,7 +16,8 @@ from msgspec.structs import replace
 
 from raftq.api.interfaces import Archive, Node
 from raftq.queues.archive.queries import AFTER_ENTRY, Item, Position, Query, Result, Span, missing, without
-from raftq.queues.archive.records import EVENTS, PURGED, REMAINS, Cleared, Leftover, Messages
+from raftq.queues.archive.records import EVENTS, FINISHED, PURGED, REMAINS, Cleared, KeyedMessage, Leftover, Messages
+from raftq.queues.blocks import Block
 from raftq.queues.features.queue_export import QueueCopy
 from raftq.queues.views.view import View
 from raftq.replication.replica import ChangeRefused, ReplicaError
@@ -31,6 +32,7 @@ _PAGE_BYTES: Final = 2 << 20
 _LOCAL: Final = ""
 
 decode_messages = msgspec.msgpack.Decoder(Messages).decode
+_decode_keyed = msgspec.msgpack.Decoder(KeyedMessage).decode
 _decode_event = msgspec.msgpack.Decoder(Cleared).decode
 _decode_leftover = msgspec.msgpack.Decoder(Leftover).decode
 _encode = msgspec.msgpack.Encoder().encode
@@ -198,6 +200,15 @@ class ArchiveReader:
             record = decode_messages(item.record) if item.kind == PURGED else _decode_leftover(item.record)
             if record.queue_number in numbers if isinstance(record, Messages) else record.purge_id == first.purge_id:
                 yield item.position, record
+
+    async def finished_keys(self, after: int) -> AsyncIterator[tuple[str, int]]:
+        """Yield (replace key, enqueue time) of the messages with such a key that finished after a log entry."""
+        low, high = (after, AFTER_ENTRY), (self.whole.last + 1, 0)
+        await self.load_coverage([FINISHED])
+        query = Query(self._queue, (FINISHED,), low, high, newest_first=False, limit=2000, whole_records=True)
+        async for item in self.items(query):
+            if (record := _decode_keyed(item.record)).replace_key:
+                yield record.replace_key, Block(record.block).enqueued_at_ms
 
     async def purged_blocks(self, first: Position, last: Position) -> list[Messages]:
         """Return the records of purged messages from one position of `remains` to another, both included."""

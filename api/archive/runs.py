@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 import math
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, Generic, TypeVar
 
@@ -87,9 +87,11 @@ class RunStore(Generic[R]):
         self.latest = msgspec.msgpack.decode(reply.value, type=self._kind)
         return not reply.repeated
 
-    async def enqueue(self, run: R, page: Sequence[Outgoing | None]) -> None:
+    async def enqueue(
+        self, run: R, page: Sequence[Outgoing | None], finished_keys: Mapping[str, int] | None = None
+    ) -> None:
         """Enqueue the page of the latest state, and add the results to the report."""
-        sender = PageSender(InternalRequests(self._ctx).enqueue, Problem, run.report)
+        sender = PageSender(InternalRequests(self._ctx, finished_keys).enqueue, Problem, run.report)
         await sender.send(page, f"archive-{self._name}-{run.start_index}-{self._number}")
 
 

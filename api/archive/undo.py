@@ -53,6 +53,9 @@ class UndoRun(Run, kw_only=True):
     keeps_replace_keys: bool
     #: The name of the queue that gets the messages, if it is another one.
     to: str | None = None
+    #: True if an undo of this or an earlier purge has run since this purge. Its copies look newer than they are, so
+    #: they must not count as replacements.
+    follows_undo: bool = False
     #: Number of messages that this pass has read.
     passed: int = 0
     #: The wall time that decides which messages of the saved page have expired.
@@ -192,7 +195,13 @@ class _Step:
         # Dedup ids are remembered even after a purge, and after an earlier run.
         is_first = self._store.latest is None or not self._store.latest.report.messages
         knows_no_ids = info is None or not info.enqueued or (self._restores_definition and is_first)
+        earlier = [other for other in self._purges if other.events[0].index <= self._event.index]
+        states = [_store_of(self._ctx, other).latest for other in earlier]
+        follows_undo = any(
+            state and state.report.messages and state.start_index >= self._event.index for state in states
+        )
         return UndoRun(
+            follows_undo=follows_undo,
             number=self._request.run,
             start_index=self._reader.whole.last,
             cursor=_START,
@@ -262,6 +271,7 @@ class _Step:
         else:
             copies = [copy for copy in copies if position_of(copy) <= run.page_end]
         page = await queue.with_content(self._reader, copies)
+        await queue.update_finished_keys(self._reader)
         if page is None:
             self._cache.drop(self._event.purge_id)  # the next step finds the gap
             return
@@ -271,7 +281,8 @@ class _Step:
             run.page_end = position_of(page[-1])
             if not await self._store.save(run):
                 return
-        await self._store.enqueue(run, [self._outgoing(run, queue, copy) for copy in page])
+        outgoing = [self._outgoing(run, queue, copy) for copy in page]
+        await self._store.enqueue(run, outgoing, None if run.follows_undo else queue.finished_keys)
         for copy in page:
             if reason := self._skip_reason(run, copy):
                 run.report.leave_out(reason)
@@ -309,7 +320,10 @@ class _Step:
             copy = copy._replace(then=[])
         view, now_ms = self._ctx.node.replica.stale(), self._ctx.node.replica.wall_ms()
         fields = queue_copy.message_fields(copy, now_ms, keeps_dedup_id=run.keeps_dedup_ids)
-        partitions = view.partitions(identifiers.queue_key(self._to))
+        target, key = identifiers.queue_key(self._to), copy.replace_key
+        if run.follows_undo and key and any(view.has_replacement(name, key) for name in (target, self._ctx.queue)):
+            fields["replace_key"] = None  # either message may be the newer one, so keep both
+        partitions = view.partitions(target)
         keeps_partition = copy.partition is not None and partitions == queue.source.info.partitions
         return Outgoing.of(copy, f"{self._to}.{copy.partition}" if keeps_partition else self._to, fields)
 

@@ -115,7 +115,7 @@ class Archive:
         if found:
             self._records += found
             for _, record in found:
-                if type(record) is Messages:
+                if isinstance(record, Messages):
                     self._bytes += RECORD_BYTES + len(record.block)
                 else:
                     self._bytes += RECORD_BYTES + (len(record.value) if type(record) is Leftover else 0)

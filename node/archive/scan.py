@@ -20,7 +20,18 @@ from raftq.node.archive.segment import Chunk, Segment, Summary
 from raftq.node.archive.store import Store, stream_of
 from raftq.queues.archive import queries
 from raftq.queues.archive.queries import AFTER_ENTRY, Item, Position, Query, Result, position_number
-from raftq.queues.archive.records import EVENTS, FINISHED, PURGED, REMAINS, Cleared, Leftover, Messages, Record, Series
+from raftq.queues.archive.records import (
+    EVENTS,
+    FINISHED,
+    PURGED,
+    REMAINS,
+    Cleared,
+    KeyedMessage,
+    Leftover,
+    Messages,
+    Record,
+    Series,
+)
 
 #: A query ends with a cursor after this much work, counted in bytes read, or when its items have `_RESULT_BYTES`.
 _WORK_MAX: Final = 32 << 20
@@ -31,7 +42,7 @@ _CHUNK_WORK, _MESSAGE_WORK = 2048, 1024
 _CACHED_SEGMENTS: Final = 6
 
 _DECODERS: Final[dict[int, Callable[[bytes], Sequence[Record]]]] = {
-    FINISHED: msgspec.msgpack.Decoder(list[Messages]).decode,
+    FINISHED: msgspec.msgpack.Decoder(list[KeyedMessage]).decode,
     PURGED: msgspec.msgpack.Decoder(list[Messages]).decode,
     EVENTS: msgspec.msgpack.Decoder(list[Cleared]).decode,
     REMAINS: msgspec.msgpack.Decoder(list[Leftover]).decode,

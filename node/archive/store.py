@@ -207,7 +207,7 @@ def _chunks(batch: Batch, stream: int, forgotten: Mapping[str, Forgotten]) -> It
             kept = [item for item in found if item.index > limit.index and item.at_ms >= first_ms]
         start = size = 0
         for end, record in zip(count(1), kept):
-            size += RECORD_BYTES + len(record.block) if type(record) is Messages else RECORD_BYTES
+            size += RECORD_BYTES + len(record.block) if isinstance(record, Messages) else RECORD_BYTES
             if end == len(kept) or (size >= _CHUNK_BYTES and kept[end].index != record.index):
                 yield series, _describe(kept[start:end]), _encode(kept[start:end])
                 start, size = end, 0
@@ -215,7 +215,7 @@ def _chunks(batch: Batch, stream: int, forgotten: Mapping[str, Forgotten]) -> It
 
 def _describe(found: list[Record]) -> Chunk:
     """Return the counts and ranges of a chunk. `Segment.append` sets the other fields."""
-    messages = [record for record in found if type(record) is Messages]
+    messages = [record for record in found if isinstance(record, Messages)]
     times = [record.at_ms for record in found]
     total = sum([record.count for record in messages])
     if messages and messages[0].table:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final, Protocol
 
 import structlog
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from raftq.queues import keys, message_format, records
 from raftq.queues.archive.records import (
@@ -22,6 +22,7 @@ from raftq.queues.archive.records import (
     REMAINS,
     TAKEN,
     Cleared,
+    KeyedMessage,
     Leftover,
     Messages,
     PurgeKind,
@@ -40,6 +41,7 @@ from raftq.queues.features.partitions import Partitions
 from raftq.queues.features.pauses import Pauses
 from raftq.queues.features.queue_export import CopyReads
 from raftq.queues.features.queue_options import QueueOptions
+from raftq.queues.features.replace_keys import REPLACE_KEY
 from raftq.queues.features.results import OUTCOME
 from raftq.queues.hooks import Feature
 from raftq.queues.invariants import OBSERVER_BUGS, InvariantBroken
@@ -231,6 +233,11 @@ class Recorder(Feature):
                 for number in (messages.first, messages.first + messages.count)
             )
             record.histories = {keys.position_of(key)[1]: value for key, value in self._state.txn.scan(low, high)}
+        if queue.with_replace_key and messages.in_side_table:
+            position = keys.position_key(REPLACE_KEY, queue.number, messages.priority, messages.first)
+            if replace_key := self._state.txn.get(position):
+                record = KeyedMessage(*astuple(record))
+                record.replace_key = replace_key.decode()
         self._found.append((series, record))
 
     # Purges and deletions

@@ -62,6 +62,12 @@ class Messages(Record, array_like=True, gc=False):
     table: bytes = b""
 
 
+class KeyedMessage(Messages, array_like=True, gc=False):
+    """A finished message that had a replace key. This struct and `Messages` can each decode the other's records."""
+
+    replace_key: str = ""
+
+
 class QueueDefinition(msgspec.Struct):
     """Everything that was stored under a queue's name when the queue was purged or deleted."""
 

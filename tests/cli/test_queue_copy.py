@@ -15,6 +15,7 @@ import pytest
 from raftq.api import queue_copy
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.cli import restore_queue
+from raftq.cli.queue_copy import QueueCopier
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Forbidden, Refused
 from raftq.client.models import NewMessage, NextMessage
@@ -478,6 +479,19 @@ async def test_older_nodes_get_ordinary_messages_that_replace_nothing(
     await scene.enqueue(NewMessage(body=2, replace_key="key"))
     lose_route(monkeypatch)
     assert (await scene.restore("--add"), scene.bodies()) == ({"replace_key": 1}, [b"2", b"1"])
+
+
+async def test_stranded_messages_complete_the_queue_of_an_interrupted_run(scene: Scene) -> None:
+    await scene.enqueue(NewMessage(body=1), NewMessage(body=2))
+    await scene.client.change_queue("jobs", {"max_messages": 1})
+    await scene.client.define_topic("sales")
+    await scene.client.subscribe("sales", "jobs")
+    source = scene.copy()
+    source = source._replace(messages=iter(list(source.messages)))
+    await scene.lose()
+    await scene.client.define_queue("jobs", {})
+    await QueueCopier(scene.client, source, "jobs", "backup").add_stranded()
+    assert (scene.copy().subscriptions, scene.copy().info.settings.max_messages) == (source.subscriptions, 1)
 
 
 async def test_a_restored_message_replaces_an_older_one(scene: Scene, raftq: Raftq) -> None:

@@ -8,9 +8,9 @@ replace key.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, NamedTuple
 
 import msgspec
 from msgspec import UNSET, Meta
@@ -92,13 +92,19 @@ async def enqueue(ctx: RequestContext) -> Response:
     """POST /v1/queues/{queue}/copies: Enqueue messages from a backup, as `raftq restore --queue` does. The queue must
     exist. Also needs `produce`.
     """
-    return await enqueue_copies(ctx, archived_from=None)
+    return await enqueue_copies(ctx, None)
 
 
-async def enqueue_copies(ctx: RequestContext, *, archived_from: str | None) -> Response:
-    """`archived_from` is the key of the queue in whose archive this node found the messages. They are then known to be
-    genuine, and the newer messages of that queue can replace them too.
-    """
+class FromArchive(NamedTuple):
+    """Says that this node has found the messages in an archive, so that they are known to be genuine."""
+
+    #: The key of the archived queue. Its newer messages replace a copy even if the copy goes to another queue.
+    queue: str
+    #: Replace key -> enqueue time of the newest message with that key that has finished.
+    finished_keys: Mapping[str, int]
+
+
+async def enqueue_copies(ctx: RequestContext, source: FromArchive | None) -> Response:
     auth.require(ctx, "produce", ctx.parameters[0])
     payload = await ctx.decode(COPY)
     messages, request = payload.messages, request_key(payload.request_id, payload.request_seconds)
@@ -116,11 +122,10 @@ async def enqueue_copies(ctx: RequestContext, *, archived_from: str | None) -> R
             return _respond(ctx, messages, await _cached_reply(ctx, probe), None)
         view = await up_to_date_view(ctx)
     packed = [
-        _pack(ctx, message, f"messages[{index}].", is_genuine=archived_from is not None, is_alone=len(messages) == 1)
+        _pack(ctx, message, f"messages[{index}].", is_genuine=source is not None, is_alone=len(messages) == 1)
         for index, message in enumerate(messages)
     ]
-    queues = [ctx.queue] if archived_from in (None, view.names(ctx.queue)[-1]) else [ctx.queue, str(archived_from)]
-    indexes = [index for index, message in enumerate(messages) if not _is_replaced(view, queues, message)]
+    indexes = [index for index, message in enumerate(messages) if not _is_replaced(view, ctx.queue, source, message)]
     if not indexes:
         return ctx.respond(CopyResponse([CopyResult("replaced")] * len(messages)))
     kept = [messages[index] for index in indexes]
@@ -143,9 +148,16 @@ async def _cached_reply(ctx: RequestContext, probe: commands.Enqueue) -> replies
         raise
 
 
-def _is_replaced(view: View, queues: Sequence[str], message: CopiedMessage) -> bool:
-    key = message.replace_key
-    return key is not None and any(view.has_replacement(queue, key, message.enqueued_at_ms) for queue in queues)
+def _is_replaced(view: View, queue: str, source: FromArchive | None, message: CopiedMessage) -> bool:
+    key, since_ms = message.replace_key, message.enqueued_at_ms
+    if key is None:
+        return False
+    if source is not None:
+        if source.finished_keys.get(key, -1) >= since_ms:
+            return True
+        if source.queue != view.names(queue)[-1] and view.has_replacement(source.queue, key, since_ms):
+            return True
+    return view.has_replacement(queue, key, since_ms)
 
 
 def _pack(ctx: RequestContext, message: CopiedMessage, field: str, *, is_genuine: bool, is_alone: bool) -> bytes:

@@ -156,6 +156,26 @@ async def test_a_setting_that_the_queue_cannot_get_back_needs_a_new_queue(
     assert (await library.undelete_queue("jobs", again=True, to="second")).enqueued == 2
 
 
+async def test_an_undo_skips_a_message_whose_replacement_has_finished(cluster: Cluster, library: AsyncClient) -> None:
+    await library.enqueue("jobs", [NewMessage(body="old", replace_key="k"), NewMessage(body="other", replace_key="o")])
+    await purge(cluster)
+    await library.enqueue("jobs", [NewMessage(body="new", replace_key="k")])
+    await remove_all(cluster, REPLAY)
+    assert ((await library.undelete_queue("jobs")).left_out["replaced"].count, bodies(cluster)) == (1, ["other"])
+    assert await cluster.bodies("outcome=acked") == ["new"]
+
+
+async def test_the_copy_of_an_older_purge_does_not_replace_a_newer_value(
+    cluster: Cluster, library: AsyncClient
+) -> None:
+    for body in ("old", "new"):
+        await library.enqueue("jobs", [NewMessage(body=body, replace_key="k")])
+        await purge(cluster)
+    for item in reversed((await library.archived_purges("jobs")).purges):
+        await library.undelete_queue("jobs", purge_id=item.id)
+    assert bodies(cluster) == ["old", "new"]
+
+
 async def test_partial_restores_the_messages_without_the_setting(cluster: Cluster, library: AsyncClient) -> None:
     await library.define_queue("jobs", {"max_leased_per_group": 1, "group_rate_limit": 3, "max_leased": 2})
     await cluster.client.enqueue("old")

@@ -35,7 +35,7 @@ from raftq.queues.commands import (
     Slots,
     Transact,
 )
-from raftq.queues.features.batches import follow_up_backlog
+from raftq.queues.features.batches import batch_reads, follow_up_backlog
 from raftq.queues.features.batches.batches import BATCH, BATCH_NAME, BATCH_RETENTION_MS, DEAD_PARTS, PART_RESULTS, PARTS
 from raftq.queues.features.batches.commands import CHAIN_MAX, THEN_BYTES_MAX
 from raftq.queues.replies import QueueReady, Refused
@@ -448,6 +448,22 @@ def test_results_are_kept_in_the_order_of_the_parts_until_their_time_is_over(dri
     driver.do(Expire())
     assert state(driver) is None
     assert not driver.keys(BATCH) + driver.keys(BATCH_NAME)
+
+
+def test_a_page_of_results_decodes_no_earlier_record(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
+    create(driver, later())
+    for result in (b"10", b"20", b"30"):
+        enqueue(driver, b"1")
+        ack(driver, 1, [result])
+    close(driver)
+    decoded, decode = [], vars(batch_reads)["decode_results"]
+
+    def record(value: bytes) -> list[bytes]:
+        decoded.append(value)
+        return decode(value)
+
+    monkeypatch.setattr(batch_reads, "decode_results", record)
+    assert (driver.machine.view().batch_results(state(driver).number, 2, 1), len(decoded)) == ([b"30"], 1)
 
 
 def test_a_batch_that_is_never_closed_fails(driver: Driver) -> None:
