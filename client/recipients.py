@@ -8,14 +8,11 @@ with its recipient's codec. A request cannot span namespaces, so a client refuse
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
 from raftq.client.models import Attribute, NewMessage
-
-if TYPE_CHECKING:
-    from raftq.client.codec import Codec
 
 #: The fields of a request, or of a part of it, that can contain new messages.
 _MESSAGE_FIELDS = ("messages", "message", "then", "operations", "enqueue")
@@ -25,7 +22,8 @@ class Recipient(Protocol):
     """The worker that a message is for. Read it when the message is sent, since the environment may be set late."""
 
     @property
-    def codec(self) -> Codec | None: ...
+    def codec(self) -> Any:
+        """The worker's `Codec`, or None."""
 
     @property
     def namespace(self) -> str | None:
