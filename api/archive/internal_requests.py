@@ -5,6 +5,7 @@ So these requests need the same rights, and pass the same checks, as if the oper
 
 from __future__ import annotations
 
+import asyncio
 import copy
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -47,6 +48,7 @@ class InternalRequests:
         source = FromArchive(self._ctx.node.replica.stale().names(self._ctx.queue)[-1], self._finished_keys)
         response = await self._call(partial(enqueue_copies, source=source), "produce", [queue], body)
         self._ctx.changed = True
+        await asyncio.sleep(0)  # the caller goes through all messages again
         return msgspec.convert(response["messages"], list[CopyResult])
 
     async def define_queue(self, queue: str, settings: Mapping[str, Any], /) -> None:

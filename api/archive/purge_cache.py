@@ -30,7 +30,7 @@ _WAIT_SECONDS: Final = 2.0
 #: A rebuilt queue is dropped when no step has used it for this long.
 _IDLE_SECONDS: Final = 120.0
 #: Number of messages that are added to the index before other tasks get a turn.
-_STEP_MESSAGES: Final = 5_000
+_STEP_MESSAGES: Final = 500
 
 
 def position_of(copy: MessageCopy) -> tuple[int, int]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from typing import Final
@@ -28,6 +29,8 @@ from raftq.queues.views.view import View
 
 #: Number of messages that one request of a dry run counts.
 _COUNT_MESSAGES: Final = 5_000
+#: Number of messages that are converted before other tasks get a turn.
+_STEP_MESSAGES: Final = 250
 #: Number of ranges that the cluster remembers for each queue, to warn of an overlap.
 _RANGES_MAX: Final = 20
 
@@ -97,7 +100,8 @@ class _Step:
             return await self._count(run)
         before = run.report.messages
         if run.page_end is not None:
-            await self._enqueue(run, await self._read_saved_page(run, run.page_end))
+            items = await self._read_saved_page(run, run.page_end)
+            await self._enqueue(run, items, await self._page_of(run, items))
         else:
             await self._next_page(run)
         assert self._store.latest is not None
@@ -246,11 +250,18 @@ class _Step:
         items = [item for item in found if item.position[0] <= max(end_index, first_index)]
         sizes = accumulate([len(item.record) for item in items[: count - 1]])
         count = min(1 + sum(size < queue_copy.PAGE_BYTES for size in sizes), len(items))
-        page = [self._outgoing(run, item) for item in (items if self._is_ordered else items[:count])]
+        page = await self._page_of(run, items if self._is_ordered else items[:count])
         count = self._page_length(run, page, count)
         run.cursor, run.page_end = max(run.cursor, (first_index - 1, AFTER_ENTRY)), items[count - 1].position
         if await self._save(run, is_first=is_first):
-            await self._enqueue(run, items[:count], is_last=cursor is None and count == len(found))
+            await self._enqueue(run, items[:count], page[:count], is_last=cursor is None and count == len(found))
+
+    async def _page_of(self, run: ReplayRun, items: Sequence[Item]) -> list[Outgoing | None]:
+        page: list[Outgoing | None] = []
+        for start in range(0, len(items), _STEP_MESSAGES):
+            page += [self._outgoing(run, item) for item in items[start : start + _STEP_MESSAGES]]
+            await asyncio.sleep(0)
+        return page
 
     def _page_length(self, run: ReplayRun, messages: list[Outgoing | None], wanted: int) -> int:
         """Return the length of the page: near `wanted`, within the queue's limits, and keeping the order of groups."""
@@ -268,9 +279,10 @@ class _Step:
         self._check_gaps(run)
         return items
 
-    async def _enqueue(self, run: ReplayRun, items: Sequence[Item], *, is_last: bool = False) -> None:
+    async def _enqueue(
+        self, run: ReplayRun, items: Sequence[Item], page: list[Outgoing | None], *, is_last: bool = False
+    ) -> None:
         assert run.page_end is not None
-        page = [self._outgoing(run, item) for item in items]
         await self._store.enqueue(run, replay_pages.in_group_order(page) if self._is_ordered else page)
         for item, message in zip(items, page, strict=True):
             if message is None:

@@ -8,6 +8,7 @@ So a page never changes its bounds, and repeating its enqueue has no effect.
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import math
 from collections import Counter
@@ -91,6 +92,7 @@ class RunStore(Generic[R]):
         self, run: R, page: Sequence[Outgoing | None], finished_keys: Mapping[str, int] | None = None
     ) -> None:
         """Enqueue the page of the latest state, and add the results to the report."""
+        await asyncio.sleep(0)  # building the page has taken a while
         sender = PageSender(InternalRequests(self._ctx, finished_keys).enqueue, Problem, run.report)
         await sender.send(page, f"archive-{self._name}-{run.start_index}-{self._number}")
 

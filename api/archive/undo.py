@@ -5,6 +5,7 @@ An undo first defines a deleted queue again, then enqueues the messages as `runs
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from typing import Final, Literal
 
@@ -277,10 +278,12 @@ class _Step:
             return
         if run.page_end is None:
             page, run.page_ms = next(queue_copy.paginate(page)), self._ctx.node.replica.wall_ms()
+            await asyncio.sleep(0)
             page = page[: runs.count_fitting(self._ctx, [self._outgoing(run, queue, copy) for copy in page])]
             run.page_end = position_of(page[-1])
             if not await self._store.save(run):
                 return
+            await asyncio.sleep(0)
         outgoing = [self._outgoing(run, queue, copy) for copy in page]
         await self._store.enqueue(run, outgoing, None if run.follows_undo else queue.finished_keys)
         for copy in page:

@@ -66,7 +66,7 @@ const showResult = (title, { left_out: leftOut }) => {
 
 const warnings = (plan) =>
   [
-    plan.isRepeat && "This was done before, so these messages would be enqueued a second time.",
+    plan.isRepeat && "This was done before, so messages may be enqueued a second time.",
     plan.enqueued > 0 && `An earlier run has enqueued ${count(plan.enqueued)}, and this one continues it.`,
     plan.hasGap && "The archive has a gap, so some messages may be missing.",
     plan.skipped > 0 && `${pluralize(plan.skipped, "other message")} cannot be enqueued.`,

@@ -7,9 +7,9 @@ replace key.
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from typing import Annotated, Final, Literal, NamedTuple
 
 import msgspec
@@ -33,6 +33,8 @@ from raftq.requests import Id, Name, Period
 _SQS_BODY_BYTES_MAX: Final = 2 * 2**20 + 2
 #: The storage format has two bytes for the size of the attributes.
 _ATTRIBUTES_BYTES_MAX: Final = 2**16 - 1
+#: Number of messages that are packed before other tasks get a turn.
+_STEP_MESSAGES: Final = 200
 
 _Number = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
 _Reason = Annotated[str, Meta(max_length=4096)]
@@ -114,17 +116,19 @@ async def enqueue_copies(ctx: RequestContext, source: FromArchive | None) -> Res
     if ctx.token is not None:
         await batch_access.authorize(ctx, messages)
     await value_conversion.convert_in_steps([payload], ctx.content_type)
-    view = await up_to_date_view(ctx)
-    # Look for an earlier attempt first: its messages hold their replace keys now, and it may have lacked a refused one.
-    probe = commands.Enqueue(ctx.queue, [commands.EnqueuePart(0, None, b"")], request, auto_create=False)
-    if request is not None and view.has_cached_reply(probe):
-        with suppress(_Expired):
-            return _respond(ctx, messages, await _cached_reply(ctx, probe), None)
-        view = await up_to_date_view(ctx)
-    packed = [
-        _pack(ctx, message, f"messages[{index}].", is_genuine=source is not None, is_alone=len(messages) == 1)
-        for index, message in enumerate(messages)
-    ]
+    # Look for an earlier attempt first, because it may have lacked a message that is refused.
+    if (earlier := await _earlier_reply(ctx, request)) is not None:
+        return _respond(ctx, messages, earlier, None)
+    packed = []
+    for index, message in enumerate(messages):
+        if index % _STEP_MESSAGES == 0:
+            await asyncio.sleep(0)
+        field = f"messages[{index}]."
+        packed.append(_pack(ctx, message, field, is_genuine=source is not None, is_alone=len(messages) == 1))
+    # Look again, so that the messages of a concurrent attempt do not count as replacements.
+    if (earlier := await _earlier_reply(ctx, request)) is not None:
+        return _respond(ctx, messages, earlier, None)
+    view = ctx.node.replica.stale()
     indexes = [index for index, message in enumerate(messages) if not _is_replaced(view, ctx.queue, source, message)]
     if not indexes:
         return ctx.respond(CopyResponse([CopyResult("replaced")] * len(messages)))
@@ -135,17 +139,18 @@ async def enqueue_copies(ctx: RequestContext, source: FromArchive | None) -> Res
     return _respond(ctx, messages, reply, indexes if reply.count == len(indexes) else None)
 
 
-class _Expired(Exception):
-    """The reply to an earlier attempt is no longer cached."""
-
-
-async def _cached_reply(ctx: RequestContext, probe: commands.Enqueue) -> replies.Enqueued:
+async def _earlier_reply(ctx: RequestContext, request: commands.RequestKey | None) -> replies.Enqueued | None:
+    """Return the cached reply to an earlier attempt of this request, or None."""
+    probe = commands.Enqueue(ctx.queue, [commands.EnqueuePart(0, None, b"")], request, auto_create=False)
+    view = await up_to_date_view(ctx)
+    if request is None or not view.has_cached_reply(probe):
+        return None
     try:
         return (await propose(ctx, probe, replies.Enqueued, ctx.queue))[0]
     except problems.Problem as problem:
-        if problem.kind == "invalid":  # the state machine has run the probe, which has no messages
-            raise _Expired from problem
-        raise
+        if problem.kind != "invalid":
+            raise
+        return None  # the reply has expired, so the state machine has run the probe, which has no messages
 
 
 def _is_replaced(view: View, queue: str, source: FromArchive | None, message: CopiedMessage) -> bool:
