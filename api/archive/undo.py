@@ -295,7 +295,8 @@ class _Step:
     async def _prepare(self, run: UndoRun, definition: DefinitionCopier) -> None:
         """Define the queue, or complete the definition of a queue that a running program has created again."""
         info, replica = self._target(), self._ctx.node.replica
-        run.defines_queue = info is None or self._restores_definition
+        # An earlier attempt of this step may have created the queue.
+        run.defines_queue = run.defines_queue or info is None or self._restores_definition
         if info is None:
             await definition.create(replica.wall_ms())
         elif run.defines_queue:
