@@ -184,7 +184,7 @@ ROUTES: tuple[Route, ...] = (
         ADMIN,
         copies.COPY,
         copies.CopyResponse,
-        "restored messages",
+        "messages restored",
         large_body=True,
     ),
     get("queues", "/v1/queues", queues.list_all, LISTED, resp.QueuePage, query=f"{PAGE} prefix stats"),

@@ -18,7 +18,14 @@ from raftq.api.request.audit import ACTION_IDS_MAX
 
 #: Actions that are aggregated. Their `changes` field has the number of messages, and may have the first ids.
 AGGREGATED_ACTIONS: Final = frozenset(
-    {"messages cancelled", "messages deleted", "messages made ready", "messages redriven", "leases ended"}
+    {
+        "messages cancelled",
+        "messages deleted",
+        "messages made ready",
+        "messages redriven",
+        "messages restored",
+        "leases ended",
+    }
 )
 _MINUTE_MS: Final = 60_000
 

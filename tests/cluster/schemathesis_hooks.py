@@ -43,6 +43,8 @@ BEYOND_SCHEMAS = (
     "takes_result: ",  # only one message can have a result
     "is only for messages that are enqueued",  # and not published, or of a schedule
     "body: is not a string that holds one JSON value",
+    "attributes_json: ",  # it is JSON text
+    "attributes: give attributes_json instead",
 )
 
 

@@ -20,6 +20,7 @@ from raftq.api.http.request_schemas import NUMBER_MAX, MessageId, MessageRequest
 from raftq.api.http.response_schemas import ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.request import auth
+from raftq.api.request.audit import activity_for_messages
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose, request_key
 from raftq.api.request.reads import up_to_date_view
@@ -37,6 +38,8 @@ _ATTRIBUTES_BYTES_MAX: Final = 2**16 - 1
 _STEP_MESSAGES: Final = 200
 
 _Number = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
+#: A wall time that readers can still format as a date.
+_Time = Annotated[int, Meta(ge=0, le=10**13)]
 _Reason = Annotated[str, Meta(max_length=4096)]
 _decode_attributes = msgspec.json.Decoder(dict[str, str | int | float | bool]).decode
 
@@ -49,8 +52,8 @@ class CopiedOrigin(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     reason: _Reason
     failures: _Number
     deliveries: _Number
-    enqueued_at_ms: _Number
-    dead_at_ms: _Number
+    enqueued_at_ms: _Time
+    dead_at_ms: _Time
     redriven: _Number
     nack_reason: _Reason | None = None
 
@@ -214,6 +217,7 @@ def _respond(
     ctx: RequestContext, messages: Sequence[CopiedMessage], reply: replies.Enqueued, indexes: Sequence[int] | None
 ) -> Response:
     """`indexes` are those of the messages in the reply, or None if an earlier attempt has chosen them."""
+    is_repeat = indexes is None
     if indexes is None:
         # The reply tells only how many were left out. They had a replace key, or an older node refused their size.
         def likelihood(index: int) -> tuple[bool, int]:
@@ -224,4 +228,5 @@ def _respond(
     results = [CopyResult("refused" if message.replace_key is None else "replaced") for message in messages]
     for index, (*position, is_duplicate) in zip(indexes, reply.messages(), strict=False):
         results[index] = CopyResult("duplicate" if is_duplicate else "enqueued", identifiers.message_id(*position))
+    ctx.activity = activity_for_messages(0 if is_repeat else sum([item.outcome == "enqueued" for item in results]))
     return ctx.respond(CopyResponse(results))

@@ -11,6 +11,8 @@ import pytest
 from raftq import AsyncClient, NewMessage
 from raftq.api.archive import purge_cache
 from raftq.api.archive.internal_requests import InternalRequests
+from raftq.api.http.problems import Problem
+from raftq.api.queue_copy import DefinitionCopier
 from raftq.client.errors import Refused
 from raftq.queues import commands, message_format
 from raftq.queues.features.replay_states import KEEP_MS
@@ -260,3 +262,51 @@ async def test_a_replay_warns_of_its_losses_and_of_an_overlap(cluster: Cluster, 
     await remove_all(cluster, REPLAY)
     _, copies, overlap = (await library.replay_archived("jobs", text="a", dry_run=True)).warnings
     assert ("copies from an earlier replay" in copies, "has covered the time" in overlap) == (True, True)
+
+
+async def test_a_copy_into_a_full_queue_or_an_unknown_batch_gets_a_documented_problem(
+    cluster: Cluster, library: AsyncClient
+) -> None:
+    await library.define_queue("jobs", {"max_messages": 1})
+    chained = {"body": 1, "then": [{"queue": "next", "body": 2, "batch": "unknown"}]}
+    for messages, status in [([{"body": 1}] * 2, 429), ([chained], 404)]:
+        assert (await cluster.client("POST", f"{PATH}/copies", {"messages": messages})).status == status
+
+
+async def test_a_dead_letter_with_a_time_that_no_calendar_has_is_refused(
+    cluster: Cluster, library: AsyncClient
+) -> None:
+    await library.define_queue("jobs", {})
+    origin = dict.fromkeys(["failures", "deliveries", "enqueued_at_ms", "redriven"], 1) | {"dead_at_ms": 2**52}
+    message = {"body": 1, "dead_letter": origin | {"queue": "mails", "id": "1-0-1", "reason": "rejected"}}
+    assert (await cluster.client("POST", f"{PATH}/copies", {"messages": [message]})).status == 422
+
+
+async def test_the_pages_of_a_restore_are_added_up_in_the_activity_log(cluster: Cluster, library: AsyncClient) -> None:
+    await library.define_queue("jobs", {})
+    for request_id in "abcc":
+        await library.enqueue_copies("jobs", [{"body": 1}, {"body": 2}], request_id=request_id)
+    actions = (await cluster.client("GET", "/v1/activity")).json["actions"]
+    rows = [action["changes"].get("messages", 0) for action in actions if "restored" in action["did"]]
+    assert sum(rows) == 6
+    assert len(rows) <= 2  # a new minute may have begun
+
+
+async def test_an_undo_that_fails_after_creating_the_queue_still_completes_its_definition(
+    cluster: Cluster, library: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await cluster.client.enqueue("a", "b")
+    await library.change_queue("jobs", {"max_messages": 1})
+    await purge(cluster)
+    [purged] = (await library.archived_purges("jobs")).purges
+    await purge(cluster, "DELETE")
+
+    async def fail(_copier: DefinitionCopier) -> None:
+        raise Problem("conflict", "The step is interrupted.")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(DefinitionCopier, "copy_metadata", fail)
+        while (await cluster.client("POST", UNDO, {"purge": purged.id})).status == 200:
+            assert not live(cluster)
+    assert (await library.undelete_queue("jobs", purge_id=purged.id)).enqueued == 2
+    assert (await library.queue_settings("jobs"))["max_messages"] == 1
