@@ -154,6 +154,21 @@ def test_a_relay_sends_only_the_rows_of_its_namespace(client, database, db, monk
     assert "they are for the namespace europe" in caplog.text
 
 
+def test_a_poll_and_a_survey_do_not_read_the_backlog_of_a_queue(database, db):
+    db.execute(
+        "INSERT INTO raftq_outbox_messages (id, queue, message, enqueued_at) "
+        "SELECT n, 'full', '{}', now() FROM generate_series(1, 20000) AS n"
+    )
+    outbox.enqueue(db, "jobs", 1)
+    db.execute("ANALYZE raftq_outbox_messages")
+    count = "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relname = 'raftq_outbox_messages'"
+    with closing(table_discovery.open_outbox(database.url)) as tables, tables._connection.send_transaction():
+        [table] = tables.tables()
+        assert (table.queues(), tables.unserved()) == (["full", "jobs"], {})
+        [(rows_read,)] = tables._connection.execute(count)
+    assert 0 < rows_read < 5000
+
+
 def test_several_relays_keep_the_order_though_one_is_killed_at_each_step(
     client: Client, db: Database, start: Start
 ) -> None:

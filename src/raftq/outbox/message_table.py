@@ -11,10 +11,12 @@ from raftq.outbox import row_ids
 from raftq.outbox.connections import Connection
 from raftq.outbox.message_json import from_json
 from raftq.outbox.relay_thread import Outcomes, Row, Sender, Table
-from raftq.outbox.schema import SET_IDLE_TIMEOUT, TABLE, qualified_name
+from raftq.outbox.schema import SET_IDLE_TIMEOUT, TABLE, number_in, qualified_name
 
 #: No further message is added to an enqueue request once it has this size. By default, nodes accept up to 8 MiB.
 BATCH_BYTES = 4 << 20
+#: How many of each queue's oldest rows are searched for rows of other namespaces, which only cause a warning.
+SURVEYED_ROWS = 1000
 
 #: Dialect -> SQL expressions for the age of a row in seconds, and for the approximate size of its message.
 _AGE_AND_BYTES = {
@@ -54,12 +56,23 @@ class MessageTable(Table):
     def _lacks_codec(self, key: str) -> bool:
         return row_ids.needs_codec(key) and not self._sender.has_codec
 
-    def _oldest_rows(self, condition: str) -> list[tuple[str, int, str]]:
-        """Return the queue, number and id of each queue's oldest pending row that meets the namespace condition."""
+    def _oldest_rows(self, condition: str, *, among: int | None = None) -> list[tuple[str, int, str]]:
+        """Return the queue, number and id of each queue's oldest pending row that meets the namespace condition.
+
+        among: search only this many rows of each queue.
+        """
+        # BETWEEN and the order by queue make PostgreSQL use the index of pending rows. With `=`, it may walk the
+        # primary key instead, past the whole backlog of another queue.
+        pending = f"FROM {self._table} WHERE refusal IS NULL AND queue BETWEEN queues.queue AND queues.queue"
+        if among is None:
+            oldest = f"SELECT number {pending} AND {condition} ORDER BY queue, number LIMIT 1"
+        else:
+            searched = f"SELECT number, id {pending} ORDER BY queue, number LIMIT {among}"
+            oldest = f"SELECT min(number) FROM ({searched}) AS searched WHERE {condition}"
+        numbers = f"SELECT ({oldest}) FROM ({_QUEUES.format(table=self._table)}) AS queues"
         return self._connection.execute(
-            f"SELECT queue, number, id FROM {self._table} WHERE number IN ("
-            f"SELECT (SELECT min(number) FROM {self._table} WHERE refusal IS NULL AND queue = queues.queue "
-            f"AND {condition}) FROM ({_QUEUES.format(table=self._table)}) AS queues) ORDER BY queue",
+            f"SELECT queue, number, id FROM {self._table} WHERE {number_in(self._connection.dialect, numbers)} "
+            "ORDER BY queue",
             *self._is_ours_parameters,
         )
 
@@ -71,7 +84,7 @@ class MessageTable(Table):
             for queue, number, key in self._oldest_rows(self._is_ours)
             if self._lacks_codec(key)
         }
-        for queue, number, key in self._oldest_rows(f"NOT {self._is_ours}"):
+        for queue, number, key in self._oldest_rows(f"NOT {self._is_ours}", among=SURVEYED_ROWS):
             found[
                 f"messages for {queue} wait in {self.name}, since they are for the namespace "
                 f"{row_ids.namespace_of(key)}, and this relay sends to {self._sender.namespace}: {advice}"

@@ -99,6 +99,14 @@ def qualified_name(schema: str | None, table: str) -> str:
     return table if schema is None else '"{}".{}'.format(schema.replace('"', '""'), table)
 
 
+def number_in(dialect: str, query: str) -> str:
+    """Return an SQL condition for the few rows whose numbers the query returns.
+
+    With IN, PostgreSQL may scan the whole table instead of looking up each number.
+    """
+    return f"number = ANY(ARRAY({query}))" if dialect == "postgresql" else f"number IN ({query})"
+
+
 def is_table_missing(error: BaseException) -> bool:
     """Return whether the error means that the outbox table is missing.
 

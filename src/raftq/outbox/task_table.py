@@ -17,7 +17,7 @@ from raftq.client.recipients import PLAIN, addressed
 from raftq.outbox import task_rows
 from raftq.outbox.connections import Connection
 from raftq.outbox.relay_thread import Outcomes, Row, Table
-from raftq.outbox.schema import SET_IDLE_TIMEOUT, qualified_name
+from raftq.outbox.schema import SET_IDLE_TIMEOUT, number_in, qualified_name
 from raftq.outbox.task_rows import ESCAPED, REFUSED_SECONDS, TASK_TABLE, Destination, RelayInstructions
 
 #: Dialect -> SQL expression for the namespace in a row's instructions. NULL for a row without instructions.
@@ -50,12 +50,11 @@ class TaskTable(Table):
         self._keep_seconds: dict[str, float] = {}
 
     def queues(self) -> list[str]:
-        waiting = self._connection.execute(
-            f"SELECT backend, queue, max(number) FROM {self._table} WHERE expires_at IS NULL AND {self._is_ours} "
-            "GROUP BY backend, queue ORDER BY 3",
-            self._namespace,
-        )
-        newest = {backend.removesuffix(ESCAPED): number for backend, _, number in waiting}
+        # Parsing the JSON of every pending row is slow, so do that only if tasks of another namespace wait.
+        waiting = self._newest_rows("true")
+        if not all(is_ours for *_, is_ours in waiting):
+            waiting = self._newest_rows(self._is_ours, self._namespace)
+        newest = {backend.removesuffix(ESCAPED): number for backend, _, number, _ in waiting}
         for backend, number in newest.items():
             instructions = self._instructions(number)
             if instructions is None:
@@ -64,7 +63,22 @@ class TaskTable(Table):
                 self._keep_seconds[backend] = instructions.keep_seconds
             else:
                 self._keep_seconds.pop(backend, None)
-        return sorted({queue for backend, queue, _ in waiting if self._serves(backend.removesuffix(ESCAPED))})
+        return sorted({queue for backend, queue, *_ in waiting if self._serves(backend.removesuffix(ESCAPED))})
+
+    def _newest_rows(self, condition: str, *parameters: str) -> list[tuple[str, str, int, bool]]:
+        """For each backend and queue, find the newest pending row that meets the condition.
+
+        Return its backend, queue and number, and whether it is for the relay's namespace.
+        """
+        numbers = (
+            f"SELECT max(number) FROM {self._table} WHERE expires_at IS NULL AND {condition} GROUP BY backend, queue"
+        )
+        return self._connection.execute(
+            f"SELECT backend, queue, number, {self._is_ours} FROM {self._table} "
+            f"WHERE {number_in(self._connection.dialect, numbers)} ORDER BY number",
+            self._namespace,
+            *parameters,
+        )
 
     def _instructions(self, number: int) -> RelayInstructions | None:
         found = self._connection.execute(f"SELECT CAST(job AS text) FROM {self._table} WHERE number = %s", number)
