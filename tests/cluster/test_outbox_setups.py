@@ -293,6 +293,10 @@ dedicated.tables()
 with Client() as client, connection.cursor() as cursor:
     relay = Relay(ProjectOutbox("default", 0, sends_messages=True), client)
     assert sent_after(0) == sent_after(600) == []
+    surveying = ProjectOutbox("default", 0, sends_messages=True, surveyed=django_relay.WorkerScope(frozenset(), True))
+    surveying.tables()
+    [warning] = surveying.unserved()
+    assert "leaves them to a separate relay" in warning
     dedicated.close()
     query = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'raftq outbox'"
     while cursor.execute(query).fetchall():

@@ -136,7 +136,12 @@ class ProjectOutbox(Outbox):
                 continue
             if not entry.is_visible:
                 warning = other_schema_warning(entry)
-            elif entry.name == TABLE and (not is_served or self._is_left_to_another(connection.alias)):
+            elif entry.name == TABLE and is_served and self._is_left_to_another(connection.alias):
+                warning = (
+                    f"messages wait in {TABLE} of {connection.name}, and this worker leaves them to a separate relay: "
+                    "see the log of that relay, which sends only the messages of its own namespace"
+                )
+            elif entry.name == TABLE and not is_served:
                 warning = (
                     f"messages wait in {TABLE} of {connection.name}, and the relay of this worker does not send them: "
                     "run `raftq outbox relay` for that database"
@@ -283,8 +288,8 @@ class _Tasks(Table):
         return {} if first is None else {warning: first}
 
     def queues(self) -> list[str]:
-        waiting = self._pending.filter(namespace=self._namespace())
-        return list(waiting.order_by().values_list("queue", flat=True).distinct())
+        # Only `claim_oldest` filters by namespace. Here, that would parse the JSON of every pending row in each poll.
+        return list(self._rows.filter(expires_at=None).order_by().values_list("queue", flat=True).distinct())
 
     def delete_expired(self) -> None:
         expired = self._rows.filter(expires_at__lt=timezone.now())
