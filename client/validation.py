@@ -34,6 +34,14 @@ def queue_name(name: str) -> str:
     return name
 
 
+def checked_namespace(name: str) -> str:
+    """Return the name of a namespace. Raises ValueError if it is invalid."""
+    try:
+        return queue_name(name)
+    except ValueError as error:
+        raise ValueError(f"the namespace {error}") from None
+
+
 def batch_name(batch: Any) -> str:
     """Return the validated name of a batch, given as a string or a `Batch`. Raises the same errors as `queue_name`."""
     return queue_name(getattr(batch, "name", batch))

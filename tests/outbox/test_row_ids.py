@@ -176,3 +176,13 @@ def test_a_failing_codec_delays_only_the_rows_that_need_it(db, relay, take):
     assert take("others") == ["plain"]
     relay(codec=Reversed())
     assert take() == [encrypted("secret")]
+
+
+@pytest.mark.parametrize("namespace", ["a b", "a]b", "europe\r"])
+def test_an_invalid_namespace_is_reported_and_no_row_is_stored_or_refused_for_it(db, relay, caplog, namespace):
+    with pytest.raises(ValueError, match=r"the namespace .* is not a valid name"):
+        outbox.enqueue(db, handler(namespace=namespace), "a")
+    outbox.enqueue(db, "jobs", "b")
+    relay(namespace=namespace)
+    assert db.execute("SELECT refusal FROM raftq_outbox_messages").fetchall() == [(None,)]
+    assert f"the namespace {namespace!r} is not a valid name" in caplog.text

@@ -27,6 +27,7 @@ from raftq.client.log import Log
 from raftq.client.models import NewMessage
 from raftq.client.request_retries import Patience
 from raftq.client.sync import Client
+from raftq.client.validation import checked_namespace
 
 #: Maximum number of messages in one request.
 MESSAGES_PER_REQUEST = 100
@@ -240,9 +241,13 @@ class Relay(threading.Thread):
         self._unserved = found
 
     def _identify(self) -> None:
-        """Tell the outbox which rows this relay can send. Raises RaftqError if a node must be asked, and fails."""
+        """Tell the outbox which rows this relay can send.
+
+        Raises RaftqError if a node must be asked, and fails. Raises ValueError for an invalid setting of the client,
+        for which every row would otherwise be marked as refused.
+        """
         if not self._is_identified:
-            self._outbox.sender = Sender(self._client.resolve_namespace(), self._has_codec)
+            self._outbox.sender = Sender(checked_namespace(self._client.resolve_namespace()), self._has_codec)
             self._is_identified = True
 
     def _poll(self, deadline: float, *, is_retry: bool) -> None:

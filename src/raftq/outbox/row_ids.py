@@ -20,6 +20,7 @@ from uuid import uuid4
 
 from raftq.client.models import NewMessage, following
 from raftq.client.recipients import PLAIN, Recipient, addressed, check_namespaces, named_namespaces, recipient_of
+from raftq.client.validation import checked_namespace
 from raftq.requests import ID_BYTES_MAX
 
 _CODEC_SUFFIX, _PLAIN_SUFFIX = "-codec", "-plain"
@@ -36,7 +37,7 @@ def new_id(message: NewMessage) -> str:
     if named := named_namespaces(message):
         name = min(named) if first is None else first.namespace or "default"
         check_namespaces(named, name)
-        namespace = _namespace_mark(name)
+        namespace = _namespace_mark(checked_namespace(name))
     key = f"{uuid4()}{namespace}{_codec_marks(message, first)}"
     if len(key.encode()) > ID_BYTES_MAX:
         raise ValueError("the chain has too many steps for the outbox: give all of its workers the same codec")
