@@ -45,11 +45,16 @@ class _AddressedAttributes(dict[str, Attribute]):
     __slots__ = ("recipient",)
     recipient: Recipient
 
-    def __copy__(self) -> dict[str, Attribute]:
+    def copy(self) -> dict[str, Attribute]:
         return addressed(self, self.recipient)
 
+    __copy__ = copy
+
     def __deepcopy__(self, _memo: object) -> dict[str, Attribute]:
-        return self.__copy__()
+        return self.copy()
+
+    def __or__(self, other: Any) -> Any:
+        return addressed(dict(self) | other, self.recipient)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Leave out a recipient that is a worker, since neither a worker nor its keys belong in a pickle."""

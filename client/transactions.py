@@ -78,6 +78,8 @@ def unsupported_field(error: Refused) -> str | None:
 def without_field(operation: Mapping[str, Any], field: str) -> Mapping[str, Any]:
     """Return the operation without `field`, for an older node that does not know it."""
     [(kind, value)] = operation.items()
+    if kind == "enqueue":  # it has no such field, and the conversion would drop the recipients of its messages
+        return operation
     fields = value if isinstance(value, Mapping) else msgspec.to_builtins(value)
     return {kind: fields_for_older_node(fields, field)}
 

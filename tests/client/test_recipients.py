@@ -10,6 +10,7 @@ from msgspec import structs
 
 from raftq import AsyncClient, Client, Enqueue, NewMessage, NextMessage, Schedule, SyncDelivery, Worker
 from raftq.client.codec import for_another_process
+from raftq.client.transactions import to_api_operation, without_field
 from raftq.testing import Recorder
 
 
@@ -78,6 +79,10 @@ PATHS = {
     "bulk": lambda client, message: client.enqueue("jobs", [message]),
     "transaction": lambda client, message: client.transact([message]),
     "copy": lambda client, message: client.transact([Enqueue("jobs", [copy.deepcopy(structs.replace(message))])]),
+    "more attributes": lambda client, message: client.transact(
+        [structs.replace(message, attributes=message.attributes.copy() | {"language": "en"})]
+    ),
+    "older node": lambda client, message: client.transact([without_field(to_api_operation(message), "results")]),
     "handler process": lambda client, message: client.transact(
         pickle.loads(pickle.dumps(for_another_process([message])))
     ),
