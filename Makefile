@@ -1,7 +1,7 @@
 # Development tasks. `make help` lists the common targets; CONTRIBUTING.md names the others.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench lint format types contracts check hostile fuzz lock audit release publish stream client stalls docker-test drill filecopy compared deadletters underfire power rolling upgrades openapi simulate swarm teeth chaos soak chaos-teeth ci-cluster ci-slow docs site test-site clean
+.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench lint format types contracts check hostile fuzz lock audit release publish stream client stalls docker-test drill filecopy compared deadletters underfire power rolling upgrades openapi pairs simulate swarm teeth chaos soak chaos-teeth ci-cluster ci-slow docs site test-site clean
 
 # raftq and its tests start many processes: with cached bytecode, each starts in half the time.
 unexport PYTHONDONTWRITEBYTECODE
@@ -215,6 +215,11 @@ upgrades: $(DEVELOP)
 # Test a real cluster with schemathesis, including the boundary values of every field.
 openapi: $(DEVELOP)
 	OPENAPI_TESTS=all .venv/bin/pytest tests/cluster/test_openapi.py
+
+# Test all pairs of features with another SEED=2, or all triples with SIZE=3, which needs about 2,000 scenarios.
+# ONLY='send=topic, codec=both' runs one scenario, and REDUCE=1 finds the rows that make a scenario fail.
+pairs: $(DEVELOP)
+	.venv/bin/python -m tests.pairs $(foreach name,SEED SIZE JOBS,$(call flag,$(name))) $(if $(ONLY),--only '$(ONLY)') $(if $(REDUCE),--reduce)
 
 # Demonstrate each feature that other queues have with one command; WORD=redrive selects features by name.
 compared: $(DEVELOP)

@@ -65,6 +65,7 @@ _SLOWEST = (
     "cluster/test_membership.py",
     "cluster/test_shop.py",
     "hostile/test_hostile.py",
+    "pairs/test_pairs.py",
     "queues/test_model.py",
     "release/test_build.py",
     "released/test_upgrade.py",

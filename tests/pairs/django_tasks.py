@@ -1,0 +1,25 @@
+"""The tasks of the Django project. They do what the handler `job` does."""
+
+from __future__ import annotations
+
+import django
+
+from tests.pairs.program import Program
+
+if django.VERSION < (6, 0):
+    from django_tasks import task
+else:
+    from django.tasks import task
+
+#: Set by `django_project.use`.
+program: Program | None = None
+
+
+@task(takes_context=True)
+def job(context, body):
+    program.attempt(body, priority=context.task_result.task.priority)
+
+
+@task(takes_context=True)
+async def async_job(context, body):
+    job.func(context, body)

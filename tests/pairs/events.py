@@ -1,0 +1,140 @@
+"""The tables of what happens to messages between their enqueue and their handler."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, NamedTuple
+
+from raftq import Refused
+
+if TYPE_CHECKING:
+    from tests.pairs.scenario import Scenario
+
+#: The number of the message that a producer sends during or after the event.
+LATE = 6
+
+
+def nothing(scenario: Scenario, queue: str) -> None:
+    pass
+
+
+class Steps(NamedTuple):
+    """Each step gets the queue that holds the messages."""
+
+    first: Callable[[Scenario, str], object] = nothing
+    second: Callable[[Scenario, str], object] = nothing
+
+
+def reject(scenario: Scenario, queue: str) -> None:
+    scenario.work("reject")
+
+
+def redrive(scenario: Scenario, queue: str) -> None:
+    flags = []
+    if queue == scenario.dead and scenario.rows["event"] == "ack + replay":  # a replayed message has no origin
+        flags = ["--to", f"{scenario.queue}.0" if scenario.settings["partitions"] else scenario.queue]
+    if scenario.depth(scenario.dead):
+        scenario.count(scenario.queue, lambda: scenario.command("queues", "redrive", scenario.dead, *flags)["moved"])
+
+
+def reject_and_redrive(scenario: Scenario, queue: str) -> None:
+    reject(scenario, queue)
+    redrive(scenario, queue)
+
+
+def purge(scenario: Scenario, queue: str) -> None:
+    scenario.count(queue, lambda: -scenario.admin.purge_queue(queue))
+
+
+def delete(scenario: Scenario, queue: str) -> None:
+    scenario.admin.delete_queue(queue)
+
+
+def undo(scenario: Scenario, queue: str) -> None:
+    before, spare = scenario.contents(), scenario.spare_queue
+    try:
+        scenario.count(queue, lambda: scenario.admin.undelete_queue(queue, with_parts=True).enqueued)
+    except Refused as error:
+        # A program has created the queue again, and the old order or partitions cannot be added to it.
+        if "--to" not in str(error) or not scenario.has_fixed_settings:
+            raise
+        assert scenario.contents() == before, "the refused undo has changed the queues"
+        scenario.count(spare, lambda: scenario.admin.undelete_queue(queue, to=spare, with_parts=True).enqueued)
+        move(scenario, queue, spare)
+        delete(scenario, queue)
+        move(scenario, spare, queue)
+
+
+def ack(scenario: Scenario, queue: str) -> None:
+    if queue == scenario.dead:
+        while scenario.depth(queue):
+            leased = scenario.admin.lease(queue, max=10)
+            scenario.admin.ack(queue, [message.receipt for message in leased])
+    else:
+        scenario.work()
+        scenario.forget_calls("job")
+
+
+def replay(scenario: Scenario, queue: str) -> None:
+    scenario.count(queue, lambda: scenario.admin.replay_archived(queue).enqueued)
+
+
+def move(scenario: Scenario, queue: str, to: str) -> None:
+    scenario.count(to, lambda: scenario.command("move", queue, "--to", to)["moved"])
+
+
+def back_up_and(step: Callable[[Scenario, str], None]) -> Callable[[Scenario, str], None]:
+    def steps(scenario: Scenario, queue: str) -> None:
+        scenario.back_up(scenario.folder / "backup")
+        step(scenario, queue)
+
+    return steps
+
+
+def restore(scenario: Scenario, queue: str) -> None:
+    adds = scenario.exists(queue)
+    is_new = adds and queue == scenario.queue and scenario.rows["event"] == "delete + restore"
+    if is_new:
+        # A program has created the queue again, and `--add` keeps the settings of an existing queue.
+        scenario.settings = scenario.admin.change_queue(queue, {"dead_letter_queue": scenario.dead})
+    words = ["restore", str(scenario.folder / "backup"), "--queue", queue, *(["--add"] if adds else [])]
+
+    def run() -> int:
+        report = scenario.command(*words)
+        scenario.has_lost_dedup_ids = is_new and "dedup_id" in report["left_out"]
+        return report["messages"]
+
+    scenario.count(queue, run)
+
+
+def send_late(scenario: Scenario, queue: str) -> None:
+    scenario.send([LATE])
+
+
+#: The steps come before the event and after it.
+FAILURE = {
+    "none": Steps(),
+    "retry": Steps(second=lambda scenario, _: scenario.work("fail")),
+    "pause": Steps(second=lambda scenario, _: scenario.work("pause")),
+    "redrive": Steps(second=reject_and_redrive),
+    "event hits dead letters": Steps(reject, redrive),
+}
+EVENT = {
+    "none": Steps(),
+    "purge + undo": Steps(purge, undo),
+    "delete + undo": Steps(delete, undo),
+    "ack + replay": Steps(ack, replay),
+    "move and back": Steps(
+        lambda scenario, queue: move(scenario, queue, scenario.spare_queue),
+        lambda scenario, queue: move(scenario, scenario.spare_queue, queue),
+    ),
+    "delete + restore": Steps(back_up_and(delete), restore),
+    "purge + restore": Steps(back_up_and(purge), restore),
+}
+#: The steps come between those of the event, and after them.
+MEANWHILE = {
+    "nothing": Steps(),
+    "worker": Steps(lambda scenario, _: scenario.work()),
+    "producer": Steps(send_late),
+    "later producer": Steps(second=send_late),
+}

@@ -1,0 +1,96 @@
+"""The combinations of rows that no scenario delivers.
+
+`a=x|y, b=z` matches row x or y of table a, together with row z of table b. `a=*` matches all rows but the first.
+"""
+
+from __future__ import annotations
+
+from tests.pairs.tables import QUEUE
+
+_FOLLOW_UPS = "send=chain step|chain result|batch follow-up"
+_OUTBOXES = "send=SQLite outbox|PostgreSQL outbox|Django outbox"
+_TASKS = "send=Django task|Django task in a transaction"
+_BY_NAME = "send=client|stream|topic"
+
+#: The call that sends must refuse these before it changes anything. Each key is the first cell of a row in the
+#: manual's table of unsupported combinations.
+UNSUPPORTED = {
+    "A handler's message in a request of another namespace": [
+        f"{_FOLLOW_UPS}|transaction|schedule, access=sender elsewhere"
+    ],
+    "`with_result()` if only one of the two workers has a codec": ["send=chain result, codec=handler only|sender only"],
+    "A follow-up message with a `dedup_id`, a `replace_key` or an `eta`": [
+        f"{_FOLLOW_UPS}, option=dedup id|unique job|replace key|eta"
+    ],
+    "The message of a schedule with a `dedup_id`, an `eta`, an expiry, `then` or `batch`": [
+        "send=schedule, option=dedup id|unique job|eta|expiry|follow-up|batch part"
+    ],
+    "A publish with `then` or `batch`": ["send=topic, option=follow-up|batch part"],
+    "An outbox message with `batch`": [f"{_OUTBOXES}, option=batch part"],
+    "A Django task with arguments that are not JSON": [f"{_TASKS}, body=dataclass|pydantic|bytes"],
+}
+
+#: No program can contain these, because the interface of one row has no way to state the other.
+INEXPRESSIBLE = [
+    # Only `NewMessage` has `encoding`, and bytes are not JSON.
+    "send=enqueue|bulk|command|transaction|schedule|SQS|SNS, option=JSON text",
+    f"{_FOLLOW_UPS}, option=JSON text",
+    f"{_OUTBOXES}, option=JSON text",
+    "option=JSON text, body=bytes",
+    "option=JSON text, codec=sender only",
+    "option=JSON text, access=sender elsewhere",
+    # A sender that names a queue does not know the handler. It has chosen its own codec and namespace.
+    f"{_BY_NAME}, codec=sender only",
+    f"{_BY_NAME}|command|SQS|SNS, access=sender elsewhere",
+    # The command has no codec, and no flags for these.
+    "send=command, codec=both|sender only",
+    "send=command, option=eta|batch part",
+    "send=command, body=bytes",
+    # SQS and SNS have text bodies, few options and no codec, and the token decides their namespace.
+    "send=SQS|SNS, option=priority|eta|expiry|unique job|replace key|follow-up|batch part",
+    "send=SNS, option=delay",
+    "send=SQS|SNS, body=bytes|empty",
+    "send=SQS|SNS, codec=both|sender only",
+    # The protocol of AWS forbids these.
+    f"send=SQS|SNS, option=dedup id, queue={'|'.join(name for name in QUEUE if name != 'SQS FIFO')}",
+    "send=SQS|SNS, queue=SQS FIFO, group=none",
+    "send=SQS, queue=SQS FIFO, option=delay",
+    "send=SQS|SNS, body=largest, option=attributes",
+    # An SQS consumer has no codec, and cannot pause its queue.
+    "handler=SQS consumer, codec=both|handler only",
+    "handler=SQS consumer, failure=pause",
+    # A Django task has only a priority and `run_after`. One backend sends and runs it, without a codec.
+    f"{_TASKS}, option=attributes|delay|expiry|dedup id|unique job|replace key|follow-up|batch part|JSON text",
+    f"{_TASKS}, group=two",
+    f"{_TASKS}, kinds=two",
+    f"{_TASKS}, codec=both|handler only",
+    f"{_TASKS}, access=sender elsewhere",
+    f"{_TASKS}, handler=Recorder|SQS consumer",
+    "send=Django task, codec=sender only",
+    # The recorder replaces the cluster, so there are no queue settings, no keys and no commands of an operator.
+    "handler=Recorder, send=stream|command|topic|schedule|SQS|SNS",
+    "handler=Recorder, option=dedup id|unique job|replace key",
+    "handler=Recorder, queue=*",
+    "handler=Recorder, event=*",
+    "handler=Recorder, failure=redrive|event hits dead letters",
+    "handler=Recorder, meanwhile=worker",
+]
+
+#: The manual says what is lost here. Each has three rows or more, so other scenarios still test all of its pairs.
+DOCUMENTED_LOSSES = [
+    # Dead letters lose their keys, and a replay has none.
+    "option=unique job|replace key, failure=event hits dead letters, meanwhile=producer|later producer",
+    "option=unique job|replace key, event=ack + replay, meanwhile=producer|later producer",
+    # A key applies within one queue, and a move reports the keys that it drops.
+    "option=unique job|replace key, event=move and back, meanwhile=producer|later producer",
+    # These queues need an undo into a new queue, and then a move.
+    "option=dedup id|unique job, event=delete + undo, meanwhile=producer, "
+    "queue=ordered|partitioned|ordered partitions|SQS FIFO",
+    # A chain stops if its dead letter is acked or removed.
+    "option=follow-up, failure=event hits dead letters, event=ack + replay|purge + undo|delete + undo",
+    "option=follow-up, failure=event hits dead letters, event=purge + restore|delete + restore",
+    # The subscription is deleted with its queue, and the publish reports that no queue has got the message.
+    "send=topic|SNS, event=delete + undo|delete + restore, meanwhile=producer",
+    # SQS does not create a queue by sending to it.
+    "send=SQS, event=delete + undo|delete + restore, meanwhile=producer",
+]

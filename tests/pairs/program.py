@@ -1,0 +1,202 @@
+"""The user's program of a scenario: its workers and handlers, and the tables that shape them.
+
+The process of a handler imports this module too, so it imports nothing slow. Handlers record their calls in files.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import time
+import uuid
+from collections.abc import Callable
+from dataclasses import dataclass
+from decimal import Decimal
+from functools import cache
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from raftq import AsyncClient, Delivery, PauseQueue, Rejected, SyncDelivery, Worker
+from raftq.client.worker.processes.worker_import import WorkerLocation
+
+#: Part of bodies, results and failure reasons. With a codec, the cluster must never store it.
+SECRET = "s3cret"
+#: Longer than any scenario, on any machine.
+NEVER_SECONDS = 900
+#: The environment variable that tells the process of a handler how to build its `Program`.
+PROGRAM_VARIABLE = "PAIRS_PROGRAM"
+
+
+@dataclass
+class Order:
+    note: str
+    price: Decimal
+    id: uuid.UUID
+
+
+@dataclass
+class Visit:
+    hour: int
+
+
+@cache
+def invoice_type() -> Any:
+    import pydantic
+
+    return pydantic.create_model("Invoice", note=(str, pydantic.Field(alias="Note")), lines=(dict[int, Decimal], ...))
+
+
+class Cipher:
+    def encode(self, data: bytes) -> bytes:
+        return data.translate(bytes(range(255, -1, -1)))
+
+    decode = encode
+
+
+class Body(NamedTuple):
+    #: Returns the type of the handler's parameter.
+    annotation: Callable[[], Any]
+    #: Returns the body of a message, from its number and the size of the largest body that the sender accepts.
+    build: Callable[[int, int], Any]
+
+
+BODY = {
+    "text": Body(lambda: str, lambda n, _: f"{SECRET} {n} é"),
+    "dataclass": Body(lambda: Order, lambda n, _: Order(SECRET, Decimal(f"{n}.10"), uuid.UUID(int=n))),
+    "pydantic": Body(invoice_type, lambda n, _: invoice_type()(Note=SECRET, lines={n: Decimal("0.10")})),
+    "bytes": Body(lambda: bytes, lambda n, _: SECRET.encode() + bytes([0, 255, n])),
+    "JSON as text": Body(lambda: str, lambda n, _: ["1", "null", '"a"', '{"a": 1}', "[]", "true", "1.0"][n]),
+    "empty": Body(lambda: Any, lambda n, _: [0, None, False, "", [], {}, 0.5][n]),
+    "largest": Body(lambda: str, lambda n, size: f"{SECRET} {n}".ljust(size if n == 3 else 0, "x")),
+}
+
+
+class Codecs(NamedTuple):
+    sender: bool
+    handler: bool
+
+
+CODEC = {
+    "none": Codecs(False, False),
+    "both": Codecs(True, True),
+    "handler only": Codecs(False, True),
+    "sender only": Codecs(True, False),
+}
+
+
+class Access(NamedTuple):
+    #: The namespaces that the programs name.
+    sender: str | None
+    handler: str | None
+    #: The namespace of their token. None: they have the cluster's first token.
+    token: str | None = None
+    #: Whether the token names each queue, instead of `*`.
+    is_narrow: bool = False
+
+    @property
+    def namespace(self) -> str:
+        """The namespace in which the handler runs."""
+        return self.handler or self.token or "default"
+
+
+ACCESS = {
+    "default": Access(None, None),
+    "namespace": Access("shop", "shop", token="shop"),
+    "narrow token": Access(None, None, token="shop", is_narrow=True),
+    "sender elsewhere": Access("office", "shop"),
+}
+#: The values are arguments of `Worker.handler`.
+HANDLER: dict[str, dict[str, Any]] = {
+    "thread": {},
+    "async": {},
+    "process": {"process": True, "concurrency": 1},
+    "guarded": {"timeout_seconds": NEVER_SECONDS, "circuit_breaker_seconds": NEVER_SECONDS},
+    "Recorder": {},
+    "SQS consumer": {},
+}
+KINDS: dict[str, dict[str, Any]] = {"one": {}, "two": {"kind": "job"}}
+
+
+def fingerprint(body: Any) -> str:
+    """Return a short text that differs for bodies with different values or types."""
+    text = repr(body)
+    return text if len(text) < 200 else f"{text[:20]} {hashlib.sha256(text.encode()).hexdigest()}"
+
+
+class Program:
+    """`worker` has the handler under test, `job`, and its follow-up, `after`. `sender` has `first`, which precedes it.
+
+    rows: table -> row. name: the prefix of all queues. body_bytes: the size of the largest body.
+    """
+
+    def __init__(self, url: str, token: str, rows: dict[str, str], name: str, folder: str, body_bytes: int) -> None:
+        self.url, self.token, self.rows, self.name, self.folder = url, token, rows, name, Path(folder)
+        self.body_bytes, self.body_type = body_bytes, BODY[rows["body"]].annotation()
+        self.queue = f"{name}.fifo" if rows["queue"] == "SQS FIFO" else name
+        self.dead, self.first_queue, self.after_queue = f"{self.queue}.dead", f"{name}-first", f"{name}-after"
+        self.access, codecs = ACCESS[rows["access"]], CODEC[rows["codec"]]
+        self.sender_arguments = self._client_arguments(self.access.sender, codecs.sender)
+        self.handler_arguments = self._client_arguments(self.access.handler, codecs.handler)
+        self.clients = AsyncClient(**self.sender_arguments), AsyncClient(**self.handler_arguments)
+        self.sender, self.worker = (Worker(client) for client in self.clients)
+        self.worker.place = WorkerLocation("tests.pairs.handler_process", "worker")
+        self._register_handlers()
+
+    def body(self, number: int) -> Any:
+        return BODY[self.rows["body"]].build(number, self.body_bytes)
+
+    def set_mode(self, mode: str) -> None:
+        """Make `job` succeed, reject all messages, or `fail` or `pause` at the first attempt of each message."""
+        (self.folder / "mode").write_text(mode)
+
+    def attempt(self, body: Any, **metadata: Any) -> None:
+        """Do the work of `job`: raise what the mode says, or record the call."""
+        mode = (self.folder / "mode").read_text()
+        tried = self.folder / f"tried-{hashlib.sha256(fingerprint(body).encode()).hexdigest()}"
+        if mode == "reject":
+            raise Rejected(SECRET)
+        if mode != "succeed" and not tried.exists():
+            tried.touch()
+            raise PauseQueue(0.02) if mode == "pause" else ValueError(SECRET)
+        self._record("job", {"body": fingerprint(body), **metadata})
+
+    def calls(self, handler: str) -> list[Any]:
+        return [json.loads(file.read_text()) for file in sorted(self.folder.glob(f"{handler}-*"))]
+
+    def forget_calls(self, handler: str) -> None:
+        for file in self.folder.glob(f"{handler}-*"):
+            file.unlink()
+
+    def _record(self, handler: str, call: Any) -> None:
+        (self.folder / f"{handler}-{time.monotonic_ns():020}-{uuid.uuid4()}").write_text(json.dumps(call))
+
+    def _client_arguments(self, namespace: str | None, has_codec: bool) -> dict[str, Any]:
+        return {"urls": self.url, "token": self.token, "namespace": namespace, "codec": Cipher() if has_codec else None}
+
+    def _register_handlers(self) -> None:
+        def job(body, delivery: SyncDelivery) -> str:
+            self.attempt(body, attributes=dict(delivery.attributes), group=delivery.group, priority=delivery.priority)
+            return SECRET
+
+        async def async_job(body, delivery: Delivery) -> str:
+            return job(body, delivery)
+
+        def other(body: Visit) -> None:
+            self._record("job", {"body": "a call of the wrong handler"})
+
+        def first(number: int):
+            return self.body(number)
+
+        def after(result: str) -> None:
+            self._record("after", result)
+
+        job.__annotations__["body"] = async_job.__annotations__["body"] = self.body_type
+        first.__annotations__["return"] = self.body_type
+        options = {"dead_letter_queue": self.dead, "backoff_seconds": 0.01, "concurrency": 2}
+        options |= HANDLER[self.rows["handler"]]
+        function, kind = async_job if self.rows["handler"] == "async" else job, KINDS[self.rows["kinds"]]
+        self.job = self.worker.handler(self.queue, **options, **kind)(function)
+        if kind:
+            self.worker.handler(self.queue, **options)(other)
+        self.first = self.sender.handler(self.first_queue, concurrency=1)(first)
+        self.after = self.worker.handler(self.after_queue)(after)

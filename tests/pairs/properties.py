@@ -1,0 +1,95 @@
+"""The properties that every scenario must have, whatever its rows are."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from raftq import Refused
+from raftq.testing import Recorder
+from tests.pairs.events import LATE
+from tests.pairs.program import CODEC, SECRET, fingerprint
+from tests.pairs.scenario import Scenario
+from tests.pairs.sending import SEND
+
+#: The prefixes of the attributes that raftq may add to a message.
+ADDED_ATTRIBUTES = "kind", "raftq_", "replay_of", "batch", "schedule", "tick_at_ms", "AWS."
+SQS_ATTRIBUTES_MAX = 10
+
+
+def expect(what: str, found: Any, wanted: Any) -> None:
+    assert found == wanted, f"{what}: {found!s:.300}, expected {wanted!s:.300}"
+
+
+def check_refusal(scenario: Scenario) -> None:
+    """The call that sends raises an error, and has changed nothing."""
+    before = scenario.contents()
+    try:
+        scenario.send(list(range(LATE)))
+    except (Refused, TypeError, ValueError):
+        expect("after the refusal", scenario.contents(), before)
+    else:
+        raise AssertionError("the unsupported combination was not refused")
+
+
+def check_delivery(scenario: Scenario) -> None:
+    """The right handler has got exactly what was sent, once, and nothing else has changed."""
+    numbers = {fingerprint(scenario.body(n)): n for n in scenario.sent}
+    calls = [(numbers.get(call["body"], call["body"]), call) for call in scenario.calls("job")]
+    handled = [n for n, _ in calls]
+    _check_messages(scenario, handled)
+    for n, call in calls:
+        _check_metadata(scenario, n, call)
+    follow_ups = {"follow-up": len(handled), "batch part": 1}.get(scenario.rows["option"], 0)
+    expect("follow-up messages", scenario.calls("after"), [SECRET] * follow_ups)
+    if scenario.options(0).keys() & {"delay_seconds", "eta"}:
+        expect("messages that kept their delay", scenario.delayed, len(scenario.sent))
+    if not Recorder.running:
+        _check_group_order(scenario, handled)
+        _check_cluster(scenario)
+
+
+def _check_messages(scenario: Scenario, handled: list[Any]) -> None:
+    """Any one message of a dedup id is handled, and the last message of a replace key."""
+    has_window = scenario.rows["queue"] != "no dedup window"
+    jobs, survivors = {}, {}
+    for n in scenario.sent:
+        options = scenario.options(n)
+        is_remembered = has_window and not (n == LATE and scenario.has_lost_dedup_ids)
+        jobs[n] = options.get("dedup_id", n) if is_remembered or "dedup_until" in options else n
+        survivors[options.get("replace_key", jobs[n])] = jobs[n]
+    expect("handled", sorted([jobs.get(n, n) for n in handled], key=str), sorted(survivors.values(), key=str))
+
+
+def _check_metadata(scenario: Scenario, number: int, call: dict[str, Any]) -> None:
+    """A call has only the fields that its kind of handler can see."""
+    sent = {"attributes": {}, "group": None, "priority": 0} | scenario.options(number)
+    if "attributes" in call:
+        own = {name: value for name, value in call["attributes"].items() if not name.startswith(ADDED_ATTRIBUTES)}
+        expect("attributes", own, sent["attributes"])
+        if scenario.rows["send"] in ("SQS", "SNS"):
+            names = [name for name in call["attributes"] if not name.startswith("AWS.")]  # SQS clients never see these
+            assert len(names) <= SQS_ATTRIBUTES_MAX, f"too many attributes: {names}"
+    for field in call.keys() & {"group", "priority"}:
+        expect(field, call[field], sent[field])
+
+
+def _check_group_order(scenario: Scenario, handled: list[int]) -> None:
+    options = scenario.options(0)
+    # A message with a delay has no position in its group.
+    if scenario.settings["max_leased_per_group"] and "group" in options and not scenario.delayed:
+        for parity in (0, 1):
+            group = [n for n in handled if n % 2 == parity and n != LATE]
+            expect("order of a group", group, sorted(group))
+
+
+def _check_cluster(scenario: Scenario) -> None:
+    if "expires_seconds" in scenario.options(0):
+        expect("messages that kept their expiry", scenario.expiring, len(scenario.sent))
+    before, now = scenario.settings, scenario.root.queue_settings(scenario.queue)
+    changed = [name for name in before.keys() - {"pause"} if now[name] != before[name]]
+    expect("settings", {name: now[name] for name in changed}, {name: before[name] for name in changed})
+    expect("messages left over", {name: depth for name, depth in scenario.contents().items() if depth}, {})
+    codecs = CODEC[scenario.rows["codec"]]
+    if codecs.handler and (codecs.sender or SEND[scenario.rows["send"]].knows_handler):
+        for queue in scenario.queue, scenario.after_queue:
+            assert SECRET not in repr(scenario.root.archived(queue)), f"{queue} has stored plain text"

@@ -1,0 +1,234 @@
+"""The table `send`: the ways in which a message gets into its queue."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from contextlib import closing
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
+
+from raftq import Enqueue, Schedule, outbox
+from raftq.outbox.schema import TABLE
+from raftq.testing import Recorder
+from tests.pairs import services
+from tests.pairs.program import SECRET
+
+if TYPE_CHECKING:
+    from tests.pairs.scenario import Scenario
+
+
+class Sender(NamedTuple):
+    #: Sends the messages with these numbers, in order.
+    send: Callable[[Scenario, list[int]], None]
+    #: The sending methods that `send` calls. A row with several methods gives each a part of the messages.
+    methods: tuple[str, ...]
+    #: The size of the body `largest`.
+    body_bytes: int = 2**20 - 64
+    #: False if the sender names a queue or a topic, so that it cannot know the handler's codec.
+    knows_handler: bool = True
+
+
+def json_text(body: Any) -> str:
+    if hasattr(body, "model_dump_json"):
+        return body.model_dump_json(by_alias=True)
+    return msgspec.json.encode(body).decode()
+
+
+def by_handler(scenario: Scenario, numbers: list[int]) -> None:
+    for n in numbers[:3]:
+        scenario.job.enqueue(scenario.body(n), **scenario.options(n))
+    for n in numbers[3:]:
+        scenario.await_(scenario.job.aenqueue(scenario.body(n), **scenario.options(n)))
+
+
+def in_bulk(scenario: Scenario, numbers: list[int]) -> None:
+    messages = [scenario.message(n) for n in numbers]
+    scenario.job.enqueue_many(messages[:3])
+    if messages[3:]:
+        scenario.await_(scenario.job.aenqueue_many(messages[3:]))
+
+
+def by_client(scenario: Scenario, numbers: list[int]) -> None:
+    queue = scenario.producer.queue(scenario.queue)
+    scenario.producer.enqueue(scenario.queue, [scenario.new_message(n) for n in numbers[:2]])
+    if numbers[2:]:
+        queue.enqueue_many([scenario.new_message(n) for n in numbers[2:5]])
+    for n in numbers[5:]:
+        options = scenario.options(n)
+        options.pop("encoding", None)  # only `NewMessage` has it
+        queue.enqueue(scenario.body(n), **options)
+
+
+def by_stream(scenario: Scenario, numbers: list[int]) -> None:
+    with scenario.producer.stream() as stream:
+        for n in numbers:
+            stream.enqueue(scenario.queue, scenario.new_message(n))
+
+
+def by_command(scenario: Scenario, numbers: list[int]) -> None:
+    for n in numbers:
+        options = scenario.options(n)
+        flags = [f"--attribute={name}={value}" for name, value in options.pop("attributes", {}).items()]
+        if options.pop("then", None):
+            flags += ["--then", scenario.after_queue, json_text(SECRET)]
+        flags += [f"--{name.removesuffix('_seconds').replace('_', '-')}={value}" for name, value in options.items()]
+        scenario.command("enqueue", scenario.queue, "--body-json", json_text(scenario.body(n)), *flags)
+
+
+def by_transaction(scenario: Scenario, numbers: list[int]) -> None:
+    messages = [scenario.message(n) for n in numbers]
+    direct = len(messages) if Recorder.running else 3
+    scenario.producer.transact([Enqueue(scenario.queue, messages[:direct])])
+    if messages[direct:]:
+        inputs = scenario.producer.queue(scenario.first_queue)
+        inputs.enqueue(0)
+        with inputs.consume() as deliveries:
+            next(iter(deliveries)).transact([Enqueue(scenario.queue, messages[direct:])])
+
+
+def by_chain(scenario: Scenario, numbers: list[int]) -> None:
+    for n in numbers:
+        scenario.first.enqueue(n, then=scenario.message(n))
+    scenario.run_worker(scenario.sender)
+
+
+def by_chain_result(scenario: Scenario, numbers: list[int]) -> None:
+    for n in numbers:
+        scenario.first.enqueue(n, then=scenario.job.with_result(**scenario.options(n)))
+    scenario.run_worker(scenario.sender)
+
+
+def by_batch(scenario: Scenario, numbers: list[int]) -> None:
+    for n in numbers:
+        with scenario.producer.batch(f"{scenario.name}-batch{n}", then=scenario.message(n)) as batch:
+            scenario.first.enqueue(n, batch=batch)
+    scenario.run_worker(scenario.sender)
+
+
+def by_topic(scenario: Scenario, numbers: list[int]) -> None:
+    scenario.producer.publish(scenario.name, [scenario.new_message(n) for n in numbers])
+
+
+def by_schedule(scenario: Scenario, numbers: list[int]) -> None:
+    for n in numbers:
+        schedule = Schedule(cron="0 0 1 1 *", paused=True, message=scenario.message(n))
+        scenario.producer.define_schedule(scenario.name, schedule)
+        scenario.producer.run_schedule(scenario.name)
+
+
+def _aws_fields(scenario: Scenario, number: int, body_field: str) -> dict[str, Any]:
+    body, options = scenario.body(number), scenario.options(number)
+    fields: dict[str, Any] = {body_field: body if isinstance(body, str) else json_text(body)}
+    if attributes := options.get("attributes"):
+        fields["MessageAttributes"] = {k: {"DataType": "String", "StringValue": v} for k, v in attributes.items()}
+    names = {"group": "MessageGroupId", "delay_seconds": "DelaySeconds", "dedup_id": "MessageDeduplicationId"}
+    return fields | {field: options[name] for name, field in names.items() if name in options}
+
+
+def by_sqs(scenario: Scenario, numbers: list[int]) -> None:
+    url = scenario.sqs_url
+    for n in numbers[:4]:
+        scenario.sqs.send_message(QueueUrl=url, **_aws_fields(scenario, n, "MessageBody"))
+    if entries := [{"Id": str(n), **_aws_fields(scenario, n, "MessageBody")} for n in numbers[4:]]:
+        assert not scenario.sqs.send_message_batch(QueueUrl=url, Entries=entries).get("Failed")
+
+
+def by_sns(scenario: Scenario, numbers: list[int]) -> None:
+    sns, topic = scenario.aws_client("sns"), scenario.queue
+    fifo = {"FifoTopic": "true", "ContentBasedDeduplication": "true"} if topic.endswith(".fifo") else {}
+    arn = sns.create_topic(Name=topic, Attributes=fifo)["TopicArn"]
+    if not scenario.sent:
+        raw = {"RawMessageDelivery": "true"}
+        sns.subscribe(TopicArn=arn, Protocol="sqs", Endpoint=arn.replace(":sns:", ":sqs:"), Attributes=raw)
+    for n in numbers[:4]:
+        sns.publish(TopicArn=arn, **_aws_fields(scenario, n, "Message"))
+    if entries := [{"Id": str(n), **_aws_fields(scenario, n, "Message")} for n in numbers[4:]]:
+        assert not sns.publish_batch(TopicArn=arn, PublishBatchRequestEntries=entries).get("Failed")
+
+
+def _store_in_outbox(scenario: Scenario, connection: Any, numbers: list[int]) -> None:
+    for n in numbers:
+        outbox.enqueue(connection, scenario.job, scenario.body(n), **scenario.options(n))
+
+
+def _count_rows(connection: Any, rows: str = TABLE) -> int:
+    with closing(connection.cursor()) as cursor:
+        cursor.execute(f"SELECT count(*) FROM {rows}")  # noqa: S608
+        return cursor.fetchone()[0]
+
+
+def by_sqlite_outbox(scenario: Scenario, numbers: list[int]) -> None:
+    file = scenario.folder / "outbox.sqlite3"
+    with closing(sqlite3.connect(file, timeout=services.WAIT_SECONDS)) as connection:
+        if not scenario.sent:
+            connection.executescript(";".join(outbox.statements("sqlite")))
+        with connection:
+            _store_in_outbox(scenario, connection, numbers)
+        scenario.relay(f"sqlite:///{file}", lambda: _count_rows(connection))
+
+
+def by_postgres_outbox(scenario: Scenario, numbers: list[int]) -> None:
+    import psycopg
+
+    url = services.postgres_database(scenario.services)
+    with psycopg.connect(url, autocommit=True) as connection:
+        if not scenario.sent:  # a failed scenario may have left rows
+            connection.execute(f"DELETE FROM {TABLE}")  # noqa: S608
+        with connection.transaction():
+            _store_in_outbox(scenario, connection, numbers)
+        scenario.relay(url, lambda: _count_rows(connection))
+
+
+def by_django_outbox(scenario: Scenario, numbers: list[int]) -> None:
+    from django.db import connection, transaction
+
+    url = scenario.django_url
+    with transaction.atomic():
+        _store_in_outbox(scenario, connection, numbers)
+    if not Recorder.running:
+        scenario.run_task_worker(scenario.first_queue)  # its relay has the sender's namespace, and no codec
+    scenario.relay(url, lambda: _count_rows(connection))
+
+
+def by_django_task(scenario: Scenario, numbers: list[int]) -> None:
+    assert scenario.django_url
+    from tests.pairs import django_tasks
+
+    task = django_tasks.async_job if scenario.rows["handler"] == "async" else django_tasks.job
+    for n in numbers:
+        options = scenario.options(n)
+        chosen = task.using(queue_name=scenario.queue, priority=options.get("priority"), run_after=options.get("eta"))
+        chosen.enqueue(scenario.body(n))
+
+
+def by_django_transaction(scenario: Scenario, numbers: list[int]) -> None:
+    from django.db import connection, transaction
+
+    url = scenario.django_url
+    with transaction.atomic():
+        by_django_task(scenario, numbers)
+    scenario.relay(url, lambda: _count_rows(connection, "raftq_outboxtask WHERE coalesce(message_id, '') = ''"))
+
+
+SEND = {
+    "enqueue": Sender(by_handler, ("HandlerFunction.enqueue", "HandlerFunction.aenqueue")),
+    "bulk": Sender(in_bulk, ("HandlerFunction.enqueue_many", "HandlerFunction.aenqueue_many")),
+    "client": Sender(by_client, ("AsyncClient.enqueue", "Queue.enqueue", "Queue.enqueue_many"), knows_handler=False),
+    "stream": Sender(by_stream, ("Stream.enqueue",), knows_handler=False),
+    "command": Sender(by_command, ("raftq enqueue",), knows_handler=False),
+    "transaction": Sender(by_transaction, ("AsyncClient.transact", "Delivery.transact")),
+    "chain step": Sender(by_chain, ("HandlerFunction.message",), 7000),
+    "chain result": Sender(by_chain_result, ("HandlerFunction.with_result",), 45_000),
+    "batch follow-up": Sender(by_batch, ("AsyncClient.batch",), 7000),
+    "topic": Sender(by_topic, ("AsyncClient.publish",), knows_handler=False),
+    "schedule": Sender(by_schedule, ("AsyncClient.define_schedule",), 45_000),
+    "SQS": Sender(by_sqs, ("SQS send_message", "SQS send_message_batch"), 2**20, knows_handler=False),
+    "SNS": Sender(by_sns, ("SNS publish", "SNS publish_batch"), 2**18, knows_handler=False),
+    "SQLite outbox": Sender(by_sqlite_outbox, ("outbox.enqueue",)),
+    "PostgreSQL outbox": Sender(by_postgres_outbox, ("outbox.enqueue",)),
+    "Django outbox": Sender(by_django_outbox, ("outbox.enqueue",)),
+    "Django task": Sender(by_django_task, ("RaftqBackend.enqueue",), 2**20 - 1000),
+    "Django task in a transaction": Sender(by_django_transaction, ("RaftqBackend.enqueue",), 2**20 - 1000),
+}

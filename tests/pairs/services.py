@@ -1,0 +1,115 @@
+"""The node and the databases that all scenarios share."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import cache
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from raftq import Client, Unauthorized, outbox
+from raftq.bench import temporary_postgres
+from raftq.node import first_token
+from raftq.testing import Server
+
+#: The deadline of each wait. Only a failing scenario reaches it.
+WAIT_SECONDS = float(os.environ.get("PAIRS_WAIT_SECONDS", "120"))
+
+
+class Services(NamedTuple):
+    url: str
+    token: str
+    folder: Path
+    #: None: no scenario needs PostgreSQL.
+    postgres_url: str | None
+
+
+def wait_until(what: str, condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + WAIT_SECONDS
+    while not condition():
+        assert time.monotonic() < deadline, f"waited in vain until {what}"
+        time.sleep(0.02)
+
+
+@contextmanager
+def running(*, with_postgres: bool) -> Iterator[Services]:
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="raftq-pairs-")))
+        token, content = first_token.generate()
+        (file := folder / "first-token").touch(0o600)
+        file.write_bytes(content)
+        (secret := folder / "secret").touch(0o600)  # the node derives AWS keys from it
+        secret.write_text(secrets.token_hex(32))
+        flags = "--tokens", f"--first-token-file={file}", f"--peer-secret-file={secret}", "--archive-seconds=1d"
+        server = stack.enter_context(Server(*flags))
+        with Client(server.url, token=token) as client:
+            wait_until("the node accepts its first token", lambda: _is_authorized(client))
+        postgres_url = stack.enter_context(temporary_postgres.running()).url if with_postgres else None
+        yield Services(server.url, token, folder, postgres_url)
+
+
+def _is_authorized(client: Client) -> bool:
+    try:
+        client.queues()
+    except Unauthorized:
+        return False
+    return True
+
+
+@cache
+def postgres_database(services: Services) -> str:
+    """Return the URL of this process's own database, which has an outbox table."""
+    import psycopg
+
+    assert services.postgres_url is not None
+    name = f"shop{os.getpid()}"
+    with psycopg.connect(services.postgres_url, autocommit=True) as connection:
+        connection.execute(f"CREATE DATABASE {name}")
+    url = services.postgres_url.replace("/postgres?", f"/{name}?")
+    with psycopg.connect(url) as connection:
+        for statement in outbox.statements("postgresql"):
+            connection.execute(statement)
+    return url
+
+
+@cache
+def django_database(services: Services) -> str:
+    """Set Django up in this process, and return the URL of its database."""
+    from django.core.management import call_command
+
+    from tests.pairs import django_project
+
+    file = services.folder / f"django-{os.getpid()}.sqlite3"
+    django_project.set_up(str(file))
+    call_command("migrate", verbosity=0)
+    return f"sqlite:///{file}"
+
+
+@cache
+def _aws_session() -> Any:
+    import boto3
+
+    # The session must use neither the settings of the developer nor the metadata service of a cloud.
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        del os.environ[name]
+    os.environ.update(
+        AWS_EC2_METADATA_DISABLED="true", AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull
+    )
+    return boto3.Session(region_name="us-east-1")
+
+
+def aws_client(service: str, url: str, keys: dict[str, str]) -> Any:
+    from botocore.config import Config
+
+    return _aws_session().client(
+        service,
+        endpoint_url=url,
+        aws_access_key_id=keys["access_key_id"],
+        aws_secret_access_key=keys["secret_access_key"],
+        config=Config(read_timeout=WAIT_SECONDS),
+    )
