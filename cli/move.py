@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
+from raftq.cli.archive.output import format_count
 from raftq.cli.connection import ErrorHints, after_partial_change, call_cluster, print_result, queue_options
 from raftq.cli.interruption import reporting_interruption
 from raftq.cli.name_arguments import queue_argument, queue_option
@@ -120,10 +121,7 @@ async def _next_steps(client: AsyncClient, queue: str, to: str) -> list[str]:
         return steps
     steps.append(f"Start workers on {to}, and send the producers of {queue} there, also in `then`.")
     if dead := source["dead_letter_queue"]:
-        redrive = f"raftq queues redrive {dead} --to {to}{'.0' if target['partitions'] else ''}"
-        steps.append(
-            f"Earlier dead letters in {dead} would return to {queue}. To send all of {dead} to {to}: {redrive}"
-        )
+        steps.append(_redrive_step(dead, queue, to, target["partitions"] or 0))
     names = {queue, *[f"{queue}.{index}" for index in range(source["partitions"] or 0)]}
     lookups = {"queues": _dead_letter_steps, "schedules": _schedule_steps, "topics": _subscription_steps}
     for kind, look_up in lookups.items():
@@ -132,6 +130,16 @@ async def _next_steps(client: AsyncClient, queue: str, to: str) -> list[str]:
         except Forbidden:
             steps.append(f"This token cannot list all {kind}: check whether any of them sends to {queue}.")
     return steps
+
+
+def _redrive_step(dead: str, queue: str, to: str, partitions: int) -> str:
+    fact = f"If {dead} has dead letters from {queue}, a redrive returns them to {queue}."
+    if partitions > 1:  # a redrive with --to fills one partition, which would split the groups of the others
+        return (
+            f"{fact} To get them into the right partitions of {to}, while {queue} exists and is not quarantined: "
+            f"raftq queues redrive {dead}, and then repeat this move."
+        )
+    return f"{fact} To send all of {dead} to {to}: raftq queues redrive {dead} --to {to}{'.0' if partitions else ''}"
 
 
 async def _dead_letter_steps(client: AsyncClient, names: set[str], queue: str, to: str) -> list[str]:
@@ -168,7 +176,7 @@ async def _whole_name(client: AsyncClient, name: str) -> str:
 def _lines(report: _Report) -> Iterator[str]:
     if report.created:
         yield f"created {report.to} with the settings of {report.queue}"
-    yield f"moved {report.moved:,} messages from {report.queue} to {report.to}"
+    yield f"moved {format_count(report.moved)} from {report.queue} to {report.to}"
     if report.moved_from_holding_queue:
         yield f"moved {report.moved_from_holding_queue:,} more, which had arrived during the quarantine"
     if report.missing:

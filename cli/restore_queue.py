@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from raftq.api.queue_copy import CopyReport
+from raftq.cli.archive.output import format_count
 from raftq.cli.backup_age import backup_time_ms, backup_warning
 from raftq.cli.connection import call_cluster, print_result
 from raftq.cli.interruption import reporting_interruption
@@ -42,7 +43,7 @@ def restore_queue(file: Path, queue: str, target: str, *, adds: bool) -> None:
         with open_backup(file) as view:
             report = call_cluster(lambda client: _restore(client, view, head.digest, queue, target, adds=adds))
     left_out, warning = report.left_out(), backup_warning(head)
-    lines = [f"restored {target} with {report.messages:,} messages, from entry {head.index:,} of {head.cluster_id}"]
+    lines = [f"restored {target} with {format_count(report.messages)}, from entry {head.index:,} of {head.cluster_id}"]
     if report.restored_before:
         lines.append(f"{report.restored_before:,} messages were restored by an earlier run, and were not added again")
     lines += [f"subscribed {target} to the topic {topic}" for topic in report.subscribed]

@@ -62,10 +62,11 @@ class PurgedQueue:
         after: tuple[int, int],
     ) -> None:
         self._places = sorted(places)
-        #: For each replace key of the purge: the enqueue time of the newest message with it that has finished since.
-        self.finished_keys = {
-            item.value.decode(): -1 for item in remains if isinstance(item, Leftover) and item.key[:1] == REPLACE_KEY
+        self._keys = {
+            item.value.decode() for item in remains if isinstance(item, Leftover) and item.key[:1] == REPLACE_KEY
         }
+        #: Replace key of the purge -> partition -> enqueue time of the newest message with it that has finished since.
+        self._finished: dict[str, dict[int | None, int]] = {}
         self._finished_index = purge.events[0].index
         self.source = reader.rebuild(purge, remains)
         #: Number of the purge's messages that the archive lacks.
@@ -87,11 +88,26 @@ class PurgedQueue:
         return self._buffer
 
     async def update_finished_keys(self, reader: ArchiveReader) -> None:
-        if self.finished_keys and self._finished_index < reader.whole.last:
-            async for key, enqueued_at_ms in reader.finished_keys(self._finished_index):
-                if key in self.finished_keys:
-                    self.finished_keys[key] = max(self.finished_keys[key], enqueued_at_ms)
+        if self._keys and self._finished_index < reader.whole.last:
+            async for key, partition, enqueued_at_ms in reader.finished_keys(self._finished_index):
+                if key in self._keys:
+                    times = self._finished.setdefault(key, {})
+                    times[partition] = max(times.get(partition, -1), enqueued_at_ms)
             self._finished_index = reader.whole.last
+
+    def finished_keys(self, page: list[MessageCopy], partitions: int | None) -> dict[str, int]:
+        """Return `FromArchive.finished_keys` for a page of one partition. `partitions` is the queue's number now.
+
+        A key replaces only within its partition, unless the queue was created again with other partitions.
+        """
+        is_comparable = partitions in (None, self.source.info.partitions)
+        found: dict[str, int] = {}
+        for copy in page:
+            if (key := copy.replace_key) is not None:
+                for partition, at_ms in self._finished.get(key, {}).items():
+                    if not is_comparable or copy.partition is None or partition in (None, copy.partition):
+                        found[key] = max(found.get(key, -1), at_ms)
+        return found
 
     def _place_of(self, copy: MessageCopy) -> _BlockPlace:
         wanted = copy.queue_number, copy.message.number

@@ -201,14 +201,14 @@ class ArchiveReader:
             if record.queue_number in numbers if isinstance(record, Messages) else record.purge_id == first.purge_id:
                 yield item.position, record
 
-    async def finished_keys(self, after: int) -> AsyncIterator[tuple[str, int]]:
-        """Yield (replace key, enqueue time) of the messages with such a key that finished after a log entry."""
+    async def finished_keys(self, after: int) -> AsyncIterator[tuple[str, int | None, int]]:
+        """Yield (replace key, partition, enqueue time) of the messages with a key that finished after a log entry."""
         low, high = (after, AFTER_ENTRY), (self.whole.last + 1, 0)
         await self.load_coverage([FINISHED])
         query = Query(self._queue, (FINISHED,), low, high, newest_first=False, limit=2000, whole_records=True)
         async for item in self.items(query):
             if (record := _decode_keyed(item.record)).replace_key:
-                yield record.replace_key, Block(record.block).enqueued_at_ms
+                yield record.replace_key, record.partition, Block(record.block).enqueued_at_ms
 
     async def purged_blocks(self, first: Position, last: Position) -> list[Messages]:
         """Return the records of purged messages from one position of `remains` to another, both included."""

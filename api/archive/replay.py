@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from raftq.api import queue_copy
 from raftq.api.archive import replay_pages, run_schemas, runs
-from raftq.api.archive.reader import ArchiveReader, decode_messages
+from raftq.api.archive.reader import ArchiveReader, Purge, decode_messages
 from raftq.api.archive.recovery_gaps import recovery_gaps
 from raftq.api.archive.routes import archived_name
 from raftq.api.archive.run_schemas import ReplayProgress, ReplayRequest
@@ -156,12 +156,29 @@ class _Step:
                 break
         return False
 
+    async def _selected_purges(self, run: ReplayRun) -> list[Purge]:
+        purges = await self._reader.purges(PAGE_MAX) if PURGED in self._query.streams else []
+        return [
+            purge
+            for purge in purges
+            if (event := purge.events[0]).kind in self._query.outcomes
+            and run.since_ms <= event.at_ms <= run.until_ms
+            and event.index <= run.as_of[0]
+        ]
+
+    async def _too_large_warnings(self, run: ReplayRun) -> list[str]:
+        return [
+            f"The purge or deletion of {runs.time_text(purge.events[0].at_ms)} was too large for the archive, so its "
+            "messages cannot be replayed. A backup may have them."
+            for purge in await self._selected_purges(run)
+            if purge.state == "too-large" and purge.events[0].index > run.start[0]
+        ]
+
     async def _check_purges(self, run: ReplayRun) -> None:
         """Raise Problem 409 while a purge of the range is being written, because the range would lack its rest."""
-        for purge in await self._reader.purges(PAGE_MAX) if PURGED in self._query.streams else ():
-            event = purge.events[0]
-            is_selected = event.kind in self._query.outcomes and run.since_ms <= event.at_ms <= run.until_ms
-            if purge.state == "recording" and is_selected and event.index <= run.as_of[0]:
+        for purge in await self._selected_purges(run):
+            if purge.state == "recording":
+                event = purge.events[0]
                 detail = f"The purge of {runs.time_text(event.at_ms)} is still being archived: try again in a moment."
                 raise problems.Problem("conflict", detail, reason="purge-recording")
 
@@ -226,11 +243,14 @@ class _Step:
         reasons = [_skip_reason(run, record) for record in records]
         for reason in filter(None, reasons):
             run.report.leave_out(reason)
+        warnings = await self._too_large_warnings(run) if self._request.cursor is None else []
+        if None in reasons:
+            warnings += self._warnings(run, records)
         return replace(
             _progress(run),
             left=reasons.count(None),
             cursor=None if cursor is None else _token(cursor),
-            warnings=list(dict.fromkeys(self._warnings(run, records))),
+            warnings=list(dict.fromkeys(warnings)),
         )
 
     async def _next_page(self, run: ReplayRun) -> None:

@@ -6,7 +6,8 @@ An undo first defines a deleted queue again, then enqueues the messages as `runs
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+import shlex
+from collections.abc import Iterator, Sequence
 from typing import Final, Literal
 
 import msgspec
@@ -31,7 +32,7 @@ from raftq.api.request.reads import PAGE_MAX, linearizable_view
 from raftq.queues.archive.queries import Span
 from raftq.queues.archive.records import PURGED
 from raftq.queues.features.batches.follow_ups import has_failure_message
-from raftq.queues.features.queue_export import MessageCopy
+from raftq.queues.features.queue_export import MessageCopy, SubscriptionCopy
 from raftq.queues.views.view import QueueInfo
 
 #: How long the client should wait while the purge is being archived or rebuilt.
@@ -127,12 +128,22 @@ def _store_of(ctx: RequestContext, purge: Purge) -> RunStore[UndoRun]:
     return RunStore(ctx, ctx.node.replica.stale(), UndoRun, [ctx.queue, event.purge_id, event.index])
 
 
-def _next_steps(name: str, to: str) -> list[str]:
-    return [
+def _next_steps(name: str, to: str, subscriptions: Sequence[SubscriptionCopy]) -> list[str]:
+    steps = [
         f"Stop the workers of {name}, and put its newer messages behind the old ones: raftq move {name} --to {to}",
         f"Then send producers and workers to {to}. Or, to keep the name, stop the producers and run:",
         f"raftq move {name} --to {to} && raftq queues delete {name} && raftq move {to} --to {name}",
     ]
+    if subscriptions:
+        steps.append("These commands keep no subscriptions. Stop the publishers too, and subscribe again afterwards:")
+    for item in subscriptions:
+        topic, queue = identifiers.queue_name(item.topic), identifiers.queue_name(item.queue)
+        if item.metadata:
+            steps.append(f"With an SNS client, subscribe {queue} to {topic}.")
+        else:
+            option = "" if item.filter == b"{}" else f" --filter {shlex.quote(item.filter.decode())}"
+            steps.append(f"raftq topics subscribe {topic} {queue}{option}")
+    return steps
 
 
 class _Step:
@@ -231,10 +242,19 @@ class _Step:
 
     def _warnings(self, run: UndoRun) -> Iterator[str]:
         info, partitions = self._target(), {event.partition for event in self._purge.events}
-        if info is not None and (count := info.ready + info.delayed + info.leased) and not run.report.messages:
+        count = 0 if info is None else info.ready + info.delayed + info.leased
+        if count and self._purge.messages and not run.report.messages:
             yield f"The restored messages go behind the {count:,} that {self._to} has now, also within a group."
         if not run.is_prepared and (names := self._unaddable_settings()):
             yield f"{self._to} does not get {' and '.join(names)} back."
+        for other in self._purges:
+            if other is not self._purge and (state := _store_of(self._ctx, other).latest) and not state.is_done:
+                event, to = other.events[0], f" --to {state.to}" if state.to else ""
+                yield (
+                    f"This does not continue the unfinished undo of what {self._name} lost at "
+                    f"{runs.time_text(event.at_ms)}, which stopped after {state.passed:,} of {other.messages:,} "
+                    f"messages. To continue it: raftq queues undelete {self._name} --purge {event.purge_id}{to}"
+                )
         if self._event.kind != "purged" or None in partitions:
             return
         for other in self._purges:
@@ -285,7 +305,8 @@ class _Step:
                 return
             await asyncio.sleep(0)
         outgoing = [self._outgoing(run, queue, copy) for copy in page]
-        await self._store.enqueue(run, outgoing, None if run.follows_undo else queue.finished_keys)
+        finished = queue.finished_keys(page, self._ctx.node.replica.stale().partitions(self._ctx.queue))
+        await self._store.enqueue(run, outgoing, None if run.follows_undo else finished)
         for copy in page:
             if reason := self._skip_reason(run, copy):
                 run.report.leave_out(reason)
@@ -348,6 +369,13 @@ class _Step:
                 action, {"messages": run.report.messages, "purge": self._event.purge_id}
             )
 
+    def _subscriptions(self) -> list[SubscriptionCopy]:
+        """Return the subscriptions that the deletion has removed, and those that the queue has now."""
+        definition = self._event.definition if self._event.kind == "queue-deleted" else None
+        removed = [] if definition is None else definition.subscriptions
+        current = self._ctx.node.replica.stale().subscription_copies(self._ctx.queue)
+        return list({(item.topic, item.queue): item for item in (*removed, *current)}.values())
+
     def _progress(self, run: UndoRun, wait_seconds: float = 0.0) -> UndoProgress:
         is_in_use = self._ctx.node.replica.stale().queue(self._ctx.queue) is not None
         return UndoProgress(
@@ -358,7 +386,9 @@ class _Step:
             subscribed=run.report.subscribed,
             warnings=list(self._warnings(run)) if self._request.dry_run and not run.is_done else [],
             to=run.to,
-            next_steps=_next_steps(self._name, run.to) if run.to and run.is_done and is_in_use else [],
+            next_steps=_next_steps(self._name, run.to, self._subscriptions())
+            if run.to and run.is_done and is_in_use
+            else [],
         )
 
 

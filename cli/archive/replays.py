@@ -165,7 +165,7 @@ def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
 
 
 def _warn(plan: RunProgress) -> None:
-    for warning in plan.warnings if plan.left else ():
+    for warning in plan.warnings:
         click.echo(warning, err=True)
 
 

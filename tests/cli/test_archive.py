@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from raftq import AsyncClient, NewMessage
-from raftq.queues.commands import VERSION_MAX
+from raftq.queues.commands import VERSION_MAX, Expire
 from raftq.replication.commands import SetVersion
 from tests.api.archive.conftest import BUDGET, Cluster, Member
 from tests.api.conftest import Client
@@ -18,8 +18,8 @@ from tests.cli.conftest import Raftq
 @pytest.fixture
 async def archived(raftq: Raftq) -> AsyncIterator[list[str]]:
     """Give the node an archive, ack two messages of `mails` and one of `other`, and yield the ids of the first two."""
-    cluster = Cluster(cast("Any", None), raftq.folder)
-    cluster.members = [Member(Client(raftq.node, cast("Any", None)), raftq.folder, BUDGET)]
+    cluster, budget = Cluster(cast("Any", None), raftq.folder), BUDGET._replace(purged_bytes=100_000)
+    cluster.members = [Member(Client(raftq.node, cast("Any", None)), raftq.folder, budget)]
     raftq.node.replica.apply = cluster.apply  # type: ignore[method-assign]
     cluster.apply(SetVersion(VERSION_MAX))
     async with AsyncClient(raftq.node.url) as client:
@@ -126,3 +126,13 @@ async def test_a_stricter_archive_mode_warns_until_the_dead_letter_queue_has_it_
     assert (await raftq("queues", "set", "dead", "--archive", "no-bodies")).error == ""
     assert (await raftq("queues", "set", "cards", "--archive", "no-bodies")).error == ""
     assert "raftq queues set dead --archive off" in (await raftq("queues", "set", "cards", "--archive", "off")).error
+
+
+@pytest.mark.usefixtures("archived")
+async def test_a_replay_says_that_a_purge_was_too_large_for_the_archive(raftq: Raftq) -> None:
+    await raftq("enqueue", "mails", "x" * 90_000)
+    await raftq("queues", "purge", "mails", "--yes")
+    raftq.node.replica.apply(Expire(1000))
+    ended = await raftq("archive", "replay", "mails", "--outcome", "purged", "--yes")
+    assert ("would enqueue 0" in ended.out, "too large for the archive" in ended.error) == (True, True), ended
+    assert "ready at once" not in ended.error

@@ -101,3 +101,11 @@ async def test_a_move_succeeds_with_a_token_that_cannot_list(raftq: Raftq, monke
         monkeypatch.setattr(AsyncClient, listing, refuse)
     ended = await raftq("move", "jobs", "--to", "fresh")
     assert (ended.code, ended.out.count("This token cannot list")) == (0, 3), ended
+
+
+async def test_a_move_suggests_no_redrive_that_puts_all_groups_into_one_partition(raftq: Raftq) -> None:
+    raftq.node.replica.apply(c.Enqueue("default/source", [c.EnqueuePart(0, None, blob(b"1"))]))
+    ended = await raftq("move", "source", "--to", "fresh")
+    assert "moved 1 message from" in ended.out
+    assert "--to fresh.0" not in ended.out
+    assert "raftq queues redrive jobs, and then repeat this move" in ended.out

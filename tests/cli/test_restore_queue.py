@@ -47,7 +47,7 @@ async def test_a_queue_has_its_settings_and_messages_again(
         expected = [view.peek(one, "any", 1_000)[0] for one in keys]
     count = sum(map(len, expected))
     ended = await raftq("restore", str(BACKUP), "--queue", queue, "--as", "again", *namespace)
-    assert (ended.code, ended.out.startswith(f"restored again with {count} messages")) == (0, True), ended
+    assert (ended.code, ended.out.startswith(f"restored again with {count} message")) == (0, True), ended
     restored = raftq.node.replica.stale()
     now = restored.queue(key.replace(queue, "again"))
     assert now is not None

@@ -310,3 +310,37 @@ async def test_an_undo_that_fails_after_creating_the_queue_still_completes_its_d
             assert not live(cluster)
     assert (await library.undelete_queue("jobs", purge_id=purged.id)).enqueued == 2
     assert (await library.queue_settings("jobs"))["max_messages"] == 1
+
+
+@pytest.mark.parametrize("method", ["POST", "DELETE"])
+async def test_the_steps_that_keep_the_name_subscribe_the_queue_again(
+    cluster: Cluster, library: AsyncClient, method: str
+) -> None:
+    await library.define_topic("sales")
+    await library.subscribe("sales", "jobs", {"shop": ["a b"]})
+    await cluster.client.enqueue("old")
+    await purge(cluster, method)
+    await cluster.client.enqueue("new")
+    steps = (await library.undelete_queue("jobs", to="fresh")).next_steps
+    assert steps[-1] == """raftq topics subscribe sales jobs --filter '{"shop":["a b"]}'"""
+
+
+async def test_a_finished_message_replaces_only_in_its_own_partition(cluster: Cluster, library: AsyncClient) -> None:
+    await library.define_queue("jobs", {"partitions": 2})
+    for name in ("jobs.0", "jobs.1"):
+        await library.enqueue(name, [NewMessage(body=name, replace_key="k")])
+    await purge(cluster)
+    await library.enqueue("jobs.1", [NewMessage(body="new", replace_key="k")])
+    await remove_all(cluster, REPLAY)
+    await library.undelete_queue("jobs")
+    assert bodies(cluster) == ["jobs.0"]
+
+
+async def test_an_undo_names_the_unfinished_undo_of_another_purge(cluster: Cluster, library: AsyncClient) -> None:
+    await cluster.client.enqueue(*"abcde")
+    await purge(cluster)
+    while not (step := (await cluster.client("POST", UNDO, {})).json)["enqueued"]:
+        pass
+    await purge(cluster, "DELETE")
+    [warning] = (await library.undelete_queue("jobs", dry_run=True)).warnings
+    assert ("after 3 of 5" in warning, f"--purge {step['purge']['id']}" in warning) == (True, True)
