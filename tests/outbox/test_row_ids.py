@@ -186,3 +186,18 @@ def test_an_invalid_namespace_is_reported_and_no_row_is_stored_or_refused_for_it
     relay(namespace=namespace)
     assert db.execute("SELECT refusal FROM raftq_outbox_messages").fetchall() == [(None,)]
     assert f"the namespace {namespace!r} is not a valid name" in caplog.text
+
+
+def test_a_relay_warns_once_if_it_sends_rows_without_a_namespace_from_a_shared_table(db, relay, take, caplog):
+    outbox.enqueue(db, "jobs", "alone")
+    relay()
+    outbox.enqueue(db, handler("mails", namespace="europe"), "for another relay")
+    outbox.enqueue(db, handler(namespace="default"), "named")
+    running = relay()
+    assert "names no namespace" not in caplog.text
+    relay(namespace="europe")
+    for to in ("jobs", handler()):
+        outbox.enqueue(db, to, "unnamed")
+        running.send_waiting()
+        assert caplog.text.count("names no namespace") == 1
+    assert take() == ["alone", "named", "unnamed", "unnamed"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
@@ -17,6 +18,8 @@ from raftq.outbox.schema import SET_IDLE_TIMEOUT, TABLE, number_in, qualified_na
 BATCH_BYTES = 4 << 20
 #: How many of each queue's oldest rows are searched for rows of other namespaces, which only cause a warning.
 SURVEYED_ROWS = 1000
+#: While the relay sends rows, it looks this often for rows of other namespaces, among this many rows of each queue.
+GLANCE_SECONDS, GLANCED_ROWS = 1.0, 100
 
 #: Dialect -> SQL expressions for the age of a row in seconds, and for the approximate size of its message.
 _AGE_AND_BYTES = {
@@ -49,6 +52,10 @@ class MessageTable(Table):
         self.name = f"{schema}.{TABLE}" if schema else TABLE
         self._connection, self._schema = connection, schema
         self._table = qualified_name(schema, TABLE).replace("%", "%%")
+        #: Another namespace that a row has named. It is remembered, since that namespace's relay soon deletes the row.
+        self._other_namespace: str | None = None
+        self._next_glance = 0.0
+        self._has_warned = False
 
     def queues(self) -> list[str]:
         return [queue for queue, _, key in self._oldest_rows(self._is_ours) if not self._lacks_codec(key)]
@@ -85,6 +92,7 @@ class MessageTable(Table):
             if self._lacks_codec(key)
         }
         for queue, number, key in self._oldest_rows(f"NOT {self._is_ours}", among=SURVEYED_ROWS):
+            self._other_namespace = row_ids.namespace_of(key)
             found[
                 f"messages for {queue} wait in {self.name}, since they are for the namespace "
                 f"{row_ids.namespace_of(key)}, and this relay sends to {self._sender.namespace}: {advice}"
@@ -102,7 +110,7 @@ class MessageTable(Table):
 
         In PostgreSQL, an advisory lock lets one relay serve a queue at a time, which preserves the order. SKIP LOCKED
         would let a second relay send later rows first. In SQLite, two relays may send the same row, and the queue drops
-        the duplicate by its dedup id.
+        the duplicate by its dedup id. A row that names no namespace may so arrive in the namespaces of both relays.
         """
         with self._connection.send_transaction():
             yield self._read(queue, count) if self._connection.dialect == "sqlite" or self._lock(queue) else None
@@ -146,7 +154,24 @@ class MessageTable(Table):
             row_ids.protect_plain_bodies(key, message)
             message.dedup_id = message.dedup_id or key
             rows.append(Row(number, key, message, f"the message {key} for {queue}"))
+        if rows and not self._has_warned:
+            self._warn_of_rows_without_namespace(queue, rows)
         return rows
+
+    def _warn_of_rows_without_namespace(self, queue: str, rows: Sequence[Row]) -> None:
+        """Warn if one of the rows names no namespace, although the table is shared with another namespace."""
+        if self._other_namespace is None and time.monotonic() >= self._next_glance:
+            self._next_glance = time.monotonic() + GLANCE_SECONDS
+            for _, _, key in self._oldest_rows(f"NOT {self._is_ours}", among=GLANCED_ROWS):
+                self._other_namespace = row_ids.namespace_of(key)
+        if self._other_namespace is not None and any(row_ids.namespace_of(row.id) is None for row in rows):
+            self._has_warned = True
+            _log.warning(
+                "%s",
+                f"a message for {queue} names no namespace, and this relay sends it to {self._sender.namespace}, but "
+                f"{self.name} also has rows for the namespace {self._other_namespace}, whose relay may send such a "
+                "message too: pass outbox.enqueue() a handler whose worker names its namespace",
+            )
 
     def _refuse(self, number: int, reason: str) -> None:
         self._connection.execute(f"UPDATE {self._table} SET refusal = %s WHERE number = %s", reason, number)
