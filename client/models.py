@@ -56,6 +56,11 @@ class NewMessage(MessageFields, omit_defaults=True, repr_omit_defaults=True, kw_
     then: Then = ()
 
     def __post_init__(self) -> None:
+        if isinstance(self.body, NextMessage):  # it would be stored as a JSON object, without its handler's codec
+            raise ValueError(
+                "a handler's message cannot be the body of another message: call handler.enqueue(body) or "
+                "outbox.enqueue(connection, handler, body), or pass the message itself in `then`"
+            )
         check_seconds(**{name: getattr(self, name) for name in _DURATIONS})
         if self.eta is not None:
             check_eta(self.eta, self.delay_seconds)

@@ -4,11 +4,13 @@ import asyncio
 import copy
 import pickle
 import secrets
+import sqlite3
+from contextlib import closing
 
 import pytest
 from msgspec import structs
 
-from raftq import AsyncClient, Client, Enqueue, NewMessage, NextMessage, Schedule, SyncDelivery, Worker
+from raftq import AsyncClient, Client, Enqueue, NewMessage, NextMessage, Schedule, SyncDelivery, Worker, outbox
 from raftq.client.codec import for_another_process
 from raftq.client.transactions import to_api_operation, without_field
 from raftq.testing import Recorder
@@ -120,6 +122,19 @@ def test_a_message_for_another_namespace_is_refused(raftq_server, path):
 def test_a_message_for_a_handler_is_not_published_to_a_topic():
     with Recorder(), Client() as client, pytest.raises(ValueError, match="not for a topic"):
         client.publish("news", [handler_of(Worker()).message("text")])
+
+
+def test_a_message_for_a_handler_is_refused_as_a_body():
+    message = handler_of(Worker(codec=Salted(b"a"))).message("text")
+    with Recorder() as recorder, Client() as client, closing(sqlite3.connect(":memory:")) as db:
+        for send in (
+            lambda: client.queue("jobs").enqueue(message),
+            lambda: outbox.enqueue(db, "jobs", message),
+            lambda: NextMessage(queue="jobs", body=message),
+        ):
+            with pytest.raises(ValueError, match="cannot be the body"):
+                send()
+        assert recorder.messages == []
 
 
 def test_a_message_compares_and_pickles_as_plain_data():
