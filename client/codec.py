@@ -96,7 +96,8 @@ class PayloadCodec:
 
     def encode(self, request: Any) -> bytes:
         """Encode a request or a message as msgpack. Raises TypeError or ValueError for values that cannot be sent."""
-        has_codec = self.codec is not None or any(recipient.codec is not None for recipient in recipients(request))
+        found = recipients(request, sender_has_codec=self.codec is not None)
+        has_codec = self.codec is not None or any(recipient.codec is not None for recipient in found)
         return body_encoding.encode(self._with_encoded(request) if has_codec and not self.is_suspended else request)
 
     def for_body(self, attributes: object) -> PayloadCodec:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
-from raftq.client.models import Attribute, NewMessage
+from raftq.client.models import Attribute, NewMessage, following
 
 #: The fields of a request, or of a part of it, that can contain new messages.
 _MESSAGE_FIELDS = ("messages", "message", "then", "operations", "enqueue")
@@ -75,43 +75,49 @@ def recipient_of(attributes: object) -> Recipient | None:
     return attributes.recipient if type(attributes) is _AddressedAttributes else None
 
 
-def recipients(request: Any) -> set[Recipient]:
+def recipients(request: Any, *, sender_has_codec: bool = False) -> set[Recipient]:
     """Return the recipients of all messages in a request, including follow-up messages.
 
     Raises ValueError if a result would be passed between a worker with a codec and a worker without one.
     """
-    return set(_recipients(request, None))
+    return set(_recipients(request, None, sender_has_codec))
 
 
-def _recipients(value: Any, preceding: Recipient | None) -> Iterator[Recipient]:
+def _recipients(value: Any, preceding: Recipient | None, sender_has_codec: bool) -> Iterator[Recipient]:
     if isinstance(value, list | tuple):
         for item in value:
             # Fast path: skip the usual message of a bulk request.
             if type(item) is not NewMessage or item.then or type(item.attributes) is not dict:
-                yield from _recipients(item, preceding)
+                yield from _recipients(item, preceding, sender_has_codec)
     elif isinstance(value, NewMessage):
         if (recipient := recipient_of(value.attributes)) is not None:
             if preceding is not None:
-                _check_result_is_readable(value, recipient, preceding)
+                _check_result_is_readable(value, recipient, is_encoded=preceding.codec is not None)
             yield recipient
+        elif sender_has_codec and value.then and value.body is not msgspec.UNSET:
+            # Only a worker with a codec can read this body. A plain body proves nothing, since any worker can read it.
+            for follow_up in following(value.then):
+                reader = recipient_of(follow_up.attributes)
+                if reader is not None and not isinstance(reader, Verbatim):  # `Verbatim` hides the worker's codec
+                    _check_result_is_readable(follow_up, reader, is_encoded=True)
         if value.then:
-            yield from _recipients(value.then, recipient)
+            yield from _recipients(value.then, recipient, sender_has_codec)
     elif isinstance(value, msgspec.Struct):
         for name in _MESSAGE_FIELDS:
             if field := getattr(value, name, None):
-                yield from _recipients(field, None)
+                yield from _recipients(field, None, sender_has_codec)
     elif isinstance(value, Mapping):
         if (recipient := recipient_of(value.get("attributes"))) is not None:
             yield recipient
         for name in _MESSAGE_FIELDS:
             if field := value.get(name):
-                yield from _recipients(field, recipient)
+                yield from _recipients(field, recipient, sender_has_codec)
 
 
-def _check_result_is_readable(follow_up: Any, recipient: Recipient, preceding: Recipient) -> None:
+def _check_result_is_readable(follow_up: Any, recipient: Recipient, *, is_encoded: bool) -> None:
     """The cluster passes a result on as the preceding worker has encoded it, so no sender can change its codec."""
     gets_result = getattr(follow_up, "takes_result", False) and follow_up.when != "failed"
-    if gets_result and (recipient.codec is None) != (preceding.codec is None):
+    if gets_result and (recipient.codec is not None) != is_encoded:
         raise ValueError(
             f"with_result() cannot pass a result to the queue {follow_up.queue}, since only one of the two workers has "
             "a codec: give both the same codec, or let the first handler call "

@@ -161,6 +161,19 @@ def test_a_result_is_not_passed_between_workers_with_and_without_a_codec(codecs)
         first.enqueue("text", then=second.with_result(when="failed"))
 
 
+def test_the_result_of_an_encrypted_message_is_not_passed_to_a_worker_without_a_codec():
+    plain, secret = (handler_of(Worker(codec=codec)) for codec in (None, Salted(b"a")))
+    with Recorder() as recorder, Client(codec=Salted(b"a")) as client, Client() as plain_client:
+        with pytest.raises(ValueError, match="only one of the two workers has a codec"):
+            client.queue("first").enqueue("text", then=plain.with_result())
+        with pytest.raises(ValueError, match="only one of the two workers has a codec"):
+            client.transact([NextMessage(queue="first", body="text", then=plain.with_result())])
+        assert recorder.messages == []
+        client.queue("first").enqueue("text", then=[secret.with_result(), plain.with_result(when="failed")])
+        # The first worker may have a codec, although the sender has none.
+        plain_client.queue("first").enqueue("text", then=secret.with_result())
+
+
 def test_a_recorder_keeps_namespaces_apart():
     shop, office = (Worker(AsyncClient("http://127.0.0.1:1", namespace=name)) for name in ("shop", "office"))
     in_shop, done = handler_of(shop), []
