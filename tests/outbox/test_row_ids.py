@@ -94,6 +94,8 @@ def test_a_relay_leaves_the_rows_of_other_namespaces_and_sends_its_own_behind_th
     outbox.enqueue(db, handler(), "anywhere")
     other = relay(namespace=america)
     assert take(namespace=america) == ["eve", "anywhere"]
+    assert "names no namespace" in caplog.text
+    caplog.clear()
     other.survey()
     other.survey()
     [line] = caplog.messages

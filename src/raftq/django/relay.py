@@ -65,6 +65,7 @@ class ProjectOutbox(Outbox):
         self._sends_messages, self._surveyed = sends_messages, surveyed
         self._message_aliases = sorted({self._connection.alias, DEFAULT_DB_ALIAS})
         self._messages: list[Table] = []
+        self._message_tables: dict[str, MessageTable] = {}
         self._next_listing = 0.0
         #: Database alias -> monotonic time until which this worker leaves that database's outbox messages to a
         #: dedicated relay process.
@@ -92,7 +93,8 @@ class ProjectOutbox(Outbox):
             return None
         if not any(entry.name == TABLE and entry.is_visible for entry in read_catalog(connection)):
             return None
-        table = MessageTable(connection, None, self.sender)
+        # Keep the table, since it remembers which namespaces it has seen, and whether it has warned of them.
+        table = self._message_tables.setdefault(alias, MessageTable(connection, None, self.sender))
         table.name = f"{TABLE} of {connection.name}"
         table.definition_seconds = DEFINITION_SECONDS
         return table
