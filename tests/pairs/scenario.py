@@ -300,7 +300,7 @@ class Scenario(Program):
         from tests.pairs import django_project
 
         with connection.cursor() as cursor:  # a failed scenario may have left rows
-            cursor.execute(f"DELETE FROM {TABLE}")  # noqa: S608
+            cursor.execute(f"DELETE FROM {TABLE}")  # noqa: S608 - the name is a constant
             cursor.execute("DELETE FROM raftq_outboxtask")
         self._stack.enter_context(django_project.use(self, self.access.sender))
         return url

@@ -155,7 +155,7 @@ def _store_in_outbox(scenario: Scenario, connection: Any, numbers: list[int]) ->
 
 def _count_rows(connection: Any, rows: str = TABLE) -> int:
     with closing(connection.cursor()) as cursor:
-        cursor.execute(f"SELECT count(*) FROM {rows}")  # noqa: S608
+        cursor.execute(f"SELECT count(*) FROM {rows}")  # noqa: S608 - the name is a constant
         return cursor.fetchone()[0]
 
 
@@ -175,7 +175,7 @@ def by_postgres_outbox(scenario: Scenario, numbers: list[int]) -> None:
     url = services.postgres_database(scenario.services)
     with psycopg.connect(url, autocommit=True) as connection:
         if not scenario.sent:  # a failed scenario may have left rows
-            connection.execute(f"DELETE FROM {TABLE}")  # noqa: S608
+            connection.execute(f"DELETE FROM {TABLE}")  # noqa: S608 - the name is a constant
         with connection.transaction():
             _store_in_outbox(scenario, connection, numbers)
         scenario.relay(url, lambda: _count_rows(connection))
