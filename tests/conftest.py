@@ -24,7 +24,13 @@ _LONG = (
     "chaos/simulation/test_clients.py",
     "chaos/simulation/test_simulation.py",
     "chaos/test_run.py",
+    "cli/test_setup.py",
     "cli/test_setup_deploy.py",
+    "cli/test_worker.py",
+    "client/files/test_file_to_queue.py",
+    "client/files/test_queue_to_file.py",
+    "client/worker/processes/test_pool.py",
+    "client/worker/test_circuit_breaker_scenarios.py",
     "cluster/test_applications.py",
     "cluster/test_backup.py",
     "cluster/test_cli.py",
@@ -50,6 +56,7 @@ _LONG = (
     "release/test_prometheus.py::test_each_cause_at_the_level_stuck_fires_an_alert",
     "replication/forwarding/test_forwarding.py::test_an_older_leader_takes_no_commands_and_is_soon_replaced",
     "replication/forwarding/test_forwarding.py::test_each_command_through_followers_ends_once_when_leaders_die",
+    "replication/network/test_security.py",
     "replication/network/test_security.py::test_a_cluster_of_replicas_works_and_catches_up_by_a_snapshot",
     "replication/network/test_security.py::test_nodes_with_security_connect_again_after_random_failures",
     "replication/raft/test_journal.py::test_the_journal_equals_a_list",
@@ -58,6 +65,8 @@ _LONG = (
     "replication/raft/test_state_digests.py::test_nodes_go_on_when_digests_are_requested_faster_than_computed",
     "replication/snapshots/test_snapshots.py::test_a_leader_keeps_the_log_after_a_snapshot_that_it_sends",
     "replication/test_replica.py::test_the_log_is_cut_only_below_what_all_nodes_have",
+    "storage/test_log.py",
+    "storage/test_snapshot.py",
 )
 #: These files take minutes. They start first, so that no process of a parallel run is left alone with one at the end.
 _SLOWEST = (
