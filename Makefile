@@ -56,7 +56,7 @@ BY_FILE := $(PARALLEL) --dist loadfile
 BY_GROUP := $(PARALLEL) --dist loadgroup --durations 20
 QUICK := not cluster and not long and not bench and not browser
 
-test: $(DEVELOP) ## Run the quick tests, in under 4 minutes
+test: $(DEVELOP) ## Run the quick tests, in about 4 minutes
 	.venv/bin/pytest $(BY_FILE) -p tests.cpu_report -m "$(QUICK)"
 
 test-changed: $(DEVELOP) ## Run the tests of what was changed since origin/main
