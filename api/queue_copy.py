@@ -312,7 +312,7 @@ def _origin_fields(extension: message_format.Extension) -> dict[str, Any] | None
 
 
 def as_new_message(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert the fields of a copy to those of an ordinary enqueue."""
+    """Convert a copied message to the fields of an ordinary enqueue."""
     kept = {name: fields[name] for name in fields.keys() - {"attributes_json", "enqueued_at_ms", "dead_letter"}}
     return kept | {"attributes": msgspec.json.decode(fields["attributes_json"] or "{}")}
 

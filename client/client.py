@@ -135,7 +135,7 @@ class AsyncClient(ReplayOperations):
         return namespace
 
     async def resolve_namespace(self) -> str:
-        """Return the namespace in which this client works: the one that it names, or its token's, or `default`.
+        """Return this client's namespace: the configured namespace, else the token's namespace, else `default`.
 
         If only the token can tell, the first call asks a node.
         """

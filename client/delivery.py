@@ -100,7 +100,7 @@ class Delivery:
         self._settling = False
         #: True once a node has confirmed the settlement.
         self._settled = False
-        #: What to send in the background when the block ends, because the last settlement has got no response.
+        #: The ack or release to retry in the background after the block, if the last settlement got no response.
         self._unanswered: tuple[Verb, Mapping[str, Any]] | None = None
         self._lost: str | None = None
         #: The task that runs the innermost `async with delivery` block.

@@ -42,7 +42,7 @@ class ReplayRun(Run, kw_only=True):
     as_of: tuple[int, int]
     #: The position at which the range begins.
     start: tuple[int, int]
-    #: If the range continues that of the previous run: the time at which that range ended.
+    #: The end of the previous run's time range, if this run continues from there.
     continues_ms: int | None = None
 
 

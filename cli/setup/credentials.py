@@ -76,7 +76,7 @@ def select(source: Path, installed: Path, node: str, *, is_deployed: bool = Fals
 
 
 def lost_names(old: x509.Certificate, new: x509.Certificate) -> list[str]:
-    """Return the host names and IP addresses that only the old certificate has, except those of the loopback."""
+    """Return the host names and IP addresses that only the old certificate has, except loopback hosts."""
     return sorted(_host_names(old) - _host_names(new) - {"localhost", "127.0.0.1", "::1"})
 
 

@@ -48,7 +48,7 @@ class LiveCluster:
     def __init__(self, folder: ClusterFolder) -> None:
         self._folder = folder
         self._env_file = folder.path / client_env.NAME
-        #: The token in the folder may have been revoked, and the one in the environment may be for another cluster.
+        #: The folder's token may have been revoked, and the environment's token may be for another cluster.
         self._tokens: list[str | None] = []
         for text in (client_env.token(self._env_file), os.environ.get(TOKEN_VARIABLE, "")):
             with suppress(ValueError):

@@ -77,7 +77,7 @@ class CopyRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class CopyResult(ResponseStruct):
-    """What became of one copy."""
+    """The outcome of copying one message."""
 
     #: `refused` occurs only in the response to a repeated request, whose first attempt lacked the message.
     outcome: Literal["enqueued", "duplicate", "replaced", "refused"]
@@ -216,7 +216,7 @@ def _check_content(ctx: RequestContext, body: bytes, attributes: bytes, field: s
 def _respond(
     ctx: RequestContext, messages: Sequence[CopiedMessage], reply: replies.Enqueued, indexes: Sequence[int] | None
 ) -> Response:
-    """`indexes` are those of the messages in the reply, or None if an earlier attempt has chosen them."""
+    """`indexes` identifies the messages in the reply. It is None if an earlier attempt chose the messages."""
     is_repeat = indexes is None
     if indexes is None:
         # The reply tells only how many were left out. They had a replace key, or an older node refused their size.

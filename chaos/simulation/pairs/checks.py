@@ -71,7 +71,7 @@ class PairChecks:
         others = [voter for voter in voters if voter != node.id]
         if isinstance(error, TablesDiffer):
             if len(others) < 2:
-                raise Violation("two voters overrule a node", f"{node.id} gives up its data for that of {others}")
+                raise Violation("two voters overrule a node", f"{node.id} gives up its data, outvoted only by {others}")
         elif isinstance(error, EnvironmentDamaged) and node.id in voters:
             is_from_scan = any(frame.f_code.co_name in _SCANS for frame, _ in traceback.walk_tb(error.__traceback__))
             left = [voter for voter in others if not has_stopped_as_damaged(self._target.nodes[voter])]
