@@ -24,59 +24,63 @@ class CommandEntry(NamedTuple):
 
 
 COMMANDS = {
-    "up": CommandEntry("raftq.cli.up", "Run a cluster on this machine."),
-    "trial": CommandEntry("raftq.cli.local_dev_node", "Run a single node, for tests and for trying raftq."),
-    "kill": CommandEntry("raftq.cli.local_nodes", "Kill a node of the cluster that `raftq up` runs."),
-    "start": CommandEntry("raftq.cli.local_nodes", "Start a node that `raftq kill` killed."),
+    "up": CommandEntry("raftq.cli.local.up", "Run a cluster on this machine."),
+    "trial": CommandEntry("raftq.cli.local.local_dev_node", "Run a single node, for tests and for trying raftq."),
+    "kill": CommandEntry("raftq.cli.local.local_nodes", "Kill a node of the cluster that `raftq up` runs."),
+    "start": CommandEntry("raftq.cli.local.local_nodes", "Start a node that `raftq kill` killed."),
     "setup": CommandEntry("raftq.cli.setup.commands", "Set up a cluster on several machines."),
-    "node": CommandEntry("raftq.cli.node", "Run one node."),
+    "node": CommandEntry("raftq.cli.cluster.node", "Run one node."),
     "doctor": CommandEntry(
-        "raftq.cli.node", "Check the settings, certificates and secrets of a node without starting it."
+        "raftq.cli.cluster.node", "Check the settings, certificates and secrets of a node without starting it."
     ),
-    "enqueue": CommandEntry("raftq.cli.messages", "Enqueue messages."),
-    "lease": CommandEntry("raftq.cli.messages", "Lease messages from a queue."),
-    "ack": CommandEntry("raftq.cli.messages", "Ack leased messages: their work is done."),
-    "nack": CommandEntry("raftq.cli.messages", "Return leased messages to the queue and count a failure."),
+    "enqueue": CommandEntry("raftq.cli.messages.commands", "Enqueue messages."),
+    "lease": CommandEntry("raftq.cli.messages.commands", "Lease messages from a queue."),
+    "ack": CommandEntry("raftq.cli.messages.commands", "Ack leased messages: their work is done."),
+    "nack": CommandEntry("raftq.cli.messages.commands", "Return leased messages to the queue and count a failure."),
     "stats": CommandEntry(
-        "raftq.cli.stats", "Show the counts, wait time and run time of one queue, or of all queues together."
+        "raftq.cli.monitoring.stats", "Show the counts, wait time and run time of one queue, or of all queues together."
     ),
-    "why": CommandEntry("raftq.cli.why_stuck", "Explain why work is stuck, and how to fix it."),
-    "reasons": CommandEntry("raftq.cli.failure_reasons", "Show why messages of a queue failed, with counts."),
-    "queues": CommandEntry("raftq.cli.queues", "List, create and change queues."),
-    "messages": CommandEntry("raftq.cli.messages", "Enqueue, lease, settle and show messages."),
+    "why": CommandEntry("raftq.cli.monitoring.why_stuck", "Explain why work is stuck, and how to fix it."),
+    "reasons": CommandEntry("raftq.cli.messages.failure_reasons", "Show why messages of a queue failed, with counts."),
+    "queues": CommandEntry("raftq.cli.queues.commands", "List, create and change queues."),
+    "messages": CommandEntry("raftq.cli.messages.commands", "Enqueue, lease, settle and show messages."),
     "archive": CommandEntry("raftq.cli.archive.commands", "List and replay the messages that have left a queue."),
-    "leases": CommandEntry("raftq.cli.leases", "Take messages away from workers that hang."),
-    "topics": CommandEntry("raftq.cli.topics", "Publish a message to many queues at once."),
-    "schedules": CommandEntry("raftq.cli.schedules", "Enqueue messages on a cron schedule or at an interval."),
-    "batches": CommandEntry("raftq.cli.batches", "Send follow-up messages when a set of messages is done."),
-    "top": CommandEntry("raftq.cli.top", "Watch queues and nodes, live."),
-    "tail": CommandEntry("raftq.cli.tail", "Show new messages of a queue without leasing them."),
+    "leases": CommandEntry("raftq.cli.messages.leases", "Take messages away from workers that hang."),
+    "topics": CommandEntry("raftq.cli.messages.topics", "Publish a message to many queues at once."),
+    "schedules": CommandEntry("raftq.cli.messages.schedules", "Enqueue messages on a cron schedule or at an interval."),
+    "batches": CommandEntry("raftq.cli.messages.batches", "Send follow-up messages when a set of messages is done."),
+    "top": CommandEntry("raftq.cli.monitoring.top", "Watch queues and nodes, live."),
+    "tail": CommandEntry("raftq.cli.messages.tail", "Show new messages of a queue without leasing them."),
     "stress": CommandEntry(
-        "raftq.cli.stress", "Put a cluster under load, and measure its throughput, latency and errors."
+        "raftq.cli.testing.stress", "Put a cluster under load, and measure its throughput, latency and errors."
     ),
     "completion": CommandEntry("raftq.cli.shell_completion", "Set up shell completion for commands and queue names."),
-    "cluster": CommandEntry("raftq.cli.cluster", "Show or change the nodes of the cluster."),
-    "quarantine": CommandEntry("raftq.cli.quarantine", "List and lift quarantines."),
-    "activity": CommandEntry("raftq.cli.cluster", "Show who has deleted, purged, paused or changed something."),
+    "cluster": CommandEntry("raftq.cli.cluster.commands", "Show or change the nodes of the cluster."),
+    "quarantine": CommandEntry("raftq.cli.cluster.quarantine", "List and lift quarantines."),
+    "activity": CommandEntry(
+        "raftq.cli.cluster.commands", "Show who has deleted, purged, paused or changed something."
+    ),
     "move": CommandEntry(
-        "raftq.cli.move", "Move all messages of a queue, such as a quarantined queue, to another queue."
+        "raftq.cli.queues.move", "Move all messages of a queue, such as a quarantined queue, to another queue."
     ),
-    "backup": CommandEntry("raftq.cli.backup", "Save a backup of the cluster while it runs."),
-    "restore": CommandEntry("raftq.cli.backup", "Create a new cluster from a backup."),
+    "backup": CommandEntry("raftq.cli.backups.commands", "Save a backup of the cluster while it runs."),
+    "restore": CommandEntry("raftq.cli.backups.commands", "Create a new cluster from a backup."),
     "recover": CommandEntry(
-        "raftq.cli.recover", "Turn one node into a new cluster after a majority of nodes is permanently lost."
+        "raftq.cli.backups.recover", "Turn one node into a new cluster after a majority of nodes is permanently lost."
     ),
-    "tokens": CommandEntry("raftq.cli.tokens", "Create, list, show and revoke tokens."),
-    "tls": CommandEntry("raftq.cli.tls", "Create a CA and certificates for nodes."),
+    "tokens": CommandEntry("raftq.cli.access.tokens", "Create, list, show and revoke tokens."),
+    "tls": CommandEntry("raftq.cli.access.tls", "Create a CA and certificates for nodes."),
     "secret": CommandEntry(
-        "raftq.cli.cluster_secret", "Create or rotate the secret that the nodes of a cluster share."
+        "raftq.cli.access.cluster_secret", "Create or rotate the secret that the nodes of a cluster share."
     ),
-    "write": CommandEntry("raftq.cli.file_transfer", "Write a file into a queue, one message per line."),
-    "read": CommandEntry("raftq.cli.file_transfer", "Read a queue into a file, one line per message."),
-    "worker": CommandEntry("raftq.cli.worker", "Run a worker that is defined in a Python module."),
-    "outbox": CommandEntry("raftq.cli.outbox", "Send the messages in a database's transactional outbox."),
-    "chaos": CommandEntry("raftq.cli.chaos", "Run a cluster under faults, and check what clients saw."),
-    "simulate": CommandEntry("raftq.cli.simulate", "Simulate a cluster under faults, and check what clients saw."),
+    "write": CommandEntry("raftq.cli.messages.file_transfer", "Write a file into a queue, one message per line."),
+    "read": CommandEntry("raftq.cli.messages.file_transfer", "Read a queue into a file, one line per message."),
+    "worker": CommandEntry("raftq.cli.workers.worker", "Run a worker that is defined in a Python module."),
+    "outbox": CommandEntry("raftq.cli.workers.outbox", "Send the messages in a database's transactional outbox."),
+    "chaos": CommandEntry("raftq.cli.testing.chaos", "Run a cluster under faults, and check what clients saw."),
+    "simulate": CommandEntry(
+        "raftq.cli.testing.simulate", "Simulate a cluster under faults, and check what clients saw."
+    ),
 }
 
 #: Sections of `raftq --help`, in the order in which a new user needs them. The last section gets all remaining

@@ -12,14 +12,14 @@ from click.core import ParameterSource
 from raftq.cli.archive import output
 from raftq.cli.archive.replays import replay
 from raftq.cli.archive.selection import selection_options
-from raftq.cli.command_group import CommandGroup
-from raftq.cli.confirmation import confirm, yes_option
-from raftq.cli.connection import ErrorHints, call_cluster, print_if_json, print_result, queue_options
-from raftq.cli.message_output import escape_unprintable
-from raftq.cli.name_arguments import queue_argument
-from raftq.cli.option_types import Number, resolve_period_end
-from raftq.cli.paged_lists import Columns, print_pages
-from raftq.cli.table_output import format_duration, format_utc, print_table
+from raftq.cli.common.command_group import CommandGroup
+from raftq.cli.common.confirmation import confirm, yes_option
+from raftq.cli.common.connection import ErrorHints, call_cluster, print_if_json, print_result, queue_options
+from raftq.cli.common.message_output import escape_unprintable
+from raftq.cli.common.name_arguments import queue_argument
+from raftq.cli.common.option_types import Number, resolve_period_end
+from raftq.cli.common.paged_lists import Columns, print_pages
+from raftq.cli.common.table_output import format_duration, format_utc, print_table
 
 if TYPE_CHECKING:
     from raftq.client.archive import ArchivedMessage, ArchivePage

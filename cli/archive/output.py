@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftq.cli.connection import print_if_json
-from raftq.cli.message_output import as_json, escape_unprintable, one_line, print_body
-from raftq.cli.table_output import format_duration, format_utc, format_value, print_table
+from raftq.cli.common.connection import print_if_json
+from raftq.cli.common.message_output import as_json, escape_unprintable, one_line, print_body
+from raftq.cli.common.table_output import format_duration, format_utc, format_value, print_table
 from raftq.client.errors import Forbidden, NotFound, RaftqError, Refused
 
 if TYPE_CHECKING:

@@ -13,14 +13,14 @@ import click
 
 from raftq.cli.archive.output import format_count
 from raftq.cli.archive.selection import selection_options
-from raftq.cli.confirmation import confirm, yes_option
-from raftq.cli.connection import ErrorHints, call_cluster, print_result, queue_options
-from raftq.cli.interruption import reporting_interruption
-from raftq.cli.left_out import left_out_lines
-from raftq.cli.name_arguments import queue_argument, queue_option
-from raftq.cli.option_types import Number, PastTime, Rate, resolve_period_end
-from raftq.cli.progress import progress_bar
-from raftq.cli.table_output import format_duration, format_utc
+from raftq.cli.common.confirmation import confirm, yes_option
+from raftq.cli.common.connection import ErrorHints, call_cluster, print_result, queue_options
+from raftq.cli.common.interruption import reporting_interruption
+from raftq.cli.common.left_out import left_out_lines
+from raftq.cli.common.name_arguments import queue_argument, queue_option
+from raftq.cli.common.option_types import Number, PastTime, Rate, resolve_period_end
+from raftq.cli.common.progress import progress_bar
+from raftq.cli.common.table_output import format_duration, format_utc
 from raftq.client.errors import NotFound
 from raftq.node.exit_codes import Exit, Fatal
 

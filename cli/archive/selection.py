@@ -7,7 +7,7 @@ from typing import Any, get_args
 
 import click
 
-from raftq.cli.option_types import PastTime, PeriodEnd
+from raftq.cli.common.option_types import PastTime, PeriodEnd
 from raftq.requests import ArchiveOutcome
 
 

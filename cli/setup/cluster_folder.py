@@ -21,9 +21,9 @@ import msgspec
 from cryptography import x509
 
 from raftq import text_files
+from raftq.cli.access.tls import parse_host
 from raftq.cli.setup import client_env, node_folder
 from raftq.cli.setup.node_folder import BACKUP_TOKEN, CA, FIRST_TOKEN, RECORD, SECRET, SETTINGS, UNIT, Network, NewNode
-from raftq.cli.tls import parse_host
 from raftq.node import addresses, bootstrap_record, config_file, config_sources, first_token, secret_file
 from raftq.node.certificate_authority import CertificateAuthority
 from raftq.node.config import Config

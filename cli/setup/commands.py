@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftq.cli.command_group import CommandGroup
-from raftq.cli.option_types import FOLDER, Number
+from raftq.cli.access.tls import parse_host, parse_node
+from raftq.cli.common.command_group import CommandGroup
+from raftq.cli.common.option_types import FOLDER, Number
 from raftq.cli.setup import deploy_commands, node_folder
 from raftq.cli.setup.file_errors import file_errors
 from raftq.cli.setup.machine import Machine
 from raftq.cli.setup.node_folder import Network, NewNode
-from raftq.cli.tls import parse_host, parse_node
 from raftq.node import addresses, config_sources
 from raftq.node.exit_codes import Exit, Fatal
 

@@ -14,9 +14,9 @@ import click
 import msgspec
 
 from raftq import text_files
-from raftq.cli import secret_rotation
-from raftq.cli.option_types import FOLDER
-from raftq.cli.secret_files import replace_secret_file
+from raftq.cli.access import secret_rotation
+from raftq.cli.access.secret_files import replace_secret_file
+from raftq.cli.common.option_types import FOLDER
 from raftq.cli.setup import node_folder
 from raftq.cli.setup.file_errors import file_errors
 from raftq.cli.setup.machine import Machine
@@ -266,7 +266,7 @@ def agent() -> None:
 @click.argument("folder", type=FOLDER)
 def nightly_backup(folder: Path) -> None:
     """Save a backup as FOLDER/1 on Mondays, and so on, if the node of this machine votes."""
-    from raftq.cli.backup import backup
+    from raftq.cli.backups.commands import backup
     from raftq.cli.setup.nightly_backup import voter_url
 
     etc = Machine().path(ETC)

@@ -19,7 +19,7 @@ import msgspec
 from cryptography import x509
 
 from raftq import units
-from raftq.cli.connection import TOKEN_VARIABLE
+from raftq.cli.common.connection import TOKEN_VARIABLE
 from raftq.cli.setup import client_env
 from raftq.cli.setup.cluster_folder import ClusterFolder
 from raftq.cli.setup.node_folder import CA

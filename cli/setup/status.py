@@ -9,12 +9,12 @@ import click
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 
+from raftq.cli.common.table_output import print_table
 from raftq.cli.setup import credentials
 from raftq.cli.setup.agent import InstalledNode
 from raftq.cli.setup.cluster_folder import CHANGE_CA, ClusterFolder
 from raftq.cli.setup.deployment import Deployment, parse_certificates
 from raftq.cli.setup.node_folder import CA, SECRET
-from raftq.cli.table_output import print_table
 from raftq.node.exit_codes import Exit, Fatal
 
 

@@ -11,7 +11,7 @@ from xml.etree import ElementTree
 
 from click.testing import CliRunner
 
-from raftq.cli.chaos import check
+from raftq.cli.testing.chaos import check
 from tests.chaos.histories import Held, end, model_at_work, write
 
 

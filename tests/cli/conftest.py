@@ -49,7 +49,7 @@ class Raftq:
         with (
             mock.patch.dict(os.environ, self.environment, clear=True),
             mock.patch(
-                "raftq.cli.file_transfer._stop_on_signal", lambda moving, _stop: moving
+                "raftq.cli.messages.file_transfer._stop_on_signal", lambda moving, _stop: moving
             ),  # signals need the main thread
             mock.patch("raftq.client.request_retries.SLOW_SECONDS", 25.0),  # a busy machine causes no warnings
             CliRunner().isolation(stdin) as (out, error, _),

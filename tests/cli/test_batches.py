@@ -43,7 +43,7 @@ async def test_a_batch_is_followed_with_a_bar_until_its_results_can_be_read(raft
             positions.append(position)
             loop.call_soon_threadsafe(looked.set)
 
-        with mock.patch("raftq.cli.batches.progress_bar", return_value=nullcontext(show)):
+        with mock.patch("raftq.cli.messages.batches.progress_bar", return_value=nullcontext(show)):
             followed = asyncio.create_task(raftq("batches", "show", "import", "--wait", "1m"))
             await looked.wait()
             await work(client, 1)

@@ -11,8 +11,8 @@ import click
 import msgspec
 import pytest
 
-from raftq.cli import cluster_members
-from raftq.cli.restart_safety import check_restarts
+from raftq.cli.cluster import cluster_members
+from raftq.cli.cluster.restart_safety import check_restarts
 from raftq.client.models import Cluster, ClusterNode
 from raftq.node.cluster_file import ClusterFile
 from raftq.node.exit_codes import Exit, Fatal
@@ -125,7 +125,7 @@ async def test_replace_waits_until_the_new_node_votes_and_the_old_one_is_removed
 
 @pytest.mark.parametrize(
     ("interrupted", "folder"),
-    [("raftq.cli.cluster_members.wait_or_fail", "n1"), ("raftq.client.client.AsyncClient.add_node", "n1-2")],
+    [("raftq.cli.cluster.cluster_members.wait_or_fail", "n1"), ("raftq.client.client.AsyncClient.add_node", "n1-2")],
 )
 async def test_an_interrupted_replacement_is_undone_unless_the_cluster_may_have_been_asked(
     raftq: Raftq, node: Node, monkeypatch: pytest.MonkeyPatch, interrupted: str, folder: str
@@ -136,7 +136,7 @@ async def test_an_interrupted_replacement_is_undone_unless_the_cluster_may_have_
     file = ClusterFile(data)
     file.create(new_state(data, 3, 7701))
     node.replica.members += [voter("n2"), voter("n3")]
-    monkeypatch.setattr("raftq.cli.cluster_members.wait_or_fail", lambda _condition, _what: None)
+    monkeypatch.setattr("raftq.cli.cluster.cluster_members.wait_or_fail", lambda _condition, _what: None)
     monkeypatch.setattr(interrupted, mock.Mock(side_effect=KeyboardInterrupt))
     ended = await raftq("cluster", "replace", "n1", "n1", "--data", "data", "--url", node.url)
     lock.unlock()
@@ -154,7 +154,7 @@ async def test_a_local_node_that_is_no_member_any_more_is_added_with_a_new_folde
     file = ClusterFile(data)
     file.create(new_state(data, 3, 7701))
     node.replica.members.append(voter("n2"))
-    monkeypatch.setattr("raftq.cli.cluster_members.wait_or_fail", lambda _condition, _what: None)
+    monkeypatch.setattr("raftq.cli.cluster.cluster_members.wait_or_fail", lambda _condition, _what: None)
     member = await raftq("cluster", "add", "n2", "--data", "data", "--url", node.url, "--no-wait")
     removed = await raftq("cluster", "add", "n3", "--data", "data", "--url", node.url, "--no-wait")
     lock.unlock()
@@ -205,7 +205,9 @@ async def test_a_backup_keeps_the_mode_of_the_file_that_it_replaces(raftq: Raftq
 @pytest.mark.usefixtures("valid_backups")
 async def test_the_name_of_a_backup_is_synced(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
     synced = []
-    monkeypatch.setattr("raftq.cli.backup.sync_folder", lambda folder: synced.append((folder / "b").stat().st_size > 0))
+    monkeypatch.setattr(
+        "raftq.cli.backups.commands.sync_folder", lambda folder: synced.append((folder / "b").stat().st_size > 0)
+    )
     assert (await raftq("backup", "b")).code == 0
     assert synced == [True]
 
@@ -222,7 +224,7 @@ async def test_a_backup_of_a_node_that_is_cut_off_warns(raftq: Raftq, node: Node
 async def test_a_backup_does_not_rely_on_a_lock_that_the_last_one_deleted(
     raftq: Raftq, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftq.cli.backup.fcntl.flock", lambda lock, _how: Path(lock.name).unlink())
+    monkeypatch.setattr("raftq.cli.backups.commands.fcntl.flock", lambda lock, _how: Path(lock.name).unlink())
     ended = await raftq("backup", "b")
     assert (ended.code, (raftq.folder / "b").exists()) == (Exit.FILE_REFUSED, False), ended
 
@@ -338,7 +340,7 @@ async def test_the_wait_for_a_node_without_progress_ends(monkeypatch: pytest.Mon
             return seen
 
     now = iter(range(0, 1000, 10))
-    monkeypatch.setattr("raftq.cli.cluster_members.time", SimpleNamespace(monotonic=lambda: float(next(now))))
+    monkeypatch.setattr("raftq.cli.cluster.cluster_members.time", SimpleNamespace(monotonic=lambda: float(next(now))))
     monkeypatch.setattr(cluster_members, "POLL_SECONDS", 0)
     with (
         click.Context(cluster_members.add),

@@ -8,7 +8,7 @@ import click
 import pytest
 
 from raftq.api.request import leader_retries
-from raftq.cli import cluster_members
+from raftq.cli.cluster import cluster_members
 from raftq.client.models import Cluster, ClusterNode
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.replication.replica import ChangeRefused

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.cli import cluster_verify
+from raftq.cli.cluster import cluster_verify
 from raftq.node.exit_codes import Exit
 from raftq.replication.verification_results import Outcome, Verification, VerificationStatus
 from tests.api.monitoring.causes.test_node_rules import peer

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftq.cli import failure_reasons
+from raftq.cli.messages import failure_reasons
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Unavailable
 from raftq.node.exit_codes import Exit
@@ -116,7 +116,7 @@ async def redrives_advance(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> Non
         loop.call_soon_threadsafe(raftq.node.replica.later, 1)
         return await read(client, queue)
 
-    monkeypatch.setattr("raftq.cli.redrive._POLL_SECONDS", 0)
+    monkeypatch.setattr("raftq.cli.queues.redrive._POLL_SECONDS", 0)
     monkeypatch.setattr(AsyncClient, "redrive_state", advance_and_read)
 
 

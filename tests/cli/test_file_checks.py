@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.cli.file_checks import check, format_from_suffix
+from raftq.cli.messages.file_checks import check, format_from_suffix
 from raftq.client.errors import FileRefused
 from raftq.client.files.line_format import LineFormat
 from raftq.client.files.source_file import SourceFile

@@ -7,8 +7,8 @@ import shlex
 import click
 import pytest
 
-from raftq.cli.command_group import CommandGroup
 from raftq.cli.commands import COMMANDS, SECTIONS, raftq, sections
+from raftq.cli.common.command_group import CommandGroup
 
 ROOT = click.Context(raftq, info_name="raftq")
 GROUPS = [found for name in COMMANDS if isinstance(found := raftq.get_command(ROOT, name), CommandGroup)]

@@ -6,7 +6,7 @@ import pytest
 from click.testing import CliRunner
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from raftq.cli.node import doctor
+from raftq.cli.cluster.node import doctor
 from raftq.node.exit_codes import Exit, Fatal
 from tests.replication.certificates import Authority, Tls
 

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from raftq.cli.commands import COMMANDS, raftq
-from raftq.cli.option_types import (
+from raftq.cli.common.option_types import (
     FILE,
     FOLDER,
     Duration,

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 import click
 import pytest
 
-from raftq.cli.paged_lists import Columns, print_pages
+from raftq.cli.common.paged_lists import Columns, print_pages
 
 COLUMNS = Columns(("name",), lambda item: (item["name"],))
 

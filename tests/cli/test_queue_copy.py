@@ -14,8 +14,8 @@ import pytest
 
 from raftq.api import queue_copy
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
-from raftq.cli import restore_queue
-from raftq.cli.queue_copy import QueueCopier
+from raftq.cli.backups import restore_queue
+from raftq.cli.backups.queue_copy import QueueCopier
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Forbidden, Refused
 from raftq.client.models import NewMessage, NextMessage
@@ -263,7 +263,7 @@ async def test_a_timed_pause_keeps_its_end_time(scene: Scene, monkeypatch: pytes
     assert until_ms is not None
     await scene.lose()
     now = until_ms / 1000 + (1 if has_ended else -600)
-    monkeypatch.setattr("raftq.cli.queue_copy.time", SimpleNamespace(time=lambda: now))
+    monkeypatch.setattr("raftq.cli.backups.queue_copy.time", SimpleNamespace(time=lambda: now))
     assert await scene.restore() == {}
     restored: Any = await scene.client.queue_settings("jobs")
     assert restored["paused"] is not has_ended
@@ -391,7 +391,7 @@ async def test_a_continued_restore_counts_only_the_messages_that_it_adds(
     if not may_read:
         monkeypatch.setattr(AsyncClient, "peek", refuse)
     with monkeypatch.context() as patch:
-        patch.setattr("raftq.cli.queue_copy.paginate", interrupted)
+        patch.setattr("raftq.cli.backups.queue_copy.paginate", interrupted)
         ended = await scene.run("--add")
     assert (ended.code, "is incomplete" in ended.error, "--add" in ended.error) == (128 + signal.SIGINT, True, True)
     result = (await scene.run("--add", "--json")).json

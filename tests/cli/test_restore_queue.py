@@ -10,8 +10,8 @@ import pytest
 
 from raftq.api import queue_copy
 from raftq.api.routes.queues import queue_response
-from raftq.cli import restore_queue
-from raftq.cli.table_output import format_utc
+from raftq.cli.backups import restore_queue
+from raftq.cli.common.table_output import format_utc
 from raftq.node.exit_codes import Exit
 from raftq.queues import message_format
 from raftq.queues.commands import VERSION_MAX

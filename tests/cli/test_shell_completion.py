@@ -9,13 +9,18 @@ import sys
 
 import pytest
 
-from raftq.cli import name_arguments
-from raftq.cli.name_arguments import NAMES_MAX
+from raftq.cli.common import name_arguments
+from raftq.cli.common.name_arguments import NAMES_MAX
 from raftq.queues.commands import DefineQueue, QueueSettings
 from tests.cli.conftest import Raftq
 
 #: The command `raftq`, whose completions wait longer for a node than a shell would.
-PROGRAM = "from raftq.cli import main, name_arguments; name_arguments._TIMEOUT_SECONDS = 60; main.main()"
+PROGRAM = """
+from raftq.cli import main
+from raftq.cli.common import name_arguments
+name_arguments._TIMEOUT_SECONDS = 60
+main.main()
+"""
 
 
 @pytest.fixture
@@ -70,7 +75,7 @@ async def test_a_press_of_tab_does_not_wait_for_the_client(raftq: Raftq) -> None
     asked = {"_RAFTQ_COMPLETE": "bash_complete", "COMP_WORDS": "raftq messages lease x", "COMP_CWORD": "3"}
     raftq.environment |= asked
     ended = await raftq.process()
-    assert "raftq.cli.message_options" in ended.error  # the module of the command is imported
+    assert "raftq.cli.messages.message_options" in ended.error  # the module of the command is imported
     assert "aiohttp" not in ended.error
 
 

@@ -92,7 +92,7 @@ async def test_with_a_url_the_data_folder_of_another_program_does_not_matter(raf
 async def test_a_file_named_data_is_not_a_cluster(
     raftq: Raftq, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftq.cli.connection.DEFAULT_URL", raftq.node.url)
+    monkeypatch.setattr("raftq.cli.common.connection.DEFAULT_URL", raftq.node.url)
     (tmp_path / "data").write_text("1,2")
     del raftq.environment["RAFTQ_URL"]
     assert (await raftq("stats")).code == 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.cli.stats import estimate_drain_time, format_percentiles
+from raftq.cli.monitoring.stats import estimate_drain_time, format_percentiles
 
 
 @pytest.mark.parametrize(

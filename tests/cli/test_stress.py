@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from raftq.cli.stress import Ledger, Load, Stress, histogram
+from raftq.cli.testing.stress import Ledger, Load, Stress, histogram
 from raftq.client.client import AsyncClient
 from raftq.queues.commands import Enqueue
 from tests.cli.conftest import Raftq

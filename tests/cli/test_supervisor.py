@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from raftq.cli import supervisor
-from raftq.cli.supervisor import RESTART_SECONDS_MAX, RESTART_SECONDS_MIN, Supervisor
+from raftq.cli.local import supervisor
+from raftq.cli.local.supervisor import RESTART_SECONDS_MAX, RESTART_SECONDS_MIN, Supervisor
 from raftq.node.cluster_file import LocalNode
 from raftq.node.exit_codes import Exit
 from raftq.node.http_probe import NO_CREDENTIALS

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.cli.table_output import Table, format_duration, format_rows
+from raftq.cli.common.table_output import Table, format_duration, format_rows
 
 ROWS = [("queue", "ready"), ("a-long-name-of-a-queue", "1,000"), ("b", "-")]
 

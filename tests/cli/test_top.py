@@ -8,9 +8,9 @@ import signal
 
 import pytest
 
-from raftq.cli.stats import QueueCounts
-from raftq.cli.terminal_screen import WARNING
-from raftq.cli.top import Sample, Top
+from raftq.cli.monitoring.stats import QueueCounts
+from raftq.cli.monitoring.terminal_screen import WARNING
+from raftq.cli.monitoring.top import Sample, Top
 from raftq.client.models import Cluster, ClusterNode
 from tests.cli.conftest import Raftq
 from tests.cli.pseudo_terminal import Terminal

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftq.cli import up
+from raftq.cli.local import up
 from raftq.cli.main import run
 from raftq.node.exit_codes import Fatal
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from raftq.cli.local_nodes import require_running_cluster
-from raftq.cli.up import _show_first_steps
+from raftq.cli.local.local_nodes import require_running_cluster
+from raftq.cli.local.up import _show_first_steps
 from raftq.node.exit_codes import Fatal
 from raftq.node.local_credentials import ca_file_path
 

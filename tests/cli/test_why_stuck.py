@@ -8,7 +8,8 @@ import click
 import pytest
 
 from raftq.api.monitoring.causes.cause_types import TEMPLATES, CauseType
-from raftq.cli import commands, why_stuck
+from raftq.cli import commands
+from raftq.cli.monitoring import why_stuck
 from raftq.node.exit_codes import Exit
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion

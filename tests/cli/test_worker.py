@@ -15,7 +15,7 @@ import click
 import msgspec
 import pytest
 
-from raftq.cli.worker import export_cluster_environment, load_worker, setup_logging, worker
+from raftq.cli.workers.worker import export_cluster_environment, load_worker, setup_logging, worker
 from raftq.client.client import AsyncClient
 from raftq.node.cluster_file import ClusterFile, LocalClusterState, LocalNode
 from raftq.node.exit_codes import Exit, Fatal
@@ -353,7 +353,7 @@ def test_a_wrong_name_is_one_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     assert caught.value.code == Exit.USAGE
     assert says in str(caught.value)
     assert "\n" not in str(caught.value)
-    assert "cli/worker.py" not in str(caught.value)
+    assert "cli/workers/worker.py" not in str(caught.value)
 
 
 @pytest.mark.long

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from raftq.cli.node import doctor
+from raftq.cli.cluster.node import doctor
 from raftq.node.certificates import Certificates, TlsFiles
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.cli.node import node
+from raftq.cli.cluster.node import node
 from raftq.node import identity, main
 from raftq.node.config import ByteCount
 from raftq.node.config_sources import FIELDS, flag, load, variable

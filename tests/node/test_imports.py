@@ -10,7 +10,8 @@ UNNEEDED = {"aiohttp.web", "cronsim", "raftq.api.sqs.endpoint", "cryptography.fe
 #: Import what `raftq node` does. Its settings are missing, so it ends there.
 PROGRAM = """
 import sys
-from raftq.cli import main, node
+from raftq.cli import main
+from raftq.cli.cluster import node
 node.load_config = lambda *_: None
 try:
     node.node.callback(None, False)

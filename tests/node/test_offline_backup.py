@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from raftq.cli.backups.restore_queue import open_backup
 from raftq.cli.main import run
-from raftq.cli.restore_queue import open_backup
 from raftq.node import identity
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.offline_replay import Replay

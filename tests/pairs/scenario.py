@@ -20,8 +20,8 @@ from unittest import mock
 from click.testing import CliRunner
 
 from raftq import AsyncClient, Client, Grant, NewMessage, NotFound, RaftqError, Worker, outbox
+from raftq.cli.backups.restore_queue import open_backup
 from raftq.cli.main import run as run_command
-from raftq.cli.restore_queue import open_backup
 from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
 from tests.pairs import services, sqs_consumer

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from raftq import units
-from raftq.cli.worker import worker
+from raftq.cli.workers.worker import worker
 from raftq.client.worker.processes.pool import CLOSE_SECONDS
 from tests.docs.blocks import ROOT
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftq.api.http import request_schemas, response_schemas
-from raftq.cli.queue_setting_options import SETTINGS
+from raftq.cli.queues.queue_setting_options import SETTINGS
 from raftq.client import settings
 from raftq.queues.commands import VERSION_MAX
 from raftq.queues.features.queue_options import OPTIONS
@@ -36,7 +36,7 @@ SETTING_PLACES = {
     "QueueSettings in client/settings.py": {*settings.QueueSettings.__struct_fields__},
     "QueueChanges in client/settings.py": {*settings.QueueChanges.__annotations__, "partitions"},
     "QueueState in client/settings.py": {*settings.QueueState.__annotations__},
-    "SETTINGS in cli/queue_setting_options.py": {*SETTINGS, "paused", "partitions"},
+    "SETTINGS in cli/queues/queue_setting_options.py": {*SETTINGS, "paused", "partitions"},
     "NUMERIC_SETTINGS in api/dashboard/page/queue_actions.js": words_in("api/dashboard/page/queue_actions.js")
     | {"backoff", "dedup_window_seconds", "fair", "group_rate_limit", "partitions"},
     "the table of settings in docs/api.md": rows_of_manual(),

@@ -21,7 +21,7 @@ from raftq.chaos.simulation.event_loop import Scheduler
 from raftq.chaos.simulation.faults import FAULT_PROFILES, MIXED, Fault, choose_profile
 from raftq.chaos.simulation.minimise import minimise
 from raftq.chaos.simulation.run_results import Failure, Options, Result
-from raftq.cli.simulate import simulate
+from raftq.cli.testing.simulate import simulate
 
 SHORT = Options(seconds=12.0, operations=250)
 

@@ -9,7 +9,7 @@ import click
 from django.core.management.base import BaseCommand, CommandError
 
 from raftq.cli.main import run
-from raftq.cli.worker import worker
+from raftq.cli.workers.worker import worker
 from raftq.node.exit_codes import Fatal
 
 OPTIONS = [each for each in worker.params if isinstance(each, click.Option)]

@@ -1,0 +1,1 @@
+"""The commands for tokens, certificates and the cluster secret. Start with `tokens.py`."""

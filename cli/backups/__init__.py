@@ -1,0 +1,1 @@
+"""The commands `raftq backup`, `restore` and `recover`. Start with `commands.py`."""

@@ -1,0 +1,59 @@
+"""Builds the warning that every restore and recovery prints: how old the data is, and what that means for users."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from raftq.cli.common.table_output import format_duration, format_utc, format_utc_ms
+from raftq.replication.raft.metadata_keys import decode_clocks
+
+if TYPE_CHECKING:
+    from raftq.storage.snapshot import SnapshotHead
+
+#: The clocks of two sites may differ by this much without a warning.
+_CLOCK_TOLERANCE_SECONDS = 2.0
+
+
+def backup_time_ms(head: SnapshotHead) -> int:
+    """Return the wall time of the last change in a backup, or 0 if the backup contains no change."""
+    return decode_clocks(head.clocks).wall_ms
+
+
+def backup_warning(head: SnapshotHead) -> str:
+    return data_age_warning("backup", backup_time_ms(head))
+
+
+def standby_warning(node: str, recovery_point_ms: int | None) -> str:
+    """Return the statement up to which time a standby has the data. The time is exact to the millisecond."""
+    if recovery_point_ms is None:
+        return f"The standby {node} has not received any data yet: restore a backup instead."
+    age_seconds = time.time() - recovery_point_ms / 1000
+    clock_warning = (
+        f"\nWarning: this machine's clock is {format_duration(-age_seconds)} behind that time. Correct the clock "
+        "before you recover, because new message ids and fences are derived from it."
+        if age_seconds < -_CLOCK_TOLERANCE_SECONDS
+        else ""
+    )
+    age = f" ({format_duration(age_seconds)} ago)" if age_seconds >= 0 else ""
+    return (
+        f"The standby {node} has every change that was acknowledged before {format_utc_ms(recovery_point_ms)}{age}.\n"
+        "Messages that were enqueued later may be missing, and work that was finished later may run again."
+        f"{clock_warning}"
+    )
+
+
+def data_age_warning(source: str, wall_ms: int) -> str:
+    """Return the warning that work after `wall_ms` is missing from the restored data.
+
+    `source` is "backup" or "folder". `wall_ms` is the time of the last change in the source, or 0 if there was none.
+    """
+    when = (
+        f"{format_utc(wall_ms)}, {format_duration(max(time.time() - wall_ms / 1000, 0))} ago"
+        if wall_ms
+        else "before the first write"
+    )
+    return (
+        f"The {source} has the state of {when}. Work that was finished after that will run again, and messages that "
+        f"were enqueued after that are not in it."
+    )

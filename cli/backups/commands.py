@@ -1,0 +1,380 @@
+"""The commands `raftq backup` and `raftq restore`. The file name `-` means standard output or standard input."""
+
+from __future__ import annotations
+
+import fcntl
+import io
+import os
+import shlex
+import shutil
+import stat
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+from click.core import ParameterSource
+
+from raftq import disk_errors, text_files
+from raftq.cli.backups.backup_age import backup_warning
+from raftq.cli.cluster.node import load_config, setting_flags
+from raftq.cli.common.connection import (
+    ErrorHints,
+    call_cluster,
+    connection_options,
+    queue_options,
+    resolve_credentials,
+    wants_json,
+)
+from raftq.cli.common.name_arguments import queue_option
+from raftq.cli.common.option_types import FILE_OR_STREAM, FOLDER, Number
+from raftq.cli.common.progress import with_byte_count
+from raftq.client.backups import copy_mode, sync_folder
+from raftq.client.body_encoding import encode_json
+from raftq.client.models import BackedUp
+from raftq.node import config_sources, http_probe
+from raftq.node.config import Config
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.local_cluster import FIRST_PORT
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer
+
+
+_STREAM = Path("-")
+_HINTS = ErrorHints(unavailable="check with raftq cluster which nodes run, and name one of them in --url")
+
+
+@click.command()
+@click.argument("file", type=FILE_OR_STREAM)
+@click.option(
+    "--data",
+    "folders",
+    type=FOLDER,
+    multiple=True,
+    help="Read the data folder of a stopped node instead of the running cluster. Repeat it for each node.",
+)
+@click.option(
+    "--stop-at-memory-error",
+    is_flag=True,
+    help="With --data: if a log entry raises MemoryError, leave out that entry and all later ones, instead of failing.",
+)
+@connection_options
+def backup(file: Path, folders: tuple[Path, ...], stop_at_memory_error: bool) -> None:
+    """Save a backup of the cluster while it runs.
+
+    The backup comes from the first node in --url that can provide one, after that node has caught up. To keep the load
+    off the leader, name a follower. FILE is replaced only after the new backup is complete and verified. If FILE is -,
+    the backup goes to standard output, and status messages go to standard error.
+
+    With --data, the backup is made from the data folders of stopped nodes, without changing the folders. It includes
+    their log up to the first command that cannot be applied. The output says what was left out.
+    """
+    if folders:
+        _backup_offline(file, folders, stop_at_memory_error)
+        return
+    if stop_at_memory_error:
+        raise click.UsageError("--stop-at-memory-error is for the folders of stopped nodes: name them with --data")
+    is_stream = file == _STREAM
+    cluster_id, saved = (None, _backup_to_stdout()) if is_stream else _backup_to_file(file)
+    state = http_probe.cluster_status(saved.url, credentials=resolve_credentials())
+    if state is not None and state["leader"] is None:
+        line = "has no contact with a leader, so the backup may lack the newest changes: name another node in --url"
+        click.echo(f"raftq: {saved.url} {line}", err=True)
+    if cluster_id is None and state is not None:
+        cluster_id = state["cluster_id"]
+    if wants_json():
+        result = {"cluster_id": cluster_id, "index": saved.index, "bytes": saved.bytes, "url": saved.url}
+        click.echo(encode_json(result), err=is_stream)
+    else:
+        what = f"{f'cluster {cluster_id}' if cluster_id else 'the cluster'} at entry {saved.index:,}"
+        where = "standard output" if is_stream else file
+        click.echo(f"saved {what} to {where}: {saved.bytes:,} bytes, from {saved.url}", err=is_stream)
+
+
+def _backup_to_file(file: Path) -> tuple[str, BackedUp]:
+    """Download a backup, verify it, and only then replace `file`.
+
+    Return the cluster id and the backup. Raises Fatal.
+    """
+    from raftq.node import restore  # imported lazily: it loads the storage layer
+
+    with _replacing(file) as staging:
+        part = staging.with_name(f"{staging.name}.part")
+        size = lambda: part.stat().st_size if part.exists() else 0  # noqa: E731
+        saved = call_cluster(lambda client: with_byte_count(size, client.backup(staging)), hints=_HINTS)
+        head = restore.verify_backup(staging)
+    return head.cluster_id, saved
+
+
+def _backup_offline(file: Path, given: Sequence[Path], stop_at_memory_error: bool) -> None:
+    """Make a backup from the data folders of stopped nodes. Raises Fatal."""
+    # imported lazily: they load the storage layer and the state machine
+    from raftq.cli.backups.offline_backup import print_report
+    from raftq.node import offline_backup, restore
+
+    if click.get_current_context().get_parameter_source("url") is ParameterSource.COMMANDLINE:
+        raise click.UsageError("--data reads stopped nodes, and --url a running cluster: leave one of them out")
+    folders, is_stream = offline_backup.node_folders(given), file == _STREAM
+    for folder in () if is_stream else folders:
+        if file.resolve().is_relative_to(folder.resolve()):
+            raise Fatal(Exit.FILE_REFUSED, f"{file} is inside the data folder {folder}: name a file outside of it")
+    with _copying_to_stdout() if is_stream else _replacing(file) as staging:
+        saved = offline_backup.write(folders, staging, stop_at_memory_error=stop_at_memory_error)
+        restore.verify_backup(staging)
+        size = staging.stat().st_size
+    print_report(saved, None if is_stream else str(file), size)
+
+
+@contextmanager
+def _replacing(file: Path) -> Iterator[Path]:
+    """Yield a temporary path, whose file replaces `file` if the `with` block succeeds. Raises Fatal."""
+    if file.exists() and not file.is_file():
+        line = f"{file} is a device or a pipe, and a backup replaces FILE: name another file, or - for standard output"
+        raise Fatal(Exit.FILE_REFUSED, line)
+    target = file.resolve() if file.is_symlink() else file
+    if _is_node_data(target):
+        line = f"{file} is part of the data of a node, and a backup replaces FILE: name another file"
+        raise Fatal(Exit.FILE_REFUSED, line)
+    try:
+        with _staging_file(target) as staging:
+            staging.touch()
+            copy_mode(target, staging)
+            yield staging
+            staging.replace(target)
+            sync_folder(target.parent)
+    except OSError as error:
+        raise Fatal(Exit.FILE_REFUSED, disk_errors.format_write_error(file, error)) from error
+
+
+@contextmanager
+def _copying_to_stdout() -> Iterator[Path]:
+    """Yield a temporary path, whose file goes to standard output if the `with` block succeeds. Raises Fatal."""
+    with _standard_output() as out, tempfile.TemporaryDirectory(prefix="raftq-backup-") as folder:
+        staging = Path(folder) / "backup"
+        yield staging
+        with staging.open("rb") as source:
+            shutil.copyfileobj(source, out)
+
+
+def _is_node_data(file: Path) -> bool:
+    if file.suffix == ".wal":
+        return (file.absolute().parent.parent / "data.mdb").exists()
+    return file.name in ("data.mdb", "lock.mdb") and any(file.parent.glob("log.*"))
+
+
+class _CountingWriter(io.BufferedWriter):
+    size = 0
+
+    def write(self, data: ReadableBuffer) -> int:
+        written = super().write(data)
+        self.size += written
+        return written
+
+
+def _backup_to_stdout() -> BackedUp:
+    """Stream a backup to standard output. Raises Fatal, and BrokenPipeError if the pipe's reader has exited."""
+    with _standard_output() as out:
+        return call_cluster(lambda client: with_byte_count(lambda: out.size, client.backup(out)), hints=_HINTS)
+
+
+@contextmanager
+def _standard_output() -> Iterator[_CountingWriter]:
+    """Yield standard output for a backup, and sync it at the end if it is a file."""
+    if sys.stdout.isatty():
+        raise Fatal(Exit.USAGE, "standard output is a terminal: add > FILE, or | and a program that takes the backup")
+    try:
+        with _CountingWriter(io.FileIO(sys.stdout.fileno(), "wb", closefd=False)) as out:
+            yield out
+            out.flush()
+            if stat.S_ISREG(os.fstat(out.fileno()).st_mode):
+                os.fsync(out.fileno())
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        raise Fatal(Exit.FILE_REFUSED, f"cannot write the backup to standard output: {error.strerror}") from error
+
+
+@contextmanager
+def _staging_file(file: Path) -> Iterator[Path]:
+    """Yield a locked temporary path for the backup that will replace `file`, and delete any leftover at the end.
+
+    Raises Fatal if another `raftq backup` holds the lock, because the two backups would write to the same path.
+    """
+    staging, lock_file = (file.with_name(f"{file.name}.{suffix}") for suffix in ("unread", "raftq-lock"))
+    with lock_file.open("wb") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if not os.path.samestat(os.fstat(lock.fileno()), lock_file.stat()):
+                # the previous backup deleted this lock file, and another backup created a new one
+                raise BlockingIOError
+        except (BlockingIOError, FileNotFoundError) as error:
+            raise Fatal(Exit.FILE_REFUSED, f"another raftq backup writes {file}: wait until it has ended") from error
+        except OSError:  # a network file system without locks: continue unlocked
+            pass
+        try:
+            yield staging
+        finally:
+            staging.unlink(missing_ok=True)
+            lock_file.unlink(missing_ok=True)
+
+
+@click.command()
+@click.argument("file", type=FILE_OR_STREAM)
+@click.option("--nodes", type=Number(1, 9), help="For raftq up: number of nodes.  [3]")
+@click.option("--port", type=Number(1, 60_000), help=f"For raftq up: first API port.  [{FIRST_PORT}]")
+@click.option(
+    "--at-ms",
+    type=Number(0),
+    help="For a single node: time of the restore in milliseconds since 1970, the same for every node. The cluster's "
+    "clock starts no earlier. Rarely needed.  [when FILE was made]",
+)
+@queue_option("--queue", help="Restore only this queue, into the running cluster at --url.")
+@click.option("--as", "target", metavar="NAME", help="With --queue: restore the queue under this name.  [its old name]")
+@click.option(
+    "--add",
+    "adds",
+    is_flag=True,
+    help="With --queue: add the messages to an existing queue. If you repeat this with the same backup within an "
+    "hour, no message is added twice.",
+)
+@click.option(
+    "--stranded",
+    is_flag=True,
+    help="After raftq recover: FILE is a backup of the old site. Add the messages that never reached the recovered "
+    "cluster at --url to its queues, or only to --queue.",
+)
+@queue_options
+@setting_flags
+def restore(
+    file: Path,
+    nodes: int | None,
+    port: int | None,
+    at_ms: int | None,
+    queue: str | None,
+    target: str | None,
+    adds: bool,
+    stranded: bool,
+    config_file: Path | None,
+    **flags: str | None,
+) -> None:
+    """Create a new cluster from a backup.
+
+    With only --data, the command creates a local cluster for `raftq up --data DATA`. With the settings of a node (the
+    same as for raftq node), it creates the data folder of that node. Do this for every node, with the same FILE,
+    cluster_id and members, before you start any node.
+
+    The new cluster has all messages of the backup. Messages that were leased are ready again, and receipts of the old
+    cluster return `gone`. Work that was finished after the backup runs again. If FILE is -, the backup comes from
+    standard input.
+
+    With --queue, the command restores one queue into a running cluster instead. It restores the queue's settings and
+    subscriptions, and enqueues its messages again, with new ids. It prints what it could not restore.
+    """
+    settings = [config_sources.flag(name) for name, value in flags.items() if value is not None]
+    if stranded:
+        if wrong := [*settings, *["--as"] * (target is not None), *["--config"] * (config_file is not None)]:
+            raise click.UsageError(f"--stranded adds to the queues of a running cluster: leave out {wrong[0]}")
+        with _rereadable_file(file) as backup_file:
+            from raftq.cli.backups.stranded_messages import restore_stranded  # imported lazily, like `restore_queue`
+
+            restore_stranded(backup_file, queue)
+        return
+    if queue is None and (target is not None or adds):
+        raise click.UsageError("--as and --add are for a single queue: add --queue")
+    if queue is not None:
+        if settings:
+            raise click.UsageError(f"--queue restores into a running cluster: leave out {settings[0]}")
+        with _rereadable_file(file) as backup_file:
+            # imported lazily: it loads the storage layer and the state machine
+            from raftq.cli.backups.restore_queue import restore_queue
+
+            restore_queue(backup_file, queue, target or queue, adds=adds)
+        return
+    variables = (config_sources.FILE_VARIABLE, config_sources.variable("node_id"))
+    if config_file or flags["node_id"] or any(name in os.environ for name in variables):
+        if nodes is not None or port is not None:
+            line = (
+                "--nodes and --port are for raftq up, and the settings of a node are given, too: leave one of them out"
+            )
+            raise click.UsageError(line)
+        node_config = load_config(config_file, flags)
+        with _rereadable_file(file) as backup_file:
+            _restore_node(backup_file, at_ms or 0, node_config)
+        return
+    if node_flags := [
+        config_sources.flag(name) for name, value in flags.items() if value is not None and name != "data"
+    ]:
+        raise click.UsageError(f"{node_flags[0]} is a setting of a single node: add --node-id, or leave it out")
+    if at_ms is not None:
+        raise click.UsageError("--at-ms is for a single node: add --node-id, or leave it out")
+    with _rereadable_file(file) as backup_file:
+        _restore_local(
+            backup_file,
+            text_files.expand_path(flags["data"] or "data"),
+            nodes or 3,
+            FIRST_PORT if port is None else port,
+        )
+
+
+@contextmanager
+def _rereadable_file(file: Path) -> Iterator[Path]:
+    """Yield a path that can be read more than once.
+
+    Standard input or a pipe is first copied to a temporary file. Raises Fatal.
+    """
+    if file != _STREAM and not file.is_fifo():
+        yield file
+        return
+    if file == _STREAM and sys.stdin.isatty():
+        raise Fatal(Exit.USAGE, "standard input is a terminal: add < FILE, or name the file instead of -")
+    with tempfile.NamedTemporaryFile(prefix="raftq-restore-") as copy:
+        try:
+            with nullcontext(sys.stdin.buffer) if file == _STREAM else file.open("rb") as source:
+                shutil.copyfileobj(source, copy)
+            copy.flush()
+        except OSError as error:
+            line = (
+                f"{disk_errors.format_write_error(Path(copy.name), error)}. TMPDIR names another folder for this copy"
+            )
+            raise Fatal(Exit.FILE_REFUSED, line) from error
+        try:
+            yield Path(copy.name)
+        except Fatal as error:
+            name = "standard input" if file == _STREAM else str(file)
+            raise Fatal(error.code, str(error).replace(copy.name, name)) from error
+
+
+def _restore_node(file: Path, at_ms: int, node_config: Config) -> None:
+    from raftq.node import restore
+
+    if node_config.join:
+        raise Fatal(Exit.CONFIG, "a restored node starts a new cluster and cannot join another one: leave out join")
+    head = restore.restore_node(
+        file,
+        node_config.data,
+        cluster_id=node_config.cluster_id,
+        node_id=node_config.node_id,
+        members=node_config.first_members,
+        wall_ms=at_ms,
+    )
+    click.echo(backup_warning(head))
+    click.echo(
+        f"{node_config.data} is {node_config.node_id} of the new cluster {node_config.cluster_id}, "
+        f"with the data of {head.cluster_id} at entry {head.index:,}. "
+        f"Restore all members before you start one: {', '.join(node_config.first_members)}"
+    )
+
+
+def _restore_local(file: Path, data: Path, nodes: int, port: int) -> None:
+    from raftq.node import restore
+
+    state, head = restore.restore_local_cluster(file, data, nodes, port)
+    click.echo(backup_warning(head))
+    click.echo(
+        f"{data} is the new cluster {state.cluster_id} of {nodes} nodes, with the data of {head.cluster_id} at entry "
+        f"{head.index:,}. To start it: raftq up --data {shlex.quote(str(data))}"
+    )

@@ -1,0 +1,215 @@
+"""The commands `raftq cluster` (cluster status) and `raftq activity` (audit log).
+
+The subcommands that change the membership are in `cluster_members`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import UTC, datetime, time
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from raftq.cli.cluster import cluster_halt, cluster_members, cluster_verify
+from raftq.cli.cluster.restart_safety import check_restarts
+from raftq.cli.common.command_group import CommandGroup
+from raftq.cli.common.connection import (
+    call_cluster,
+    connection_options,
+    print_if_json,
+    print_result,
+    queue_options,
+    wants_json,
+)
+from raftq.cli.common.name_arguments import queue_option
+from raftq.cli.common.option_types import Number, PastTime, PeriodEnd, resolve_period_end
+from raftq.cli.common.table_output import (
+    cluster_headline,
+    format_duration,
+    format_role,
+    format_utc,
+    format_utc_ms,
+    format_value,
+    print_table,
+)
+from raftq.client.errors import Refused
+from raftq.client.models import Action, Activity, ClusterNode, Restart
+from raftq.node.exit_codes import Exit, Fatal
+
+if TYPE_CHECKING:
+    from raftq.client.client import AsyncClient
+
+
+@click.group(
+    cls=CommandGroup,
+    examples=(
+        "raftq cluster",
+        "raftq cluster can-restart n2",
+        "raftq cluster verify",
+        "raftq cluster transfer n2",
+        "raftq cluster add n4 --peer-address 10.0.0.4:8701",
+        "raftq cluster add dr1 --standby --peer-address 10.9.0.1:8701",
+        "raftq cluster replace n1 n4 --peer-address 10.0.0.4:8701",
+    ),
+    invoke_without_command=True,
+)
+@connection_options
+@click.pass_context
+def cluster(context: click.Context) -> None:
+    """Show or change the nodes of the cluster.
+
+    Without a subcommand, it shows the nodes as the leader sees them. If there is no leader, it shows what one node
+    knows, and the exit code is 30.
+    """
+    if context.invoked_subcommand is not None:
+        if wants_json() or context.get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE:
+            raise click.UsageError(f"put --url and --json after {context.invoked_subcommand}")
+        return
+    state = call_cluster(lambda client: client.cluster(of_leader=True))
+    if not print_if_json(state):
+        click.echo(cluster_headline(state))
+        restart_checks = [] if state.leader is None else call_cluster(lambda client: check_restarts(client, state))
+        reasons = {item.node: item.reason for item in restart_checks}
+        rows = [
+            (
+                *(
+                    node.id,
+                    node.api_url or "-",
+                    format_role(node),
+                    format_value(node.applied_index),
+                    node.version or "-",
+                ),
+                "-" if node.id not in reasons else "not now" if reasons[node.id] else "safe",
+            )
+            for node in state.nodes
+        ]
+        print_table([("node", "url", "role", "applied", "version", "restart"), *rows], head=True)
+        for reason in dict.fromkeys(filter(None, reasons.values())):
+            needed = ", ".join(node for node, item in reasons.items() if item == reason)
+            click.echo(f"do not restart {needed} now: {reason}")
+        for node in state.nodes:
+            if node.standby:
+                click.echo(_describe_standby(node))
+            if node.handshake_failure is not None:
+                click.echo(f"the handshake with {node.id} fails: {node.handshake_failure}")
+        for item in state.recoveries:
+            click.echo(
+                f"recovered from {item.old_cluster_id} on {item.node} at {format_utc(item.at_ms)}, with all changes "
+                f"that were acknowledged before {format_utc_ms(item.point_ms)}"
+            )
+        for line in cluster_verify.status_lines(state):
+            click.echo(line)
+        if state.halt is not None:
+            cluster_halt.print_halt(state.halt)
+    if state.halt is not None and state.leader in state.halt.halted:
+        raise Fatal(Exit.UNAVAILABLE, f"the cluster has halted at log entry {state.halt.index} and accepts no requests")
+    if state.leader is None:
+        advice = "start the nodes that are down. If they run, their logs say why they do not reach each other"
+        raise Fatal(Exit.UNAVAILABLE, f"the cluster has no leader and accepts no requests: {advice}")
+
+
+def _describe_standby(node: ClusterNode) -> str:
+    if node.recovery_point_ms is None:
+        return f"standby {node.id}: no data yet"
+    lag = "unknown" if node.lag_seconds is None else format_duration(node.lag_seconds)
+    disk = "; its disk is almost full" if node.disk_low else ""
+    return f"standby {node.id}: lag {lag}, has all changes up to {format_utc(node.recovery_point_ms)}{disk}"
+
+
+@cluster.command("can-restart")
+@click.argument("node")
+@connection_options
+def can_restart(node: str) -> None:
+    """Check whether a node can be restarted now without interrupting the cluster.
+
+    The exit code is 0 if the cluster keeps working without the node, and 37 otherwise. In a script, wait for a safe
+    restart like this:
+
+    until raftq cluster can-restart n2; do sleep 5; done
+    """
+
+    async def find(client: AsyncClient) -> list[Restart]:
+        return await check_restarts(client, await client.cluster(of_leader=True))
+
+    restart_checks = {item.node: item for item in call_cluster(find)}
+    if node not in restart_checks:
+        raise Fatal(Exit.REFUSED, f"nothing is known of {node}: the nodes are {', '.join(restart_checks)}")
+    if not restart_checks[node].safe:
+        raise Fatal(Exit.NEEDED, f"do not restart {node} now: {restart_checks[node].reason}")
+    print_result(restart_checks[node], f"{node} can be restarted")
+
+
+for _command in (
+    cluster_members.add,
+    cluster_members.remove,
+    cluster_members.replace,
+    cluster_members.promote,
+    cluster_members.demote,
+    cluster_members.transfer,
+):
+    cluster.add_command(_command)
+cluster.add_command(cluster_verify.verify)
+cluster.add_command(cluster_halt.void)
+
+
+@click.command()
+@queue_option("--queue", help="Only actions on this queue.")
+@click.option("--since", type=PastTime(), help="Only actions at or after this time, such as 14:00 (UTC) or 2h ago.")
+@click.option("--until", "end", type=PeriodEnd(), help="Only actions up to this time.")
+@click.option("--limit", type=Number(1, 500), default=100, help="Maximum number of actions.  [100]")
+@queue_options
+def activity(queue: str | None, since: datetime | None, end: datetime | time | None, limit: int) -> None:
+    """Show who has deleted, purged, paused or changed something.
+
+    The list also includes leader changes, node restarts, and what `raftq why` would have reported at the time. The
+    newest action is first. Each node keeps its last 1,000 actions.
+    """
+    until = None if end is None else resolve_period_end(end, since, datetime.now(UTC))
+    if since is not None and until is not None and until < since:
+        times = [format_utc(int(timestamp.timestamp() * 1000)) for timestamp in (until, since)]
+        raise click.UsageError(f"--until ({times[0]}) is before --since ({times[1]}): swap them, or add the dates")
+
+    async def find(client: AsyncClient) -> Activity:
+        with suppress(Refused):  # older nodes refuse the parameters `nodes` and `causes`
+            return await client.activity(
+                queue=queue, limit=limit, since=since, until=until, nodes=queue is None, causes=True
+            )
+        return await client.activity(queue=queue, limit=limit, since=since, until=until)
+
+    log = call_cluster(find)
+    if print_if_json(log):
+        return
+    if log.actions:
+        print_table([("when", "who", "did", "what", "changes"), *map(_action_row, log.actions)], head=True)
+    else:
+        filter_text = f" for {queue}" * (queue is not None) + " in that period" * bool(since or until)
+        click.echo(f"no actions are known{filter_text}", err=True)
+    if log.silent_nodes:
+        click.echo(f"actions on {', '.join(log.silent_nodes)} are missing: no answer", err=True)
+
+
+def _action_row(action: Action) -> tuple[str, ...]:
+    name = action.name if action.namespace in (None, "default") else f"{action.namespace}/{action.name}"
+    is_self_explanatory = action.did in ("paused", "resumed")
+    changes = ", ".join(
+        f"{setting}={' '.join(value) if setting == 'ids' else format_value(value)}"
+        for setting, value in action.changes.items()
+        if not is_self_explanatory
+    )
+    if action.did == "paused" and "seconds" in action.changes:
+        changes = f"for {format_duration(action.changes['seconds'])}"
+    if "text" in action.changes:
+        changes = _describe_past_cause(action.changes)
+    return format_utc(action.at_ms), action.by, action.did, f"{action.kind} {name}", changes
+
+
+def _describe_past_cause(cause: Mapping[str, Any]) -> str:
+    """Describe a past `raftq why` finding for the activity table: when it ended, how often it occurred,
+    and its text.
+    """
+    ended = "lasts" if cause["ended_at_ms"] is None else f"ended {format_utc(cause['ended_at_ms'])}"
+    times = f", {cause['times']:,} times" if "times" in cause else ""
+    others = f", with {cause['others']:,} others" if "others" in cause else ""
+    return f"{ended}{times}{others}: {cause['text']}"

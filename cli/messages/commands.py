@@ -1,0 +1,513 @@
+"""The `raftq messages` commands.
+
+The most common ones are also top-level commands: `raftq enqueue`, `lease`, `ack` and `nack`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from raftq.cli.archive import output as archive_output
+from raftq.cli.common import message_output
+from raftq.cli.common.command_group import CommandGroup
+from raftq.cli.common.confirmation import confirm, yes_option
+from raftq.cli.common.connection import call_cluster, print_if_json, print_json, print_result, queue_options, wants_json
+from raftq.cli.common.name_arguments import queue_argument, queue_option, topic_argument
+from raftq.cli.common.option_types import Duration, DurationOrTime, Number
+from raftq.cli.common.paged_lists import Columns, print_pages
+from raftq.cli.common.table_output import format_utc, format_value, print_table
+from raftq.cli.messages import failure_reasons
+from raftq.cli.messages.body_argument import BodyCommand, is_stdin
+from raftq.cli.messages.chain_options import chain_options, next_messages
+from raftq.cli.messages.message_options import (
+    enqueue_options,
+    find_numeric_text_attribute,
+    new_messages,
+    request_id_kwargs,
+)
+from raftq.cli.messages.message_search import find
+from raftq.client.errors import NotFound
+from raftq.client.models import Cause, Job, LeasedMessage, Managed, Message, MessageStory, Settled
+from raftq.client.worker.idle_diagnostics import blocking_cause, known_causes
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.requests import WORKER_PAUSE_SECONDS_MAX
+
+if TYPE_CHECKING:
+    from raftq.client.archive import ArchivedMessage
+    from raftq.client.client import AsyncClient
+
+STATES = ("ready", "delayed", "leased")
+_PAGE_MESSAGES = 500
+
+
+@click.group(
+    cls=CommandGroup,
+    examples=(
+        "raftq messages enqueue jobs hello again --priority 5",
+        "raftq messages lease jobs --max 10 --lease 60 --wait 10",
+        "raftq messages ack jobs RECEIPT",
+        "raftq messages peek jobs --state delayed --json",
+        "raftq messages find 4711",
+    ),
+)
+def messages() -> None:
+    """Enqueue, lease, settle and show messages."""
+
+
+messages.add_command(find)
+
+
+@messages.command(cls=BodyCommand)
+@queue_argument()
+@enqueue_options
+@click.option("--batch", help="Add the messages to this batch as its parts.")
+@chain_options("each of the messages", "succeeded")
+@queue_options
+def enqueue(queue: str, request_id: str | None, then: Any, when: Any, **options: Any) -> None:
+    """Enqueue messages.
+
+    Each BODY becomes one message. Either all messages are enqueued, in the given order, or none. The command prints
+    their ids. If BODY is `-`, the body is read from standard input.
+    """
+    if any(map(is_stdin, options["body"])) and any(is_stdin(body) for _, body in then):
+        raise click.UsageError("standard input is one message: write - once")
+    outgoing = new_messages(**options, then=next_messages(then, when, body_json=options["body_json"]))
+    enqueued = call_cluster(lambda client: client.enqueue(queue, outgoing, **request_id_kwargs(request_id)))
+    if print_if_json(enqueued):
+        return
+    for message in enqueued.messages:
+        click.echo(f"{message.id}  duplicate" if message.duplicate else message.id)
+
+
+@messages.command()
+@queue_argument()
+@click.option("--max", "most", type=Number(1, 1000), default=1, help="Maximum number of messages.  [1]")
+@click.option(
+    "--lease",
+    type=Duration(0.001),
+    help="Length of the lease (the visibility timeout).  [default: the queue's setting]",
+)
+@click.option("--wait", type=Duration(0, 60), default=0, help="How long to wait for the first message.  [0]")
+@queue_options
+def lease(queue: str, most: int, lease: float | None, wait: float) -> None:
+    """Lease messages from a queue.
+
+    The command prints the receipt and the body of each message. When you have processed a message, pass its receipt to
+    `raftq ack`. Otherwise the message is delivered again when the lease expires.
+    """
+
+    async def find(client: AsyncClient) -> tuple[list[LeasedMessage], Cause | None]:
+        """Lease messages. If there are none, also return the cause that prevents leasing, if one is known."""
+        leased = await client.lease(queue, max=most, lease_seconds=lease, wait_seconds=wait)
+        return leased, None if leased else blocking_cause(await known_causes(client, queue))
+
+    leased, cause = call_cluster(find)
+    if not print_if_json({"messages": [message_output.as_json(message) for message in leased]}):
+        for message in leased:
+            message_output.print_body(f"{message.receipt}  ", message.body)
+    if not leased:
+        explanation = (
+            "is ready: to wait for one, add --wait 10" if cause is None else f"can be leased: {cause.text} {cause.help}"
+        )
+        raise Fatal(Exit.NOT_ALL, f"no message of {queue} {explanation}")
+
+
+def _receipt_arguments(command: Callable[..., Any]) -> Callable[..., Any]:
+    return queue_argument()(click.argument("receipt", nargs=-1, required=True)(command))
+
+
+def _json_value_option(name: str, text: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """Return a click option whose value is parsed as JSON."""
+
+    def value(_context: click.Context, _parameter: click.Parameter, raw: str | None) -> Any:
+        try:
+            return None if raw is None else msgspec.json.decode(raw)
+        except msgspec.DecodeError as error:
+            raise click.BadParameter(f"""{raw!r} is not JSON: write a text as '"{raw}"'""") from error
+
+    return click.option(name, metavar="JSON", callback=value, help=text)
+
+
+@messages.command()
+@_receipt_arguments
+@_json_value_option("--result", "Result of the work. The queue stores it if the queue has --result-seconds.")
+@queue_options
+def ack(queue: str, receipt: tuple[str, ...], result: Any) -> None:
+    """Ack leased messages: their work is done."""
+    results = None if result is None else [result] * len(receipt)
+    _print_results(call_cluster(lambda client: client.ack(queue, receipt, results=results)))
+
+
+@messages.command()
+@_receipt_arguments
+@click.option(
+    "--delay",
+    type=DurationOrTime(0),
+    help="Deliver the messages again only after this duration, or at this time (UTC).",
+)
+@click.option("--reason", help="Why the work failed. The reason stays with each message until its next failure.")
+@queue_options
+def nack(queue: str, receipt: tuple[str, ...], delay: float | None, reason: str | None) -> None:
+    """Return leased messages to the queue and count a failure."""
+    _print_results(call_cluster(lambda client: client.nack(queue, receipt, delay_seconds=delay, reason=reason)))
+
+
+@messages.command()
+@_receipt_arguments
+@click.option(
+    "--delay",
+    type=DurationOrTime(0),
+    help="Deliver the messages again only after this duration, or at this time (UTC).",
+)
+@click.option("--pause", type=Duration(0.001, WORKER_PAUSE_SECONDS_MAX), help="Also pause the queue for this time.")
+@queue_options
+def release(queue: str, receipt: tuple[str, ...], delay: float | None, pause: float | None) -> None:
+    """Return leased messages to the queue without counting a failure."""
+    _print_results(
+        call_cluster(lambda client: client.release(queue, receipt, delay_seconds=delay, pause_seconds=pause))
+    )
+
+
+@messages.command()
+@_receipt_arguments
+@click.option("--reason", help="Why the messages are rejected. The reason is stored with each dead letter.")
+@queue_options
+def reject(queue: str, receipt: tuple[str, ...], reason: str | None) -> None:
+    """Dead-letter leased messages immediately.
+
+    If the queue has no dead-letter queue, the messages are discarded.
+    """
+    _print_results(call_cluster(lambda client: client.reject(queue, receipt, reason=reason)))
+
+
+@messages.command()
+@_receipt_arguments
+@click.option(
+    "--lease", type=Duration(0.001), help="New length of the lease, counted from now.  [default: the queue's setting]"
+)
+@_json_value_option("--progress", "Progress of the work. It is stored with each message.")
+@queue_options
+def extend(queue: str, receipt: tuple[str, ...], lease: float | None, progress: Any) -> None:
+    """Extend the leases of messages, and show which of the messages were cancelled."""
+    options = {"lease_seconds": lease, "progress": progress}
+    _print_results(call_cluster(lambda client: client.extend(queue, receipt, **options)))
+
+
+def _print_results(results: Sequence[Settled]) -> None:
+    if not print_if_json({"results": results}):
+        for result in results:
+            click.echo(f"{result.receipt}  {'cancelled: stop its work' if result.cancelled else result.status}")
+    gone = sum(result.status != "done" for result in results)
+    if gone:
+        line = f"{gone} of {len(results)} receipts are gone: the lease has expired, or the message was settled before"
+        raise Fatal(Exit.NOT_ALL, line)
+
+
+@messages.command(cls=BodyCommand)
+@topic_argument()
+@enqueue_options
+@queue_options
+def publish(topic: str, request_id: str | None, **options: Any) -> None:
+    """Enqueue messages into every queue that is subscribed to a topic.
+
+    A message goes to all queues whose filter matches it, or to none of them if the publish fails. For each message, the
+    command prints the number of queues that got it. If BODY is `-`, the body is read from standard input.
+    """
+    outgoing = new_messages(**options)
+    published = call_cluster(lambda client: client.publish(topic, outgoing, **request_id_kwargs(request_id)))
+    if (text := find_numeric_text_attribute(outgoing)) and not any(message.queues for message in published.messages):
+        hint = f"{text} is text, which a filter on numbers does not match: send a number with --attribute-json {text}"
+        click.echo(f"raftq: {hint}", err=True)
+    if print_if_json(published):
+        return
+    for message in published.messages:
+        duplicates = f", {message.duplicates} already had it" if message.duplicates else ""
+        click.echo(f"queues: {message.queues}{duplicates}")
+
+
+@messages.command()
+@queue_argument()
+@click.option("--state", type=click.Choice(STATES), default="ready", help="State of the messages.  [ready]")
+@click.option("--limit", type=Number(1), default=10, help="Maximum number of messages.  [10]")
+@click.option(
+    "--text", help="Only messages with this text in the body, an attribute, the group key or a failure reason."
+)
+@click.option("--reason", help="Only messages that failed for this reason, as raftq reasons shows it.")
+@queue_options
+def peek(queue: str, state: str, limit: int, text: str | None, reason: str | None) -> None:
+    """Show the next messages of a queue without leasing them."""
+
+    async def run(client: AsyncClient) -> None:
+        pages = _peek_pages(client, queue, limit, {"state": state, "text": text, "reason": reason})
+        if not await print_pages(pages, "messages", _columns, message_output.as_json):
+            criteria = [f"is {state}", text and f"has the text {text}", reason and f"failed with {reason}"]
+            click.echo(f"no message of {queue} {' and '.join(filter(None, criteria))}", err=True)
+
+    call_cluster(run)
+
+
+async def _peek_pages(
+    client: AsyncClient, queue: str, limit: int, search: dict[str, Any]
+) -> AsyncIterator[list[Message]]:
+    cursor: str | None = None
+    while limit:
+        page = await client.peek(queue, limit=min(_PAGE_MESSAGES, limit), cursor=cursor, **search)
+        yield page.messages
+        limit -= len(page.messages)
+        cursor = page.cursor
+        if cursor is None:
+            return
+
+
+def _failure_reason(message: Message) -> str | None:
+    """Return the reject reason of a rejected dead letter, otherwise the reason of the message's last failure."""
+    dead = message.dead_letter
+    if dead is not None and (message.nack_reason is None or dead.reason.startswith("rejected: ")):
+        return dead.reason
+    return message.nack_reason
+
+
+def _columns(first: Sequence[Message]) -> Columns:
+    """Choose the table's columns. There is a `reason` column only if a message on the first page has a reason."""
+    has_reasons = any(message.dead_letter or message.nack_reason for message in first)
+    head = "id", "enqueued", "failures", *(["reason"] if has_reasons else []), "body"
+
+    def row(message: Message) -> tuple[str, ...]:
+        reason = message_output.escape_unprintable(_failure_reason(message) or "-")
+        first = message.id, format_utc(message.enqueued_at_ms), str(message.failures)
+        return *first, *([reason] if has_reasons else []), message_output.one_line(message.body)
+
+    return Columns(head, row)
+
+
+@messages.command()
+@queue_argument()
+@click.argument("message_id", metavar="ID...", nargs=-1, required=True)
+@click.option("--wait", type=Duration(0), default=0.0, help="Wait up to this long for it to finish.  [0]")
+@queue_options
+def show(queue: str, message_id: tuple[str, ...], wait: float) -> None:
+    """Show one message with all of its fields, its outcome, and its history.
+
+    With several ids, the command shows one line per message. A queue stores outcomes only if it has --result-seconds.
+    Otherwise finished messages are shown from the archive, which needs the scopes admin and read.
+    """
+    if len(message_id) > 1:
+        _print_jobs(call_cluster(lambda client: _find_jobs(client, queue, message_id, wait)))
+    else:
+        _show_message(queue, message_id[0], wait)
+
+
+async def _find_jobs(client: AsyncClient, queue: str, ids: Sequence[str], wait: float) -> list[dict[str, Any]]:
+    """Return the states of these jobs as JSON. The archive has the outcomes, but no results, of older jobs."""
+    jobs = await client.jobs(queue, ids, wait_seconds=wait)
+    found = [_outcome_json(job) if job.has_ended else {"id": job.id, "state": job.state} for job in jobs]
+    unknown = [job for job in found if job["state"] == "unknown"]
+    if unknown and await archive_output.archived_queues(client):
+        for job in unknown:
+            if (archived := await archive_output.find_by_id(client, queue, job["id"])) is not None:
+                job |= {"state": "acked", "ended_at_ms": archived.finished_at_ms}
+                if archived.outcome != "acked":
+                    job |= {"state": "dead", "reason": archived.reason or archived.outcome}
+    return found
+
+
+def _print_jobs(jobs: Sequence[dict[str, Any]]) -> None:
+    if print_if_json({"jobs": jobs}):
+        return
+    rows = [
+        (
+            job["id"],
+            job["state"],
+            message_output.one_line(job["result"]) if "result" in job else job.get("reason") or "-",
+        )
+        for job in jobs
+    ]
+    print_table([("id", "state", "result or reason"), *rows], head=True)
+
+
+def _show_message(queue: str, message_id: str, wait: float) -> None:
+    async def find(client: AsyncClient) -> tuple[Job, Message | None, MessageStory | None]:
+        history: MessageStory | None
+        try:
+            job = await client.job(queue, message_id, wait_seconds=wait)
+            history = await _fetch_history(client, message_id)
+        except NotFound:  # the message may have moved to another queue
+            history = await client.story(message_id)
+            job = await client.job(history.queue, history.now_id)
+        if job.has_ended:
+            return job, None, history
+        try:
+            return job, await client.message(queue, message_id), history
+        except NotFound:  # the message was redriven, and now has another id
+            return job, job, history
+
+    async def find_anywhere(client: AsyncClient) -> tuple[Job, Message | None, MessageStory | None] | ArchivedMessage:
+        try:
+            return await find(client)
+        except NotFound:
+            if (archived := await archive_output.find_by_id(client, queue, message_id)) is None:
+                raise
+            return archived
+
+    found = call_cluster(find_anywhere)
+    if not isinstance(found, tuple):
+        archive_output.print_message(queue, found)
+        return
+    job, message, history = found
+    if message is None:
+        _print_outcome(job, history)
+        return
+    extra = {"progress": job.progress, "cancelled": job.cancelled, "story": history}
+    if print_if_json(message_output.as_json(message) | extra):
+        return
+    _print_headline(history)
+    fields = "id", "state", "group", "priority", "deliveries", "failures"
+    rows = [(name, format_value(getattr(message, name))) for name in fields]
+    rows += [("failed with", message.nack_reason or "-")]
+    rows += [("enqueued", format_utc(message.enqueued_at_ms)), ("due", format_utc(message.due_ms))]
+    rows += [("leased by", message.worker or "-"), ("leased", format_utc(message.leased_at_ms))]
+    rows += [("progress", "-" if job.progress is None else message_output.one_line(job.progress))]
+    rows += [("cancelled", "its worker will stop")] if job.cancelled else []
+    rows += [(f"attribute {name}", format_value(value)) for name, value in message.attributes.items()]
+    if (dead := message.dead_letter) is not None:
+        rows += [
+            ("dead letter of", f"{dead.queue} {dead.id}"),
+            ("reason", dead.reason),
+            ("dead-lettered", format_utc(dead.dead_at_ms)),
+        ]
+    print_table(
+        [
+            (message_output.escape_unprintable(name), message_output.escape_unprintable(value))
+            for name, value in rows
+            if value != "-"
+        ]
+    )
+    _print_events(history)
+    message_output.print_body("\n", message.body)
+
+
+async def _fetch_history(client: AsyncClient, message_id: str) -> MessageStory | None:
+    """Return the message's history, or None if the leader is too old to have one or the message is gone by now."""
+    try:
+        return await client.story(message_id)
+    except NotFound:
+        return None
+
+
+def _print_headline(history: MessageStory | None) -> None:
+    if history is not None:
+        click.secho(f"{message_output.escape_unprintable(history.text)}\n", bold=True)
+
+
+def _print_events(history: MessageStory | None) -> None:
+    """Print the events of a message history. Lines are never truncated, since the end of an error text matters too."""
+    if history is None:
+        return
+    click.echo()
+    if history.earlier_attempts:
+        click.echo(f"({history.earlier_attempts:,} earlier attempts are not kept)")
+    width = max(len(event.queue) for event in history.events)
+    for event in history.events:
+        click.echo(f"{format_utc(event.at_ms)}  {event.queue:{width}}  {message_output.escape_unprintable(event.text)}")
+
+
+def _outcome_json(job: Job) -> dict[str, Any]:
+    common = {"id": job.id, "state": job.state, "ended_at_ms": job.ended_at_ms}
+    dead = {"reason": job.reason, "nack_reason": job.nack_reason}
+    return common | ({"result": job.result} if job.state == "acked" else dead)
+
+
+def _print_outcome(job: Job, history: MessageStory | None) -> None:
+    if wants_json():
+        print_json(_outcome_json(job) | {"story": history})
+        return
+    _print_headline(history)
+    rows = [("id", job.id), ("state", job.state), ("ended", format_utc(job.ended_at_ms))]
+    rows += [("reason", job.reason or "-"), ("failed with", job.nack_reason or "-")]
+    print_table([(name, message_output.escape_unprintable(value)) for name, value in rows if value != "-"])
+    _print_events(history)
+    if job.result is not None:
+        message_output.print_body("\n", job.result)
+
+
+@messages.command()
+@queue_argument()
+@click.argument("message_id", metavar="ID")
+@yes_option
+@queue_options
+def cancel(queue: str, message_id: str, yes: bool) -> None:
+    """Cancel a job: remove its message, or ask its worker to stop if the message is leased."""
+    confirm(f"Cancel the message {message_id} of {queue}?", yes)
+    is_removed = call_cluster(lambda client: client.cancel_message(queue, message_id))
+    if not print_if_json({"id": message_id, "state": "dead" if is_removed else "leased"}):
+        click.echo(
+            f"removed {message_id}" if is_removed else f"{message_id} is leased: its worker will be told to stop"
+        )
+
+
+@messages.command()
+@queue_argument()
+@click.argument("message_id", metavar="ID...", nargs=-1)
+@click.option("--reason", help="Delete all messages that failed for this reason, as raftq reasons shows it.")
+@yes_option
+@queue_options
+def delete(queue: str, message_id: tuple[str, ...], reason: str | None, yes: bool) -> None:
+    """Delete ready or delayed messages. Unlike cancel, this does not affect leased messages."""
+    if bool(message_id) == (reason is not None):
+        raise click.UsageError("give either ids of messages, or --reason")
+    if reason is not None:
+        _delete_failed(queue, reason, yes)
+        return
+    confirm(f"Delete the message {', '.join(message_id)} of {queue}?", yes)
+    if len(message_id) > 1:
+        _print_bulk_results(call_cluster(lambda client: client.delete_messages(queue, message_id)))
+        return
+    call_cluster(lambda client: client.delete_message(queue, message_id[0]))
+    print_result({"id": message_id[0]}, f"deleted {message_id[0]}")
+
+
+def _delete_failed(queue: str, reason: str, yes: bool) -> None:
+    """Delete all messages that failed with `reason`, after confirmation."""
+    id_pages = call_cluster(lambda client: failure_reasons.find_by_reason(client, queue, reason))
+    if count := sum(map(len, id_pages)):
+        confirm(
+            f"Delete {count:,} messages of {queue} that failed with {message_output.escape_unprintable(reason)}?", yes
+        )
+    changed = call_cluster(lambda client: failure_reasons.delete_or_redrive(client, queue, id_pages, "delete"))
+    print_result({"deleted": changed.done, "left": changed.unchanged}, f"deleted {changed.done:,}")
+    if changed.unchanged:
+        raise Fatal(
+            Exit.NOT_ALL, f"{changed.unchanged:,} of {count:,} messages were not deleted: {changed.explanation}"
+        )
+
+
+@messages.command()
+@queue_argument()
+@click.argument("message_id", metavar="ID...", nargs=-1, required=True)
+@queue_options
+def ready(queue: str, message_id: tuple[str, ...]) -> None:
+    """Make delayed messages ready now."""
+    _print_bulk_results(call_cluster(lambda client: client.make_ready(queue, message_id)))
+
+
+@messages.command()
+@queue_argument()
+@click.argument("message_id", metavar="ID...", nargs=-1, required=True)
+@queue_option("--to", help="Queue that gets the messages.  [default: the queue that each dead letter came from]")
+@queue_options
+def redrive(queue: str, message_id: tuple[str, ...], to: str | None) -> None:
+    """Move selected dead letters back. To move all of them, see raftq queues redrive."""
+    _print_bulk_results(call_cluster(lambda client: client.redrive_messages(queue, message_id, to=to)))
+
+
+def _print_bulk_results(results: Sequence[Managed]) -> None:
+    if not print_if_json({"results": results}):
+        for result in results:
+            click.echo(f"{result.id}  {result.status}")
+    if unchanged := sum(result.status != "done" for result in results):
+        explanation = failure_reasons.describe_unchanged(result.status for result in results)
+        raise Fatal(Exit.NOT_ALL, f"{unchanged} of {len(results)} messages were not changed: {explanation}")

@@ -1,0 +1,120 @@
+"""The command `raftq reasons`, which counts failed messages by failure reason, and helpers that delete or redrive all
+messages with one reason.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+
+import click
+
+from raftq.cli.common import message_output
+from raftq.cli.common.connection import after_partial_change, call_cluster, print_if_json, queue_options
+from raftq.cli.common.name_arguments import queue_argument
+from raftq.cli.common.progress import progress_bar
+from raftq.cli.common.table_output import format_utc, print_table
+
+if TYPE_CHECKING:
+    from raftq.client.client import AsyncClient
+
+#: Maximum number of messages in one page of a search, and in one delete or redrive request.
+_PAGE_MESSAGES = 500
+_UNCHANGED_DESCRIPTIONS = {
+    "leased": "leased",
+    "gone": "gone from this queue",
+    "stays": "without a queue to return to (name one with --to)",
+}
+
+
+@click.command()
+@queue_argument()
+@queue_options
+def reasons(queue: str) -> None:
+    """Show why messages of a queue failed, with counts.
+
+    The command scans the first 10,000 messages of QUEUE, which is usually a dead-letter queue. Reasons that differ only
+    in numbers and ids are grouped. Such a group is marked with `like`, and shows its first reason as an example. To
+    redrive or delete all messages with one reason:
+
+    \b
+    raftq queues redrive QUEUE --reason TEXT
+    raftq messages delete QUEUE --reason TEXT
+    """
+    response = call_cluster(lambda client: client.reasons(queue))
+    if print_if_json(response):
+        return
+    rows = [
+        (
+            f"{item.count:,}",
+            format_utc(item.first_at_ms),
+            format_utc(item.last_at_ms),
+            ('like "{}"' if item.varies else "{}").format(message_output.escape_unprintable(item.reason)),
+        )
+        for item in response.reasons
+    ]
+    if rows:
+        print_table([("messages", "first", "last", "reason"), *rows], head=True)
+    else:
+        click.echo(f"no message of {queue} has failed with a reason", err=True)
+    if response.more:
+        click.echo(f"{queue} has more messages: these are the reasons of the first {response.messages:,}", err=True)
+
+
+class ChangeResult(NamedTuple):
+    #: Number of messages that were deleted or redriven (`done`), and of those that were not (`unchanged`).
+    done: int
+    unchanged: int
+    #: Why messages were left unchanged: the text from `describe_unchanged`.
+    explanation: str
+
+
+def describe_unchanged(statuses: Iterable[str]) -> str:
+    """Summarize per-message statuses as text: how many messages were left unchanged for each reason."""
+    counts = Counter(statuses)
+    return ", ".join(f"{counts[status]:,} {text}" for status, text in _UNCHANGED_DESCRIPTIONS.items() if counts[status])
+
+
+async def find_by_reason(
+    client: AsyncClient, queue: str, reason: str, limit: int | None = None, message_filter: dict[str, Any] | None = None
+) -> list[list[str]]:
+    """Return the ids of up to `limit` messages that failed with `reason`, in pages that each fit into one request.
+
+    All ids are collected before any message is changed. Otherwise a redriven message that fails again would be found
+    again.
+    """
+    id_pages: list[list[str]] = []
+    cursor, remaining = None, limit
+    while remaining != 0:
+        count = _PAGE_MESSAGES if remaining is None else min(remaining, _PAGE_MESSAGES)
+        page = await client.peek(queue, state="any", limit=count, cursor=cursor, reason=reason, filter=message_filter)
+        if page.messages:
+            id_pages.append([message.id for message in page.messages])
+        elif page.cursor == cursor:
+            break
+        cursor, remaining = page.cursor, None if remaining is None else remaining - len(page.messages)
+    return id_pages
+
+
+async def delete_or_redrive(
+    client: AsyncClient,
+    queue: str,
+    id_pages: Sequence[list[str]],
+    action: Literal["delete", "redrive"],
+    to: str | None = None,
+) -> ChangeResult:
+    """Delete or redrive the messages that `find_by_reason` returned, with a progress bar."""
+    count, done, statuses = sum(map(len, id_pages)), 0, list[str]()
+    with progress_bar(f"{'deleting from' if action == 'delete' else 'redriving'} {queue}", count) as show:
+        for ids in id_pages:
+            with after_partial_change() if done else nullcontext():
+                if action == "delete":
+                    results = await client.delete_messages(queue, ids)
+                else:
+                    results = await client.redrive_messages(queue, ids, to=to)
+            done += sum(result.status == "done" for result in results)
+            statuses += [result.status for result in results]
+            show(len(statuses))
+    return ChangeResult(done, count - done, describe_unchanged(statuses))

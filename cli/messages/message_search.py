@@ -1,0 +1,98 @@
+"""The command `raftq messages find`: searches the messages of all queues for a text."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import urlencode
+
+import click
+import msgspec
+
+from raftq.cli.archive import output as archive_output
+from raftq.cli.common import message_output
+from raftq.cli.common.connection import call_cluster, queue_options
+from raftq.cli.common.paged_lists import Columns, print_pages
+from raftq.cli.common.table_output import format_utc
+
+if TYPE_CHECKING:
+    from raftq.client.client import AsyncClient
+
+_PAGE_MESSAGES = 100
+
+
+class SearchHit(NamedTuple):
+    queue: str
+    message: dict[str, Any]
+
+
+@click.command()
+@click.argument("text")
+@queue_options
+def find(text: str) -> None:
+    """Search all queues for messages that contain a text.
+
+    TEXT can occur in the body, an attribute, the group key or a failure reason. It can also be a message id. Large
+    queues take a while to search: press Ctrl-C to stop. If the token has the scopes admin and read, the command
+    searches the archive too, after the queues.
+    """
+
+    async def run(client: AsyncClient) -> None:
+        if not await print_pages(_search(client, text), "messages", lambda _: _COLUMNS, _as_json):
+            click.echo(f"no message has the text {text}", err=True)
+
+    call_cluster(run)
+
+
+async def _search(client: AsyncClient, text: str) -> AsyncIterator[list[SearchHit]]:
+    """Yield pages of hits: first the hits of one partial scan of each queue, then the remaining hits of
+    large queues.
+    """
+    cursor: str | None = None
+    unfinished: list[tuple[str, str]] = []
+    while True:
+        page = await client.read(_search_path("/v1/messages", text, cursor), dict[str, Any])
+        for queue in page["queues"]:
+            yield [SearchHit(queue["queue"], message) for message in queue["messages"]]
+            if queue["cursor"] is not None:
+                unfinished.append((queue["queue"], queue["cursor"]))
+        cursor = page["cursor"]
+        if cursor is None:
+            break
+    for name, start in unfinished:
+        before, after = "", start
+        while after != before:
+            page = await client.read(
+                _search_path(f"/v1/queues/{name}/messages", text, after, state="any"), dict[str, Any]
+            )
+            yield [SearchHit(name, message) for message in page["messages"]]
+            before, after = after, page["cursor"]
+    query = {"message_id" if re.fullmatch(r"\d{1,10}-\d-\d{1,18}", text, re.ASCII) else "text": text}
+    for name in await archive_output.archived_queues(client):
+        async for archived in archive_output.pages(client, name, None, **query):
+            yield [SearchHit(name, archive_output.to_json(message)) for message in archived.messages]
+
+
+def _search_path(path: str, text: str, cursor: str | None, **extra: str) -> str:
+    parameters = {"text": text, "limit": _PAGE_MESSAGES, "cursor": cursor, **extra}
+    return f"{path}?{urlencode({name: value for name, value in parameters.items() if value is not None})}"
+
+
+def _row(hit: SearchHit) -> tuple[str, ...]:
+    message = hit.message
+    body = message["body"] if isinstance(message["body"], str) else msgspec.json.encode(message["body"]).decode()
+    return (
+        hit.queue,
+        message["id"],
+        message["state"],
+        format_utc(message["enqueued_at_ms"]),
+        message_output.escape_unprintable(body),
+    )
+
+
+def _as_json(hit: SearchHit) -> dict[str, Any]:
+    return {"queue": hit.queue} | hit.message
+
+
+_COLUMNS = Columns(("queue", "id", "state", "enqueued", "body"), _row)

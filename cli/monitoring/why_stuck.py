@@ -1,0 +1,127 @@
+"""The command `raftq why`: prints the cluster's diagnosis of why messages are not being processed (the causes), and the
+remedies.
+"""
+
+from __future__ import annotations
+
+import textwrap
+from collections import Counter
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from raftq.cli.common.connection import call_cluster, print_if_json, print_result, queue_options
+from raftq.cli.common.name_arguments import queue_argument
+from raftq.cli.common.table_output import terminal_width
+from raftq.client.errors import NotFound
+from raftq.client.models import Cause, Causes
+from raftq.client.validation import queue_name
+from raftq.node.exit_codes import Exit, Fatal
+
+if TYPE_CHECKING:
+    from raftq.client.client import AsyncClient
+
+#: Maximum number of causes in the human-readable output.
+CAUSES_MAX = 20
+#: If more queues than this have the same cause, they are merged into one entry.
+SIMILAR_MAX = 5
+#: Timeout per node. Users often run this command because a node hangs, and the other nodes may need 2 s to detect that.
+_ATTEMPT_SECONDS = 3.0
+_INDENT = " " * 7
+_COLORS = {"stuck": "red", "look": "yellow"}
+
+
+@click.command()
+@queue_argument(required=False)
+@click.option("--mute", metavar="TYPE", multiple=True, help="Stop listing this type of cause for the QUEUE.")
+@click.option("--unmute", metavar="TYPE", multiple=True, help="List this type of cause again.")
+@queue_options
+def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
+    """Explain why work is stuck, and how to fix it.
+
+    Without a QUEUE, the command checks all queues, schedules, batches and nodes. The exit code is 36 if something is
+    stuck. A cause with the level `look` is only a warning. If you expect such a cause, mute its type, for example with
+    `--mute paused`.
+    """
+    if mute or unmute:
+        _mute(queue, mute, unmute)
+        return
+
+    async def find(client: AsyncClient) -> tuple[Causes, dict[str, Any]]:
+        """Fetch the causes. If a queue was named and has no causes, also fetch its message counts."""
+        path = "/v1/causes" if queue is None else f"/v1/queues/{queue_name(queue)}/causes"
+        try:
+            response = await client.read(path, Causes)
+        except NotFound as error:
+            if error.type.endswith("/not-found"):  # the route is missing, not the queue
+                raise Fatal(Exit.REFUSED, "this node is older than `raftq why`: upgrade it, or ask another") from error
+            raise
+        if queue is None and [(cause.type, cause.level) for cause in response.causes] == [("reseed", "stuck")]:
+            # This may come from the node with the empty folder, which knows nothing about the others.
+            await client.cluster(of_leader=True)
+            others = (await client.read(path, Causes)).causes
+            known = {(cause.type, cause.node) for cause in others}
+            response.causes[:] = others + [own for own in response.causes if (own.type, own.node) not in known]
+        if queue is None or response.causes:
+            return response, {}
+        # `client.stats` would go to the next node in rotation, which may hang, instead of the node that just responded.
+        return response, await client.read(f"/v1/queues/{queue}/stats?consistency=stale", dict[str, Any])
+
+    response, counts = call_cluster(find, attempt_seconds=_ATTEMPT_SECONDS)
+    if not print_if_json({"causes": response.causes} | ({} if queue is None else {"muted": response.muted})):
+        print_causes(response.causes)
+        if not response.causes and queue is None:
+            click.echo("nothing is stuck")
+        elif not response.causes:
+            numbers = ", ".join(f"{counts[state]:,} {state}" for state in ("ready", "leased", "delayed"))
+            click.echo(f"{queue}: nothing is stuck. Its messages: {numbers}")
+        if response.muted:
+            click.echo(f"muted: {', '.join(response.muted)}. To list one again: raftq why {queue} --unmute TYPE")
+    if any(cause.level == "stuck" for cause in response.causes):
+        click.get_current_context().exit(Exit.STUCK)
+
+
+def _mute(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
+    if queue is None:
+        raise click.UsageError("name the queue: raftq why QUEUE --mute TYPE")
+
+    async def change(client: AsyncClient) -> list[str]:
+        before = await client.muted_causes(queue)
+        return await client.mute_causes(queue, [*({*before, *mute} - {*unmute})])
+
+    muted = call_cluster(change)
+    print_result({"muted": muted}, f"muted for {queue}: {', '.join(muted) or 'nothing'}")
+
+
+def print_causes(causes: Sequence[Cause]) -> None:
+    """Print each cause as a paragraph: its level, subject and type, its description, and the remedy.
+
+    Many queues with the same cause share one paragraph.
+    """
+    blocks: dict[Any, list[Cause]] = {}
+    counts = Counter((cause.type, cause.level) for cause in causes if cause.queue)
+    for index, cause in enumerate(causes):
+        kind = cause.type, cause.level
+        blocks.setdefault(kind if cause.queue and counts[kind] > SIMILAR_MAX else index, []).append(cause)
+    for similar in list(blocks.values())[:CAUSES_MAX]:
+        cause = similar[0]
+        subject = cause.headline or cause.queue or cause.topic or cause.schedule or cause.batch or cause.node
+        subject = subject or "the cluster"
+        text = cause.text
+        if len(similar) > 1:
+            subject = f"{len(similar):,} queues"
+            names = ", ".join(f"`{other.queue}`" for other in similar[:3])
+            text = f"{names} and {len(similar) - 3:,} more. The first: {text}"
+        level = click.style(cause.level.ljust(5), fg=_COLORS.get(cause.level), bold=True)
+        click.echo(f"{level}  {click.style(subject, bold=True)}  ({cause.type})")
+        click.echo(_indented(text))
+        click.echo(_indented(cause.help))
+    if (more := len(blocks) - CAUSES_MAX) > 0:
+        click.echo(f"and {more:,} more: name a QUEUE, or add --json")
+
+
+def _indented(text: str) -> str:
+    """Indent the text and wrap it to the terminal's width."""
+    width = terminal_width() or len(_INDENT + text)
+    return textwrap.fill(text, width, initial_indent=_INDENT, subsequent_indent=_INDENT, break_on_hyphens=False)

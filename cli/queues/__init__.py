@@ -1,0 +1,1 @@
+"""The commands that create, change, redrive, move and delete queues. Start with `commands.py`."""

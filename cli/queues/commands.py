@@ -1,0 +1,293 @@
+"""The `raftq queues` commands: list, create, change, pause, purge and delete queues."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, get_args
+
+import click
+
+from raftq.cli.archive.output import format_count, warn_if_dead_letters_are_archived
+from raftq.cli.archive.replays import confirm_purge, undelete
+from raftq.cli.common.command_group import CommandGroup
+from raftq.cli.common.confirmation import yes_option
+from raftq.cli.common.connection import (
+    ErrorHints,
+    call_cluster,
+    print_if_json,
+    print_json,
+    print_result,
+    queue_options,
+    wants_json,
+)
+from raftq.cli.common.message_output import escape_unprintable
+from raftq.cli.common.name_arguments import queue_argument
+from raftq.cli.common.option_types import Duration, Number
+from raftq.cli.common.paged_lists import Columns, print_list
+from raftq.cli.common.table_output import format_pause, format_utc, format_value, print_table
+from raftq.cli.monitoring.stats import QUEUE_COLUMNS, queue_counts
+from raftq.cli.queues.queue_setting_options import settings_options, to_api_settings
+from raftq.cli.queues.redrive import redrive
+from raftq.client.errors import NotFound, Refused
+from raftq.client.validation import queue_name
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.requests import DELAY_SECONDS_MAX, ArchiveMode
+
+if TYPE_CHECKING:
+    from raftq.client.client import AsyncClient
+    from raftq.client.settings import QueueState
+
+_HINTS = ErrorHints(unknown="check with raftq queues show")
+_archive_option = click.option(
+    "--archive", type=click.Choice(get_args(ArchiveMode)), help="What the archive keeps of finished messages.  [on]"
+)
+
+
+@click.group(
+    cls=CommandGroup,
+    examples=(
+        "raftq queues list",
+        "raftq queues create jobs --dead-letter-queue dead --max-failures 5 --backoff 1:2:60",
+        "raftq queues set jobs --lease-seconds 120 --max-failures default",
+        "raftq queues pause jobs --for 30m",
+        "raftq queues redrive dead",
+        "raftq queues purge jobs --yes",
+        "raftq queues undelete jobs",
+    ),
+)
+def queues() -> None:
+    """List, create and change queues.
+
+    You do not have to create a queue before you use it: the first message creates it with default settings.
+    """
+
+
+@queues.command("list")
+@click.option("--prefix", default="", help="List only queues whose names begin with this prefix.")
+@queue_options
+def list_all(prefix: str) -> None:
+    """List the queues with their counts."""
+    columns = Columns(QUEUE_COLUMNS, lambda queue: queue_counts(queue).cells())
+    if_empty = "there are no queues: to create one, raftq enqueue jobs hello"
+    print_list("queues", prefix, columns, if_empty, stats="true")
+
+
+@queues.command()
+@queue_argument()
+@queue_options
+def show(queue: str) -> None:
+    """Show the settings of a queue. For its counts, see raftq stats."""
+
+    async def read(client: AsyncClient) -> Mapping[str, Any]:
+        settings = await client.read(_queue_path(queue), dict[str, Any])
+        with suppress(NotFound):  # nodes of older versions have no archive
+            if (mode := (await client.archive_settings(queue)).mode) != "on":
+                settings["archive"] = mode
+        return settings
+
+    _print_settings(call_cluster(read))
+
+
+@queues.command()
+@queue_argument()
+@queue_options
+def consumers(queue: str) -> None:
+    """Show which workers lease messages of a queue."""
+    workers = call_cluster(lambda client: client.consumers(queue))
+    if print_if_json({"consumers": workers}):
+        return
+    rows = [
+        (
+            item.worker,
+            f"{item.leased:,}",
+            "yes" if item.waiting else "no",
+            format_utc(item.asked_at_ms),
+            f"{item.holds:,}",
+            "" if item.holds_since_ms is None else format_utc(item.holds_since_ms),
+        )
+        for item in workers
+    ]
+    print_table([("worker", "leased", "waits now", "last request", "holds now", "since"), *rows])
+
+
+@queues.command()
+@queue_argument(required=False)
+@queue_options
+def producers(queue: str | None) -> None:
+    """Show which programs enqueued messages in the last hour, busiest first."""
+    response = call_cluster(lambda client: client.producers(queue))
+    if print_if_json(response):
+        return
+    rows = [
+        (f"{item.messages:,}", item.queue, escape_unprintable(item.worker), item.token or "-")
+        for item in response.producers
+    ]
+    print_table([("messages", "queue", "program", "token"), *rows])
+    if response.silent_nodes:
+        click.echo(f"messages through {', '.join(response.silent_nodes)} are missing: no answer", err=True)
+
+
+@queues.command()
+@queue_argument()
+@queue_options
+def groups(queue: str) -> None:
+    """Show the message groups of a queue that uses --fair or --max-leased-per-group.
+
+    Groups that have reached their limit of leased messages are listed first.
+
+    For each group key, the list shows the number of messages, how long the next message has waited, and which worker
+    holds the first leased message.
+    """
+    queue_groups = call_cluster(lambda client: client.groups(queue))
+    if wants_json():
+        print_json({"groups": queue_groups})
+    elif queue_groups:
+        rows = [
+            (
+                escape_unprintable(item.group),
+                *(f"{count:,}" for count in (item.ready, item.blocked, item.leased, item.delayed)),
+                "" if item.oldest_ready_ms is None else format_utc(item.oldest_ready_ms),
+                item.message or "",
+                escape_unprintable(item.worker or ""),
+                "" if item.leased_at_ms is None else format_utc(item.leased_at_ms),
+            )
+            for item in queue_groups
+        ]
+        counts = ("ready", "blocked", "leased", "delayed")
+        print_table([("group", *counts, "waits since", "first", "worker", "since"), *rows], head=True)
+    else:
+        click.echo(f"no message of {queue} has a group key", err=True)
+
+
+@queues.command()
+@click.argument("queue")
+@settings_options
+@click.option("--partitions", type=Number(1), help="Number of partitions. It cannot change later.")
+@click.option("--if-missing", is_flag=True, help="If the queue exists, leave it unchanged.")
+@_archive_option
+@queue_options
+def create(queue: str, partitions: int | None, if_missing: bool, archive: ArchiveMode | None, **settings: Any) -> None:
+    """Create a queue with these settings."""
+    path = _queue_path(queue)
+    requested = to_api_settings(settings | {"partitions": partitions})
+
+    async def make(client: AsyncClient) -> Mapping[str, Any]:
+        try:
+            existing = await client.read(path, dict[str, Any])
+        except NotFound:
+            created = await client.define_queue(queue, requested, if_missing=True)
+            return await _with_archive_mode(client, queue, created, archive)
+        if not if_missing:
+            raise Fatal(Exit.REFUSED, f"{queue} already exists: change it with raftq queues set")
+        return existing
+
+    _print_settings(call_cluster(make, hints=_HINTS))
+
+
+@queues.command("set")
+@queue_argument()
+@settings_options
+@_archive_option
+@queue_options
+def change(queue: str, archive: ArchiveMode | None, **settings: Any) -> None:
+    """Change settings of a queue.
+
+    Other settings keep their values. The value `default` restores the default of a setting.
+    """
+    changes = to_api_settings(settings)
+    if not changes and archive is None:
+        raise click.UsageError("add a setting to change, such as --lease-seconds 60")
+
+    async def run(client: AsyncClient) -> Mapping[str, Any]:
+        changed = await (client.change_queue(queue, changes) if changes else client.queue_settings(queue))
+        return await _with_archive_mode(client, queue, changed, archive)
+
+    _print_settings(call_cluster(run, hints=_HINTS))
+
+
+async def _with_archive_mode(
+    client: AsyncClient, queue: str, settings: Mapping[str, Any], mode: ArchiveMode | None
+) -> Mapping[str, Any]:
+    """Set the queue's archive mode, if one is given, and return the settings with it."""
+    if mode is None:
+        return settings
+    result = await client.set_archive_mode(queue, mode)
+    if mode != "on" and (dead_letter_queue := settings.get("dead_letter_queue")):
+        await warn_if_dead_letters_are_archived(client, dead_letter_queue, mode)
+    return {**settings, "archive": result.mode}
+
+
+@queues.command()
+@queue_argument()
+@click.option(
+    "--for",
+    "seconds",
+    type=Duration(0.001, DELAY_SECONDS_MAX),
+    help="Resume the queue after this duration, such as 30m. If the queue is already paused, this replaces the "
+    "end time of that pause.",
+)
+@queue_options
+def pause(queue: str, seconds: float | None) -> None:
+    """Pause a queue: it accepts messages, but none can be leased."""
+
+    async def request(client: AsyncClient) -> QueueState:
+        try:
+            return await client.pause(queue, seconds=seconds)
+        except Refused as error:
+            if "seconds: there is no such field" not in error.detail:
+                raise
+            advice = "upgrade the older nodes, or leave it out and resume the queue yourself"
+            raise Fatal(Exit.REFUSED, f"--for needs 0.5.0 on every node: {advice}") from error
+
+    settings = call_cluster(request, hints=_HINTS)
+    until_ms = settings["pause"]["until_ms"] if "pause" in settings else None
+    print_result(settings, f"{queue} is paused" + ("" if until_ms is None else f" until {format_utc(until_ms)}"))
+
+
+@queues.command()
+@queue_argument()
+@queue_options
+def resume(queue: str) -> None:
+    """Resume a paused queue."""
+    print_result(call_cluster(lambda client: client.resume(queue), hints=_HINTS), f"{queue} is not paused")
+
+
+queues.add_command(redrive)
+queues.add_command(undelete)
+
+
+@queues.command()
+@queue_argument()
+@yes_option
+@queue_options
+def purge(queue: str, yes: bool) -> None:
+    """Delete all messages of a queue, including leased and delayed ones."""
+    confirm_purge(queue, f"Delete all messages of {queue}?", yes)
+    count = call_cluster(lambda client: client.purge_queue(queue), hints=ErrorHints(unknown="check with raftq stats"))
+    print_result({"messages": count}, f"deleted {format_count(count)} of {queue}")
+
+
+@queues.command()
+@queue_argument()
+@yes_option
+@queue_options
+def delete(queue: str, yes: bool) -> None:
+    """Delete a queue with its messages."""
+    confirm_purge(queue, f"Delete {queue} and all of its messages?", yes)
+    call_cluster(lambda client: client.delete_queue(queue), hints=ErrorHints(unknown="check with raftq queues list"))
+    print_result({"name": queue}, f"deleted {queue}")
+
+
+def _queue_path(queue: str) -> str:
+    try:
+        return f"/v1/queues/{queue_name(queue)}"
+    except ValueError as error:
+        raise Fatal(Exit.USAGE, str(error)) from error
+
+
+def _print_settings(settings: Mapping[str, Any]) -> None:
+    if not print_if_json(settings):
+        print_table(
+            [(name, (format_pause if name == "pause" else format_value)(value)) for name, value in settings.items()]
+        )

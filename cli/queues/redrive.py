@@ -1,0 +1,115 @@
+"""The command `raftq queues redrive`, which moves dead letters back. The cluster does the work: the command only starts
+it and shows its progress.
+
+With --reason, the command itself selects the messages, and the cluster moves only those.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from raftq.cli.common.connection import ErrorHints, after_partial_change, call_cluster, print_if_json, queue_options
+from raftq.cli.common.name_arguments import queue_argument, queue_option
+from raftq.cli.common.option_types import Number
+from raftq.cli.common.progress import progress_bar
+from raftq.cli.messages import failure_reasons
+from raftq.cli.messages.message_options import filter_option
+from raftq.cli.queues import redrive_skip_reasons
+from raftq.client.models import Redrive
+from raftq.node.exit_codes import Exit, Fatal
+
+if TYPE_CHECKING:
+    from raftq.client.client import AsyncClient
+
+_POLL_SECONDS = 0.3
+
+
+@click.command()
+@queue_argument()
+@queue_option(
+    "--to", help="Move all messages, not only dead letters, to this queue.  [default: the queues that they came from]"
+)
+@filter_option
+@click.option("--reason", help="Move only messages that failed for this reason, as raftq reasons shows it.")
+@click.option("--rate", type=Number(1), metavar="NUMBER", help="Maximum messages per second.  [no limit]")
+@click.option(
+    "--max-redrives", type=Number(1), help="Skip messages that have already been redriven this many times.  [no limit]"
+)
+@click.option("--limit", type=Number(1), help="Maximum number of messages to move.  [all]")
+@click.option("--wait/--no-wait", default=True, help="Wait until the redrive is complete.  [--wait]")
+@click.option("--status", is_flag=True, help="Show the last redrive instead of starting one.")
+@click.option("--cancel", is_flag=True, help="Cancel the running redrive instead of starting one.")
+@queue_options
+def redrive(
+    queue: str,
+    to: str | None,
+    message_filter: dict[str, Any] | None,
+    reason: str | None,
+    rate: int | None,
+    max_redrives: int | None,
+    limit: int | None,
+    wait: bool,
+    status: bool,
+    cancel: bool,
+) -> None:
+    """Move dead letters back to the queues that they came from.
+
+    If you interrupt this command, the cluster continues the redrive: see --status and --cancel. The exception is a
+    redrive with --reason, which stops when the command stops.
+    """
+    if reason is not None and (rate or max_redrives or status or cancel or not wait):
+        raise click.UsageError("--reason can be combined only with --to, --filter and --limit")
+
+    skip_reasons: list[str] = []
+    not_ready = 0
+    is_reason_unmatched = False
+
+    async def run(client: AsyncClient) -> Redrive:
+        nonlocal not_ready, is_reason_unmatched
+        if reason is not None:
+            result = await failure_reasons.find_by_reason(client, queue, reason, limit, message_filter)
+            is_reason_unmatched = not result
+            moved, skipped, explanation = await failure_reasons.delete_or_redrive(client, queue, result, "redrive", to)
+            skip_reasons.extend([explanation] if skipped else [])
+            return Redrive(state="done", to=to, limit=limit, moved=moved, skipped=skipped)
+        if cancel:
+            return await client.cancel_redrive(queue)
+        if status:
+            return await client.redrive_state(queue)
+        started = await client.redrive(
+            queue, to=to, filter=message_filter, messages_per_second=rate, max_redrives=max_redrives, limit=limit
+        )
+        with after_partial_change():
+            state = await _wait_with_progress(client, queue, started) if wait else started
+        if state.skipped:
+            skip_reasons.extend(await redrive_skip_reasons.explain(client, queue, state))
+        if state.state == "done" and state.moved != limit:
+            not_ready = await redrive_skip_reasons.count_not_ready(client, queue)
+        return state
+
+    result = call_cluster(run, hints=ErrorHints(unknown=f"check with raftq queues redrive {queue} --status"))
+    if not print_if_json(result):
+        rest = f", about {result.left:,} left" if result.state == "running" else ""
+        click.echo(f"{result.state}: {result.moved:,} moved, {result.skipped:,} skipped{rest}")
+    if is_reason_unmatched:
+        options = "--reason and --filter" if message_filter else "--reason"
+        click.echo(f"no message of {queue} matches {options}. To list the reasons: raftq reasons {queue}", err=True)
+    if result.skipped:
+        for line in skip_reasons or [redrive_skip_reasons.possible_reasons(result, result.skipped)]:
+            click.echo(f"skipped: {line}", err=True)
+    if not_ready:
+        click.echo(f"{not_ready:,} leased or delayed messages stay in {queue}: a redrive moves ready ones", err=True)
+    if result.state == "failed" and not status and not cancel:
+        raise Fatal(Exit.REFUSED, f"the queue {result.to} was deleted: create it, and start the redrive again")
+
+
+async def _wait_with_progress(client: AsyncClient, queue: str, state: Redrive) -> Redrive:
+    with progress_bar(f"redriving {queue}", state.left) as show:
+        while state.state == "running":
+            await asyncio.sleep(_POLL_SECONDS)
+            state = await client.redrive_state(queue)
+            show(state.moved + state.skipped)
+    return state

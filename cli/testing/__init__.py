@@ -1,0 +1,1 @@
+"""The commands that test a cluster: `raftq stress`, `chaos` and `simulate`. Start with `stress.py`."""

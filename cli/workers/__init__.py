@@ -1,0 +1,1 @@
+"""The commands that run beside an application: `raftq worker` and `raftq outbox`. Start with `worker.py`."""

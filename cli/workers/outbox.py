@@ -1,0 +1,71 @@
+"""The `raftq outbox` commands for the transactional outbox: print the SQL of its table, and run a standalone relay that
+sends its rows.
+"""
+
+from __future__ import annotations
+
+import signal
+import threading
+
+import click
+
+from raftq.cli.common.command_group import CommandGroup
+from raftq.cli.common.connection import namespace_option
+from raftq.cli.workers.outbox_option import OUTBOX_VARIABLE, outbox_option, url_errors_as_fatal
+from raftq.cli.workers.worker import export_cluster_environment, setup_logging
+from raftq.client.sync import Client
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.outbox import table_discovery
+from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay
+from raftq.outbox.schema import statements
+
+
+@click.group(
+    cls=CommandGroup,
+    examples=(
+        "raftq outbox sql",
+        "raftq outbox relay --outbox postgresql://shop@db/shop",
+    ),
+)
+def outbox() -> None:
+    """Send the messages in a database's transactional outbox.
+
+    A program stores messages in the outbox table with `raftq.outbox.enqueue`, in the same transaction as its own data.
+    `raftq worker --outbox` sends them to the cluster while it runs its handlers.
+    """
+
+
+@outbox.command()
+@click.option("--sqlite", is_flag=True, help="Print the SQL for SQLite instead of PostgreSQL.")
+def sql(sqlite: bool) -> None:
+    """Print the SQL that creates the outbox table, for use in a migration."""
+    for statement in statements("sqlite" if sqlite else "postgresql"):
+        click.echo(f"{statement};")
+
+
+@outbox.command()
+@outbox_option
+@namespace_option
+def relay(outbox: str | None) -> None:
+    """Send the messages in a database's outbox, without running a worker.
+
+    The relay runs until SIGTERM or Ctrl-C. It connects to RAFTQ_URL with RAFTQ_TOKEN and RAFTQ_CA. Without RAFTQ_URL,
+    it uses the cluster in ./data. Several relays can run at the same time.
+
+    This command has no codec, so it leaves the messages for a handler with a codec to the relay of that handler's
+    worker: `raftq worker --outbox`. It also leaves the messages for other namespaces.
+    """
+    if not outbox:
+        raise Fatal(Exit.USAGE, f"name the database: add --outbox URL, or set {OUTBOX_VARIABLE}")
+    with url_errors_as_fatal():
+        table = table_discovery.open_outbox(outbox)
+    setup_logging("text")
+    export_cluster_environment()
+    stopped = threading.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, lambda *_: stopped.set())
+    with Client(patience=CLIENT_TIMEOUTS) as client:
+        outbox_relay = Relay(table, client)
+        outbox_relay.start()
+        stopped.wait()
+        outbox_relay.stop()
