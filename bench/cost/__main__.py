@@ -1,0 +1,86 @@
+"""Counts the instructions per message of each load, and compares them with a baseline.
+
+Exits with 1 if a count has grown by more than 5 %. Needs Linux, a C compiler, and valgrind with its headers.
+"""
+
+from __future__ import annotations
+
+import argparse
+import re
+import signal
+import sys
+import tempfile
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+
+from raftq.bench.connection import BenchmarkError
+from raftq.bench.cost import baseline
+from raftq.bench.cost.cluster import CountedCluster
+from raftq.bench.cost.loads import LOADS, Load
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m raftq.bench.cost", description=__doc__)
+    parser.add_argument("--only", default="", help="a regular expression that selects loads by name")
+    parser.add_argument("--functions", action="store_true", help="count the bytecodes of each function instead")
+    parser.add_argument("--save", action="store_true", help="write the counts into the baseline")
+    parser.add_argument("--baseline", type=Path, help="the file to compare with, or to save into")
+    parser.add_argument("--source", type=Path, help="another checkout of raftq, whose nodes are counted")
+    parser.add_argument("--port", type=int, default=18950, help="the first of six ports (default: %(default)s)")
+    parser.add_argument("node_flags", nargs="*", help="flags for the nodes, after --, such as --archive-seconds=0")
+    options = parser.parse_args()
+    if options.source and not (options.source / "src/raftq").is_dir():
+        parser.error(f"{options.source} is not a checkout of raftq: it has no src/raftq")
+    try:
+        options.loads = [load for load in LOADS if re.search(options.only, load.name)]
+    except re.error as error:
+        parser.error(f"--only is not a regular expression: {error}")
+    if not options.loads:
+        parser.error(f"no load matches {options.only!r}. The loads are: {'; '.join(load.name for load in LOADS)}")
+    return options
+
+
+def count(cluster: CountedCluster, loads: Sequence[Load]) -> baseline.Results:
+    """Return the counts per message of each load, without the heartbeats and ticks of an idle cluster."""
+    with cluster.warm_up():
+        for load in loads:
+            load.warm_up(cluster)
+    totals = [cluster.count(load.run) for load in loads]
+    idle = cluster.count(lambda _: None)
+    return {
+        load.name: {
+            role: {key: (total[role][key] - idle[role][key]) / load.messages for key in total[role] | idle[role]}
+            for role in load.roles
+        }
+        for load, total in zip(loads, totals, strict=True)
+    }
+
+
+def main() -> int:
+    options = parse_arguments()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    path = options.baseline or (baseline.BYTECODES if options.functions else baseline.INSTRUCTIONS)
+    before = baseline.read(path)
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        closing(CountedCluster(Path(folder), options.port, by_function=options.functions)) as cluster,
+    ):
+        cluster.start(options.source, options.node_flags)
+        results = count(cluster, options.loads)
+    print(
+        f"{'Bytecodes' if options.functions else 'Instructions'} per message" + (f", against {path}" if before else "")
+    )
+    print(baseline.table(results, before, by_function=options.functions))
+    if options.save:
+        baseline.write(path, before | results if options.only else results)
+    elif grown := baseline.grown_loads(results, before):
+        raise BenchmarkError(f"these loads have grown by more than {baseline.GROWTH_MAX:.0%}: {'; '.join(grown)}")
+    return 0
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main())
+    except BenchmarkError as failure:
+        sys.exit(str(failure))

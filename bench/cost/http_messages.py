@@ -1,0 +1,76 @@
+"""Encodes requests with the headers that real clients send, and decodes the responses."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import re
+import uuid
+from typing import Any, Final
+
+import msgspec
+
+from raftq.bench.connection import BenchmarkError
+
+#: Request ids are numbered, so that each run sends the same bytes.
+_request_numbers: Final = itertools.count(1)
+
+
+def plain_request(method: str, path: str, content: object = None) -> bytes:
+    """Return the smallest request with a JSON body."""
+    body = b"" if content is None else msgspec.json.encode(content)
+    return _encode(method, path, {"Content-Type": "application/json"}, body)
+
+
+def client_enqueue(queue: str, body: str) -> bytes:
+    """Return the request of the Python client's `Queue.enqueue`."""
+    headers = {
+        "Accept": "application/msgpack",
+        "Raftq-Worker": "web-1:22308",
+        "Content-Type": "application/msgpack",
+        "Accept-Encoding": "gzip, deflate",
+        "User-Agent": "Python/3.11 aiohttp/3.14.5",
+    }
+    content = {"messages": [{"body": body}], "request_id": _next_id().hex}
+    return _encode("POST", f"/v1/queues/{queue}/messages", headers, msgspec.msgpack.encode(content))
+
+
+def sqs_send(queue: str, body: str) -> bytes:
+    """Return the request of boto3's `send_message`. A cluster without tokens does not check the signature."""
+    headers = {
+        "Accept-Encoding": "identity",
+        "X-Amz-Target": "AmazonSQS.SendMessage",
+        "Content-Type": "application/x-amz-json-1.0",
+        "x-amzn-query-mode": "true",
+        "User-Agent": "Boto3/1.45.8 md/Botocore#1.45.8 ua/2.1 os/linux#6.1.0 md/arch#x86_64 lang/python#3.11.7 "
+        "md/pyimpl#CPython m/N,e,E,Z,b cfg/retry-mode#standard Botocore/1.45.8",
+        "X-Amz-Date": "20260101T000000Z",
+        "Authorization": "AWS4-HMAC-SHA256 Credential=x/20260101/us-east-1/sqs/aws4_request, "
+        f"SignedHeaders=content-type;host;x-amz-date;x-amz-target;x-amzn-query-mode, Signature={'0' * 64}",
+        "amz-sdk-invocation-id": str(_next_id()),
+        "amz-sdk-request": "attempt=1; max=3",
+    }
+    content = {"QueueUrl": f"http://127.0.0.1:7701/000000000000/{queue}", "MessageBody": body}
+    return _encode("POST", "/", headers, json.dumps(content).encode())
+
+
+def decode_response(data: bytes) -> Any:
+    """Return the content of a successful response, or None if the response is incomplete."""
+    head, separator, body = data.partition(b"\r\n\r\n")
+    length = re.search(rb"(?i)content-length: (\d+)", head)
+    if not separator or not length or len(body) < int(length[1]):
+        return None
+    if head.split()[1] not in (b"200", b"201"):
+        raise BenchmarkError(f"a request has failed: {data[:1000]!r}")
+    return msgspec.msgpack.decode(body) if b"application/msgpack" in head else json.loads(body)
+
+
+def _next_id() -> uuid.UUID:
+    # The odd factor scatters the ids over the key space, as random ids are.
+    return uuid.UUID(int=next(_request_numbers) * 0x9E3779B97F4A7C15F39CC0605CEDC835 % 2**128, version=4)
+
+
+def _encode(method: str, path: str, headers: dict[str, str], body: bytes) -> bytes:
+    fields = {"Host": "127.0.0.1:7701", **headers, "Content-Length": len(body)}
+    lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
+    return f"{method} {path} HTTP/1.1\r\n{lines}\r\n".encode() + body

@@ -1,0 +1,103 @@
+"""The loads whose instructions are counted."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import ClassVar, Final
+
+from raftq.bench.cost.cluster import STEP_MS, CountedCluster
+from raftq.bench.cost.http_messages import client_enqueue, plain_request, sqs_send
+
+BODY: Final = "x" * 100
+
+
+def plain_enqueue(queue: str, size: int = 1) -> bytes:
+    content = {"body": BODY} if size == 1 else {"messages": [{"body": BODY}] * size}
+    return plain_request("POST", f"/v1/queues/{queue}/messages", content)
+
+
+@dataclass(frozen=True)
+class Load(ABC):
+    """`rounds` rounds, `round_ms` apart, in which each connection sends one request for `size` messages."""
+
+    name: str
+    connections: int
+    size: int
+    rounds: int
+    round_ms: int
+    roles: ClassVar[tuple[str, ...]] = ("leader", "follower")
+
+    @property
+    def messages(self) -> int:
+        return self.connections * self.size * self.rounds
+
+    @abstractmethod
+    def warm_up(self, cluster: CountedCluster) -> None:
+        """Create what the load needs, and run its code once."""
+
+    @abstractmethod
+    def run_round(self, cluster: CountedCluster, after_ms: int) -> None: ...
+
+    def run(self, cluster: CountedCluster) -> None:
+        for _ in range(self.rounds):
+            self.run_round(cluster, self.round_ms)
+
+
+@dataclass(frozen=True)
+class Enqueues(Load):
+    request: Callable[[str], bytes]
+
+    def warm_up(self, cluster: CountedCluster) -> None:
+        cluster.send([plain_enqueue(f"in-{self.size}")])  # an SQS send does not create its queue
+        for _ in range(2):
+            self.run_round(cluster, self.round_ms)
+
+    def run_round(self, cluster: CountedCluster, after_ms: int) -> None:
+        cluster.send([self.request(f"in-{self.size}") for _ in range(self.connections)], after_ms)
+
+
+class Deliveries(Load):
+    def warm_up(self, cluster: CountedCluster) -> None:
+        cluster.send([plain_enqueue("work", 150)] * 32)
+        # The job timings measure all of a queue's first leases in a minute, and only a sample of the later ones.
+        for _ in range(16 if self.size == 1 else 1):
+            self.run_round(cluster, 0)
+
+    def run_round(self, cluster: CountedCluster, after_ms: int) -> None:
+        lease = plain_request("POST", "/v1/queues/work/lease", {"max": self.size})
+        leases = cluster.send([lease] * self.connections, after_ms)
+        assert all(len(lease["messages"]) == self.size for lease in leases)
+        acks = [{"receipts": [message["receipt"] for message in lease["messages"]]} for lease in leases]
+        cluster.send([plain_request("POST", "/v1/queues/work/ack", ack) for ack in acks], after_ms)
+
+
+@dataclass(frozen=True)
+class Reads(Load):
+    path: str
+    roles = ("leader",)
+
+    def warm_up(self, cluster: CountedCluster) -> None:
+        for first in range(0, 90, 30):
+            cluster.send([plain_enqueue(f"q{number:03}") for number in range(first, first + 30)])
+        for _ in range(2):
+            self.run_round(cluster, 0)
+
+    def run_round(self, cluster: CountedCluster, after_ms: int) -> None:
+        cluster.send([plain_request("GET", self.path)], after_ms)
+
+
+LOADS: Final = (
+    Enqueues("plain enqueue, 1 connection", 1, 1, 40, 1, plain_enqueue),
+    Enqueues("plain enqueue, 32 connections", 32, 1, 6, 5, plain_enqueue),
+    Enqueues("client enqueue, 1 connection", 1, 1, 40, 1, partial(client_enqueue, body=BODY)),
+    Enqueues("client enqueue, 32 connections", 32, 1, 6, 5, partial(client_enqueue, body=BODY)),
+    Enqueues("SQS send, 32 connections", 32, 1, 6, 5, partial(sqs_send, body=BODY)),
+    Enqueues("bulk enqueue, 8 x 100", 8, 100, 5, 6, partial(plain_enqueue, size=100)),
+    Deliveries("bulk lease and ack, 8 x 100", 8, 100, 8, 5),
+    Deliveries("lease and ack, 32 connections", 32, 1, 10, 5),
+    Reads("list of 90 queues (per request)", 1, 1, 2, STEP_MS, "/v1/queues?prefix=q"),
+    Reads("stats of all (per request)", 1, 1, 2, STEP_MS, "/v1/stats"),
+)

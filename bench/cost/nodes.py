@@ -1,0 +1,73 @@
+"""The program that runs under valgrind: it imports raftq once, which is slow there, and forks the three nodes.
+
+It prints the nodes' process ids, and exits when a node does. It runs as a script and imports nothing from `bench`,
+because the nodes may come from another checkout.
+"""
+
+from __future__ import annotations
+
+import gc
+import importlib
+import itertools
+import json
+import os
+import signal
+import sys
+import threading
+from collections import Counter
+from pathlib import Path
+from types import CodeType, FrameType
+from typing import Any
+
+
+def run_nodes(commands: list[list[str]], by_function: bool) -> None:
+    lmdb: Any = importlib.import_module("lmdb")
+    importlib.import_module("raftq.node.main")
+    cli = importlib.import_module("raftq.cli.main")
+    gc.disable()  # a collection would fall into one count or another
+    lmdb_open = lmdb.open  # valgrind cannot map a terabyte
+    lmdb.open = lambda *path, **options: lmdb_open(*path, **options | {"map_size": 1 << 30})
+    pids = []
+    for command in commands:
+        pids.append(os.fork())
+        if not pids[-1]:
+            os.dup2(2, 1)
+            os.setsid()
+            sys.argv = command
+            if by_function:
+                trace_bytecodes(f"count-{os.getpid()}")
+            cli.main()
+    print(pids, flush=True)
+    os.wait()
+
+
+def trace_bytecodes(file_prefix: str) -> None:
+    """Count the bytecodes of each function between SIGUSR1 and SIGUSR2, and write each count into a numbered file."""
+    counts: Counter[CodeType] = Counter()
+    numbers = itertools.count(1)
+
+    def trace(frame: FrameType, event: str, _argument: object) -> Any:
+        if event == "opcode":
+            counts[frame.f_code] += 1
+        elif event == "call":
+            frame.f_trace_opcodes, frame.f_trace_lines = True, False
+        return trace
+
+    def begin(*_: object) -> None:
+        counts.clear()
+        sys.settrace(trace)
+
+    def end(*_: object) -> None:
+        sys.settrace(None)
+        named: Counter[str] = Counter()
+        for code, count in counts.copy().items():
+            named[f"{'/'.join(Path(code.co_filename).parts[-2:])} {code.co_qualname}"] += count
+        Path(f"{file_prefix}.{next(numbers)}").write_text(json.dumps(named))
+
+    threading.settrace(trace)
+    signal.signal(signal.SIGUSR1, begin)
+    signal.signal(signal.SIGUSR2, end)
+
+
+if __name__ == "__main__":
+    run_nodes(*json.loads(sys.argv[1]))
