@@ -1,7 +1,7 @@
 # Development tasks. `make help` lists the common targets; CONTRIBUTING.md names the others.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench lint format types contracts check hostile fuzz lock audit release publish stream client stalls docker-test drill filecopy compared deadletters underfire power rolling upgrades openapi pairs simulate swarm teeth chaos soak chaos-teeth ci-cluster ci-slow docs site test-site clean
+.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench cost lint format types contracts check hostile fuzz lock audit release publish stream client stalls docker-test drill filecopy compared deadletters underfire power rolling upgrades openapi pairs simulate swarm teeth chaos soak chaos-teeth ci-cluster ci-slow docs site test-site clean
 
 # raftq and its tests start many processes: with cached bytecode, each starts in half the time.
 unexport PYTHONDONTWRITEBYTECODE
@@ -175,6 +175,12 @@ flag = $(if $($(1)),--$(shell echo $(1) | tr A-Z a-z) $($(1)))
 $(BENCHMARKS): $(DEVELOP)
 	$(if $(COMPARED),$(PIP) '$(COMPARED)')
 	$(foreach command,$(or $(COMMANDS),$@),.venv/bin/python -m raftq.bench $(command) --data $(DATA) $(foreach name,$(VARIABLES),$(call flag,$(name))) &&) true
+
+# Count the instructions per message on three nodes, and compare them with bench/cost/baseline.json. Needs valgrind and cc.
+# ONLY=REGEX selects loads, FUNCTIONS=1 counts bytecodes by function, SAVE=1 writes the baseline, BASELINE=FILE names
+# another baseline, SOURCE=FOLDER counts another checkout, and PORT=18950 is the first of six ports.
+cost: $(DEVELOP)
+	@.venv/bin/python -m raftq.bench.cost $(foreach name,BASELINE SOURCE PORT,$(call flag,$(name))) $(if $(ONLY),--only '$(ONLY)') $(if $(FUNCTIONS),--functions) $(if $(SAVE),--save)
 
 # Aliases for benchmarks that were replaced.
 stalls: scale
