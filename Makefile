@@ -157,6 +157,7 @@ BENCHMARKS := bench failover steady catchup verify standby archive scale crowd o
 bench: VARIABLES := SECONDS NAME
 overload fairness turns nodes sqs: VARIABLES := SECONDS
 standby outbox peers: VARIABLES := SECONDS ROUNDS
+workers: VARIABLES := ROUNDS
 steady: VARIABLES := MINUTES
 catchup: VARIABLES := MESSAGES
 verify: VARIABLES := MEGABYTES
@@ -167,13 +168,13 @@ bench: COMMANDS := load
 archive: COMMANDS := archive archive-list
 # The systems that raftq is compared with.
 sqs: COMPARED := moto[server]
-workers: COMPARED := celery[redis]
+workers: COMPARED := celery[redis] dramatiq[redis]>=2
 dashboard: $(INSTALLED)-browser
 flag = $(if $($(1)),--$(shell echo $(1) | tr A-Z a-z) $($(1)))
 
 .PHONY: $(BENCHMARKS)
 $(BENCHMARKS): $(DEVELOP)
-	$(if $(COMPARED),$(PIP) '$(COMPARED)')
+	$(if $(COMPARED),$(PIP) $(foreach name,$(COMPARED),'$(name)'))
 	$(foreach command,$(or $(COMMANDS),$@),.venv/bin/python -m raftq.bench $(command) --data $(DATA) $(foreach name,$(VARIABLES),$(call flag,$(name))) &&) true
 
 # Count the instructions per message on three nodes, and compare them with bench/cost/baseline.json. Needs valgrind and cc.
