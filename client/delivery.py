@@ -71,8 +71,8 @@ class Delivery:
     acked_without_result = False
     #: True after a node has confirmed the ack. Only the worker reads this.
     acked = False
-    #: True if the handler's circuit breaker was open when the job began. If the job then raises, its message is
-    #: released without counting a failure. Only the worker reads this.
+    #: True if the handler's circuit breaker was open, or still protected this message, when the job began. If the job
+    #: then raises, its message is released without counting a failure. Only the worker reads this.
     circuit_breaker_open = False
     #: True while the program has the message and has done nothing that might settle it. If the delivery is garbage
     #: collected in this state, a warning is logged.

@@ -49,8 +49,8 @@ class RateLimitedLog:
         self._logged_at: dict[str, float] = {}
 
     def warning(self, text: str) -> None:
-        now = time.monotonic()
-        self._logged_at = {logged: at for logged, at in self._logged_at.items() if now - at < REPEAT_SECONDS}
+        now, earlier = time.monotonic(), self._logged_at.copy()  # another thread may add a warning meanwhile
+        self._logged_at = {logged: at for logged, at in earlier.items() if now - at < REPEAT_SECONDS}
         if text not in self._logged_at:
             self._logged_at[text] = now
             self._log.warning("%s", text)

@@ -9,7 +9,7 @@ from email.utils import parsedate_to_datetime
 from typing import Any
 
 from raftq import units
-from raftq.client.log import Log
+from raftq.client.log import Log, RateLimitedLog
 from raftq.requests import WORKER_PAUSE_SECONDS_MAX
 
 #: The length of a pause: seconds, a duration, an end time, or the text of a `Retry-After` header.
@@ -20,8 +20,10 @@ DEFAULT_SECONDS = 60.0
 #: Length of the pause if the requested length is 0 or its end time is in the past. Without any pause, workers would at
 #: once call the service that has just asked them to back off.
 ELAPSED_SECONDS = 1.0
+#: A longer pause, of more than 30 years, is probably a Unix time.
+_UNIX_TIME_MIN = 1e9
 
-_log = Log("raftq.worker")
+_log = RateLimitedLog(Log("raftq.worker"))
 
 
 class PauseQueue(Exception):
@@ -75,8 +77,13 @@ def pause_length_seconds(value: PauseLength | None) -> float:
     except (TypeError, ValueError, OverflowError):
         seconds = math.nan
     if math.isnan(seconds):
-        _log.warning("cannot read %.100r as the length of a pause: pausing for %g s", value, DEFAULT_SECONDS)
+        _log.warning(f"cannot read {value!r:.100} as the length of a pause: pausing for {DEFAULT_SECONDS:g} s")
         return DEFAULT_SECONDS
+    if seconds > WORKER_PAUSE_SECONDS_MAX:
+        text = f"a pause of {seconds:.0f} s is cut to {WORKER_PAUSE_SECONDS_MAX:g} s, the longest pause of a worker"
+        if _UNIX_TIME_MIN <= seconds < math.inf:
+            text += ". If the value is a Unix time in seconds, pass datetime.fromtimestamp(value, UTC) instead"
+        _log.warning(text)
     return ELAPSED_SECONDS if seconds < 0.001 else min(seconds, WORKER_PAUSE_SECONDS_MAX)
 
 

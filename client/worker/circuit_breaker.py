@@ -3,6 +3,10 @@
 An open breaker slows its handler down instead of stopping it. A classic breaker, which lets only an occasional trial
 job through, would not work here. A released message returns to its old position in the queue, so each trial could get
 the same poison message, and the breaker would never close.
+
+One success closes the breaker, but does not prove that the outage is over. So a message that the breaker has released
+stays *protected* until several jobs have succeeded since its last failure. Only then does a further failure suggest a
+poison message.
 """
 
 from __future__ import annotations
@@ -23,6 +27,8 @@ from raftq.client.worker.failure_log import one_line
 
 #: The breaker opens when this many messages in a row fail at their first attempt.
 FAILURES_TO_OPEN = 5
+#: A released message is protected until this many jobs have succeeded since its last failure.
+SUCCESSES_TO_END_PROTECTION = 5
 #: Maximum number of released messages that a breaker remembers.
 RELEASED_MAX = 10_000
 #: Interval between the starts of two jobs while the breaker is open.
@@ -55,11 +61,14 @@ class CircuitBreaker:
         self.queue, self.name = queue, name
         self._seconds, self._clock = seconds, clock
         self._state: State = "closed"
-        #: Number of messages that have failed at their first attempt since the last success.
-        self._failures = 0
-        #: Ids of the messages that were released after a failed job, oldest first.
-        self._released: OrderedDict[str, None] = OrderedDict()
+        #: Id of each new or protected message that has failed since the last success -> whether it is protected.
+        self._failures: dict[str, bool] = {}
+        self._successes = 0
+        #: Id of each message that was released after a failed job -> `_successes` at that time. Oldest first.
+        self._released: OrderedDict[str, int] = OrderedDict()
+        #: When the outage began. The failures of protected messages open the breaker again without changing this time.
         self._opened_at, self._opening_error = 0.0, ""
+        self._is_reopened = False
         #: When the warning that the breaker is open was last logged, and whether that warning is still owed for the
         #: most recent opening.
         self._logged_at, self._is_unlogged = -math.inf, False
@@ -84,13 +93,14 @@ class CircuitBreaker:
                     self,
                     FAILURES_TO_OPEN,
                     self._opening_error,
-                    self._seconds,
+                    math.ceil(self._opened_at + self._seconds - now) if self._is_reopened else self._seconds,
                     1 / START_INTERVAL_SECONDS,
                 )
             if has_expired:
                 self._state = "expired"
+                jobs = "almost no job" if self._is_reopened else "no job"
                 _log.error(
-                    "%s has expired: no job has succeeded for %g s, so failures count again", self, self._seconds
+                    "%s has expired: %s has succeeded for %g s, so failures count again", self, jobs, self._seconds
                 )
         return self._state
 
@@ -110,7 +120,7 @@ class CircuitBreaker:
         return True
 
     def before_job(self, delivery: Delivery) -> None:
-        delivery.circuit_breaker_open = self.state() == "open"
+        delivery.circuit_breaker_open = self.state() == "open" or self._is_protected(delivery)
 
     def after_job(self, delivery: Delivery, error: BaseException | None) -> bool:
         """Record the outcome of a job. Return True if its message must be released instead of counting a failure.
@@ -130,15 +140,15 @@ class CircuitBreaker:
         is_rejected = isinstance(error, Rejected)
         if delivery.settling or delivery.lost or (is_rejected and not isinstance(error, LastAttemptFailed)):
             return False
-        if self._state == "closed" and self._is_first_attempt(delivery):
-            self._failures += 1
-            if self._failures == FAILURES_TO_OPEN:
+        if self._state == "closed" and (self._is_first_attempt(delivery) or self._is_protected(delivery)):
+            self._failures[delivery.id] = self._is_protected(delivery)
+            if len(self._failures) == FAILURES_TO_OPEN:
                 self._open(error)
         # Also check whether the breaker was open when the job began. A job that began during the outage may time out
         # after another job has closed the breaker, and must still not count as a failure.
         if is_rejected or not (self.state() == "open" or delivery.circuit_breaker_open):
             return False
-        self._released[delivery.id] = None
+        self._released[delivery.id] = self._successes
         if len(self._released) > RELEASED_MAX:
             self._released.popitem(last=False)
         return True
@@ -146,8 +156,8 @@ class CircuitBreaker:
     def _is_first_attempt(self, delivery: Delivery) -> bool:
         """Return whether the message has neither failed before nor been released by this breaker.
 
-        Only first attempts count towards opening the breaker. Otherwise the retries of a few poison messages would open
-        it again and again.
+        Only first attempts and protected messages count towards opening the breaker. Otherwise the retries of a few
+        poison messages would open it again and again.
 
         `delivery.deliveries` cannot identify a first attempt, because it also counts prefetched messages that were
         released unused, and releases by other workers. A worker that starts during an outage may see only such
@@ -155,15 +165,28 @@ class CircuitBreaker:
         """
         return not delivery.failures and delivery.id not in self._released
 
+    def _is_protected(self, delivery: Delivery) -> bool:
+        """Return whether a failure of this message would still belong to the outage in which it was released."""
+        successes = self._released.get(delivery.id)
+        return (
+            successes is not None
+            and self._successes - successes < SUCCESSES_TO_END_PROTECTION
+            and self._clock() < self._opened_at + self._seconds
+        )
+
     def _open(self, error: BaseException) -> None:
-        self._state, self._opened_at = "open", self._clock()
+        now = self._clock()
+        self._state, self._is_reopened = "open", any(self._failures.values())
+        if not self._is_reopened:
+            self._opened_at = now
         self._opening_error, self._is_unlogged = one_line(error), True
-        self.next_start_at = self._opened_at + START_INTERVAL_SECONDS
+        self.next_start_at = now + START_INTERVAL_SECONDS
 
     def _close(self) -> None:
         if self._state != "closed" and not self._is_unlogged:
             _log.info("%s is closed: a job has succeeded after %.0f s", self, self._clock() - self._opened_at)
-        self._state, self._failures = "closed", 0
+        self._state, self._successes = "closed", self._successes + 1
+        self._failures.clear()
 
 
 class CircuitBreakers:

@@ -66,6 +66,8 @@ class TaskHandler(Handler):
                     context.client, delivery.queue, self.dead_letter_queue, retries.maximum
                 )
             self._options[name] = retries, WorkSpec(name, own.get("timeout_seconds", self.work.timeout_seconds))
+            if self.work.timeout_seconds is None:  # otherwise the worker has warned at its start
+                await self.warn_of_thread_timeout(delivery.queue, self._options[name][1], context)
         return self._options[name]
 
 

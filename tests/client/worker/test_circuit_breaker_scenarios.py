@@ -7,12 +7,12 @@ import functools
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager
-from itertools import pairwise
+from itertools import count, pairwise
 from typing import Any
 
 import pytest
 
-from raftq import Delivery, Rejected, Worker
+from raftq import Delivery, PauseQueue, Rejected, Worker
 from tests.client.worker import virtual_time
 from tests.client.worker.test_worker import QUEUE, at_work
 from tests.client.worker.virtual_time import MemoryClient, now, until
@@ -60,8 +60,8 @@ class Scenario:
             yield
             await until(lambda: all(message.state in ("acked", "dead") for message in self.queue.messages))
 
-    async def trickle(self, count: int, interval_seconds: float) -> None:
-        for _ in range(count):
+    async def trickle(self, messages: int, interval_seconds: float) -> None:
+        for _ in range(messages):
             self.queue.add("good")
             await asyncio.sleep(interval_seconds)
 
@@ -376,3 +376,61 @@ async def test_a_breaker_that_opens_and_closes_all_the_time_does_not_flood_the_l
     async with scenario.running(scenario.worker(concurrency=1, retries=0)):
         scenario.queue.add(*[*["poison"] * 5, "good"] * 20)
     assert sum(" is open: " in line for line in caplog.messages) == 1
+
+
+@pytest.mark.parametrize("lucky_calls", [[90], [90, 110, 111, 130]])
+@in_virtual_time
+async def test_the_breaker_opens_again_after_a_lucky_success_during_an_outage(lucky_calls: list[int]) -> None:
+    scenario, calls = Scenario(), count()
+    worker = Worker(scenario.queue)
+
+    @worker.handler(QUEUE, retries=0, circuit_breaker_seconds=600)
+    async def sync() -> None:
+        if next(calls) not in lucky_calls and now() < 60:
+            raise ConnectionError
+
+    async with scenario.running(worker):
+        scenario.queue.add(*range(30))
+        await asyncio.sleep(59)
+        assert len(scenario.queue.having("acked")) == len(lucky_calls)
+        assert [breaker.state() for breaker in worker.counts.breakers] == ["open"]
+    assert len(scenario.dead) == 4
+
+
+@in_virtual_time
+async def test_a_breaker_that_has_opened_again_expires_at_its_original_time(caplog: pytest.LogCaptureFixture) -> None:
+    scenario = Scenario()
+    async with scenario.running(scenario.worker(retries=0, circuit_breaker_seconds=60)):
+        scenario.queue.add(*["poison"] * 12)
+        await asyncio.sleep(20)
+        scenario.queue.add("good")
+    assert 60 < scenario.ended_at("poison") < 65
+    assert sum("has expired: almost no job has succeeded for 60 s" in line for line in caplog.messages) == 1
+
+
+@pytest.mark.parametrize("error", [ConnectionError(), PauseQueue(1)], ids=["open breaker", "pause"])
+@in_virtual_time
+async def test_a_message_that_is_released_after_running_alone_does_not_run_alone_again(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    scenario, attempts = Scenario(), count()
+    worker = Worker(scenario.queue)
+
+    async def stats(_queue: str) -> Any:
+        return {"totals": {"expired": 2}}
+
+    @worker.handler(QUEUE, retries=1, circuit_breaker_seconds=600)
+    async def sync(body: str) -> None:
+        if body == "suspect" and next(attempts) < 4:
+            raise error
+        if body != "suspect" and now() < 30:
+            raise ConnectionError
+
+    monkeypatch.setattr(scenario.queue, "stats", stats)
+    async with scenario.running(worker):
+        scenario.queue.add(*["good"] * 10)
+        await asyncio.sleep(2)
+        scenario.queue.add("suspect")
+        scenario.queue.messages[-1].failures = 2
+    assert scenario.queue.messages[-1].state == "acked"
+    assert sum("handled alone" in line for line in caplog.messages) == 1
