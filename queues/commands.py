@@ -27,6 +27,7 @@ from raftq.queues.features.archive_options import ForgetArchive, SetArchiveMode
 from raftq.queues.features.batches.batches import BATCH_ATTRIBUTES
 from raftq.queues.features.batches.commands import PARTS_MAX, CloseBatch, CreateBatch, InBatch
 from raftq.queues.features.bulk_actions import ManageMessages
+from raftq.queues.features.coalesced_enqueues import EnqueueSingles
 from raftq.queues.features.control_commands import DigestTaken
 from raftq.queues.features.groups.fair_queues import NackToTail
 from raftq.queues.features.groups.fifo_redelivery import AWS_VERSION, LeaseGroups, LeaseGroupsBy
@@ -99,7 +100,7 @@ TAGS: Final[dict[type[Any], int]] = {kind: kind.__struct_config__.tag for kind i
 #: The highest machine version that this code supports. The command `SetVersion` switches all nodes to a version at the
 #: same log index. To change a rule, apply the new rule only from a new version on: until the switch, nodes with old and
 #: new code must write identical tables. A node that does not support the version stops.
-VERSION_MAX: Final = 14
+VERSION_MAX: Final = 15
 
 _decoder = msgspec.msgpack.Decoder[Command](union_of_subclasses(QueueCommand) | Control)
 

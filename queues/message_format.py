@@ -292,6 +292,12 @@ def count_valid(blob: bytes) -> int:
     return number
 
 
+def join_singles(blobs: Sequence[bytes]) -> bytes:
+    """Like `join`, but faster, for blobs that have one message each."""
+    start = _SINGLE.size
+    return pack([blob[start:] for blob in blobs])
+
+
 def join(blobs: Sequence[bytes]) -> bytes:
     """Join several blobs into one."""
     if len(blobs) == 1:

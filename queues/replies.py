@@ -11,6 +11,7 @@ from raftq.queues.expiry import Expired
 from raftq.queues.features.archive_options import ArchiveChanged
 from raftq.queues.features.batches.batch_reads import BatchState
 from raftq.queues.features.bulk_actions import LEASED, NO_TARGET, Managed
+from raftq.queues.features.coalesced_enqueues import SinglesEnqueued
 from raftq.queues.features.control_commands import DigestTaken, Incarnated, VersionSet
 from raftq.queues.features.ids_after_restore import IdSkipRequested
 from raftq.queues.features.metadata import QueueDefinedWithMetadata

@@ -10,6 +10,8 @@ Invariant: an expired reply has no effect, whether or not an `Expire` command ha
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -95,6 +97,14 @@ class ReplyCache:
             return None
         return decode_cached_reply(value)
 
+    def contains_any(self, request_keys: list[bytes]) -> bool:
+        """Return whether one of the requests has a cached reply that has not expired."""
+        if self._has_unshared is False and all(
+            bucket.keys().isdisjoint(request_keys) for bucket in self._buckets.values()
+        ):
+            return False
+        return any(cached.expires_ms > self._cluster.wall_ms for cached in filter(None, map(self.find, request_keys)))
+
     def put(self, key: bytes, keep_ms: int, reply: msgspec.Struct) -> None:
         """Cache the reply to a request for which `find` returned nothing, or an expired reply."""
         txn, cluster = self._txn, self._cluster
@@ -113,6 +123,19 @@ class ReplyCache:
             self.open[record_key] = SharedReplies(expires_ms, {})
         self.open[record_key].replies[key] = msgspec.Raw(records.encode(reply))
         self._bucket(expires_ms)[key] = record_key
+
+    def put_all(self, request_keys: list[bytes], keep_ms: int, replies: Iterable[msgspec.Struct]) -> None:
+        """Write the same records as a `put` of each reply, but faster. The keys must be distinct."""
+        pending, expires_ms = zip(request_keys, replies, strict=True), keys.after(self._cluster.wall_ms, keep_ms)
+        for key, reply in pending:
+            self.put(key, keep_ms, reply)
+            if self._has_unshared is False:  # `put` has used a shared record, and has no other records to replace
+                record_key = self._next[expires_ms]
+                shared = self.open[record_key].replies
+                room = _SHARED_MAX - len(shared)
+                more = {key: msgspec.Raw(records.encode(reply)) for key, reply in islice(pending, room)}
+                shared.update(more)
+                self._bucket(expires_ms).update(dict.fromkeys(more, record_key))
 
     def flush(self) -> None:
         """Write the cached replies that the current log entry has buffered in `open`, and set timers to delete them."""

@@ -24,6 +24,7 @@ from raftq.queues.commands import (
     DefineTopic,
     Enqueue,
     EnqueuePart,
+    EnqueueSingles,
     Extend,
     ExtendAndReport,
     Lease,
@@ -120,6 +121,8 @@ def cases() -> Iterator[Any]:
         yield case(f"{kind} transaction", define, lambda _: Transact("default", [enqueue(MANY), enqueue(MANY)]))
         yield case(f"publish to {kind}", define, publish)
         if define is not PARTITIONED:
+            singles = EnqueueSingles(QUEUE, part(MANY), list(map(str, range(MANY))), 1_000)
+            yield case(f"{kind} coalesced enqueues", define, lambda _, singles=singles: singles)
             yield case(f"{kind} lease", define, lambda driver: driver.do(enqueue(MANY)) and Lease(QUEUE, 1000))
             for settle in (Ack, Nack, Release, Reject, Extend):
                 for leases in (1, MANY):

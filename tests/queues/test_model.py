@@ -100,6 +100,7 @@ from tests import state_machines
 from tests.queues.model.age_rules import AgeRules
 from tests.queues.model.archive_rules import ArchiveRules
 from tests.queues.model.batch_rules import BatchRules
+from tests.queues.model.coalescing_rules import CoalescingRules
 from tests.queues.model.fair_queue_rules import TurnRules
 from tests.queues.model.lease_limit_rules import LeaseLimitRules
 from tests.queues.model.message_option_rules import OptionRules
@@ -131,7 +132,16 @@ EXAMPLES = int(os.environ.get("RAFTQ_MODEL_EXAMPLES", "150"))
 
 
 class MachineModel(
-    AgeRules, ArchiveRules, BatchRules, LeaseLimitRules, OptionRules, PauseRules, QuarantineRules, TopicRules, TurnRules
+    AgeRules,
+    ArchiveRules,
+    BatchRules,
+    CoalescingRules,
+    LeaseLimitRules,
+    OptionRules,
+    PauseRules,
+    QuarantineRules,
+    TopicRules,
+    TurnRules,
 ):
     def __init__(self) -> None:
         super().__init__()

@@ -23,6 +23,15 @@ def enqueue_with(load: Workload, kind: Any) -> Any:
     return kind(load.queue(), parts, load.request(), options=options)
 
 
+@generates(c.EnqueueSingles, weight=4)
+def enqueue_singles(load: Workload, kind: Any) -> Any:
+    requests = [load.request() for _ in range(load.random.randint(1, load.bulk_max))]
+    part = messages.part(load, len(requests))
+    if load.uses("dedup ids"):
+        part.dedup_ids = [f"id{load.random.randrange(8)}" for _ in requests]
+    return kind(load.queue(), part, [key.id if key else "" for key in requests], load.pick(100, 300_000, 900_000))
+
+
 @generates(c.LeaseBy, weight=12, essential=True)
 @generates(c.Lease, c.LeaseGroups, c.LeaseGroupsBy, weight=3)
 def lease(load: Workload, kind: Any) -> Any:

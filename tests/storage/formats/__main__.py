@@ -52,6 +52,7 @@ from raftq.queues.commands import (
     DeliveredMessage,
     Enqueue,
     EnqueuePart,
+    EnqueueSingles,
     EnqueueWithOptions,
     Expire,
     Extend,
@@ -181,6 +182,7 @@ class Story:
         await self._quarantined()
         await self._archived()
         await self._moved()
+        await self._coalesced()
         await self._do(SkipIds())
         await self._do(TakeDigest())
 
@@ -622,6 +624,12 @@ class Story:
         await self._do(SetArchiveMode("default/cards", "no-bodies"))
         await self._do(ForgetArchive("default/old-cards"))
         await self._do(SaveReplayState.numbered("cards", 1, b"progress"))
+
+    async def _coalesced(self) -> None:
+        """Single enqueues that share a command, with and without request ids and dedup ids."""
+        await self._do(DefineQueue("default/clicks", QueueSettings()))
+        await self._do(EnqueueSingles("default/clicks", _part("a", "b", "c"), ["c-1", "", "c-2"], 5 * MINUTE_MS))
+        await self._do(EnqueueSingles("default/clicks", _part("d", "e", dedup_ids="xx"), ["c-3", "c-4"], MONTH_MS))
 
     async def _extended_late(self) -> None:
         """A lease that has expired and continues, for one of its messages."""

@@ -1,0 +1,81 @@
+"""One command for the single enqueues of several concurrent requests, which costs far less than one command for each.
+
+`api/state/enqueue_coalescer.py` builds the command. It covers only the common case, in which every request is new and
+succeeds. In any other case it is refused as a whole, and the API proposes each request's own `Enqueue`.
+
+Invariant: unless it is refused, the command has the effects and the replies of these `Enqueue` commands in their order.
+Each reply is cached as its `Enqueue` would cache it, so a retry is recognized by either command.
+"""
+
+from __future__ import annotations
+
+from itertools import compress
+from typing import ClassVar
+
+from raftq.queues import enqueue, keys
+from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, unknown_queue
+from raftq.queues.enqueue import Enqueue, Enqueued
+from raftq.queues.enqueue_part import EnqueuePart
+from raftq.queues.records import QueueKey
+from raftq.queues.state import State
+from raftq.replication.state_machine import Meta
+
+
+class EnqueueSingles(QueueCommand, tag=110):
+    """Enqueue one message for each of several requests. The queue must exist, and must not be partitioned."""
+
+    since: ClassVar[int] = 15
+    feature_name: ClassVar[str] = "Coalesced enqueues"
+
+    queue: QueueKey
+    #: The messages, one for each request. Either all of them have a dedup id, or none.
+    part: EnqueuePart
+    #: The id of each request, or "" for a request without one.
+    request_ids: list[str]
+    #: `RequestKey.keep_ms` of all requests that have an id.
+    keep_ms: int
+
+    def needs_disk_space(self) -> bool:
+        return True
+
+
+class SinglesEnqueued(Reply, tag=110):
+    #: The reply to each request.
+    replies: list[Enqueued]
+
+
+def weight(state: State, command: EnqueueSingles) -> int:
+    return enqueue.weight_of_parts(state, command.queue, [command.part]) + len(command.request_ids) // 4
+
+
+@handles(EnqueueSingles, weight=weight)
+def enqueue_singles(
+    state: State, meta: Meta, command: EnqueueSingles
+) -> tuple[SinglesEnqueued | Refused, list[Effect]]:
+    queue, ids = state.queues.get(command.queue), command.request_ids
+    if queue is None:
+        return unknown_queue(command.queue), []
+    if len(ids) != enqueue.count_packed(command.part):
+        return Refused("invalid", "the numbers of messages and of requests differ"), []
+    prefix = keys.request(queue.ids_number, Enqueue.request_tag(), "")
+    request_keys = [prefix + request_id.encode() for request_id in ids if request_id]
+    if len(set(request_keys)) < len(request_keys) or state.reply_cache.contains_any(request_keys):
+        return Refused("conflict", "a request is a retry"), []
+    reply, effects = enqueue.enqueue(state, meta, Enqueue(command.queue, [command.part]))
+    if isinstance(reply, Refused):
+        return reply, effects
+    replies = _split(reply)
+    state.reply_cache.put_all(request_keys, command.keep_ms, compress(replies, ids))
+    return SinglesEnqueued(replies), effects
+
+
+def _split(reply: Enqueued) -> list[Enqueued]:
+    """Return the reply that each message would have got in an `Enqueue` of its own."""
+    current = reply.queue_number
+    if reply.spans is not None:
+        [(priority, first, count)] = reply.spans
+        return [Enqueued(current, [(priority, number, 1)]) for number in range(first, first + count)]
+    return [
+        Enqueued(current, None, [(priority, number, duplicate)], queue_numbers=None if stored == current else [stored])
+        for stored, priority, number, duplicate in reply.messages()
+    ]
