@@ -13,6 +13,7 @@ import sys
 from typing import TYPE_CHECKING, NoReturn
 
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.terminals import escape_lines
 
 if TYPE_CHECKING:
     from types import FrameType
@@ -102,7 +103,7 @@ def run(arguments: list[str]) -> int:
         return raftq.main(arguments, prog_name="raftq", standalone_mode=False) or 0
     # a command group without a subcommand: the error message is the group's help
     except click.exceptions.NoArgsIsHelpError as error:
-        click.echo(error.format_message(), err=True)
+        sys.stderr.write(f"{error.format_message()}\n")
         return Exit.USAGE
     except click.UsageError as error:
         command_path = error.ctx.command_path if error.ctx else "raftq"
@@ -147,5 +148,5 @@ def one_line(text: str) -> str:
 
 
 def exit_with_error(code: Exit, line: str) -> NoReturn:
-    sys.stderr.write(f"raftq: {line}\n")
+    sys.stderr.write(f"raftq: {escape_lines(line)}\n")
     sys.exit(int(code))

@@ -5,6 +5,8 @@ from __future__ import annotations
 import click
 from click.shell_completion import get_completion_class
 
+from raftq.cli.common.output import echo
+
 _SHELLS = ("bash", "zsh", "fish")
 
 
@@ -25,4 +27,4 @@ def completion(shell: str) -> None:
     completion_class = get_completion_class(shell)
     assert completion_class is not None
     # click derives the name of the variable `_RAFTQ_COMPLETE` from the program name, `raftq`.
-    click.echo(completion_class(click.Command("raftq"), {}, "raftq", "_RAFTQ_COMPLETE").source())
+    echo(completion_class(click.Command("raftq"), {}, "raftq", "_RAFTQ_COMPLETE").source())

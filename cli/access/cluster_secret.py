@@ -10,6 +10,7 @@ from raftq.cli.access import secret_rotation
 from raftq.cli.access.secret_files import write_secret_file
 from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.option_types import FILE
+from raftq.cli.common.output import echo
 from raftq.node.local_credentials import new_secret
 
 
@@ -34,7 +35,7 @@ def new(file: Path) -> None:
     it. Anyone who has the secret can act as a node.
     """
     write_secret_file(file, new_secret())
-    click.echo(f"wrote a new secret to {file}: copy it to each node, and start the node with --peer-secret-file")
+    echo(f"wrote a new secret to {file}: copy it to each node, and start the node with --peer-secret-file")
 
 
 for _command in (secret_rotation.add, secret_rotation.switch, secret_rotation.retire, secret_rotation.status):

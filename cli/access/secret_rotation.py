@@ -18,6 +18,7 @@ import msgspec
 from raftq.cli.access.secret_files import replace_secret_file
 from raftq.cli.common.connection import call_cluster, connection_options, print_if_json, print_result
 from raftq.cli.common.option_types import FILE, Duration
+from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import print_table
 from raftq.client.errors import Refused
 from raftq.node.exit_codes import Exit, Fatal
@@ -146,10 +147,10 @@ def status(file: Path, wait: float) -> None:
         print_table([("node", "stage", "uses", "also accepts"), own, *rows], head=True)
         if secrets.stage == "switched":
             for key in _old_aws_keys(found):
-                click.echo(f"old AWS keys: {_describe(key)}")
+                echo(f"old AWS keys: {_describe(key)}")
     if obstacles := find_obstacles(file, secrets, found):
         raise Fatal(Exit.REFUSED, f"not all nodes have loaded {file}: {'; '.join(obstacles)}")
-    click.echo(_NEXT_STEP[secrets.stage].format(file=file), err=True)
+    echo(_NEXT_STEP[secrets.stage].format(file=file), err=True)
 
 
 def read_secrets(file: Path) -> ClusterSecrets:

@@ -11,6 +11,7 @@ import click
 
 from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.option_types import FOLDER
+from raftq.cli.common.output import echo
 from raftq.node import addresses, config_sources
 from raftq.node.exit_codes import Exit, Fatal
 
@@ -50,12 +51,12 @@ def dev(folder: Path, nodes: tuple[str, ...]) -> None:
             authority.issue(node, hosts)
     except (OSError, ValueError) as error:
         raise Fatal(Exit.FILE_REFUSED, f"cannot make certificates in {folder}: {error}") from error
-    click.echo(f"{authority.certificate}: certificate of the CA, for all nodes and clients")
-    click.echo(f"{folder / 'ca.key'}: private key of the CA. Do not copy it")
+    echo(f"{authority.certificate}: certificate of the CA, for all nodes and clients")
+    echo(f"{folder / 'ca.key'}: private key of the CA. Do not copy it")
     for node, hosts in node_hosts:
         names = ", ".join([*hosts, "localhost"])
-        click.echo(f"{authority.certificate_path(node)}, {authority.key_path(node)}: for {node} at {names}")
-    click.echo(f"The keys are not encrypted. Certificates of nodes expire in {NODE_DAYS} days: run this again before.")
+        echo(f"{authority.certificate_path(node)}, {authority.key_path(node)}: for {node} at {names}")
+    echo(f"The keys are not encrypted. Certificates of nodes expire in {NODE_DAYS} days: run this again before.")
 
 
 def parse_node(text: str, source: str) -> tuple[str, list[str]]:

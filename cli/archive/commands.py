@@ -15,9 +15,9 @@ from raftq.cli.archive.selection import selection_options
 from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.confirmation import confirm, yes_option
 from raftq.cli.common.connection import ErrorHints, call_cluster, print_if_json, print_result, queue_options
-from raftq.cli.common.message_output import escape_unprintable
 from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.option_types import Number, resolve_period_end
+from raftq.cli.common.output import echo
 from raftq.cli.common.paged_lists import Columns, print_pages
 from raftq.cli.common.table_output import format_duration, format_utc, print_table
 
@@ -54,20 +54,20 @@ def archive() -> None:
     if print_if_json(overview):
         return
     if overview.enabled:
-        click.echo(
+        echo(
             f"{overview.node} keeps messages for {format_duration(overview.keep_seconds)}: "
             f"{_size(overview.bytes)} of {_size(overview.bytes_max)} for finished messages, "
             f"{_size(overview.purge_bytes)} of {_size(overview.purge_bytes_max)} for purges"
         )
-    click.echo("\n".join(output.completeness_lines(overview)))
+    echo("\n".join(output.completeness_lines(overview)))
     if overview.queues:
         first, total = overview.queues[0], sum(queue.bytes for queue in overview.queues)
-        click.echo(f"{first.name} uses most of it: {first.bytes / total:.0%}\n")
+        echo(f"{first.name} uses most of it: {first.bytes / total:.0%}\n")
         rows = [(queue.name, f"{queue.messages:,}", _size(queue.bytes)) for queue in overview.queues[:_QUEUES_SHOWN]]
         print_table([("queue", "messages", "size"), *rows], head=True)
     if len(overview.queues) > _QUEUES_SHOWN:
         others = output.format_count(len(overview.queues) - _QUEUES_SHOWN, "smaller queue")
-        click.echo(f"and {others}: --json lists all queues")
+        echo(f"and {others}: --json lists all queues")
 
 
 def _size(size: int) -> str:
@@ -108,7 +108,7 @@ def list_messages(
         notes.append("there may be more: add --all, or narrow the time with --until")
     if page.mode == "off":
         notes.append(f"{queue} is not archived: raftq queues set {queue} --archive on")
-    click.echo("\n".join(notes + output.completeness_lines(page)), err=True)
+    echo("\n".join(notes + output.completeness_lines(page)), err=True)
 
 
 def _row(message: ArchivedMessage) -> tuple[str, ...]:
@@ -116,7 +116,7 @@ def _row(message: ArchivedMessage) -> tuple[str, ...]:
         message.id,
         format_utc(message.finished_at_ms),
         message.outcome,
-        escape_unprintable(message.worker or "-"),
+        message.worker or "-",
         output.format_ms(message.wait_ms),
         output.format_ms(message.run_ms),
         output.body_text(message),

@@ -6,10 +6,9 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-import click
-
 from raftq.cli.common.connection import print_if_json
-from raftq.cli.common.message_output import as_json, escape_unprintable, one_line, print_body
+from raftq.cli.common.message_output import as_json, one_line, print_body
+from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import format_duration, format_utc, format_value, print_table
 from raftq.client.errors import Forbidden, NotFound, RaftqError, Refused
 
@@ -89,14 +88,14 @@ async def warn_if_dead_letters_are_archived(client: AsyncClient, dead_letter_que
         if (await client.archive_settings(dead_letter_queue)).mode in (mode, "off"):
             return
     advice = f"raftq queues set {dead_letter_queue} --archive {mode}"
-    click.echo(f"warning: the dead-letter queue does not inherit this archive mode: run {advice}", err=True)
+    echo(f"warning: the dead-letter queue does not inherit this archive mode: run {advice}", err=True)
 
 
 def print_message(queue: str, message: ArchivedMessage) -> None:
     """Print one archived message with all of its fields."""
     if print_if_json(to_json(message)):
         return
-    click.echo(f"It has left {queue}, and is in the archive.\n")
+    echo(f"It has left {queue}, and is in the archive.\n")
     rows = [(name, format_value(getattr(message, name))) for name in ("id", "outcome", "reason", "group", "priority")]
     rows += [("deliveries", format_value(message.deliveries)), ("failures", format_value(message.failures))]
     rows += [("enqueued", format_utc(message.enqueued_at_ms)), ("leased by", message.worker or "-")]
@@ -106,5 +105,5 @@ def print_message(queue: str, message: ArchivedMessage) -> None:
     for attempt in message.attempts:
         text = f"{format_utc(attempt.ended_at_ms)}  {attempt.worker or ''}  {attempt.reason or ''}"
         rows.append((f"attempt {attempt.outcome}", text.rstrip()))
-    print_table([(escape_unprintable(name), escape_unprintable(value)) for name, value in rows if value != "-"])
+    print_table([(name, value) for name, value in rows if value != "-"])
     print_body("\n", message.body if message.has_body else "(the queue keeps no bodies)")

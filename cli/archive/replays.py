@@ -19,6 +19,7 @@ from raftq.cli.common.interruption import reporting_interruption
 from raftq.cli.common.left_out import left_out_lines
 from raftq.cli.common.name_arguments import queue_argument, queue_option
 from raftq.cli.common.option_types import Number, PastTime, Rate, resolve_period_end
+from raftq.cli.common.output import echo
 from raftq.cli.common.progress import progress_bar
 from raftq.cli.common.table_output import format_duration, format_utc
 from raftq.client.errors import NotFound
@@ -166,7 +167,7 @@ def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
 
 def _warn(plan: RunProgress) -> None:
     for warning in plan.warnings:
-        click.echo(warning, err=True)
+        echo(warning, err=True)
 
 
 def _name_previous_purge(queue: str, purge_id: int) -> None:
@@ -174,7 +175,7 @@ def _name_previous_purge(queue: str, purge_id: int) -> None:
     previous = next((purge for purge in purges if purge.id < purge_id and purge.messages), None)
     if previous is not None:
         removed = f"{format_count(previous.messages)} of {queue} at {format_utc(previous.at_ms)}"
-        click.echo(f"an earlier purge or deletion removed {removed}: to undo it, add --purge {previous.id}", err=True)
+        echo(f"an earlier purge or deletion removed {removed}: to undo it, add --purge {previous.id}", err=True)
 
 
 def _run(name: str, plan: P, call: Callable[[AsyncClient, Callable[[RunProgress], None]], Awaitable[P]]) -> P:

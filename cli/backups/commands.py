@@ -31,6 +31,7 @@ from raftq.cli.common.connection import (
 )
 from raftq.cli.common.name_arguments import queue_option
 from raftq.cli.common.option_types import FILE_OR_STREAM, FOLDER, Number
+from raftq.cli.common.output import echo, echo_exact
 from raftq.cli.common.progress import with_byte_count
 from raftq.client.backups import copy_mode, sync_folder
 from raftq.client.body_encoding import encode_json
@@ -83,16 +84,16 @@ def backup(file: Path, folders: tuple[Path, ...], stop_at_memory_error: bool) ->
     state = http_probe.cluster_status(saved.url, credentials=resolve_credentials())
     if state is not None and state["leader"] is None:
         line = "has no contact with a leader, so the backup may lack the newest changes: name another node in --url"
-        click.echo(f"raftq: {saved.url} {line}", err=True)
+        echo(f"raftq: {saved.url} {line}", err=True)
     if cluster_id is None and state is not None:
         cluster_id = state["cluster_id"]
     if wants_json():
         result = {"cluster_id": cluster_id, "index": saved.index, "bytes": saved.bytes, "url": saved.url}
-        click.echo(encode_json(result), err=is_stream)
+        echo_exact(encode_json(result), err=is_stream)
     else:
         what = f"{f'cluster {cluster_id}' if cluster_id else 'the cluster'} at entry {saved.index:,}"
         where = "standard output" if is_stream else file
-        click.echo(f"saved {what} to {where}: {saved.bytes:,} bytes, from {saved.url}", err=is_stream)
+        echo(f"saved {what} to {where}: {saved.bytes:,} bytes, from {saved.url}", err=is_stream)
 
 
 def _backup_to_file(file: Path) -> tuple[str, BackedUp]:
@@ -361,8 +362,8 @@ def _restore_node(file: Path, at_ms: int, node_config: Config) -> None:
         members=node_config.first_members,
         wall_ms=at_ms,
     )
-    click.echo(backup_warning(head))
-    click.echo(
+    echo(backup_warning(head))
+    echo(
         f"{node_config.data} is {node_config.node_id} of the new cluster {node_config.cluster_id}, "
         f"with the data of {head.cluster_id} at entry {head.index:,}. "
         f"Restore all members before you start one: {', '.join(node_config.first_members)}"
@@ -373,8 +374,8 @@ def _restore_local(file: Path, data: Path, nodes: int, port: int) -> None:
     from raftq.node import restore
 
     state, head = restore.restore_local_cluster(file, data, nodes, port)
-    click.echo(backup_warning(head))
-    click.echo(
+    echo(backup_warning(head))
+    echo(
         f"{data} is the new cluster {state.cluster_id} of {nodes} nodes, with the data of {head.cluster_id} at entry "
         f"{head.index:,}. To start it: raftq up --data {shlex.quote(str(data))}"
     )

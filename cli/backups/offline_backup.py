@@ -6,11 +6,11 @@ import shlex
 from collections.abc import Iterator
 from typing import Any
 
-import click
 from msgspec.structs import asdict
 
 from raftq.cli.backups.backup_age import backup_time_ms
 from raftq.cli.common.connection import wants_json
+from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import format_utc
 from raftq.client.body_encoding import encode_json
 from raftq.node.offline_backup import OfflineBackup
@@ -20,9 +20,9 @@ from raftq.replication.replica import MEMORY_ERROR
 def print_report(backup: OfflineBackup, file: str | None, size: int) -> None:
     """Print the result. `file` is None if the backup went to standard output, and the result then goes to stderr."""
     for warning in backup.warnings:
-        click.echo(f"raftq: {warning}", err=True)
+        echo(f"raftq: {warning}", err=True)
     text = encode_json(_as_json(backup, size)) if wants_json() else "\n".join(_lines(backup, file, size))
-    click.echo(text, err=file is None)
+    echo(text, err=file is None)
 
 
 def _as_json(backup: OfflineBackup, size: int) -> dict[str, Any]:

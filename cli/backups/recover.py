@@ -15,6 +15,7 @@ import click
 from raftq import text_files
 from raftq.cli.backups.backup_age import data_age_warning, standby_warning
 from raftq.cli.common.option_types import FOLDER, PATH
+from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import print_table
 from raftq.node import bootstrap_record, config_file, config_sources, data_folders, recovery
 from raftq.node.cluster_file import ClusterFile, LocalClusterState
@@ -142,7 +143,7 @@ def recover(
     is_updated = False
     if settings_file is not None and settings is not None and peer_address is not None:
         is_updated = _update_settings(settings_file, settings, new_id, peer_address)
-    click.echo(local.next_steps() or _next_steps(node, new_id, is_updated=is_updated))
+    echo(local.next_steps() or _next_steps(node, new_id, is_updated=is_updated))
 
 
 def _record_cluster(file: Path, data: Path) -> None:
@@ -171,7 +172,7 @@ def _serve_again(data: Path) -> None:
             records.allow_serving(data)
     except OSError as error:
         raise Fatal(Exit.CONFIG, f"cannot write to {data}: {error.strerror}. Run this as the node's user") from error
-    click.echo(
+    echo(
         f"The node of {data} serves clients again, and no recovery stops it from now on. Repeat this on the other "
         "nodes.\nWhile the recovered cluster runs too, both deliver the same messages."
     )
@@ -182,13 +183,13 @@ def _update_settings(file: Path, settings: Config, cluster_id: str, peer_address
     try:
         text = config_file.with_single_member(text_files.read(file), cluster_id, settings.node_id, peer_address)
         if text is None:
-            click.echo(f"{file} was not changed, because this command cannot edit its layout safely")
+            echo(f"{file} was not changed, because this command cannot edit its layout safely")
             return False
         file.write_text(text, encoding="utf-8")  # in place, which keeps the file's owner and mode
     except OSError as error:
-        click.echo(f"cannot update {file}: {error.strerror}")
+        echo(f"cannot update {file}: {error.strerror}")
         return False
-    click.echo(f"updated cluster_id, members and join in {file}")
+    echo(f"updated cluster_id, members and join in {file}")
     return True
 
 
@@ -211,25 +212,25 @@ def _recover(
         raise Fatal(Exit.DAMAGED, summary.damage)
     _refuse_useless_recovery(summary, settings)
     if summary.is_standby:
-        click.echo(standby_warning(node, summary.recovery_point_ms))
+        echo(standby_warning(node, summary.recovery_point_ms))
     else:
-        click.echo(data_age_warning("folder", summary.changed_ms))
+        echo(data_age_warning("folder", summary.changed_ms))
     if not yes:
         warning = _STANDBY_WARNING if summary.is_standby else _DATA_LOSS_WARNING
-        click.echo(warning.format(node=node, applied=summary.committed_index))
+        echo(warning.format(node=node, applied=summary.committed_index))
         try:
             typed_name = click.prompt(f"Type {node} to continue", default="", show_default=False)
         except click.Abort as error:
             if sys.stdin.isatty():  # on a terminal, Abort means that the user pressed Ctrl-C
                 raise
-            click.echo()
+            echo()
             raise Fatal(Exit.USAGE, "cannot ask for confirmation without a terminal: add --yes") from error
         if typed_name != node:
             raise Fatal(Exit.USAGE, "nothing was changed")
     recovery.recover(data, cluster_id, peer_address, time.time_ns() // 1_000_000, stops_old_site=stop_old_site)
-    click.echo(f"{node} is now the only node of the new cluster {cluster_id}")
+    echo(f"{node} is now the only node of the new cluster {cluster_id}")
     if stop_old_site:
-        click.echo(f"each node of {summary.identity.cluster_id} stops serving clients when it reaches {node}")
+        echo(f"each node of {summary.identity.cluster_id} stops serving clients when it reaches {node}")
     return node
 
 
@@ -269,9 +270,9 @@ def _compare_folders(folders: tuple[Path, ...]) -> None:
         _print_folders(summaries)
     for summary in summaries:
         if summary.is_standby and not summary.damage:
-            click.echo(standby_warning(summary.identity.node_id, summary.recovery_point_ms))
+            echo(standby_warning(summary.identity.node_id, summary.recovery_point_ms))
     for line in lines:
-        click.echo(line)
+        echo(line)
     if refusals:
         raise refusals[0]
     if len({summary.identity.cluster_id for summary in summaries}) > 1:
@@ -279,7 +280,7 @@ def _compare_folders(folders: tuple[Path, ...]) -> None:
     usable = [summary for summary in summaries if not summary.unusable_reason]
     if usable and len(folders) > 1:
         best = max(usable, key=lambda summary: summary.last_log_position)
-        click.echo(f"{best.identity.node_id} has the longest log: raftq recover --data {shlex.quote(str(best.folder))}")
+        echo(f"{best.identity.node_id} has the longest log: raftq recover --data {shlex.quote(str(best.folder))}")
 
 
 def _print_folders(summaries: list[FolderSummary]) -> None:
@@ -295,10 +296,10 @@ def _print_folders(summaries: list[FolderSummary]) -> None:
     print_table(rows)
     for summary in summaries:
         if summary.damage:
-            click.echo(summary.damage)
+            echo(summary.damage)
         if summary.torn is not None:
             path, offset = summary.torn
-            click.echo(f"{path} ends with an incomplete record at byte {offset}, which does not count")
+            echo(f"{path} ends with an incomplete record at byte {offset}, which does not count")
 
 
 class _LocalCluster:

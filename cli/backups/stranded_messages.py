@@ -9,8 +9,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import click
-
 from raftq.api.http import identifiers
 from raftq.api.queue_copy import CopyReport
 from raftq.cli.backups.queue_copy import QueueCopier
@@ -18,6 +16,7 @@ from raftq.cli.backups.restore_queue import effective_namespace, open_backup, qu
 from raftq.cli.common.connection import call_cluster, print_result
 from raftq.cli.common.interruption import reporting_interruption
 from raftq.cli.common.left_out import left_out_lines
+from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import format_utc_ms
 from raftq.node import restore
 from raftq.node.exit_codes import Exit, Fatal
@@ -91,7 +90,7 @@ async def _copy_all(
         await (copier.add_stranded() if await queue_exists(client, name) else copier.create())
         reports[name] = copier.report
     for other in sorted(other_namespaces):
-        click.echo(f"raftq: another namespace has stranded messages: repeat this with --namespace {other}", err=True)
+        echo(f"raftq: another namespace has stranded messages: repeat this with --namespace {other}", err=True)
     return since_ms, reports
 
 

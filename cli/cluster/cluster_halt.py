@@ -8,16 +8,17 @@ import click
 
 from raftq.cli.common.confirmation import confirm, yes_option
 from raftq.cli.common.connection import call_cluster, connection_options, print_result
+from raftq.cli.common.output import echo
 from raftq.client.models import Halt
 from raftq.node.exit_codes import Exit, Fatal
 
 
 def print_halt(halt: Halt) -> None:
-    click.echo(f"halted: {', '.join(halt.halted)} at log entry {halt.index}, which raised {halt.error} at {halt.place}")
-    click.echo(f"why it lasts: {halt.reason}")
-    click.echo(halt.advice)
+    echo(f"halted: {', '.join(halt.halted)} at log entry {halt.index}, which raised {halt.error} at {halt.place}")
+    echo(f"why it lasts: {halt.reason}")
+    echo(halt.advice)
     if halt.command:
-        click.echo(f"If you cannot wait for that: {halt.command}\n{halt.risk}")
+        echo(f"If you cannot wait for that: {halt.command}\n{halt.risk}")
 
 
 @click.command()

@@ -27,6 +27,7 @@ from raftq.cli.common.connection import (
     wants_json,
 )
 from raftq.cli.common.option_types import FOLDER
+from raftq.cli.common.output import echo
 from raftq.cli.local.local_nodes import read_node, require_running_cluster, wait_or_fail
 from raftq.client.client import AsyncClient
 from raftq.client.models import Cluster, ClusterNode
@@ -195,7 +196,7 @@ def _wait_and_report(node: str, replaces: str | None, index: int | None, wait: b
 
 def _print_progress(line: str) -> None:
     """Print a progress line. With --json it goes to stderr, because stdout is reserved for the result."""
-    click.echo(line, err=wants_json())
+    echo(line, err=wants_json())
 
 
 class _JoinProgress:

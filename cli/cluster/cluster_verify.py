@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from raftq.cli.common.connection import call_cluster, connection_options, print_if_json
+from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import format_duration, print_table
 from raftq.client.models import Cluster, Verification
 from raftq.node.exit_codes import Exit, Fatal
@@ -44,7 +45,7 @@ def verify() -> None:
         rows = [(node, _OUTCOMES.get(outcome, outcome)) for node, outcome in verification.nodes.items()]
         print_table([("node", f"data at log index {verification.index:,}"), *rows], head=True)
         if verification.result == "passed":
-            click.echo("the verification passed")
+            echo("the verification passed")
     if verification.result == "failed":
         raise Fatal(Exit.VERIFY_FAILED, f"the verification failed{_details(verification)}: see raftq why")
     if verification.result != "passed":

@@ -25,6 +25,7 @@ from raftq.cli.common.connection import (
 )
 from raftq.cli.common.name_arguments import queue_option
 from raftq.cli.common.option_types import Number, PastTime, PeriodEnd, resolve_period_end
+from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import (
     cluster_headline,
     format_duration,
@@ -69,7 +70,7 @@ def cluster(context: click.Context) -> None:
         return
     state = call_cluster(lambda client: client.cluster(of_leader=True))
     if not print_if_json(state):
-        click.echo(cluster_headline(state))
+        echo(cluster_headline(state))
         restart_checks = [] if state.leader is None else call_cluster(lambda client: check_restarts(client, state))
         reasons = {item.node: item.reason for item in restart_checks}
         rows = [
@@ -88,19 +89,19 @@ def cluster(context: click.Context) -> None:
         print_table([("node", "url", "role", "applied", "version", "restart"), *rows], head=True)
         for reason in dict.fromkeys(filter(None, reasons.values())):
             needed = ", ".join(node for node, item in reasons.items() if item == reason)
-            click.echo(f"do not restart {needed} now: {reason}")
+            echo(f"do not restart {needed} now: {reason}")
         for node in state.nodes:
             if node.standby:
-                click.echo(_describe_standby(node))
+                echo(_describe_standby(node))
             if node.handshake_failure is not None:
-                click.echo(f"the handshake with {node.id} fails: {node.handshake_failure}")
+                echo(f"the handshake with {node.id} fails: {node.handshake_failure}")
         for item in state.recoveries:
-            click.echo(
+            echo(
                 f"recovered from {item.old_cluster_id} on {item.node} at {format_utc(item.at_ms)}, with all changes "
                 f"that were acknowledged before {format_utc_ms(item.point_ms)}"
             )
         for line in cluster_verify.status_lines(state):
-            click.echo(line)
+            echo(line)
         if state.halt is not None:
             cluster_halt.print_halt(state.halt)
     if state.halt is not None and state.leader in state.halt.halted:
@@ -185,9 +186,9 @@ def activity(queue: str | None, since: datetime | None, end: datetime | time | N
         print_table([("when", "who", "did", "what", "changes"), *map(_action_row, log.actions)], head=True)
     else:
         filter_text = f" for {queue}" * (queue is not None) + " in that period" * bool(since or until)
-        click.echo(f"no actions are known{filter_text}", err=True)
+        echo(f"no actions are known{filter_text}", err=True)
     if log.silent_nodes:
-        click.echo(f"actions on {', '.join(log.silent_nodes)} are missing: no answer", err=True)
+        echo(f"actions on {', '.join(log.silent_nodes)} are missing: no answer", err=True)
 
 
 def _action_row(action: Action) -> tuple[str, ...]:

@@ -17,6 +17,7 @@ from typing import Any, cast
 import click
 
 from raftq.cli.common.option_types import PATH
+from raftq.cli.common.output import echo
 from raftq.node import config_sources, config_table
 from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
@@ -122,4 +123,4 @@ def doctor(config_file: Path | None, ca: Path | None, **flags: str | None) -> No
         *network_exposure.warnings(node_config),
         *certificate_warnings,
     ]
-    click.echo("\n".join(dict.fromkeys(problems)) or "nothing is wrong")
+    echo("\n".join(dict.fromkeys(problems)) or "nothing is wrong")

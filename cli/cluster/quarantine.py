@@ -6,6 +6,7 @@ import click
 
 from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.connection import ErrorHints, call_cluster, print_if_json, print_result, queue_options
+from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import format_utc, print_table
 from raftq.client.models import Quarantine
 
@@ -32,10 +33,10 @@ def list_quarantines() -> None:
     if print_if_json({"quarantines": found}):
         return
     if not found:
-        click.echo("nothing is quarantined")
+        echo("nothing is quarantined")
         return
     print_table([("kind", "name", "since", "entry", "error", "release", "held"), *map(_row, found)], head=True)
-    click.echo("To see what to do, run: raftq why")
+    echo("To see what to do, run: raftq why")
 
 
 @quarantine.command()

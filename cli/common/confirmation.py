@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.terminals import escape_lines
 
 
 def yes_option(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -23,5 +24,5 @@ def confirm(question: str, yes: bool) -> None:
         return
     if not sys.stdin.isatty():
         raise Fatal(Exit.USAGE, f"{question} Nobody can answer here, since there is no terminal: add --yes")
-    if not click.confirm(question, err=True):
+    if not click.confirm(escape_lines(question), err=True):
         raise Fatal(Exit.USAGE, "nothing was changed")

@@ -17,6 +17,7 @@ import click
 
 from raftq import terminals, text_files, units
 from raftq.cli.common.option_types import FILE
+from raftq.cli.common.output import echo, echo_exact
 from raftq.client.body_encoding import encode_json
 from raftq.client.errors import (
     OLDER_NODE_HINT,
@@ -130,7 +131,7 @@ def _store_token_file(context: click.Context, parameter: click.Parameter, value:
     if not isinstance(file, Path) or not file.exists() or context.resilient_parsing:
         return
     if (line := secret_file.permission_problem(file, file.stat())) is not None:
-        click.echo(f"raftq: {line}", err=True)
+        echo(f"raftq: {line}", err=True)
 
 
 def resolve_credentials(url: str | None = None) -> Credentials:
@@ -256,12 +257,17 @@ def call_cluster(
         return asyncio.run(run())
 
 
+class _WarningFormatter(logging.Formatter):
+    def format(self, record: logging.LogRecord) -> str:
+        clear = "\r\x1b[K" if terminals.can_redraw(sys.stderr) else ""  # escape sequence that erases a progress bar
+        return f"{clear}raftq: {terminals.escape_lines(super().format(record))}"
+
+
 @contextlib.contextmanager
 def _warnings_on_stderr() -> Iterator[None]:
     """Print the client's log warnings to stderr, for example that it is waiting for the cluster."""
     handler, log = logging.StreamHandler(), logging.getLogger("raftq.client")
-    clear = "\r\x1b[K" if terminals.can_redraw(sys.stderr) else ""  # escape sequence that erases a progress bar
-    handler.setFormatter(logging.Formatter(f"{clear}raftq: %(message)s"))
+    handler.setFormatter(_WarningFormatter())
     log.addHandler(handler)
     try:
         yield
@@ -314,7 +320,7 @@ def wants_json() -> bool:
 def print_result(value: Any, line: str) -> None:
     """Print `value` as JSON if --json was given, otherwise print `line`."""
     if not print_if_json(value):
-        click.echo(line)
+        echo(line)
 
 
 def print_if_json(value: Any) -> bool:
@@ -326,4 +332,4 @@ def print_if_json(value: Any) -> bool:
 
 def print_json(value: Any) -> None:
     """Print `value` as one line of JSON."""
-    click.echo(encode_json(value))
+    echo_exact(encode_json(value))

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import click
+from raftq.cli.common.output import echo
 
 
 @contextmanager
@@ -26,7 +26,7 @@ def reporting_interruption(advice: str) -> Iterator[None]:
     try:
         yield
     except KeyboardInterrupt:
-        click.echo(f"raftq: interrupted: {advice}", err=True)
+        echo(f"raftq: interrupted: {advice}", err=True)
         raise SystemExit(128 + received_signal) from None
     finally:
         if previous is not None:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-import click
 import msgspec
 
+from raftq.cli.common.output import echo, echo_exact
 from raftq.client.body_encoding import encode_json
 from raftq.client.models import Message
+from raftq.terminals import escape_unprintable
 
 
 def as_json(message: Message) -> dict[str, Any]:
@@ -25,19 +26,14 @@ def as_json(message: Message) -> dict[str, Any]:
 def print_body(prefix: str, body: Any) -> None:
     """Print `prefix` and the body. A pipe or a file receives the body's bytes exactly as they were enqueued."""
     if sys.stdout.isatty():
-        click.echo(prefix + one_line(body))
+        echo(prefix + one_line(body))
     else:
-        click.echo(prefix.encode() + (body if isinstance(body, bytes) else _body_text(body).encode()))
+        echo_exact(prefix.encode() + (body if isinstance(body, bytes) else _body_text(body).encode()))
 
 
 def one_line(body: Any) -> str:
     """Return the whole body as a single line of printable text."""
     return escape_unprintable(_body_text(body))
-
-
-def escape_unprintable(text: str) -> str:
-    """Escape control characters and line breaks, so that a message cannot control the terminal."""
-    return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
 
 
 def _body_text(body: Any) -> str:

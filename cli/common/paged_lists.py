@@ -6,9 +6,8 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from urllib.parse import urlencode
 
-import click
-
 from raftq.cli.common.connection import call_cluster, wants_json
+from raftq.cli.common.output import echo, echo_exact
 from raftq.cli.common.table_output import Table
 from raftq.client.body_encoding import encode_json
 
@@ -36,7 +35,7 @@ def print_list(kind: str, prefix: str, columns: Columns, if_empty: str, **query:
 
     async def run(client: AsyncClient) -> None:
         if not await print_pages(fetch_pages(client, kind, prefix, **query), kind, lambda _: columns):
-            click.echo(if_empty, err=True)
+            echo(if_empty, err=True)
 
     call_cluster(run)
 
@@ -67,7 +66,7 @@ async def print_pages(
     """
     columns: Columns | None = None
     if wants_json():
-        click.echo(f'{{"{name}":[', nl=False)
+        echo(f'{{"{name}":[', nl=False)
     async for page in pages:
         if not page:
             continue
@@ -76,9 +75,9 @@ async def print_pages(
             columns = make_columns(page)
             table = Table(columns.header)
         if wants_json():
-            click.echo((b"" if is_first else b",") + b",".join(encode_json(to_json(item)) for item in page), nl=False)
+            echo_exact((b"" if is_first else b",") + b",".join(encode_json(to_json(item)) for item in page), nl=False)
         else:
             table.add([columns.row(item) for item in page])
     if wants_json():
-        click.echo("]}")
+        echo("]}")
     return wants_json() or columns is not None

@@ -12,11 +12,11 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
-import click
 import msgspec
 
-from raftq.cli.common.message_output import escape_unprintable
+from raftq.cli.common.output import Styled, echo
 from raftq.client.models import Cluster, ClusterNode
+from raftq.terminals import escape_unprintable
 
 _GAP = "  "
 _NUMBER = re.compile(r"-?[\d,.]+( s)?|-")
@@ -33,18 +33,18 @@ class Table:
 
     def add(self, rows: Sequence[tuple[str, ...]]) -> None:
         is_first = not any(self._widths)
-        self._widths = _column_widths([self._header, *rows], self._widths)
+        self._widths = _column_widths([self._header, *_escaped(rows)], self._widths)
         head, *rest = format_rows([self._header, *rows], head=True, width=terminal_width(), min_widths=self._widths)
         if is_first:
-            click.secho(head, bold=True)
+            echo(Styled(head, bold=True))
         for line in rest:
-            click.echo(line)
+            echo(line)
 
 
 def print_table(rows: Sequence[tuple[str, ...]], *, head: bool = False) -> None:
     """Print `rows` as a table. With `head`, the first row is the header, and numeric columns are right-aligned."""
     for number, line in enumerate(format_rows(rows, head=head, width=terminal_width())):
-        click.secho(line, bold=head and not number)
+        echo(Styled(line, bold=True) if head and not number else line)
 
 
 def terminal_width() -> int | None:
@@ -59,10 +59,16 @@ def format_rows(
 
     `min_widths` gives a minimum width for each column.
     """
+    rows = _escaped(rows)
     columns = list(zip(*rows, strict=True))
     widths = _shrink_to_fit(_column_widths(rows, min_widths or [0] * len(columns)), width)
     right = [head and len(column) > 1 and all(map(_NUMBER.fullmatch, column[1:])) for column in columns]
     return [_GAP.join(map(_cell, row, widths, right)).rstrip() for row in rows]
+
+
+def _escaped(rows: Sequence[tuple[str, ...]]) -> list[tuple[str, ...]]:
+    """Escape the cells before they are measured, so that each row stays one aligned line."""
+    return [tuple(map(escape_unprintable, row)) for row in rows]
 
 
 def _column_widths(rows: Sequence[tuple[str, ...]], min_widths: Sequence[int]) -> list[int]:

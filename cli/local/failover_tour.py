@@ -12,8 +12,7 @@ import time
 from typing import Any, NoReturn
 from urllib.parse import urljoin
 
-import click
-
+from raftq.cli.common.output import echo
 from raftq.node import http_probe
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.http_probe import Credentials, ProbeResponse
@@ -50,14 +49,14 @@ class Tour:
         self._restart(leader)
         self._print_title("Delete the queue of this tour, through the node that was killed:")
         self._request("DELETE", self._cluster.url(leader) + self._queue, None, (200, 204))
-        click.echo("\nThe tour is complete: the leader was killed, and the message was not lost.")
+        echo("\nThe tour is complete: the leader was killed, and the message was not lost.")
 
     def _kill(self, leader: str) -> None:
         self._print_title(f"Kill the leader {leader}, without a clean shutdown:")
-        click.echo(f"$ kill -9 {self._cluster.pid(leader)}")
+        echo(f"$ kill -9 {self._cluster.pid(leader)}")
         started_at = time.monotonic()
         self._cluster.kill(leader)
-        click.echo(f"{self._expect_leader()} leads, {1000 * (time.monotonic() - started_at):.0f} ms later")
+        echo(f"{self._expect_leader()} leads, {1000 * (time.monotonic() - started_at):.0f} ms later")
 
     def _lease(self, node: str, message_id: str) -> str:
         self._print_title(f"Lease the message through the third node, {node}:")
@@ -99,7 +98,7 @@ class Tour:
         """Print and send a request, follow redirects, and retry while there is no leader (503)."""
         data = "" if body is None else f" --json '{body}'"
         verb = "" if method == ("GET" if body is None else "POST") else f" -X {method}"
-        click.echo(f"$ curl -L{curl_flags(self._credentials)}{verb}{data} {url}")
+        echo(f"$ curl -L{curl_flags(self._credentials)}{verb}{data} {url}")
         response = wait_until(lambda: self._try_request(method, url, body), TIMEOUT_SECONDS, f"an answer of {url}")
         if response.status not in expected:
             _fail(f"{method} {url} should be answered {expected[0]}")
@@ -107,12 +106,12 @@ class Tour:
 
     def _try_request(self, method: str, url: str, body: str | None) -> ProbeResponse | None:
         response = _send_following_redirects(method, url, body, self._credentials)
-        click.echo(f"{response.status} {response.text.strip()}".strip())
+        echo(f"{response.status} {response.text.strip()}".strip())
         return None if response.status == 503 else response
 
     @staticmethod
     def _print_title(text: str) -> None:
-        click.echo(f"\n# {text}")
+        echo(f"\n# {text}")
 
 
 def curl_flags(credentials: Credentials) -> str:
@@ -132,7 +131,7 @@ def _send_following_redirects(method: str, url: str, body: str | None, credentia
     if response.location is None:
         return response
     target = urljoin(url, response.location)
-    click.echo(f"{response.status} -> {target}")
+    echo(f"{response.status} -> {target}")
     return _send_following_redirects(method, target, body, credentials)
 
 

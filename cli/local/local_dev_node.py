@@ -11,6 +11,7 @@ from pathlib import Path
 import click
 
 from raftq.cli.common.option_types import FOLDER, Number
+from raftq.cli.common.output import echo
 from raftq.cli.main import interrupt_on_signals
 from raftq.client.testing import Server
 from raftq.node import addresses
@@ -59,7 +60,7 @@ def _print_banner(host: str, port: int, data: Path | None) -> None:
     url = f"http://127.0.0.1:{port}"
     where = f"port {port} of every address" if addresses.is_wildcard(host) else url
     data_text = "is deleted on exit: --data FOLDER keeps it" if data is None else f"stays in {data}"
-    click.echo(f"""\
+    echo(f"""\
 raftq runs a single node for trials, at {where}.
 It needs no token, and accepts any AWS keys. Its data {data_text}.
 

@@ -16,6 +16,7 @@ from typing import Any
 import click
 
 from raftq.cli.common.option_types import FOLDER
+from raftq.cli.common.output import echo
 from raftq.node import folder_lock
 from raftq.node.cluster_file import ClusterFile, LocalNode
 from raftq.node.exit_codes import Exit, Fatal
@@ -42,13 +43,11 @@ def kill(node_id: str, data: Path) -> None:
         node = state.node(node_id)
         node.kept_down, pid = True, node.pid
     if pid is None:
-        click.echo(f"{node_id} was already down; to start it: raftq start {node_id} --data {shlex.quote(str(data))}")
+        echo(f"{node_id} was already down; to start it: raftq start {node_id} --data {shlex.quote(str(data))}")
         return
     os.kill(pid, signal.SIGKILL)
     wait_or_fail(lambda: read_node(file, node_id).pid is None, f"the end of {node_id}")
-    click.echo(
-        f"killed {node_id} (process {pid}); to start it again: raftq start {node_id} --data {shlex.quote(str(data))}"
-    )
+    echo(f"killed {node_id} (process {pid}); to start it again: raftq start {node_id} --data {shlex.quote(str(data))}")
 
 
 @click.command()
@@ -61,10 +60,10 @@ def start(node_id: str, data: Path) -> None:
         node = state.node(node_id)
         node.kept_down, pid = False, node.pid
     if pid is not None:
-        click.echo(f"{node_id} is already running (process {pid})")
+        echo(f"{node_id} is already running (process {pid})")
         return
     wait_or_fail(lambda: read_node(file, node_id).pid is not None, f"raftq up to start {node_id}")
-    click.echo(f"started {node_id} (process {read_node(file, node_id).pid}), {node.api_url}")
+    echo(f"started {node_id} (process {read_node(file, node_id).pid}), {node.api_url}")
 
 
 def require_running_cluster(data: Path) -> ClusterFile:

@@ -11,8 +11,7 @@ import signal
 import time
 from pathlib import Path
 
-import click
-
+from raftq.cli.common.output import echo
 from raftq.node import http_probe
 from raftq.node.exit_codes import Exit, meaning, needs_operator
 from raftq.node.local_cluster import LocalCluster, NodeExit
@@ -25,7 +24,7 @@ STABLE_SECONDS = 60.0
 
 
 def print_event(line: str) -> None:
-    click.echo(f"{time.strftime('%H:%M:%S')}  {line}")
+    echo(f"{time.strftime('%H:%M:%S')}  {line}")
 
 
 class Supervisor:

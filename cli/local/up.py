@@ -12,6 +12,7 @@ from pathlib import Path
 import click
 
 from raftq.cli.common.option_types import Number
+from raftq.cli.common.output import echo
 from raftq.cli.local.failover_tour import Tour, curl_flags
 from raftq.cli.local.local_nodes import data_option
 from raftq.cli.local.supervisor import Supervisor, print_event
@@ -69,7 +70,7 @@ def up(
     try:
         _run(cluster, data, tour=tour, restart=not no_restart)
     except KeyboardInterrupt:
-        click.echo("")
+        echo("")
     finally:
         _stop(cluster)
 
@@ -77,14 +78,14 @@ def up(
 def _run(cluster: LocalCluster, data: Path, *, tour: bool, restart: bool) -> None:
     started_at = time.monotonic()
     cluster.start_all()
-    click.echo(f"starting {_format_node_count(len(cluster.nodes))} ...")
+    echo(f"starting {_format_node_count(len(cluster.nodes))} ...")
     leader = cluster.wait_ready()
-    click.echo(f"ready after {time.monotonic() - started_at:.1f} s, with the data in {data}:")
+    echo(f"ready after {time.monotonic() - started_at:.1f} s, with the data in {data}:")
     for node in cluster.nodes:
         status = f"process {node.pid}" if node.pid else f"is down: {last_line(Path(node.log))}"
         if node.id in cluster.damaged():
             status += f", is damaged and waits to copy the data again: see {node.log}"
-        click.echo(f"  {node.id}  {node.api_url}  {status}{'  leader' if node.id == leader else ''}")
+        echo(f"  {node.id}  {node.api_url}  {status}{'  leader' if node.id == leader else ''}")
     credentials = http_probe.NO_CREDENTIALS if cluster.secure is None else _tour_credentials(cluster.secure, data, tour)
     if cluster.secure is not None and cluster.secure.first_token is not None:
         _print_token(cluster.secure, cluster.url(leader))
@@ -110,7 +111,7 @@ def _print_token(secure: LocalCredentials, leader: str) -> None:
 
     If `raftq up` is interrupted before this, the next start creates another token.
     """
-    click.echo(f"""
+    echo(f"""
 The first token of this cluster, with all rights. Shown only once. Save it now.
   export RAFTQ_TOKEN={secure.first_token}
 """)
@@ -130,9 +131,9 @@ def _show_first_steps(cluster: LocalCluster, data: Path) -> None:
     ca = "" if cluster.secure is None else f" RAFTQ_CA={authority}"
     urls = ",".join(node.api_url for node in cluster.nodes)
     folder = shlex.quote(str(data))
-    click.echo(f"\nSee the cluster in a browser:\n  {first}")
-    click.echo(f"\nFor your programs, and for raftq in another folder:\n  export RAFTQ_URL={urls}{ca}")
-    click.echo(f"""
+    echo(f"\nSee the cluster in a browser:\n  {first}")
+    echo(f"\nFor your programs, and for raftq in another folder:\n  export RAFTQ_URL={urls}{ca}")
+    echo(f"""
 In another terminal, enqueue a message through one node and take it through another:
   {curl} -d hello {first}/q/jobs
   {curl} -X POST {last}/q/jobs/take

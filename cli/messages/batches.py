@@ -16,6 +16,7 @@ from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.connection import ErrorHints, call_cluster, print_if_json, print_result, queue_options
 from raftq.cli.common.name_arguments import batch_argument
 from raftq.cli.common.option_types import Duration
+from raftq.cli.common.output import echo
 from raftq.cli.common.paged_lists import Columns, print_list
 from raftq.cli.common.progress import progress_bar
 from raftq.cli.common.table_output import format_utc, format_value, print_table
@@ -154,13 +155,13 @@ async def _fetch_pending_parts(client: AsyncClient, batch: BatchState) -> Pendin
 
 def _print_pending(batch: BatchState, pending: PendingParts) -> None:
     if pending.parts:
-        click.echo()
+        echo()
         print_table([("waits for", "queue", "state", "failures", "worker"), *map(_part_row, pending.parts)], head=True)
     unlisted = batch.left - len(pending.parts)
     if unlisted > 0 and pending.complete:
-        click.echo(f"\nparts that follow other messages, and were not sent yet: {unlisted:,}")
+        echo(f"\nparts that follow other messages, and were not sent yet: {unlisted:,}")
     elif unlisted > 0 and pending.parts:
-        click.echo(f"and {unlisted:,} more")
+        echo(f"and {unlisted:,} more")
 
 
 def _part_row(part: PendingPart) -> tuple[str, ...]:

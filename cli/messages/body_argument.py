@@ -13,6 +13,7 @@ import click
 import msgspec
 
 from raftq import text_files, units
+from raftq.cli.common.output import echo
 from raftq.client.body_encoding import JsonText
 
 #: Maximum size of standard input: the largest body that a node can be configured to accept.
@@ -94,7 +95,7 @@ def _check_mistyped_body(argument: str, *, is_json: bool) -> None:
         instead = f"for the content of the file, write - < {shlex.quote(argument[1:])}"
         if is_json:
             raise click.UsageError(f"{argument} is not JSON: {instead}")
-        click.echo(f"raftq: the body is the text {argument}: {instead}", err=True)
+        echo(f"raftq: the body is the text {argument}: {instead}", err=True)
 
 
 def decode_argument(text: str) -> str | bytes:
@@ -112,7 +113,7 @@ def decode_argument(text: str) -> str | bytes:
 
 def _read_stdin() -> bytes:
     if sys.stdin.isatty():
-        click.echo("raftq: type the body, then press Ctrl-D", err=True)
+        echo("raftq: type the body, then press Ctrl-D", err=True)
     data = sys.stdin.buffer.read(_INPUT_BYTES_MAX + 1)
     if not data:
         raise click.UsageError("standard input is empty. For an empty body, write ''. For the text -, write -- -")
@@ -131,9 +132,7 @@ def _text_body(data: bytes) -> str | bytes:
 
         if is_legacy_text(data):
             convert = "iconv -f WINDOWS-1252 -t UTF-8"
-            click.echo(
-                f"raftq: the body is bytes and not text, since it is not UTF-8: convert it with {convert}", err=True
-            )
+            echo(f"raftq: the body is bytes and not text, since it is not UTF-8: convert it with {convert}", err=True)
         return data
 
 

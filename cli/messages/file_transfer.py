@@ -19,6 +19,7 @@ from raftq import disk_errors
 from raftq.cli.common.connection import ErrorHints, call_cluster, print_json, print_result, queue_options, wants_json
 from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.option_types import FILE_OR_STREAM, Duration, Number
+from raftq.cli.common.output import echo
 from raftq.cli.common.progress import progress_bar
 from raftq.cli.messages import file_checks
 from raftq.client.client import AsyncClient
@@ -96,9 +97,9 @@ def write(queue: str, file: Path, again: bool, json_lines: bool, as_is: bool, ba
     if wants_json():
         print_json(written)
     elif written.already:
-        click.echo(f"{file} is already in {queue}, {written.lines:,} lines: to write it once more, add --again")
+        echo(f"{file} is already in {queue}, {written.lines:,} lines: to write it once more, add --again")
     elif written.finished:
-        click.echo(f"wrote {written.lines:,} lines of {file} into {queue}")
+        echo(f"wrote {written.lines:,} lines of {file} into {queue}")
     if not written.finished:
         raise Fatal(Exit.UNFINISHED, f"stopped after {written.lines:,} lines of {file}: {_RESUME_HINT}")
 

@@ -8,6 +8,7 @@ from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.confirmation import confirm, yes_option
 from raftq.cli.common.connection import ErrorHints, call_cluster, print_json, queue_options, wants_json
 from raftq.cli.common.name_arguments import queue_argument
+from raftq.cli.common.output import echo
 
 _DUPLICATE_WORK_WARNING = "The worker may still be running, so the work may be done twice."
 
@@ -53,6 +54,6 @@ def end(queue: str, ids: tuple[str, ...], group: str | None, worker: str | None,
     if wants_json():
         print_json(result)
     elif result.messages:
-        click.echo(f"ended the leases of {result.messages:,} messages of {queue}")
+        echo(f"ended the leases of {result.messages:,} messages of {queue}")
     else:
-        click.echo(f"nothing was changed: no such message of {queue} is leased", err=True)
+        echo(f"nothing was changed: no such message of {queue} is leased", err=True)

@@ -11,10 +11,11 @@ import click
 import msgspec
 
 from raftq.cli.archive import output as archive_output
-from raftq.cli.common import message_output
 from raftq.cli.common.connection import call_cluster, queue_options
+from raftq.cli.common.output import echo
 from raftq.cli.common.paged_lists import Columns, print_pages
 from raftq.cli.common.table_output import format_utc
+from raftq.terminals import escape_unprintable
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
@@ -40,7 +41,7 @@ def find(text: str) -> None:
 
     async def run(client: AsyncClient) -> None:
         if not await print_pages(_search(client, text), "messages", lambda _: _COLUMNS, _as_json):
-            click.echo(f"no message has the text {text}", err=True)
+            echo(f"no message has the text {text}", err=True)
 
     call_cluster(run)
 
@@ -87,7 +88,7 @@ def _row(hit: SearchHit) -> tuple[str, ...]:
         message["id"],
         message["state"],
         format_utc(message["enqueued_at_ms"]),
-        message_output.escape_unprintable(body),
+        escape_unprintable(body),
     )
 
 

@@ -14,6 +14,7 @@ from raftq.cli.common import message_output
 from raftq.cli.common.connection import call_cluster, print_if_json, print_json, queue_options, wants_json
 from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.option_types import Duration
+from raftq.cli.common.output import Styled, echo
 from raftq.cli.common.table_output import format_utc
 from raftq.client.models import Message
 
@@ -64,9 +65,9 @@ def _enqueued_between(before: str, after: str | None) -> int:
 def _print_messages(messages: list[Message], missed: int) -> None:
     for message in messages:
         if not print_if_json(message_output.as_json(message)):
-            when = click.style(f"{format_utc(message.enqueued_at_ms)}  {message.id}", dim=True)
-            click.echo(f"{when}  {message_output.one_line(message.body)}")
+            when = Styled(f"{format_utc(message.enqueued_at_ms)}  {message.id}", dim=True)
+            echo(when, "  ", message_output.one_line(message.body))
     if missed and wants_json():
         print_json({"missed": missed})
     elif missed:
-        click.secho(f"missed {missed:,} messages: they were settled before they could be read", dim=True, err=True)
+        echo(Styled(f"missed {missed:,} messages: they were settled before they could be read", dim=True), err=True)

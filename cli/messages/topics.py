@@ -11,6 +11,7 @@ from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.confirmation import confirm, yes_option
 from raftq.cli.common.connection import ErrorHints, call_cluster, print_if_json, print_result, queue_options
 from raftq.cli.common.name_arguments import queue_argument, topic_argument
+from raftq.cli.common.output import echo
 from raftq.cli.common.paged_lists import Columns, print_list
 from raftq.cli.common.table_output import format_value, print_table
 from raftq.cli.messages.commands import publish
@@ -60,7 +61,7 @@ def show(topic: str) -> None:
     details = call_cluster(look)
     if print_if_json(details):
         return
-    click.echo(f"{topic}: {details['published']:,} messages published")
+    echo(f"{topic}: {details['published']:,} messages published")
     rows = [
         (item["queue"], msgspec.json.encode(item["filter"]).decode() if item["filter"] else "none")
         for item in details["subscriptions"]

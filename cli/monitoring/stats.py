@@ -9,6 +9,7 @@ import click
 
 from raftq.cli.common.connection import call_cluster, print_if_json, queue_options, wants_json
 from raftq.cli.common.name_arguments import queue_argument
+from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import format_duration, format_pause, format_value, print_table
 from raftq.client.worker.idle_diagnostics import known_causes
 
@@ -40,14 +41,14 @@ def stats(queue: str | None) -> None:
     if queue is not None and (when := estimate_drain_time(counts, rates.get("last_60_seconds", {}))):
         lines.append(("empty", when))
     print_table(lines)
-    click.echo("since the queue was created" if queue else "since the cluster was created")
+    echo("since the queue was created" if queue else "since the cluster was created")
     short, long = rates.get("last_10_seconds", {}), rates.get("last_60_seconds", {})
     rows = [(f"  {name}", *map(format_value, (n, short.get(name), long.get(name)))) for name, n in totals.items()]
     print_table([("", "total", "per second, last 10 s", "last 60 s"), *rows])
     for cause in (causes or ())[:_CAUSES_MAX]:
-        click.echo(f"{cause.level}: {cause.text}")
+        echo(f"{cause.level}: {cause.text}")
     if causes:
-        click.echo(f"To see what helps: raftq why {queue or ''}".rstrip())
+        echo(f"To see what helps: raftq why {queue or ''}".rstrip())
 
 
 def format_percentiles(percentiles: Mapping[str, float] | None) -> str:

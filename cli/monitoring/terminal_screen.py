@@ -35,9 +35,10 @@ class Line(NamedTuple):
     style: str = ""
 
     def styled(self) -> str:
+        text = terminals.escape_unprintable(self.text)
         if self.style == WARNING:
-            return click.style(self.text, fg="red" if terminals.is_colored(sys.stdout) else None, bold=True)
-        return click.style(self.text, **{self.style: True}) if self.style else self.text
+            return click.style(text, fg="red" if terminals.is_colored(sys.stdout) else None, bold=True)
+        return click.style(text, **{self.style: True}) if self.style else text
 
 
 class Screen:

@@ -16,6 +16,7 @@ from raftq import terminals
 from raftq.cli.common import table_output
 from raftq.cli.common.connection import call_cluster, print_json, queue_options, wants_json
 from raftq.cli.common.option_types import Duration
+from raftq.cli.common.output import echo
 from raftq.cli.common.paged_lists import fetch_pages
 from raftq.cli.monitoring.stats import QUEUE_COLUMNS, QueueCounts, format_rate, queue_counts
 from raftq.cli.monitoring.terminal_screen import BOLD, INVERSE, WARNING, Line, Screen
@@ -80,9 +81,9 @@ async def _fetch_sample(client: AsyncClient, prefix: str) -> Sample:
 
 
 def _print_sample(sample: Sample) -> None:
-    click.echo(table_output.cluster_headline(sample.cluster))
+    echo(table_output.cluster_headline(sample.cluster))
     table_output.print_table([_NODE_COLUMNS, *_node_rows(sample.cluster)], head=True)
-    click.echo()
+    echo()
     table_output.print_table([QUEUE_COLUMNS, *(queue.cells() for queue in sample.queues)], head=True)
 
 

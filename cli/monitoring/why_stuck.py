@@ -13,11 +13,13 @@ import click
 
 from raftq.cli.common.connection import call_cluster, print_if_json, print_result, queue_options
 from raftq.cli.common.name_arguments import queue_argument
+from raftq.cli.common.output import Styled, echo
 from raftq.cli.common.table_output import terminal_width
 from raftq.client.errors import NotFound
 from raftq.client.models import Cause, Causes
 from raftq.client.validation import queue_name
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.terminals import escape_unprintable
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
@@ -72,12 +74,12 @@ def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
     if not print_if_json({"causes": response.causes} | ({} if queue is None else {"muted": response.muted})):
         print_causes(response.causes)
         if not response.causes and queue is None:
-            click.echo("nothing is stuck")
+            echo("nothing is stuck")
         elif not response.causes:
             numbers = ", ".join(f"{counts[state]:,} {state}" for state in ("ready", "leased", "delayed"))
-            click.echo(f"{queue}: nothing is stuck. Its messages: {numbers}")
+            echo(f"{queue}: nothing is stuck. Its messages: {numbers}")
         if response.muted:
-            click.echo(f"muted: {', '.join(response.muted)}. To list one again: raftq why {queue} --unmute TYPE")
+            echo(f"muted: {', '.join(response.muted)}. To list one again: raftq why {queue} --unmute TYPE")
     if any(cause.level == "stuck" for cause in response.causes):
         click.get_current_context().exit(Exit.STUCK)
 
@@ -113,15 +115,16 @@ def print_causes(causes: Sequence[Cause]) -> None:
             subject = f"{len(similar):,} queues"
             names = ", ".join(f"`{other.queue}`" for other in similar[:3])
             text = f"{names} and {len(similar) - 3:,} more. The first: {text}"
-        level = click.style(cause.level.ljust(5), fg=_COLORS.get(cause.level), bold=True)
-        click.echo(f"{level}  {click.style(subject, bold=True)}  ({cause.type})")
-        click.echo(_indented(text))
-        click.echo(_indented(cause.help))
+        level = Styled(cause.level.ljust(5), color=_COLORS.get(cause.level), bold=True)
+        echo(level, "  ", Styled(escape_unprintable(subject), bold=True), f"  ({cause.type})")
+        echo(_indented(text))
+        echo(_indented(cause.help))
     if (more := len(blocks) - CAUSES_MAX) > 0:
-        click.echo(f"and {more:,} more: name a QUEUE, or add --json")
+        echo(f"and {more:,} more: name a QUEUE, or add --json")
 
 
 def _indented(text: str) -> str:
     """Indent the text and wrap it to the terminal's width."""
+    text = escape_unprintable(text)
     width = terminal_width() or len(_INDENT + text)
     return textwrap.fill(text, width, initial_indent=_INDENT, subsequent_indent=_INDENT, break_on_hyphens=False)

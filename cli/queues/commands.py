@@ -21,9 +21,9 @@ from raftq.cli.common.connection import (
     queue_options,
     wants_json,
 )
-from raftq.cli.common.message_output import escape_unprintable
 from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.option_types import Duration, Number
+from raftq.cli.common.output import echo
 from raftq.cli.common.paged_lists import Columns, print_list
 from raftq.cli.common.table_output import format_pause, format_utc, format_value, print_table
 from raftq.cli.monitoring.stats import QUEUE_COLUMNS, queue_counts
@@ -119,13 +119,10 @@ def producers(queue: str | None) -> None:
     response = call_cluster(lambda client: client.producers(queue))
     if print_if_json(response):
         return
-    rows = [
-        (f"{item.messages:,}", item.queue, escape_unprintable(item.worker), item.token or "-")
-        for item in response.producers
-    ]
+    rows = [(f"{item.messages:,}", item.queue, item.worker, item.token or "-") for item in response.producers]
     print_table([("messages", "queue", "program", "token"), *rows])
     if response.silent_nodes:
-        click.echo(f"messages through {', '.join(response.silent_nodes)} are missing: no answer", err=True)
+        echo(f"messages through {', '.join(response.silent_nodes)} are missing: no answer", err=True)
 
 
 @queues.command()
@@ -145,11 +142,11 @@ def groups(queue: str) -> None:
     elif queue_groups:
         rows = [
             (
-                escape_unprintable(item.group),
+                item.group,
                 *(f"{count:,}" for count in (item.ready, item.blocked, item.leased, item.delayed)),
                 "" if item.oldest_ready_ms is None else format_utc(item.oldest_ready_ms),
                 item.message or "",
-                escape_unprintable(item.worker or ""),
+                item.worker or "",
                 "" if item.leased_at_ms is None else format_utc(item.leased_at_ms),
             )
             for item in queue_groups
@@ -157,7 +154,7 @@ def groups(queue: str) -> None:
         counts = ("ready", "blocked", "leased", "delayed")
         print_table([("group", *counts, "waits since", "first", "worker", "since"), *rows], head=True)
     else:
-        click.echo(f"no message of {queue} has a group key", err=True)
+        echo(f"no message of {queue} has a group key", err=True)
 
 
 @queues.command()

@@ -13,6 +13,7 @@ import click
 from raftq.cli.access.tls import parse_host, parse_node
 from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.option_types import FOLDER, Number
+from raftq.cli.common.output import echo
 from raftq.cli.setup import deploy_commands, node_folder
 from raftq.cli.setup.file_errors import file_errors
 from raftq.cli.setup.machine import Machine
@@ -101,9 +102,9 @@ def create(
     with file_errors():
         network = _network(Network(7701, 8701, ipv6=False), api_port, peer_port, ipv6)
         cluster_folder.create(folder, cluster_id, new_nodes, network, tls_names)
-    click.echo(f"wrote {folder}. Keep it private: it has the key of the CA, and a token with all rights")
+    echo(f"wrote {folder}. Keep it private: it has the key of the CA, and a token with all rights")
     if len(new_nodes) < 3:
-        click.echo("warning: a cluster of fewer than three nodes stops when one node fails")
+        echo("warning: a cluster of fewer than three nodes stops when one node fails")
     _print_install_steps(folder, {node.name: node.hosts[0] for node in new_nodes})
     _print_commands("Then use the cluster:", _load_client_env(folder), "raftq cluster")
 
@@ -134,16 +135,16 @@ def install(folder: Path, dry_run: bool, no_start: bool) -> None:
     with file_errors(missing="copy the node's folder again", denied="" if machine.is_superuser() else as_root):
         installation = Installation(folder, machine, start=not no_start)
         for note in installation.notes:
-            click.echo(note)
+            echo(note)
         for step in installation.steps:
-            click.echo(f"would {step.description}" if dry_run else step.description)
+            echo(f"would {step.description}" if dry_run else step.description)
             if not dry_run:
                 step.run()
     for warning in installation.warnings:
-        click.echo(f"warning: {warning}")
+        echo(f"warning: {warning}")
     if not installation.steps:
-        click.echo("there is nothing to change")
-    click.echo("nothing was changed (--dry-run)" if dry_run else installation.outcome())
+        echo("there is nothing to change")
+    echo("nothing was changed (--dry-run)" if dry_run else installation.outcome())
 
 
 @setup.command()
@@ -181,12 +182,10 @@ def add(
         moved = cluster.add(nodes, network, Joining(standby, replaces))
     commands = []
     for node in nodes:
-        click.echo(
-            f"wrote {folder / node.name}" + (f", and moved the folder of {replaces} to {moved}" if moved else "")
-        )
+        echo(f"wrote {folder / node.name}" + (f", and moved the folder of {replaces} to {moved}" if moved else ""))
         if not cluster.can_sign:
             files = f"{node_folder.certificate_name(node.name)} and {node_folder.key_name(node.name)}"
-            click.echo(f"{folder} has no key of a CA: put {files} from your own CA into {folder / node.name}")
+            echo(f"{folder} has no key of a CA: put {files} from your own CA into {folder / node.name}")
         old = cluster.joining[node.name].replaces
         change = ["replace", old, node.name] if old else ["add", node.name, *(["--standby"] if standby else [])]
         commands.append(shlex.join(["raftq", "cluster", *change, "--peer-address", network.peer_address(node)]))
@@ -209,13 +208,11 @@ def renew(folder: Path, tls_names: list[str]) -> None:
         cluster = ClusterFolder(folder)
         is_complete = cluster.can_sign and _adopt_members(cluster)
         ca_expires = cluster.renew(tls_names)
-    click.echo(f"renewed the certificates of {', '.join(cluster.nodes)} for {NODE_DAYS} days")
+    echo(f"renewed the certificates of {', '.join(cluster.nodes)} for {NODE_DAYS} days")
     if not is_complete:
-        click.echo(f"found no leader, so this list lacks any node that joined without a folder in {folder}")
+        echo(f"found no leader, so this list lacks any node that joined without a folder in {folder}")
     if ca_expires < datetime.now(UTC) + timedelta(days=NODE_DAYS):
-        click.echo(
-            f"warning: they stop working on {ca_expires:%Y-%m-%d}, when the CA expires. Before that, {CHANGE_CA}"
-        )
+        echo(f"warning: they stop working on {ca_expires:%Y-%m-%d}, when the CA expires. Before that, {CHANGE_CA}")
     _print_install_steps(folder, {name: node_folder.hosts(config)[0] for name, config in cluster.nodes.items()})
 
 
@@ -233,11 +230,11 @@ def _adopt_members(folder: ClusterFolder) -> bool:
     ids = {config.cluster_id for config in folder.nodes.values()}
     cluster = live.leader_view(ids.pop(), views) if len(ids) == 1 else None
     for step in list(folder_sync.missing_folders(folder, cluster)) if cluster else []:
-        click.echo(step.description)
+        echo(step.description)
         step.run()
     if other := next((name for name, view in views.items() if view.cluster_id != folder.nodes[name].cluster_id), None):
         advice = f"If it was recovered, run raftq setup sync {folder.argument} --from {other}, and renew again"
-        click.echo(f"warning: {other} belongs to the cluster {views[other].cluster_id}. {advice}")
+        echo(f"warning: {other} belongs to the cluster {views[other].cluster_id}. {advice}")
     return cluster is not None
 
 
@@ -276,4 +273,4 @@ def _load_client_env(folder: Path) -> str:
 
 
 def _print_commands(title: str, *commands: str) -> None:
-    click.echo("\n".join(["", title, *(f"  {command}" for command in commands)]))
+    echo("\n".join(["", title, *(f"  {command}" for command in commands)]))

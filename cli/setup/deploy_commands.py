@@ -17,6 +17,7 @@ from raftq import text_files
 from raftq.cli.access import secret_rotation
 from raftq.cli.access.secret_files import replace_secret_file
 from raftq.cli.common.option_types import FOLDER
+from raftq.cli.common.output import echo, echo_exact
 from raftq.cli.setup import node_folder
 from raftq.cli.setup.file_errors import file_errors
 from raftq.cli.setup.machine import Machine
@@ -146,12 +147,12 @@ def sync(folder: Path, source: str | None, dry_run: bool) -> None:
                 raise live.no_leader_error(cluster_folder.cluster_id())
         cluster = live.wait_for_leader(source)
         for step in folder_sync.plan(cluster_folder, cluster):
-            click.echo(f"would {step.description}" if dry_run else step.description)
+            echo(f"would {step.description}" if dry_run else step.description)
             if not dry_run:
                 step.run()
     members = ", ".join(member.id + " (standby)" * member.standby for member in cluster.nodes)
     done = f"{folder} describes the cluster {cluster.cluster_id}: {members}"
-    click.echo("nothing was changed (--dry-run)" if dry_run else done)
+    echo("nothing was changed (--dry-run)" if dry_run else done)
 
 
 @click.command()
@@ -187,7 +188,7 @@ def rotate_secret(folder: Path, ssh: list[str]) -> None:
         deployment, file = Deployment(cluster_folder, Options(ssh=ssh)), folder / SECRET
         secrets, _ = _distribute(deployment, file)
         if secrets.stage == "switched":
-            click.echo(
+            echo(
                 "no secret was created, because the last rotation is not retired yet. If you need yet another secret, "
                 "run raftq setup retire-secret, and then this command again"
             )
@@ -196,9 +197,9 @@ def rotate_secret(folder: Path, ssh: list[str]) -> None:
             replace_secret_file(
                 file, (secrets.added(new_secret().strip()) if is_first else secrets.switched()).encode()
             )
-            click.echo(f"added a new secret to {file}" if is_first else f"switched {file} to the new secret")
+            echo(f"added a new secret to {file}" if is_first else f"switched {file} to the new secret")
             secrets, _ = _distribute(deployment, file)
-    click.echo(
+    echo(
         "all nodes use the new secret. Next: give AWS clients new keys, then "
         f"raftq setup retire-secret {cluster_folder.argument}"
     )
@@ -226,9 +227,9 @@ def retire_secret(folder: Path, aws_idle: float, ssh: list[str]) -> None:
         if secrets.stage == "switched":
             secret_rotation.require_idle_aws_keys(file, found, aws_idle)
             replace_secret_file(file, secrets.retired().encode())
-            click.echo(f"removed the old secret from {file}")
+            echo(f"removed the old secret from {file}")
             _distribute(deployment, file)
-    click.echo(f"all nodes accept only the secret in {file}")
+    echo(f"all nodes accept only the secret in {file}")
 
 
 def _distribute(deployment: Deployment, file: Path) -> tuple[ClusterSecrets, secret_rotation.SecretStatus]:
@@ -259,7 +260,7 @@ def agent() -> None:
         request = msgspec.json.decode(sys.stdin.buffer.read(), type=Request)
     except msgspec.DecodeError as error:
         raise Fatal(Exit.USAGE, f"standard input is not a request of raftq setup deploy: {error}") from error
-    click.echo(b"\n" + msgspec.json.encode(serve(request, Machine())))
+    echo_exact(b"\n" + msgspec.json.encode(serve(request, Machine())))
 
 
 @click.command("nightly-backup", hidden=True)
@@ -274,7 +275,7 @@ def nightly_backup(folder: Path) -> None:
         config = node_folder.load_settings(etc)
         url = voter_url(config, Credentials(text_files.read(etc / BACKUP_TOKEN).strip(), etc / CA))
     if url is None:
-        click.echo(f"{config.node_id} does not vote, so it makes no backup")
+        echo(f"{config.node_id} does not vote, so it makes no backup")
         return
     options = ["--url", url, "--ca", str(etc / CA), "--token-file", str(etc / BACKUP_TOKEN)]
     with backup.make_context("backup", [str(folder / time.strftime("%u")), *options]) as context:

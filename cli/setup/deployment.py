@@ -13,9 +13,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 
-import click
 from cryptography import x509
 
+from raftq.cli.common.output import echo
 from raftq.cli.setup import credentials, folder_sync, live_cluster, node_folder, ssh
 from raftq.cli.setup.agent import InstalledNode, Request
 from raftq.cli.setup.cluster_folder import CHANGE_CA, ClusterFolder
@@ -70,11 +70,11 @@ class Deployment:
         if not options.remove_names:
             self._check_names(kept)
         for name in installed:
-            click.echo(f"{name} ({self._host(name)}):")
+            echo(f"{name} ({self._host(name)}):")
             with self._errors_of(name):
                 self._deploy(name, kept.get(name), before, move_aside=name in replaced)
         if options.dry_run:
-            click.echo("nothing was changed (--dry-run)")
+            echo("nothing was changed (--dry-run)")
         elif options.start:
             self._finish(list(installed))
 
@@ -184,7 +184,7 @@ class Deployment:
             return
         if options.dry_run:
             if name in folder.joining:
-                click.echo(f"  would add {name} to the cluster")
+                echo(f"  would add {name} to the cluster")
             return
         if node is None or not node.is_running:
             raise Fatal(Exit.NOT_READY, "the node does not run: start it, and deploy again")
@@ -231,7 +231,7 @@ class Deployment:
         if _member(cluster, name) is None or (replaces == name and self.cluster.is_empty(name)):
             standby = joining.standby and replaces is None
             role = f" in place of {replaces}" if replaces else " as a standby" if standby else ""
-            click.echo(f"  add {name} to the cluster{role}")
+            echo(f"  add {name} to the cluster{role}")
             body = {"id": name, "peer_address": address, "replaces": replaces} | ({"standby": True} if standby else {})
             self.cluster.call_leader("POST", "/v1/cluster/nodes", dict, body)
         deadline = time.monotonic() + live_cluster.WAIT_SECONDS
@@ -248,7 +248,7 @@ class Deployment:
                 raise Fatal(Exit.NOT_READY, f"the node {problem}: see journalctl -u raftq, and deploy again")
             time.sleep(live_cluster.POLL_SECONDS)
         self._folder.mark_joined(name)
-        click.echo(f"  {name} {'votes' if member.voter else 'has caught up'}")
+        echo(f"  {name} {'votes' if member.voter else 'has caught up'}")
 
     def _finish(self, names: list[str]) -> None:
         for name in names:
@@ -258,15 +258,15 @@ class Deployment:
         self._run_steps(folder_sync.plan(self._folder, cluster))
         voters = [member for member in cluster.nodes if member.voter]
         urls = [self._folder.nodes[member.id].public_url for member in voters if member.id in self._folder.nodes]
-        click.echo(f"the cluster {cluster.cluster_id} runs at {','.join(url.partition(',')[0] for url in urls)}")
+        echo(f"the cluster {cluster.cluster_id} runs at {','.join(url.partition(',')[0] for url in urls)}")
         if len(voters) < 3:
-            click.echo("warning: a cluster of fewer than three voters stops when one of them fails")
+            echo("warning: a cluster of fewer than three voters stops when one of them fails")
         if left_out := [name for name in self._folder.nodes if name not in names]:
-            click.echo(f"warning: not deployed: {', '.join(left_out)}")
+            echo(f"warning: not deployed: {', '.join(left_out)}")
 
     def _run_steps(self, steps: list[Step]) -> None:
         for step in steps:
-            click.echo(f"would {step.description}" if self._options.dry_run else step.description)
+            echo(f"would {step.description}" if self._options.dry_run else step.description)
             if not self._options.dry_run:
                 step.run()
 
@@ -282,7 +282,7 @@ class Deployment:
             advice = f"add --skip {name}" if self._options.can_skip else "start it, or remove its node from the cluster"
             raise Fatal(error.code, f"{error}. If the machine is down, {advice}") from error
         for line in response.lines:
-            click.echo(f"  {line}")
+            echo(f"  {line}")
         if response.error:
             raise Fatal(next((code for code in Exit if code == response.exit_code), Exit.CONFIG), response.error)
         return response.node

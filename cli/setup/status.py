@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
-import click
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 
+from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import print_table
 from raftq.cli.setup import credentials
 from raftq.cli.setup.agent import InstalledNode
@@ -67,11 +67,11 @@ def show(folder: ClusterFolder, deployment: Deployment) -> None:
     print_table(rows, head=True)
     if problems:
         raise Fatal(Exit.REFUSED, f"{'; '.join(problems)}. Next: {next_step}")
-    click.echo(f"all nodes have the certificates and the secret of {folder.path}")
+    echo(f"all nodes have the certificates and the secret of {folder.path}")
     if len(cas) > 1 and signers == {cas[-1]}:
-        click.echo(f"all certificates are from the new CA. Next: remove the old CA from {folder.path / CA}, and deploy")
+        echo(f"all certificates are from the new CA. Next: remove the old CA from {folder.path / CA}, and deploy")
     elif len(cas) > 1:
-        click.echo(f"all nodes trust the new CA. Next: give {folder.path / CA} to the clients, then renew with that CA")
+        echo(f"all nodes trust the new CA. Next: give {folder.path / CA} to the clients, then renew with that CA")
 
 
 def _process_problem(name: str, node: InstalledNode, certificate: x509.Certificate, deployment: Deployment) -> str:

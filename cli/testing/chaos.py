@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Literal, TypeVar
 import click
 
 from raftq.cli.common.option_types import EXISTING_FILE, FILE, FOLDER, Duration, Number
+from raftq.cli.common.output import echo, echo_exact
 from raftq.urls import node_url
 
 if TYPE_CHECKING:
@@ -148,18 +149,18 @@ def run(
         commands={name: command for name, command in commands.items() if command},
     )
     folder = out or Path("chaos-runs", f"{cluster}-{workload}-{nemesis.replace(',', '+').replace(':', '-')}-{seed}")
-    click.echo(plan.command)
+    echo(plan.command)
     try:
         folder.mkdir(parents=True)
         logging.getLogger("raftq.client").setLevel(logging.ERROR)  # hide retry warnings, which are normal under faults
-        history = asyncio.run(_cancel_on_sigterm(run_plan(plan, folder.absolute(), click.echo)))
+        history = asyncio.run(_cancel_on_sigterm(run_plan(plan, folder.absolute(), echo)))
     except asyncio.CancelledError as error:  # cancelled by SIGTERM
         raise click.Abort from error
     except (Unsupported, ValueError, FileExistsError) as error:
         with suppress(OSError):  # the folder is not empty if it belongs to another run
             folder.rmdir()
         raise click.UsageError(str(error)) from error
-    click.echo(f"the history is in {history}")
+    echo(f"the history is in {history}")
     raise SystemExit(judge_history(history, folder / "report.html", folder / "porcupine.jsonl"))
 
 
@@ -170,9 +171,9 @@ def list_all() -> None:
     from raftq.chaos.nemeses import NEMESES
 
     for title, registry in (("Workloads", WORKLOADS), ("Nemeses", NEMESES)):
-        click.echo(f"{title}:")
+        echo(f"{title}:")
         for name, entry in registry.items():
-            click.echo(f"  {name:<14} {entry.summary}")
+            echo(f"  {name:<14} {entry.summary}")
 
 
 async def _cancel_on_sigterm(awaitable: Awaitable[T]) -> T:
@@ -210,28 +211,26 @@ def judge_history(
         porcupine_export.write(ledger, porcupine)
     ledger.close()
     if as_json:
-        click.echo(msgspec.json.encode(judgement))
+        echo_exact(msgspec.json.encode(judgement))
     else:
         _print_judgement(judgement)
     if report is not None:
-        click.echo(f"the run is shown in {report}", err=as_json)
+        echo(f"the run is shown in {report}", err=as_json)
     return {"valid": 0, "violated": 1, "undecided": 3}[judgement.outcome]
 
 
 def _print_judgement(judgement: Analysis) -> None:
     for name, verdict in judgement.verdicts.items():
-        click.echo(f"{_OUTCOME_LABELS[verdict.outcome]}{name:<13} {verdict.says}")
+        echo(f"{_OUTCOME_LABELS[verdict.outcome]}{name:<13} {verdict.says}")
         for finding in verdict.findings:
             _print_finding(finding)
-    click.echo(
+    echo(
         f"{judgement.outcome}: {judgement.operations:,} operations, {judgement.faults} faults; {judgement.run.command}"
     )
 
 
 def _print_finding(finding: Finding) -> None:
-    click.echo(f"            {finding.says}")
+    echo(f"            {finding.says}")
     for event in finding.slice:
         ended = "never " if event.ended is None else f"{event.ended:.3f}"
-        click.echo(
-            f"              line {event.line:>7}  {event.began:>8.3f} to {ended:>8}  {event.client:<8} {event.says}"
-        )
+        echo(f"              line {event.line:>7}  {event.began:>8.3f} to {ended:>8}  {event.client:<8} {event.says}")

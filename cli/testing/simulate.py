@@ -17,6 +17,7 @@ from raftq.chaos.simulation.containment_faults import WEATHERS
 from raftq.chaos.simulation.faults import FAULT_PROFILES, MIXED
 from raftq.chaos.simulation.run_results import OPERATIONS_MIN, SECONDS_MIN, Options, Result
 from raftq.cli.common.option_types import Duration, Number
+from raftq.cli.common.output import echo
 from raftq.cpu_cores import usable_cores
 
 if TYPE_CHECKING:
@@ -103,7 +104,7 @@ def _run_seed(seed: int, options: Options, *, trace: bool, minimise: bool) -> bo
 
     seed_runner.prepare(options)
     started_at = time.perf_counter()
-    result = seed_runner.run(seed, options, click.echo if trace else None)
+    result = seed_runner.run(seed, options, echo if trace else None)
     _print_result(result, time.perf_counter() - started_at)
     if result.failure is None:
         _print_branches(result.branches)
@@ -115,14 +116,14 @@ def _run_seed(seed: int, options: Options, *, trace: bool, minimise: bool) -> bo
 
 def _print_result(result: Result, elapsed: float) -> None:
     injected = sum(1 for index in result.kept if result.schedule[index].at <= result.seconds)
-    click.echo(
+    echo(
         f"seed {result.seed}: {result.seconds:.1f} simulated seconds, {result.steps} steps, {result.operations} "
         f"operations, {injected} of {len(result.schedule)} faults, in {elapsed:.1f} s; trace {result.trace_hash}"
     )
     if result.failure is None:
-        click.echo("no violation")
+        echo("no violation")
     else:
-        click.echo(f"VIOLATION of {result.failure.invariant} at {result.failure.at:.3f}: {result.failure.details}")
+        echo(f"VIOLATION of {result.failure.invariant} at {result.failure.at:.3f}: {result.failure.details}")
 
 
 def _minimise_failure(result: Result, run: Run) -> Result:
@@ -133,10 +134,10 @@ def _minimise_failure(result: Result, run: Run) -> Result:
 
 def _print_failure(result: Result) -> None:
     assert result.failure is not None
-    click.echo(f"seed {result.seed}: {result.failure.invariant} at {result.failure.at:.3f}: {result.failure.details}")
+    echo(f"seed {result.seed}: {result.failure.invariant} at {result.failure.at:.3f}: {result.failure.details}")
     for index in result.kept:
-        click.echo(f"  {index:>3}  {result.schedule[index]}")
-    click.echo(f"  replay: {msgspec.structs.replace(result.options, coverage=False).command(result.seed)} --trace")
+        echo(f"  {index:>3}  {result.schedule[index]}")
+    echo(f"  replay: {msgspec.structs.replace(result.options, coverage=False).command(result.seed)} --trace")
 
 
 def _run_seeds(seeds: Sequence[int], options: Options, jobs: int) -> bool:
@@ -150,14 +151,14 @@ def _run_seeds(seeds: Sequence[int], options: Options, jobs: int) -> bool:
             for result in seed_runner.run_many(seeds, options, jobs):
                 results.append(result)
                 if result.failure is not None:
-                    click.echo(f"\nseed {result.seed}: {result.failure.invariant}: {result.failure.details}")
+                    echo(f"\nseed {result.seed}: {result.failure.invariant}: {result.failure.details}")
                 progress.update(1)
                 if not sys.stdout.isatty() and time.perf_counter() - printed_at > _PROGRESS_SECONDS:
                     printed_at = time.perf_counter()
-                    click.echo(f"{len(results)} of {len(seeds)} after {printed_at - started_at:.0f} s")
+                    echo(f"{len(results)} of {len(seeds)} after {printed_at - started_at:.0f} s")
     except KeyboardInterrupt:
         interrupted = True
-        click.echo(f"\ninterrupted after {len(results)} of {len(seeds)} seeds")
+        echo(f"\ninterrupted after {len(results)} of {len(seeds)} seeds")
     elapsed = time.perf_counter() - started_at
     failures = sorted((result for result in results if result.failure is not None), key=lambda result: result.seed)
     _print_totals(results, elapsed, jobs)
@@ -165,7 +166,7 @@ def _run_seeds(seeds: Sequence[int], options: Options, jobs: int) -> bool:
         _print_branches(_sum_counts(result.branches for result in results))
     if failures:
         failed = ", ".join(str(failure.seed) for failure in failures)
-        click.echo(f"\n{len(failures)} of {len(results)} seeds failed: {failed}")
+        echo(f"\n{len(failures)} of {len(results)} seeds failed: {failed}")
         seed_runner.prepare(msgspec.structs.replace(options, coverage=False))
         for failure in failures[:_MINIMISED_MAX]:
             _print_failure(_minimise_failure(failure, seed_runner.run))
@@ -175,29 +176,29 @@ def _run_seeds(seeds: Sequence[int], options: Options, jobs: int) -> bool:
 def _print_totals(results: list[Result], elapsed: float, jobs: int) -> None:
     simulated = sum(result.seconds for result in results)
     operations = sum(result.operations for result in results)
-    click.echo(
+    echo(
         f"\n{len(results)} seeds in {elapsed:.1f} s on {jobs} processes: {len(results) / elapsed:.2f} seeds/s, "
         f"{simulated / elapsed:.0f} simulated s per s, {operations} operations, "
         f"{sum(run.steps for run in results)} steps"
     )
-    click.echo("\nfaults and events, with the number of seeds that had them:")
+    echo("\nfaults and events, with the number of seeds that had them:")
     counts = _sum_counts(result.faults for result in results)
     seeds = Counter(kind for result in results for kind, count in result.faults.items() if count)
     for kind in sorted(counts):
-        click.echo(f"  {kind:<26} {counts[kind]:>9} {seeds[kind]:>7}")
+        echo(f"  {kind:<26} {counts[kind]:>9} {seeds[kind]:>7}")
 
 
 def _print_branches(counts: dict[str, int]) -> None:
     if not counts:
         return
     unreached = [branch for branch, count in counts.items() if not count]
-    click.echo(f"\n{len(counts) - len(unreached)} of {len(counts)} branches of the engine ran; the rarest:")
+    echo(f"\n{len(counts) - len(unreached)} of {len(counts)} branches of the engine ran; the rarest:")
     rare = sorted((count, branch) for branch, count in counts.items() if count)[:20]
     for count, branch in rare:
-        click.echo(f"  {count:>9}  {branch[:110]}")
-    click.echo(f"did not run: {len(unreached)}")
+        echo(f"  {count:>9}  {branch[:110]}")
+    echo(f"did not run: {len(unreached)}")
     for branch in unreached[:_UNREACHED_MAX]:
-        click.echo(f"             {branch[:110]}")
+        echo(f"             {branch[:110]}")
 
 
 def _sum_counts(all_counts: Iterable[dict[str, int]]) -> dict[str, int]:

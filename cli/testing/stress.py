@@ -21,6 +21,7 @@ import click
 from raftq.cli.common import progress
 from raftq.cli.common.connection import call_cluster, print_if_json, queue_options
 from raftq.cli.common.option_types import Duration, Number, Rate, Size
+from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import print_table
 from raftq.client.client import AsyncClient
 from raftq.client.errors import RaftqError
@@ -273,15 +274,15 @@ def _print_results(results: dict[str, Any]) -> None:
     sums = [(name, f"{results[key]:,}", f"{results[f'{key}_a_second']:,.0f}") for name, key in rates]
     print_table([("", "messages", "per second"), *sums], head=True)
     rows = [(name, *(f"{ms:,.1f}" for ms in latencies.values())) for name, latencies in results["milliseconds"].items()]
-    click.echo()
+    echo()
     print_table([("milliseconds", *_PERCENTILES), *rows], head=True)
-    click.echo("\nenqueue requests by latency, up to")
+    echo("\nenqueue requests by latency, up to")
     count_max = max((count for _, count in results["histogram"]), default=1)
     for ms, count in results["histogram"]:
-        click.echo(f"{ms:>8,g} ms {'█' * round(_BAR_WIDTH * count / count_max):<{_BAR_WIDTH}} {count:,}")
-    click.echo()
+        echo(f"{ms:>8,g} ms {'█' * round(_BAR_WIDTH * count / count_max):<{_BAR_WIDTH}} {count:,}")
+    echo()
     for name, count in results["errors"].items():
-        click.echo(f"{name}: {count:,} errors")
+        echo(f"{name}: {count:,} errors")
     if results["missing"] == 0:
         again = results["delivered_again"]
-        click.echo(f"every acknowledged message was delivered, {again:,} of them more than once")
+        echo(f"every acknowledged message was delivered, {again:,} of them more than once")

@@ -11,6 +11,7 @@ import click
 
 from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.connection import namespace_option
+from raftq.cli.common.output import echo
 from raftq.cli.workers.outbox_option import OUTBOX_VARIABLE, outbox_option, url_errors_as_fatal
 from raftq.cli.workers.worker import export_cluster_environment, setup_logging
 from raftq.client.sync import Client
@@ -40,7 +41,7 @@ def outbox() -> None:
 def sql(sqlite: bool) -> None:
     """Print the SQL that creates the outbox table, for use in a migration."""
     for statement in statements("sqlite" if sqlite else "postgresql"):
-        click.echo(f"{statement};")
+        echo(f"{statement};")
 
 
 @outbox.command()

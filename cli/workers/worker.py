@@ -35,6 +35,7 @@ from raftq.client.worker.thread_pool import NAME as THREAD_NAME
 from raftq.client.worker.thread_pool import cancel_other_tasks
 from raftq.client.worker.worker import Worker
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.terminals import escape_lines
 
 #: How long to wait for handler threads after the worker has stopped.
 THREAD_JOIN_SECONDS = 0.5
@@ -233,6 +234,11 @@ class _TextFormatter(logging.Formatter):
     def __init__(self) -> None:
         super().__init__("%(asctime)s %(levelname)s %(name)s: %(message)s")
         self.converter = time.gmtime
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Escape raftq's own records, which quote messages and errors. The application may use colors on purpose."""
+        text = super().format(record)
+        return escape_lines(text) if record.name.partition(".")[0] == "raftq" else text
 
 
 class _JsonFormatter(logging.Formatter):

@@ -1,8 +1,9 @@
-"""Decides whether output may use colors and cursor movement, for all commands and logs."""
+"""Decides whether output may use colors and cursor movement, and escapes users' text, for all commands and logs."""
 
 from __future__ import annotations
 
 import os
+import re
 from typing import TextIO
 
 
@@ -27,6 +28,18 @@ def is_colored(stream: TextIO) -> bool:
 def can_redraw(stream: TextIO) -> bool:
     """Return whether the stream is a terminal that supports escape codes for moving the cursor."""
     return stream.isatty() and not _is_dumb()
+
+
+def escape_unprintable(text: str) -> str:
+    """Escape control characters and line breaks, so that the text is one line and cannot control the terminal."""
+    if text.isprintable():
+        return text
+    return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
+
+
+def escape_lines(text: str) -> str:
+    """Like `escape_unprintable`, but keep line breaks and tabs."""
+    return re.sub(r"[^\n\t]+", lambda found: escape_unprintable(found[0]), text)
 
 
 def _is_dumb() -> bool:
