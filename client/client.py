@@ -449,6 +449,7 @@ class Queue:
         state: str = "ready",
         limit: int = 100,
         cursor: str | None = None,
+        group: str | None = None,
         consistency: Consistency = "linearizable",
     ) -> Page:
         """Return a page of ready, delayed or leased messages without leasing them. For the next page, pass
@@ -458,11 +459,15 @@ class Queue:
             state: "ready", "delayed" or "leased".
             limit: Maximum number of messages on the page.
             cursor: The `cursor` of the previous page. Omit it for the first page.
+            group: Only messages with exactly this group key. A page may then be empty although more pages follow:
+                continue until the cursor is None.
 
         Raises:
             NotFound: The queue does not exist.
         """
-        return await self.client.peek(self.name, state=state, limit=limit, cursor=cursor, consistency=consistency)
+        return await self.client.peek(
+            self.name, state=state, limit=limit, cursor=cursor, group=group, consistency=consistency
+        )
 
     async def define(
         self, settings: QueueSettings | None = None, *, if_missing: bool = False, **given: Unpack[QueueChanges]

@@ -328,12 +328,14 @@ class Operations(SettleOperations):
         text: str | None = None,
         filter: Filter | None = None,  # noqa: A002 - the word of the API
         reason: str | None = None,
+        group: str | None = None,
+        batch: str | None = None,
         consistency: Consistency = "linearizable",
     ) -> Page:
         """Return a page of the queue's messages without leasing them. For the next page, pass `Page.cursor`.
 
-        With `text`, `filter` or `reason`, a page may be empty although more pages follow: continue until the cursor
-        is None.
+        With `text`, `filter`, `reason`, `group` or `batch`, a page may be empty although more pages follow: continue
+        until the cursor is None.
 
         Args:
             state: "ready", "delayed" or "leased".
@@ -343,15 +345,20 @@ class Operations(SettleOperations):
             filter: Only messages whose attributes match, as in a subscription.
             reason: Only messages that failed for this reason, as `reasons` returns it. Numbers and ids in the
                 reason are ignored.
+            group: Only messages with exactly this group key.
+            batch: Only parts of the batch with exactly this name.
 
         Raises:
             NotFound: The queue does not exist.
         """
-        if reason == "":  # An empty parameter would be left out of the query, so all messages would match.
+        # An empty parameter would be left out of the query, so all messages would match.
+        if reason == "":
             raise ValueError("reason must not be empty: give one that `reasons` returns")
+        if "" in (group, batch):
+            raise ValueError(f"{'group' if group == '' else 'batch'} must not be empty: give None for all messages")
         accepts = json.dumps(dict(filter)) if filter else None
         query = {"state": state, "limit": limit, "cursor": cursor, "text": text, "filter": accepts, "reason": reason}
-        return await self._get(_queue(queue, "/messages"), Page, consistency, **query)
+        return await self._get(_queue(queue, "/messages"), Page, consistency, group=group, batch=batch, **query)
 
     async def reasons(self, queue: str, *, consistency: Consistency = "linearizable") -> Reasons:
         """Count the failure reasons of the first 10,000 messages of a queue, usually a dead-letter queue.

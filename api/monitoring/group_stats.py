@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftq.api.http import identifiers
 from raftq.api.http.problems import Problem, invalid
@@ -13,6 +16,7 @@ from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import PAGE_MAX, int_parameter, requested_view, require_unpartitioned_queue
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues.active_leases import LeasedMessageInfo
+from raftq.queues.features.groups.group_reads import sort_key
 from raftq.queues.features.groups.tables import GroupRecord
 from raftq.queues.views.view import View
 
@@ -26,6 +30,13 @@ _BLOCKED, _OTHERS = "b", "o"
 _GroupRow = tuple[str, GroupRecord, int | None]
 
 
+class _Leases(NamedTuple):
+    """The result of a scan of leased messages, by group key."""
+
+    oldest: dict[str, LeasedMessageInfo]
+    counts: Counter[str]
+
+
 class Group(ResponseStruct):
     """The messages of one group key.
 
@@ -36,8 +47,10 @@ class Group(ResponseStruct):
     group: str
     ready: Count
     blocked: Count
+    #: Without `max_leased_per_group`, only the queue's first 10,000 leased messages are counted.
     leased: Count
-    #: Number of messages that were returned with a delay, and wait for their next attempt.
+    #: Number of messages that were returned with a delay, and wait for their next attempt. They are counted only in a
+    #: queue with `max_leased_per_group`.
     delayed: Count
     #: When the group's next ready message was enqueued. null if none is ready.
     oldest_ready_ms: Milliseconds | None
@@ -65,15 +78,19 @@ async def of_queue(ctx: RequestContext) -> Response:
     queue, replica = ctx.queue, ctx.node.replica
     limit, cursor = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX), _parse_cursor(ctx)
     view = _require_groups(await requested_view(ctx), queue)
-    if cursor == _BLOCKED and view.ready(queue) == require_unpartitioned_queue(view, queue).ready:
+    info = require_unpartitioned_queue(view, queue)
+    if cursor == _BLOCKED and view.ready(queue) == info.ready:
         cursor = _OTHERS
+    # Only a queue that limits its groups stores their numbers of leased messages.
+    leases = await _scan_leases(ctx, None) if info.settings.max_leased_per_group is None else None
+    leased_groups = sorted(leases.counts, key=sort_key) if leases else []
 
     def read(count: int, cursor: str | None) -> tuple[list[_GroupRow], str | None]:
-        return _read_page(_require_groups(replica.stale(), queue), queue, count, cursor or _BLOCKED)
+        return _read_page(_require_groups(replica.stale(), queue), queue, count, cursor or _BLOCKED, leased_groups)
 
     rows, next_cursor = await ctx.shared.scanner.page(ctx, limit, cursor, read)
-    leased = await _oldest_leased(ctx, {group for group, record, _ in rows if record.leased})
-    groups = [_describe_group(item, leased.get(item[0]), replica.ahead_ms()) for item in rows]
+    leases = leases or await _scan_leases(ctx, {group for group, record, _ in rows if record.leased})
+    groups = [_describe_group(item, leases, replica.ahead_ms()) for item in rows]
     groups.sort(key=lambda item: (not _is_blocked(item), item.leased_at_ms is None, item.leased_at_ms))
     return ctx.respond(GroupPage(groups, next_cursor))
 
@@ -102,10 +119,16 @@ def _require_groups(view: View, queue: str) -> View:
     return view
 
 
-def _read_page(view: View, queue: str, count: int, cursor: str) -> tuple[list[_GroupRow], str | None]:
+def _read_page(
+    view: View, queue: str, count: int, cursor: str, leased_groups: Sequence[str]
+) -> tuple[list[_GroupRow], str | None]:
+    """Return the next rows and their cursor. `leased_groups` is sorted, and is listed even without ready messages."""
     phase, after = cursor[0], cursor[1:] or None
     rows: list[_GroupRow] = []
-    page = view.groups(queue, RECORDS_PER_STEP, after)
+    start = 0 if after is None else bisect_right(leased_groups, sort_key(after), key=sort_key)
+    records = {group: GroupRecord() for group in leased_groups[start : start + RECORDS_PER_STEP]}
+    records.update(view.groups(queue, RECORDS_PER_STEP, after))
+    page = [(group, records[group]) for group in sorted(records, key=sort_key)[:RECORDS_PER_STEP]]
     for group, record in page:
         if _is_blocked(record) == (phase == _BLOCKED):
             rows.append((group, record, view.oldest_of_group(queue, group)))
@@ -124,33 +147,36 @@ def _is_blocked(group: GroupRecord | Group) -> bool:
     return group.blocked > 0 and not ready
 
 
-async def _oldest_leased(ctx: RequestContext, groups: set[str]) -> dict[str, LeasedMessageInfo]:
-    """Return group key -> the group's earliest leased message, if its worker is known."""
+async def _scan_leases(ctx: RequestContext, groups: set[str] | None) -> _Leases:
+    """Scan the leased messages whose worker is known, until each of `groups` is found. None scans for all groups."""
     oldest: dict[str, LeasedMessageInfo] = {}
+    counts = Counter[str]()
     after, scanned = (0, -1), 0
     with ctx.shared.scanner.permit(ctx):
-        while len(oldest) < len(groups) and scanned < _LEASED_MAX:
+        while (groups is None or len(oldest) < len(groups)) and scanned < _LEASED_MAX:
             page = await ctx.shared.scanner.step(partial(_leased_page, ctx, after))
             if not page:
                 break
             for message in page:
-                if message.group in groups:
+                if groups is None or message.group in groups:
                     oldest.setdefault(message.group, message)
+                    counts[message.group] += 1
             after, scanned = (page[-1].lease_id, page[-1].slot), scanned + len(page)
-    return oldest
+    return _Leases(oldest, counts)
 
 
 def _leased_page(ctx: RequestContext, after: tuple[int, int]) -> list[LeasedMessageInfo]:
     return ctx.node.replica.stale().leased_message_infos(ctx.queue, RECORDS_PER_STEP, after)
 
 
-def _describe_group(row: _GroupRow, leased: LeasedMessageInfo | None, ahead_ms: int) -> Group:
+def _describe_group(row: _GroupRow, leases: _Leases, ahead_ms: int) -> Group:
     group, record, oldest_ms = row
+    leased = leases.oldest.get(group)
     return Group(
         group=group,
         ready=record.eligible + record.blocked,
         blocked=record.blocked,
-        leased=record.leased,
+        leased=record.leased or leases.counts[group],
         delayed=record.held_back,
         oldest_ready_ms=oldest_ms,
         message=None if leased is None else identifiers.message_id(leased.queue_number, leased.priority, leased.number),

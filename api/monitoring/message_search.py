@@ -76,9 +76,10 @@ class _Hit(NamedTuple):
 
 
 async def peek(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}/messages?state=&text=&filter=&reason=&limit=&cursor=&consistency=: Look at messages
-    without leasing them. A page of up to 25 shows one point in time. With `text`, `filter` or `reason`, a page ends
-    after a few thousand messages, and may be empty although there are more: continue with its cursor.
+    """GET /v1/queues/{queue}/messages?state=&text=&filter=&reason=&group=&batch=&limit=&cursor=&consistency=: Look at
+    messages without leasing them. A page of up to 25 shows one point in time. With `text`, `filter`, `reason`, `group`
+    or `batch`, a page ends after a few thousand messages, and may be empty although there are more: continue with its
+    cursor.
     """
     queue, replica = ctx.queue, ctx.node.replica
     state = ctx.query.get("state", "ready")
@@ -286,7 +287,7 @@ class _NamespacePage(_Page):
 
 
 class _Matcher:
-    """Matches messages against the query parameters `text`, `filter` and `reason`.
+    """Matches messages against the query parameters `text`, `filter`, `reason`, `group` and `batch`.
 
     The constructor raises Problem 422.
     """
@@ -307,10 +308,19 @@ class _Matcher:
         self._overlap = max(map(len, self._texts), default=1) - 1
         #: The wanted failure reason, without numbers and ids. None if any reason matches.
         self._normalized_reason = None if reason is None else failure_reasons.normalize(reason)
-        self.matches_all = self._filter.matches_all and not self._texts and reason is None
+        #: The wanted group key and batch name, which must match exactly. None if any matches.
+        self._group, self._batch = (
+            identifiers.checked_id(f"query.{name}", ctx.query[name]) if name in ctx.query else None
+            for name in ("group", "batch")
+        )
+        self.matches_all = self._filter.matches_all and not (self._texts or reason or self._group or self._batch)
+
+    def _batch_of(self, queue_number: int, peeked: PeekedMessage) -> str:
+        """Return the name of the batch that the message is a part of, or ""."""
+        return identifiers.queue_name(self._view().batch_of((queue_number, peeked.priority, peeked.number)) or "")
 
     def matches(self, queue_number: int, peeked: PeekedMessage) -> Generator[int, None, bool]:
-        """Return whether the message matches, ignoring the case of ASCII letters.
+        """Return whether the message matches. Only `text` ignores the case of letters.
 
         Between the chunks of a large message, yield RECORDS_PER_STEP, which makes `_scan` let the event loop run.
         """
@@ -319,14 +329,16 @@ class _Matcher:
         ):
             return False
         message = message_format.unpack_message(peeked.data)
-        if not self._filter.matches(message.attributes, message.body):
+        if self._group not in (None, message.group) or not self._filter.matches(message.attributes, message.body):
+            return False
+        if self._batch is not None and self._batch != self._batch_of(queue_number, peeked):
             return False
         dead = message.extension.dead
         if dead is not None and self._message_position == (dead.queue_number, dead.priority, dead.number):
             return True
         if not self._texts:
             return True
-        batch = identifiers.queue_name(self._view().batch_of((queue_number, peeked.priority, peeked.number)) or "")
+        batch = self._batch_of(queue_number, peeked)
         other_fields = f"{message.group}\n{batch}\n{dead.reason if dead else ''}\n{peeked.nack_reason or ''}"
         for haystack in (message.body, message.attributes, other_fields.encode()):
             for offset in range(0, len(haystack), _STEP_BYTES):

@@ -11,7 +11,14 @@ from raftq.api.archive.routes import OUTCOMES
 from raftq.api.http.identifiers import MESSAGE_ID_PATTERN
 from raftq.api.request.reads import PAGE_MAX
 from raftq.api.request.search_text import TEXT_CHARACTERS_MAX
-from raftq.requests import LEASE_SECONDS_MAX, NAME_CHARACTERS_MAX, NAME_PATTERN, REASON_BYTES_MAX, RECEIPT_PATTERN
+from raftq.requests import (
+    ID_BYTES_MAX,
+    LEASE_SECONDS_MAX,
+    NAME_CHARACTERS_MAX,
+    NAME_PATTERN,
+    REASON_BYTES_MAX,
+    RECEIPT_PATTERN,
+)
 
 NAME = {"type": "string", "pattern": NAME_PATTERN}
 #: Schemas of the path parameters that are not plain resource names.
@@ -111,6 +118,18 @@ QUERY: dict[str, Any] = {
         "type": "string",
         "description": "Only messages whose attributes match this filter, a JSON object like that of a subscription.",
         "example": '{"color":["red"]}',
+    },
+    "group": {
+        "type": "string",
+        "minLength": 1,
+        "maxLength": ID_BYTES_MAX,
+        "description": "Only messages with exactly this group key.",
+    },
+    "batch": {
+        "type": "string",
+        "minLength": 1,
+        "maxLength": ID_BYTES_MAX,
+        "description": "Only parts of the batch with exactly this name.",
     },
     "range": {
         "type": "number",

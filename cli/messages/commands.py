@@ -237,14 +237,16 @@ def publish(topic: str, request_id: str | None, **options: Any) -> None:
     "--text", help="Only messages with this text in the body, an attribute, the group key or a failure reason."
 )
 @click.option("--reason", help="Only messages that failed for this reason, as raftq reasons shows it.")
+@click.option("--group", help="Only messages with exactly this group key.")
 @queue_options
-def peek(queue: str, state: str, limit: int, text: str | None, reason: str | None) -> None:
+def peek(queue: str, state: str, limit: int, text: str | None, reason: str | None, group: str | None) -> None:
     """Show the next messages of a queue without leasing them."""
 
     async def run(client: AsyncClient) -> None:
-        pages = _peek_pages(client, queue, limit, {"state": state, "text": text, "reason": reason})
+        pages = _peek_pages(client, queue, limit, {"state": state, "text": text, "reason": reason, "group": group})
         if not await print_pages(pages, "messages", _columns, message_output.as_json):
             criteria = [f"is {state}", text and f"has the text {text}", reason and f"failed with {reason}"]
+            criteria.append(group and f"is in the group {group}")
             click.echo(f"no message of {queue} {' and '.join(filter(None, criteria))}", err=True)
 
     call_cluster(run)
@@ -453,14 +455,19 @@ def cancel(queue: str, message_id: str, yes: bool) -> None:
 @queue_argument()
 @click.argument("message_id", metavar="ID...", nargs=-1)
 @click.option("--reason", help="Delete all messages that failed for this reason, as raftq reasons shows it.")
+@click.option("--group", help="Delete all messages with exactly this group key.")
 @yes_option
 @queue_options
-def delete(queue: str, message_id: tuple[str, ...], reason: str | None, yes: bool) -> None:
-    """Delete ready or delayed messages. Unlike cancel, this does not affect leased messages."""
-    if bool(message_id) == (reason is not None):
-        raise click.UsageError("give either ids of messages, or --reason")
-    if reason is not None:
-        _delete_failed(queue, reason, yes)
+def delete(queue: str, message_id: tuple[str, ...], reason: str | None, group: str | None, yes: bool) -> None:
+    """Delete ready or delayed messages. Unlike cancel, this does not affect leased messages.
+
+    With both --group and --reason, a message must match both. They search all partitions of QUEUE, but not its
+    dead-letter queue.
+    """
+    if bool(message_id) == (reason is not None or group is not None):
+        raise click.UsageError("give either ids of messages, or --group or --reason")
+    if not message_id:
+        _delete_matching(queue, reason, group, yes)
         return
     confirm(f"Delete the message {', '.join(message_id)} of {queue}?", yes)
     if len(message_id) > 1:
@@ -470,13 +477,19 @@ def delete(queue: str, message_id: tuple[str, ...], reason: str | None, yes: boo
     print_result({"id": message_id[0]}, f"deleted {message_id[0]}")
 
 
-def _delete_failed(queue: str, reason: str, yes: bool) -> None:
-    """Delete all messages that failed with `reason`, after confirmation."""
-    id_pages = call_cluster(lambda client: failure_reasons.find_by_reason(client, queue, reason))
-    if count := sum(map(len, id_pages)):
-        confirm(
-            f"Delete {count:,} messages of {queue} that failed with {message_output.escape_unprintable(reason)}?", yes
-        )
+def _delete_matching(queue: str, reason: str | None, group: str | None, yes: bool) -> None:
+    """Delete all messages that failed with `reason` and are in `group`, after confirmation. None matches any."""
+
+    async def find_ids(client: AsyncClient) -> dict[str, list[list[str]]]:
+        partitions = (await client.queue(queue).settings()).get("partitions")
+        names = [f"{queue}.{index}" for index in range(partitions)] if partitions else [queue]
+        return {name: await failure_reasons.find_ids(client, name, reason=reason, group=group) for name in names}
+
+    id_pages = call_cluster(find_ids)
+    if count := sum(len(ids) for pages in id_pages.values() for ids in pages):
+        conditions = [group and f"in the group {group}", reason and f"that failed with {reason}"]
+        described = message_output.escape_unprintable(" ".join(filter(None, conditions)))
+        confirm(f"Delete {archive_output.format_count(count)} of {queue} {described}?", yes)
     changed = call_cluster(lambda client: failure_reasons.delete_or_redrive(client, queue, id_pages, "delete"))
     print_result({"deleted": changed.done, "left": changed.unchanged}, f"deleted {changed.done:,}")
     if changed.unchanged:

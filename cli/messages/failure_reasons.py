@@ -1,11 +1,11 @@
 """The command `raftq reasons`, which counts failed messages by failure reason, and helpers that delete or redrive all
-messages with one reason.
+messages that match a search.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
@@ -77,10 +77,9 @@ def describe_unchanged(statuses: Iterable[str]) -> str:
     return ", ".join(f"{counts[status]:,} {text}" for status, text in _UNCHANGED_DESCRIPTIONS.items() if counts[status])
 
 
-async def find_by_reason(
-    client: AsyncClient, queue: str, reason: str, limit: int | None = None, message_filter: dict[str, Any] | None = None
-) -> list[list[str]]:
-    """Return the ids of up to `limit` messages that failed with `reason`, in pages that each fit into one request.
+async def find_ids(client: AsyncClient, queue: str, limit: int | None = None, **search: Any) -> list[list[str]]:
+    """Return the ids of up to `limit` messages, in pages that each fit into one request. `search` has the conditions,
+    as arguments of `peek`.
 
     All ids are collected before any message is changed. Otherwise a redriven message that fails again would be found
     again.
@@ -89,7 +88,7 @@ async def find_by_reason(
     cursor, remaining = None, limit
     while remaining != 0:
         count = _PAGE_MESSAGES if remaining is None else min(remaining, _PAGE_MESSAGES)
-        page = await client.peek(queue, state="any", limit=count, cursor=cursor, reason=reason, filter=message_filter)
+        page = await client.peek(queue, state="any", limit=count, cursor=cursor, **search)
         if page.messages:
             id_pages.append([message.id for message in page.messages])
         elif page.cursor == cursor:
@@ -101,19 +100,23 @@ async def find_by_reason(
 async def delete_or_redrive(
     client: AsyncClient,
     queue: str,
-    id_pages: Sequence[list[str]],
+    id_pages: Mapping[str, Sequence[list[str]]],
     action: Literal["delete", "redrive"],
     to: str | None = None,
 ) -> ChangeResult:
-    """Delete or redrive the messages that `find_by_reason` returned, with a progress bar."""
-    count, done, statuses = sum(map(len, id_pages)), 0, list[str]()
+    """Delete or redrive the messages that `find_ids` returned, with a progress bar.
+
+    id_pages: the name of the queue, or of each of its partitions -> the ids in it.
+    """
+    requests = [(name, ids) for name, pages in id_pages.items() for ids in pages]
+    count, done, statuses = sum(len(ids) for _, ids in requests), 0, list[str]()
     with progress_bar(f"{'deleting from' if action == 'delete' else 'redriving'} {queue}", count) as show:
-        for ids in id_pages:
+        for name, ids in requests:
             with after_partial_change() if done else nullcontext():
                 if action == "delete":
-                    results = await client.delete_messages(queue, ids)
+                    results = await client.delete_messages(name, ids)
                 else:
-                    results = await client.redrive_messages(queue, ids, to=to)
+                    results = await client.redrive_messages(name, ids, to=to)
             done += sum(result.status == "done" for result in results)
             statuses += [result.status for result in results]
             show(len(statuses))

@@ -70,9 +70,11 @@ def redrive(
     async def run(client: AsyncClient) -> Redrive:
         nonlocal not_ready, is_reason_unmatched
         if reason is not None:
-            result = await failure_reasons.find_by_reason(client, queue, reason, limit, message_filter)
+            result = await failure_reasons.find_ids(client, queue, limit, reason=reason, filter=message_filter)
             is_reason_unmatched = not result
-            moved, skipped, explanation = await failure_reasons.delete_or_redrive(client, queue, result, "redrive", to)
+            moved, skipped, explanation = await failure_reasons.delete_or_redrive(
+                client, queue, {queue: result}, "redrive", to
+            )
             skip_reasons.extend([explanation] if skipped else [])
             return Redrive(state="done", to=to, limit=limit, moved=moved, skipped=skipped)
         if cancel:

@@ -12,7 +12,7 @@ from raftq.cli.messages import failure_reasons
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Unavailable
 from raftq.node.exit_codes import Exit
-from raftq.queues.commands import NackWithReason
+from raftq.queues.commands import VERSION_MAX, NackWithReason
 from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
 
@@ -167,3 +167,19 @@ async def test_a_failure_without_a_reason_is_not_denied(raftq: Raftq) -> None:
     [leased] = (await raftq("lease", "mails", "--json")).json["messages"]
     await raftq("nack", "mails", leased["receipt"])
     assert (await raftq("reasons", "mails")).error == "no message of mails has failed with a reason\n"
+
+
+@pytest.mark.parametrize("settings", [(), ("--partitions=2",)])
+async def test_deleting_a_group_leaves_groups_with_similar_keys(raftq: Raftq, settings: tuple[str, ...]) -> None:
+    raftq.node.replica.apply(SetVersion(VERSION_MAX))
+    await raftq("queues", "create", "crm", *settings)
+    for group in ("customer-1", "customer-12", "customer-107"):
+        await raftq("enqueue", "crm", "a", "about customer-1", "--group", group)
+    assert (await raftq("messages", "delete", "crm", "--group=", "--yes")).code == Exit.USAGE
+    refused = await raftq("messages", "delete", "crm", "--group=customer-1")
+    assert "Delete 2 messages of crm in the group customer-1?" in refused.error
+    assert (await raftq("messages", "delete", "crm", "--group=customer-1", "--yes")).out == "deleted 2\n"
+    left = []
+    for queue in ("crm.0", "crm.1") if settings else ("crm",):
+        left += (await raftq("messages", "peek", queue, "--json")).json["messages"]
+    assert sorted(message["group"] for message in left) == ["customer-107"] * 2 + ["customer-12"] * 2

@@ -19,7 +19,7 @@ export const isWaiting = (batch) => batch.left > 0 && !batch.ended_at_ms;
 export const pendingParts = (batch) => get(path`v1/batches/${batch.name}/pending`).catch(() => null);
 
 /** Return the URL that lists the batch's dead letters in a queue. */
-export const deadLettersUrl = (queue, batch) => withFilter(urlOf("queues", queue), { text: batch.name });
+export const deadLettersUrl = (queue, batch) => withFilter(urlOf("queues", queue), { batch: batch.name });
 
 export const deadLetterLinks = (batch) => [
   `${pluralize(batch.dead_letters, "dead letter")} in `,

@@ -1,4 +1,4 @@
-// Finds messages in one queue: by id, or by state, text and failure reason.
+// Finds messages in one queue: by id, or by state, text, failure reason, group key and batch.
 
 import { get, path } from "./http.js";
 import { RawJson } from "./lossless_json.js";
@@ -19,11 +19,19 @@ export const readMessage = async (queue, id) => {
   return "body" in message ? message : { ...message, body: message.result ?? new RawJson("null"), deliveries: 0, failures: 0 };
 };
 
+/** The conditions that links from other views set: query parameter -> function that describes the matching messages. */
+export const CONDITIONS = {
+  group: (group) => `in the group “${group}”`,
+  batch: (batch) => `in the batch “${batch}”`,
+  reason: (reason) => `failed like “${reason}”`,
+};
+
 /** Describe a search in words, such as “All ready messages of mail with “4711””. */
-export const describeSearch = (queue, { state, text, reason }) => {
+export const describeSearch = (queue, { state, text, reason, group, batch }) => {
   if (isMessageId(text)) return `The message ${text} of ${queue}.`;
   const kind = state === "any" ? "" : `${state} `;
-  return `All ${kind}messages of ${queue}${text && ` with “${text}”`}${reason && ` that failed like “${reason}”`}.`;
+  const conditions = [group && CONDITIONS.group(group), batch && CONDITIONS.batch(batch), text && `with “${text}”`, reason && `that ${CONDITIONS.reason(reason)}`];
+  return `${[`All ${kind}messages of ${queue}`, ...conditions.filter(Boolean)].join(" ")}.`;
 };
 
 /**
@@ -35,8 +43,7 @@ export const findMessages = async (queue, search, { cursor = null, limit, onProg
   const messages = [];
   for (;;) {
     const query = new URLSearchParams({ state: search.state, limit: Math.min(limit - messages.length, PAGE_MAX) });
-    if (search.text) query.set("text", search.text);
-    if (search.reason) query.set("reason", search.reason);
+    for (const name of ["text", ...Object.keys(CONDITIONS)]) if (search[name]) query.set(name, search[name]);
     if (cursor) query.set("cursor", cursor);
     const page = await get(`${path`v1/queues/${queue}/messages`}?${query}`);
     messages.push(...page.messages);

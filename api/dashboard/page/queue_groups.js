@@ -12,10 +12,8 @@ import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 const PAGE_SIZE = 100;
 /** Offer "End lease" only for leases at least this old. For short leases the button would vanish before it could be clicked. */
 const END_BUTTON_DELAY_MS = 10000;
-/** Maximum length of a search text that the API accepts. */
-const TEXT_MAX = 200;
 
-const COLUMNS = { Group: "", Ready: "number", Blocked: "number", Leased: "number", Delayed: "number", "First message": "", Since: "number", Actions: "" };
+const COLUMNS = { Group: "", Ready: "number", Blocked: "number", Leased: "number", Delayed: "number", "Oldest lease": "", "Leased for": "number", Actions: "" };
 
 export const groups = (queue) => {
   let pages = 1;
@@ -29,6 +27,7 @@ export const groups = (queue) => {
     tab.load();
   };
   const messages = (filter) => withFilter(urlOf("queues", queue), { state: "any", ...filter });
+  const groupLink = ({ group }) => (group ? h("a", { class: "name", href: messages({ group }) }, group) : h("span", { class: "quiet" }, "(no group key)"));
   const firstMessage = ({ message, worker, delayed }) => {
     if (message) return [h("a", { href: messages({ message }) }, message), ` leased to ${worker}`];
     return delayed > 0 && "waits for its next attempt";
@@ -37,7 +36,7 @@ export const groups = (queue) => {
     h(
       "tr",
       { "data-key": group.group },
-      h("td", { class: "body", title: group.group }, h("a", { class: "name", href: messages({ text: group.group.slice(0, TEXT_MAX) }) }, group.group)),
+      h("td", { class: "body", title: group.group }, groupLink(group)),
       [group.ready, group.blocked, group.leased, group.delayed].map((value) => h("td", { class: value ? "number" : "number zero" }, count(value))),
       h("td", {}, firstMessage(group)),
       h("td", { class: "number" }, age(group.leased_at_ms)),

@@ -6,7 +6,7 @@ import { onKey } from "./keyboard_shortcuts.js";
 import { live } from "./live_state.js";
 import { ACTIONS, runBulkAction } from "./message_actions.js";
 import { lastError, messagePanel } from "./message_panel.js";
-import { findMessages, isMessageId, readMessage } from "./message_search.js";
+import { CONDITIONS, findMessages, isMessageId, readMessage } from "./message_search.js";
 import { may } from "./permissions.js";
 import { storeFilter, urlOf, withFilter } from "./routing.js";
 
@@ -16,10 +16,10 @@ const STATES = ["ready", "leased", "delayed", "any"];
 const OPTIONAL_COLUMNS = { Group: (message) => message.group, "Last error": lastError, Tries: (message) => message.failures };
 const COLUMNS = { Selected: "check", Id: "id", Body: "", Group: "group", State: "state", "Last error": "error", Tries: "number", Age: "number" };
 
-/** Return the tab. `initial` is the filter from the URL: state, search text, reason, and the `message` that is open. */
+/** Return the tab. `initial` is the filter from the URL: state, search text, reason, group, batch, and the `message` that is open. */
 export const messages = (queue, initial) => {
   if (!may("read", queue)) return { element: h("p", { class: "quiet" }, "This token may not read messages of this queue.") };
-  const parseSearch = ({ state, text = "", reason = "" }) => ({ state: STATES.includes(state) ? state : "ready", text: text.trim(), reason });
+  const parseSearch = ({ state, text = "", reason = "", group = "", batch = "" }) => ({ state: STATES.includes(state) ? state : "ready", text: text.trim(), reason, group, batch });
   /** `wanted` is the search that the user has entered, and `shown` the search whose results are listed. They differ while a search runs. */
   let wanted = parseSearch(initial);
   let shown = null;
@@ -36,7 +36,7 @@ export const messages = (queue, initial) => {
     value: wanted.text,
     input: () => setSearch({ ...wanted, text: search.value.trim() }, loadDebounced),
   });
-  const reason = h("span", { class: "reason" });
+  const conditions = h("span", { class: "conditions" });
   const status = h("span", { class: "quiet", role: "status" });
   const actions = h("div", { class: "buttons" });
   const table = h("div", { class: "scroll messages", tabindex: "0", role: "region", "aria-label": "Messages" });
@@ -44,9 +44,9 @@ export const messages = (queue, initial) => {
   const refresh = h("button", { click: () => load() }, "Refresh");
   const panel = h("div", { class: "beside", hidden: true });
 
-  const bar = h("div", { class: "bar" }, states, search, reason, status, refresh, actions);
+  const bar = h("div", { class: "bar" }, states, search, conditions, status, refresh, actions);
 
-  const isSame = (a, b) => a?.state === b.state && a.text === b.text && a.reason === b.reason;
+  const isSame = (a, b) => Object.keys(b).every((name) => a?.[name] === b[name]);
   const isShown = () => isSame(shown, wanted);
   const filter = (message) => ({ ...wanted, state: wanted.state === "ready" ? "" : wanted.state, message });
   const messageUrl = (message) => withFilter(urlOf("queues", queue), filter(message));
@@ -116,8 +116,9 @@ export const messages = (queue, initial) => {
     const choose = (state) => () => setSearch({ ...wanted, state }, load);
     const button = (state) => h("button", { "data-key": state, "aria-pressed": String(state === wanted.state), click: choose(state) }, label(state));
     render(states, STATES.map(button));
-    const clearReason = () => setSearch({ ...wanted, reason: "" }, load);
-    render(reason, wanted.reason && h("button", { click: clearReason, title: "Show all reasons" }, `failed like “${wanted.reason}” ×`));
+    const remove = (name) => () => setSearch({ ...wanted, [name]: "" }, load);
+    const chip = ([name, describe]) => wanted[name] && h("button", { "data-key": name, click: remove(name), title: "Remove this filter" }, `${describe(wanted[name])} ×`);
+    render(conditions, Object.entries(CONDITIONS).map(chip));
   };
   const drawActions = () => {
     const what = selected.size ? `${selected.size} selected` : "all found";

@@ -23,7 +23,7 @@ export const TABS = [
   { path: "", title: "Messages", open: jobs },
   { path: "finished", title: "Finished", open: finished },
   { path: "workers", title: "Workers", open: workers },
-  { path: "groups", title: "Groups", open: groups, appliesTo: (settings) => settings?.max_leased_per_group && !settings.partitions, stuck: "blocked-group" },
+  { path: "groups", title: "Groups", open: groups, appliesTo: (settings) => (settings?.max_leased_per_group || settings?.fair) && !settings.partitions, stuck: "blocked-group" },
   { path: "reasons", title: "Reasons", open: reasons },
   { path: "settings", title: "Settings", open: settings },
   { path: "activity", title: "Activity", open: queueActivity, mayOpen: mayManageCluster },

@@ -17,7 +17,7 @@ from raftq.queues.records import QueueRecord
 _GROUPS_MAX = 500
 
 
-def _sort_key(group: str) -> tuple[int, bytes]:
+def sort_key(group: str) -> tuple[int, bytes]:
     """Return a sort key that orders group keys as the tables do: by length, then by bytes."""
     key = group.encode()
     return len(key), key
@@ -61,9 +61,9 @@ class GroupReads(Reads):
         found = dict(self._state.component(Rotation).groups(queue.number, limit, after))
         for head in queue.heads:
             for group, count in self._state.component(FairQueues).counts_outside_rotation(queue, head).items():
-                if after is None or _sort_key(group.decode()) > _sort_key(after):
+                if after is None or sort_key(group.decode()) > sort_key(after):
                     found.setdefault(group.decode(), GroupRecord()).eligible += count
-        return sorted(found.items(), key=lambda item: _sort_key(item[0]))[:limit]
+        return sorted(found.items(), key=lambda item: sort_key(item[0]))[:limit]
 
     def oldest_of_group(self, key: str, group: str) -> int | None:
         """Return the wall time from which the age of the group's next ready message counts, or None if there is none.

@@ -236,3 +236,29 @@ async def test_who_waits_for_a_key_may_leave(client: Client) -> None:
     await until(client.node.api.shared.waiters.waiting)
     polling.cancel()
     await until(lambda: not client.node.api.shared.waiters.waiting())
+
+
+@pytest.mark.parametrize("limit", [1, 2, 100])
+async def test_groups_of_a_fair_queue_show_their_leases_even_if_nothing_is_ready(client: Client, limit: int) -> None:
+    client.replica.apply(SetVersion(10))
+    await client("PUT", JOBS, {"fair": True})
+    await put(client, "a1", "b1", "b2", "b3", "c1", "-1")
+    await client("POST", f"{JOBS}/leases", {"max": 5}, headers={"Raftq-Worker": "w1"})
+    found, cursor = [], ""
+    while cursor is not None:
+        page = (await client("GET", f"{JOBS}/groups?limit={limit}&cursor={cursor}")).json
+        found += [(one["group"], one["ready"], one["leased"], one["worker"]) for one in page["groups"]]
+        cursor = page["cursor"]
+    assert sorted(found) == [("", 0, 1, "w1"), ("a", 0, 1, "w1"), ("b", 1, 2, "w1"), ("c", 0, 1, "w1")]
+
+
+@pytest.mark.parametrize("field", ["group", "batch"])
+async def test_a_peek_by_group_or_batch_matches_only_the_exact_name(client: Client, field: str) -> None:
+    client.replica.apply(SetVersion(commands.VERSION_MAX))
+    for name in ("customer-12", "customer-1", "Customer-1"):
+        await client("PUT", f"/v1/batches/{name}", {})
+        assert (await client("POST", f"{JOBS}/messages", {"body": name, field: name})).status == 201
+    await client("POST", f"{JOBS}/messages", {"body": "about customer-1"})
+    page = (await client("GET", f"{JOBS}/messages?{field}=customer-1")).json
+    assert [message["body"] for message in page["messages"]] == ["customer-1"]
+    assert (await client("GET", f"{JOBS}/messages?{field}=")).status == 422
