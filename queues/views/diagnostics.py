@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from raftq.queues import keys, message_format, records
 from raftq.queues.features.groups.fair_subqueues import SUBQUEUE_ENTRY
 from raftq.queues.features.groups.group_limits import GroupLimits
@@ -16,7 +18,7 @@ from raftq.queues.features.groups.tables import MEMBER
 from raftq.queues.features.lease_limits import LeaseLimits
 from raftq.queues.features.pauses import Pause, Pauses
 from raftq.queues.features.queue_options import QueueOptions
-from raftq.queues.records import DelayedRange, MessageRange, QueueRecord, QueueSettings
+from raftq.queues.records import DelayedRange, LeaseRecord, MessageRange, QueueRecord, QueueSettings
 from raftq.queues.state import State
 
 #: Maximum number of records that are read from each table. Each record may cover many messages.
@@ -69,6 +71,8 @@ class QueueDiagnostics(NamedTuple):
     reached_max_leased: int | None = None
     #: Who paused the queue and until when, if that is recorded.
     pause: Pause | None = None
+    #: Names of the queue's settings that limit how many messages are leased, whether or not they are reached.
+    limits: tuple[str, ...] = ()
 
 
 def diagnose(
@@ -100,7 +104,19 @@ def diagnose(
         queue.created_index,
         None if lease_limits.allowed(queue.key, 1) else lease_limits.limits[queue.key],
         state.component(Pauses).find(queue.key) if queue.settings.paused else None,
+        _limit_names(state, queue),
     )
+
+
+def _limit_names(state: State, queue: QueueRecord) -> tuple[str, ...]:
+    rates = state.component(QueueOptions).rate_limits.get(queue.key)
+    limits = {
+        "max_leased": state.component(LeaseLimits).limits.get(queue.key),
+        "max_leased_per_group": queue.settings.max_leased_per_group,
+        "rate_limit": rates and rates.per_queue,
+        "group_rate_limit": rates and rates.per_group,
+    }
+    return tuple(name for name, limit in limits.items() if limit)
 
 
 def _exhausted_rate_limit(state: State, queue: QueueRecord) -> ExhaustedRateLimit | None:
@@ -147,13 +163,21 @@ def _most_failed(state: State, queue: QueueRecord, failures_min: int) -> Failing
         found += [(due.message_range, due.due_ms) for due in islice(_delayed(state, queue), _RECORDS_MAX)]
     if queue.leased:
         for _, value in islice(state.txn.scan(*_queue_bounds(keys.LEASE, queue), reverse=True), _RECORDS_MAX):
-            found += [(message_range, None) for message_range in records.decode_lease(value).ranges]
+            found += [(message_range, None) for message_range in _held_ranges(records.decode_lease(value))]
     worst = max(found, key=lambda item: item[0].failures, default=None)
     if worst is None or worst[0].failures < failures_min:
         return None
     message_range, due_ms = worst
     reason = state.waiting.reasons.find(queue.number, message_range.priority, message_range.first)
     return FailingMessage(message_range.priority, message_range.first, message_range.failures, due_ms, reason)
+
+
+def _held_ranges(lease: LeaseRecord) -> list[MessageRange]:
+    """Return a sample of the messages that a lease still holds. Its record also lists those that were settled."""
+    if not lease.settled:
+        return lease.ranges
+    held = islice(records.unsettled_slots(lease), _RECORDS_MAX)
+    return [replace(item, first=number, count=1) for _, item, number in held if item.failures]
 
 
 def _queue_bounds(table: bytes, queue: QueueRecord) -> tuple[bytes, bytes]:

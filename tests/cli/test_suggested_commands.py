@@ -27,7 +27,7 @@ def test_each_command_that_a_cause_names_exists(kind: str) -> None:
 
 
 def test_names_that_users_chose_are_quoted_in_commands() -> None:
-    facts = FACTS | {"since": "00:30 UTC", "until": "01:30 UTC", "wait": "1 message waits"}
+    facts = FACTS | {"since": "00:30 UTC", "until": "01:30 UTC", "wait": "1 message waits", "advice": ""}
     found = make_finding("blocked-group", "default/jobs", 1, **facts)
     assert """--group 'x'"'"'; y'`""" in found.cause.help
     assert "--group GROUP`" in found.redacted.help

@@ -29,6 +29,7 @@ from raftq.api.monitoring.causes.cause_types import Finding
 from raftq.api.monitoring.causes.consumer_activity import UNKNOWN_ACTIVITY, query_consumer_activity
 from raftq.api.monitoring.causes.dead_letter_reasons import DeadLetterReasons
 from raftq.api.monitoring.causes.failure_rules import FailureFacts
+from raftq.api.monitoring.causes.job_progress import Progress, ProgressTracker
 from raftq.api.monitoring.causes.queue_rules import FAILURES_MIN, GROWING_MINUTES, MinuteStats, QueueFacts
 from raftq.api.monitoring.causes.worker_rules import SILENT_MS, LeaseFacts
 from raftq.api.monitoring.stats_history import MINUTE_MS, StatsHistory
@@ -36,6 +37,7 @@ from raftq.api.monitoring.time_series import HOUR_MS
 from raftq.api.state.consumer_records import ConsumerTracker
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
 from raftq.api.state.member_reports import MemberReports
+from raftq.queues.active_leases import ActiveLease
 from raftq.queues.features.quarantine.quarantines import HOLDING_SUFFIX
 from raftq.queues.views.diagnostics import QueueDiagnostics
 from raftq.queues.views.failure_streaks import FailureReads
@@ -76,6 +78,7 @@ class CauseFinder:
         self._node, self._scanner, self._history = node, scanner, history
         self._consumers, self._activity, self._members = consumers, activity, members
         self._dead_letter_reasons = DeadLetterReasons(scanner, lambda: node.replica.stale())
+        self._progress = ProgressTracker()
         #: Queue key -> cached state, for each queue that has messages.
         self._queues: dict[str, QueueDiagnostics] = {}
         #: Queue key -> (inputs of the diagnostic rules, their findings) for each idle queue, that is, a queue without
@@ -285,9 +288,18 @@ class CauseFinder:
             return []
         leases = view.active_leases(key, _LEASES_MAX)
         return [
-            LeaseFacts(lease, view.ready_of_group(key, lease.group) if lease.group and queue.blocked else 0)
+            LeaseFacts(
+                lease,
+                view.ready_of_group(key, lease.group) if lease.group and queue.blocked else 0,
+                self._progress_of(lease),
+            )
             for lease in leases
         ]
+
+    def _progress_of(self, lease: ActiveLease) -> Progress | None:
+        replica = self._node.replica
+        job = replica.stale().job((lease.queue_number, lease.priority, lease.number))
+        return self._progress.observe(lease, job.progress, replica.wall_ms()) if job and job.progress else None
 
     def _average_lease_ms(self, queue: QueueDiagnostics, leases: Sequence[LeaseFacts]) -> int | None:
         """Return the average lease duration in milliseconds, or None if no message was acked.

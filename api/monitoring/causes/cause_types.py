@@ -82,7 +82,7 @@ class CauseTemplate(NamedTuple):
 
 
 class Cause(ResponseStruct, kw_only=True, omit_defaults=True):
-    """Why work is stuck, or deserves a look. Fields that do not apply to a cause are omitted."""
+    """Why work is stuck, or a warning. Fields that do not apply to a cause are omitted."""
 
     type: CauseType
     #: stuck: work waits until a person acts. look: the state may be intended.
@@ -148,18 +148,18 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "look",
         "`{worker}` has worked on {message} of `{queue}` since {since}. {usual}. {wait}.",
         "`{worker}` has worked on a message of `{queue}` since {since}. {usual}. {wait}.",
-        "The handler may be hanging. Check the log of that worker, and restart the worker. `raftq leases end {queue} "
-        "--worker {worker}` gives its messages to other workers. The worker may still be running, so the work may be "
-        "done twice.",
+        "{advice} `raftq leases end {queue} --worker {worker}` gives its messages to other workers. The worker may "
+        "still be running, so the work may be done twice.",
         "A worker is alive, but one of its jobs has run ten times as long as the queue's average job. Jobs are "
         "reported only after 5 minutes, but `raftq why QUEUE` reports them after 1 minute. The level becomes `stuck` "
-        "if every running job is this slow and messages are waiting.",
+        "if every running job is this slow and messages are waiting. A job whose progress is seen to change is not "
+        "reported.",
     ),
     "blocked-group": CauseTemplate(
         "stuck",
         "{message} blocks the group `{group}`: `{worker}` has leased it since {since}, {until}. {wait}.",
         "A message of `{queue}` blocks its group: `{worker}` has leased it since {since}, {until}. {wait}.",
-        "Restart that worker. `raftq leases end {queue} --group {group}` gives the message to another worker. The "
+        "{advice} `raftq leases end {queue} --group {group}` gives the message to another worker. The "
         "first worker may still be running, so the work may be done twice.",
         "A silent or slow worker holds a message that has a group key. The setting `max_leased_per_group` allows no "
         "further lease in this group, so the group's other messages must wait.",
@@ -175,11 +175,11 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
     ),
     "failing-queue": CauseTemplate(
         "stuck",
-        "All {jobs} jobs of `{queue}` have {failed} {since}{workers}{last}.{how}",
-        "All {jobs} jobs of `{queue}` have {failed} {since}{workers}.{how}",
+        "All {attempts} attempts in `{queue}` have {failed} {since}{workers}{last}.{how}",
+        "All {attempts} attempts in `{queue}` have {failed} {since}{workers}.{how}",
         "Check the last deployment, and the services that the jobs depend on. Meanwhile, run `raftq queues pause "
         "{queue} --for 30m`, so that the messages do not use up their retries. Python workers can also back off with "
-        "`circuit_breaker_seconds`, or by raising `PauseQueue`. Afterwards, redrive the dead letters.",
+        "`circuit_breaker_seconds`, or by raising `PauseQueue`. Afterwards, redrive any dead letters.",
         "Every job has failed for 10 seconds, including at least 5 jobs that had never failed before. Nacks, rejects, "
         "expired leases and releases with a delay all count as failures. Workers may release messages on purpose, so "
         "releases alone are reported only at the level `look`. This takes at least 50 releases and one minute. The "
@@ -187,8 +187,9 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
     ),
     "failing-worker": CauseTemplate(
         "look",
-        "{who} fails in `{queue}`, while the others succeed: all its {jobs} jobs have {failed} {since}{last}.{how}",
-        "{who} fails in `{queue}`, while the others succeed: all its {jobs} jobs have {failed} {since}.{how}",
+        "{who} fails in `{queue}`, while the others succeed: all its {attempts} attempts have {failed} {since}{last}."
+        "{how}",
+        "{who} fails in `{queue}`, while the others succeed: all its {attempts} attempts have {failed} {since}.{how}",
         "Stop `{worker}`, then compare its version, settings and machine with the others. In a Python worker, set "
         "`circuit_breaker_seconds`, so that a broken worker does not use up the retries of good messages.",
         "Every job of one worker fails, with the same thresholds as for `failing-queue`. The other workers mostly "
@@ -220,15 +221,14 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "look",
         "`{queue}` is full: it has {has} of at most {most}, and refuses more.",
         "",
-        "Start more workers, or raise the limit with `raftq queues set {whole_queue}`.",
+        "{advice} `raftq queues set {whole_queue}` can make the queue larger.",
         "The queue has reached `max_messages` or `max_bytes`.",
     ),
     "group-limit": CauseTemplate(
         "look",
-        "All {ready} ready messages of `{queue}` must wait, because each group can have at most {most} leased at "
-        "once.{first}",
-        "All {ready} ready messages of `{queue}` must wait, because each group can have at most {most} leased at once.",
-        "Wait until the leased messages are done. More workers do not help. To run more jobs in parallel, use more "
+        "{ready} of `{queue}` must wait, because each group can have at most {most} leased{retried} at once.{first}",
+        "{ready} of `{queue}` must wait, because each group can have at most {most} leased{retried} at once.",
+        "Wait until the earlier messages are done. More workers do not help. To run more jobs in parallel, use more "
         "group keys.",
         "Every ready message belongs to a group that has reached `max_leased_per_group`. Only `raftq why QUEUE` "
         "reports this cause.",
@@ -237,8 +237,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "look",
         "`{group}` has {has} of the {ready} waiting messages. The {others} served in turn.",
         "A group has {has} of the {ready} waiting messages of `{queue}`. The {others} served in turn.",
-        "No action is needed, because the large group does not delay the other groups. More workers would empty the "
-        "queue sooner.",
+        "No action is needed, because the large group does not delay the other groups.{advice}",
         "One group has more than half of the messages of a fair queue (a queue that serves its groups in turn). "
         "Queues with more than 500 groups are not checked. Only `raftq why QUEUE` reports this cause.",
     ),
@@ -270,7 +269,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "look",
         "{come} messages a second come in, {acked} are acked: `{queue}` grows by {growth} a minute.",
         "",
-        "Start more workers, or raise the concurrency of each worker.",
+        "{advice}",
         "In each of the last 5 minutes, more messages were enqueued than acked. The queue has grown by at least 10 "
         "messages, and is still growing.",
     ),
@@ -301,8 +300,9 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "stuck",
         "`{batch}` waits for {letters} in {queues}.",
         "",
-        "Fix the error of these jobs, then run `raftq queues redrive {dead_letter_queue}`. Alternatively, delete the "
-        "dead letters. The batch then counts them as lost, and no longer waits for them.",
+        "Fix the error of these jobs, then run `raftq queues redrive {dead_letter_queue}`, which redrives all dead "
+        "letters of that queue. Alternatively, delete the batch's dead letters. The batch then counts them as lost, "
+        "and no longer waits for them.",
         "A [batch](api.md#batches) is a set of jobs, called *parts*, that is tracked together. One part has become a "
         "dead letter, so the batch cannot complete. The level is `look` at first. It becomes `stuck` when the batch "
         "is closed (accepts no more parts) and all other parts have finished.",

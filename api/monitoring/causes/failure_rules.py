@@ -126,17 +126,21 @@ def _make_finding(
 ) -> Finding:
     reason, how = streak.reason or stored_reason, ""
     if streak.released:
-        how += f" {format_count(streak.released, 'job was', 'jobs were')} released with a delay, which uses no retry."
+        how += f" {format_count(streak.released, 'attempt was', 'attempts were')} released with a delay"
+        how += ", which uses no retry."
     if streak.expired:
-        how += f" {format_count(streak.expired, 'job was', 'jobs were')} not acked before the lease expired."
+        how += f" {format_count(streak.expired, 'attempt was', 'attempts were')} not acked before the lease expired."
+    failed = "failed or been released" if streak.released else "failed"
+    if streak.released == streak.jobs and not reason:
+        failed = "been released"
     return make_finding(
         kind,
         facts.streaks.key,
         streak.since_ms,
         level=level,
         queue=identifiers.queue_name(facts.streaks.key),
-        jobs=f"{streak.jobs:,}",
-        failed="failed" if reason or streak.released < streak.jobs else "been released",
+        attempts=f"{streak.jobs:,}",
+        failed=failed,
         since=f"{'at least ' if streak.is_partial else ''}since {format_time(streak.since_ms, facts.now_ms)}",
         reason=reason or None,
         last=f', last with "{shorten(reason)}"' if reason else "",

@@ -17,13 +17,14 @@ from raftq.api.monitoring.causes.cause_types import (
     Finding,
     format_count,
     format_duration,
+    format_list,
     format_time,
     make_finding,
     shorten,
 )
 from raftq.api.monitoring.causes.consumer_activity import ConsumerActivity
 from raftq.api.monitoring.causes.worker_rules import LeaseFacts, Workload
-from raftq.api.monitoring.failure_reasons import ReasonCount
+from raftq.api.monitoring.failure_reasons import MESSAGES_MAX, ReasonCount
 from raftq.queues.features.groups.group_reads import LargestGroup
 from raftq.queues.features.pauses import Pause
 from raftq.queues.features.schedules.schedules import ScheduleRecord
@@ -127,16 +128,40 @@ def _group_limit_cause(facts: QueueFacts) -> Finding:
     lease.
     """
     queue, first = facts.queue, ""
-    for lease, waiting in facts.leases:
+    for lease, waiting, _ in facts.leases:
         if waiting:
             message = identifiers.message_id(lease.queue_number, lease.priority, lease.number)
             since = format_time(lease.since_ms, facts.now_ms)
             first = f" `{lease.group}` waits for {message}, which `{lease.worker}` has leased since {since}."
             break
-    limit = queue.settings.max_leased_per_group
     return make_finding(
-        "group-limit", queue.key, None, queue=_queue_name(facts), ready=f"{queue.ready:,}", most=limit, first=first
+        "group-limit",
+        queue.key,
+        None,
+        queue=_queue_name(facts),
+        ready="The only ready message" if queue.ready == 1 else f"All {queue.ready:,} ready messages",
+        most=queue.settings.max_leased_per_group,
+        retried=" or delayed for a retry" if queue.delayed else "",
+        first=first,
     )
+
+
+def _throughput_advice(queue: QueueDiagnostics) -> str:
+    """Return the advice for a queue that is not emptied fast enough.
+
+    A busy queue drops below its limit after each ack, so a limit is named even if it is not reached at this moment.
+    """
+    limits = format_list([f"`{name}`" for name in queue.limits]) if queue.limits else ""
+    if queue.settings.paused:
+        return "Resume the queue. More workers do not help while it is paused."
+    if queue.holds_dead_letters:
+        return "Redrive or delete its dead letters."
+    if queue.ready and (queue.reached_max_leased is not None or queue.rate is not None or queue.blocked == queue.ready):
+        return f"More workers do not help, because the queue is limited by {limits}."
+    if queue.delayed and not queue.ready:
+        return "More workers do not help, because its waiting messages are delayed."
+    advice = "Start more workers, or raise the concurrency of each worker."
+    return f"{advice} That helps only up to the queue's {limits}." if limits else advice
 
 
 def _large_group_cause(facts: QueueFacts, largest: LargestGroup) -> Finding:
@@ -149,6 +174,7 @@ def _large_group_cause(facts: QueueFacts, largest: LargestGroup) -> Finding:
         has=f"{largest.ready:,}",
         ready=f"{facts.queue.ready:,}",
         others="other group is" if largest.others == 1 else f"other {largest.others:,} groups are",
+        advice="" if facts.queue.limits else " More workers would empty the queue sooner.",
     )
 
 
@@ -263,6 +289,7 @@ def _timed_pause_cause(facts: QueueFacts, pause: Pause, until_ms: int) -> Findin
 
 def _dead_letters_cause(facts: QueueFacts) -> Finding:
     queue = facts.queue
+    sample = f". Among the first {MESSAGES_MAX:,}" if facts.reasons and queue.ready > MESSAGES_MAX else ""
     return make_finding(
         "dead-letters",
         queue.key,
@@ -270,7 +297,7 @@ def _dead_letters_cause(facts: QueueFacts) -> Finding:
         queue=_queue_name(facts),
         waiting=queue.ready,
         letters=format_count(queue.ready, "dead letter", "dead letters"),
-        reasons=_format_reasons(facts.reasons),
+        reasons=sample + _format_reasons(facts.reasons),
     )
 
 
@@ -300,6 +327,7 @@ def _full_cause(facts: QueueFacts) -> Finding | None:
         None,
         queue=_queue_name(facts),
         partitioned_queue=facts.partitioned_queue,
+        advice=_throughput_advice(queue),
         has=current,
         most=limit,
     )
@@ -358,6 +386,7 @@ def _slow_consumers_cause(facts: QueueFacts) -> Finding | None:
         None,
         queue=_queue_name(facts),
         waiting=facts.queue.ready,
+        advice=_throughput_advice(facts.queue),
         come=_format_rate(enqueued),
         acked=_format_rate(acked),
         growth=f"{round(growth / GROWING_MINUTES):,}",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from raftq.api.http import identifiers
 from raftq.api.monitoring.causes.cause_types import (
@@ -15,6 +15,7 @@ from raftq.api.monitoring.causes.cause_types import (
     make_finding,
 )
 from raftq.api.monitoring.causes.consumer_activity import ConsumerActivity
+from raftq.api.monitoring.causes.job_progress import Progress
 from raftq.queues.active_leases import ActiveLease
 
 #: Minimum time without a sign of life before a worker is reported as silent, however short its lease is.
@@ -26,6 +27,9 @@ _SLOW_MS_MIN: Final = {False: SILENT_MS, True: 60_000}
 #: The report about a silent worker names the start of its lease, and the time of its last sign of life. If they are
 #: closer than this, the report omits the second time.
 _SAME_TIME_MS: Final = 60_000
+_RESTART: Final = "Restart that worker."
+_MAY_HANG: Final = "The handler may be hanging. Check the log of that worker, and restart the worker."
+_CHECK_PROGRESS: Final = "The job reports its progress. Restart the worker only if that progress no longer changes."
 
 
 class LeaseFacts(NamedTuple):
@@ -34,6 +38,8 @@ class LeaseFacts(NamedTuple):
     lease: ActiveLease
     #: Number of ready messages in the same group as the lease's first message.
     waiting: int
+    #: None if the lease's first message has no progress.
+    progress: Progress | None = None
 
 
 class Workload(NamedTuple):
@@ -62,16 +68,17 @@ def find(
     if consumers.workers is None:
         return
     silent: dict[str, list[ActiveLease]] = {}
-    slow: dict[str, ActiveLease] = {}
-    for lease, waiting in leases:
-        is_slow = _is_slow(lease, workload, now_ms, detailed=detailed)
+    slow: dict[str, tuple[ActiveLease, bool]] = {}
+    paces = [_pace(item, workload, now_ms, detailed=detailed) for item in leases]
+    for item, pace in zip(leases, paces, strict=True):
+        lease, may_progress = item.lease, pace == "may-progress"
         if not is_silent(lease, consumers.workers.get(lease.worker, 0), now_ms):
-            if is_slow and waiting:
-                yield _blocked_group_cause(queue, lease, waiting, now_ms, "and still extends its lease")
-            elif is_slow and (workload.waiting or workload.average_lease_ms is not None):
-                slow.setdefault(lease.worker, lease)
-        elif waiting:
-            yield _blocked_group_cause(queue, lease, waiting, now_ms, f"until {format_time(lease.deadline_ms, now_ms)}")
+            if pace != "normal" and item.waiting:
+                yield _blocked_group_cause(queue, item, now_ms, "and still extends its lease", may_progress)
+            elif pace != "normal" and (workload.waiting or workload.average_lease_ms is not None):
+                slow.setdefault(lease.worker, (lease, may_progress))
+        elif item.waiting:
+            yield _blocked_group_cause(queue, item, now_ms, f"until {format_time(lease.deadline_ms, now_ms)}")
         else:
             silent.setdefault(lease.worker, []).append(lease)
     for worker, worker_leases in silent.items():
@@ -89,23 +96,37 @@ def find(
             seen=seen,
         )
     if slow:
-        all_slow = all(_is_slow(lease, workload, now_ms, detailed=detailed) for lease, _ in leases)
         waited_ms = now_ms - workload.oldest_ms if workload.waiting and workload.oldest_ms is not None else 0
-        is_stuck = all_slow and waited_ms >= SILENT_MS
-        for lease in slow.values():
-            yield _long_lease_cause(queue, lease, workload, now_ms, "stuck" if is_stuck else "look")
+        is_stuck = all(pace == "slow" for pace in paces) and waited_ms >= SILENT_MS
+        for lease, may_progress in slow.values():
+            advice = _CHECK_PROGRESS if may_progress else _MAY_HANG
+            yield _long_lease_cause(queue, lease, workload, now_ms, "stuck" if is_stuck else "look", advice)
 
 
-def _is_slow(lease: ActiveLease, workload: Workload, now_ms: int, *, detailed: bool) -> bool:
+def _pace(
+    item: LeaseFacts, workload: Workload, now_ms: int, *, detailed: bool
+) -> Literal["normal", "may-progress", "slow"]:
+    """Judge a job by the time since its start or its latest progress.
+
+    "may-progress" means that the job is long, and that the age of its progress is not known yet.
+    """
     # Without an average lease duration to compare with, even hours per message may be normal. So report such a lease
     # only if the client queries this one queue (`detailed`).
     if workload.average_lease_ms is None and not detailed:
-        return False
-    return now_ms - lease.since_ms >= max(_SLOW_MS_MIN[detailed], _SLOW_FACTOR * (workload.average_lease_ms or 0))
+        return "normal"
+    slow_before_ms = now_ms - max(_SLOW_MS_MIN[detailed], _SLOW_FACTOR * (workload.average_lease_ms or 0))
+    progress = item.progress
+    if item.lease.since_ms > slow_before_ms:
+        return "normal"
+    if progress is None or progress.first_seen_ms <= slow_before_ms:
+        return "slow"
+    return "normal" if (progress.changed_after_ms or 0) > slow_before_ms else "may-progress"
 
 
-def _long_lease_cause(queue: str, lease: ActiveLease, workload: Workload, now_ms: int, level: Level) -> Finding:
-    usual = "No other was acked lately"
+def _long_lease_cause(
+    queue: str, lease: ActiveLease, workload: Workload, now_ms: int, level: Level, advice: str
+) -> Finding:
+    usual = "No other job was acked lately"
     if (average_ms := workload.average_lease_ms) is not None:
         usual = f"Other jobs take {f'about {format_duration(average_ms)}' if average_ms >= 1000 else 'less than 1 s'}"
     return make_finding(
@@ -119,9 +140,10 @@ def _long_lease_cause(queue: str, lease: ActiveLease, workload: Workload, now_ms
         waiting=workload.waiting,
         since=format_time(lease.since_ms, now_ms),
         usual=usual,
+        advice=advice,
         wait=format_count(workload.waiting, "message waits", "messages wait")
         if workload.waiting
-        else "No message waits",
+        else "No message waits for a worker",
     )
 
 
@@ -136,11 +158,14 @@ def _last_seen_ms(lease: ActiveLease, last_requests: Mapping[str, int]) -> int:
     return max(lease.seen_ms, last_requests.get(lease.worker, 0))
 
 
-def _blocked_group_cause(queue: str, lease: ActiveLease, waiting: int, now_ms: int, until: str) -> Finding:
+def _blocked_group_cause(queue: str, item: LeaseFacts, now_ms: int, until: str, may_progress: bool = False) -> Finding:
+    lease, waiting, _ = item
     return make_finding(
         "blocked-group",
         queue,
         lease.since_ms,
+        level="look" if may_progress else "stuck",
+        advice=_CHECK_PROGRESS if may_progress else _RESTART,
         queue=identifiers.queue_name(queue),
         message=identifiers.message_id(lease.queue_number, lease.priority, lease.number),
         group=lease.group,

@@ -494,3 +494,55 @@ def test_the_queue_that_was_asked_least_recently_is_forgotten(monkeypatch: pytes
     for queue, worker in (("a", "x"), ("b", "x"), ("b", "y"), ("b", "z")):
         consumers.record_request(queue, worker, 1000)
     assert [len(consumers.for_queue(queue)) for queue in ("a", "b")] == [0, 2]
+
+
+@pytest.mark.parametrize(("settings", "kind"), [({}, "long-lease"), ({"max_leased_per_group": 1}, "blocked-group")])
+async def test_a_long_job_may_hang_only_if_its_progress_stands_still(
+    client: Client, settings: dict[str, int], kind: str
+) -> None:
+    client.replica.apply(SetVersion(VERSION_MAX))
+    await client("PUT", "/v1/queues/jobs", settings)
+    await client("POST", "/v1/queues/jobs/messages", {"messages": [{"body": 1, "group": "a"}] * 2})
+    [message] = (await client("POST", "/v1/queues/jobs/lease", {"lease_seconds": 200})).json["messages"]
+
+    async def advice_after(seconds: int, progress: int) -> list[str]:
+        client.replica.later(seconds)
+        await client("POST", "/v1/queues/jobs/extend", {"receipts": [message["receipt"]], "progress": progress})
+        return [cause["help"] for cause in (await client("GET", CAUSES)).json["causes"] if cause["type"] == kind]
+
+    [unknown] = await advice_after(70, progress=1)
+    assert unknown.startswith("The job reports its progress.")
+    assert await advice_after(25, progress=2) == await advice_after(25, progress=3) == []
+    for _ in range(3):
+        advice = await advice_after(25, progress=3)
+    assert advice[0].startswith(("The handler may be hanging.", "Restart that worker."))
+
+
+@pytest.mark.parametrize("limit", ["max_leased", "max_leased_per_group", "rate_limit"])
+async def test_more_workers_are_not_advised_for_a_full_queue_at_its_limit(client: Client, limit: str) -> None:
+    async def advice() -> str:
+        [text] = [cause["help"] for cause in (await client("GET", CAUSES)).json["causes"] if cause["type"] == "full"]
+        return str(text)
+
+    client.replica.apply(SetVersion(VERSION_MAX))
+    await client("PUT", "/v1/queues/jobs", {"max_messages": 3, limit: 1})
+    await client("POST", "/v1/queues/jobs/messages", {"messages": [{"body": 1, "group": "a"}] * 3})
+    assert f"That helps only up to the queue's `{limit}`." in await advice()
+    await client.lease()
+    assert (await advice()).startswith(f"More workers do not help, because the queue is limited by `{limit}`.")
+    await client("POST", "/v1/queues/jobs/pause")
+    assert (await advice()).startswith("Resume the queue.")
+
+
+async def test_a_message_that_was_acked_at_last_is_not_reported_as_failing(client: Client) -> None:
+    async def lease(count: int) -> list[str]:
+        leased = (await client("POST", "/v1/queues/jobs/lease", {"max": count})).json["messages"]
+        return [message["receipt"] for message in leased]
+
+    await client.enqueue("flaky", "good")
+    for _ in range(queue_rules.FAILURES_MIN):
+        await client("POST", "/v1/queues/jobs/nack", {"receipts": await lease(1), "delay_seconds": 0})
+    flaky, _ = await lease(2)
+    assert await types(client, CAUSES) == ["failing-message look"]
+    await client("POST", "/v1/queues/jobs/ack", {"receipts": [flaky]})
+    assert await types(client, CAUSES) == []

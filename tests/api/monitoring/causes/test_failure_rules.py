@@ -76,7 +76,7 @@ async def test_a_queue_whose_jobs_all_fail_is_named_until_the_first_ack(
     began_ms = client.replica.clock_ms
     await outage(client)
     [cause] = await blamed(client)
-    assert cause["text"] == 'All 12 jobs of `jobs` have failed since 22:13 UTC, on 3 workers, last with "503".'
+    assert cause["text"] == 'All 12 attempts in `jobs` have failed since 22:13 UTC, on 3 workers, last with "503".'
     assert (cause["level"], cause["since_ms"], cause["reason"], cause["waiting"]) == ("stuck", began_ms, "503", 12)
     assert await blamed(client, CAUSES) == [cause]
     assert (
@@ -115,7 +115,7 @@ async def test_workers_that_let_their_leases_expire_are_named(client: Client) ->
         await lease(client, "worker-1", lease_seconds=30)
         client.replica.later(30)
     [cause] = await blamed(client)
-    assert cause["text"].endswith("on 1 worker. 6 jobs were not acked before the lease expired.")
+    assert cause["text"].endswith("on 1 worker. 6 attempts were not acked before the lease expired.")
 
 
 async def test_a_worker_that_acks_too_late_is_only_slow(client: Client) -> None:
@@ -157,7 +157,7 @@ async def test_an_outage_is_named_while_a_circuit_breaker_holds_messages_back_an
     await hold_back(client, 400)
     [cause] = await blamed(client)
     assert cause["level"] == "stuck"
-    assert cause["text"].endswith('last with "503". 800 jobs were released with a delay, which uses no retry.')
+    assert cause["text"].endswith('last with "503". 800 attempts were released with a delay, which uses no retry.')
     await lease(client, "worker-2", max=10, lease_seconds=600)
     await client.enqueue(*range(10))  # the first release after the restart is of messages that are new
     restart(client)
@@ -174,7 +174,7 @@ async def test_delayed_releases_alone_deserve_a_look_only_if_there_are_many(clie
     await hold_back(client, 40)
     [cause] = await blamed(client)
     assert cause["level"] == "look"
-    assert cause["text"].startswith("All 160 jobs of `jobs` have been released since ")
+    assert cause["text"].startswith("All 160 attempts in `jobs` have been released since ")
 
 
 async def test_releases_without_a_delay_are_no_failures(client: Client) -> None:
@@ -207,7 +207,7 @@ async def test_a_worker_that_fails_alone_is_named_until_it_succeeds(client: Clie
     [cause] = await blamed(client)
     assert (cause["type"], cause["worker"]) == ("failing-worker", "worker-3")
     assert cause["text"] == (
-        "Only `worker-3` fails in `jobs`, while the others succeed: all its 8 jobs have failed since 22:13 UTC, "
+        "Only `worker-3` fails in `jobs`, while the others succeed: all its 8 attempts have failed since 22:13 UTC, "
         'last with "503".'
     )
     await client.enqueue("call")
@@ -343,7 +343,7 @@ async def test_a_job_that_runs_far_longer_than_others_is_named_although_no_messa
         await settle(client, "extend", message, lease_seconds=60)
     [cause] = (await client("GET", "/v1/causes")).json["causes"]
     assert (cause["type"], cause["level"], cause["worker"]) == ("long-lease", "look", "worker-3")
-    assert cause["text"].endswith("Other jobs take less than 1 s. No message waits.")
+    assert cause["text"].endswith("Other jobs take less than 1 s. No message waits for a worker.")
 
 
 async def test_a_queue_that_fails_every_job_comes_before_an_older_and_larger_backlog(client: Client) -> None:

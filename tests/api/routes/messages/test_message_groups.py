@@ -243,7 +243,7 @@ async def test_groups_of_a_fair_queue_show_their_leases_even_if_nothing_is_ready
     client.replica.apply(SetVersion(10))
     await client("PUT", JOBS, {"fair": True})
     await put(client, "a1", "b1", "b2", "b3", "c1", "-1")
-    await client("POST", f"{JOBS}/leases", {"max": 5}, headers={"Raftq-Worker": "w1"})
+    await client("POST", f"{JOBS}/lease", {"max": 5}, headers={"Raftq-Worker": "w1"})
     found, cursor = [], ""
     while cursor is not None:
         page = (await client("GET", f"{JOBS}/groups?limit={limit}&cursor={cursor}")).json
