@@ -468,12 +468,14 @@ class Client(SyncClient[AsyncClient]):
         text: str | None = None,
         filter: Filter | None = None,
         reason: str | None = None,
+        group: str | None = None,
+        batch: str | None = None,
         consistency: Consistency = "linearizable",
     ) -> Page:
         """Return a page of the queue's messages without leasing them. For the next page, pass `Page.cursor`.
 
-        With `text`, `filter` or `reason`, a page may be empty although more pages follow: continue until the cursor
-        is None.
+        With `text`, `filter`, `reason`, `group` or `batch`, a page may be empty although more pages follow: continue
+        until the cursor is None.
 
         Args:
             state: "ready", "delayed" or "leased".
@@ -483,6 +485,8 @@ class Client(SyncClient[AsyncClient]):
             filter: Only messages whose attributes match, as in a subscription.
             reason: Only messages that failed for this reason, as `reasons` returns it. Numbers and ids in the
                 reason are ignored.
+            group: Only messages with exactly this group key.
+            batch: Only parts of the batch with exactly this name.
 
         Raises:
             NotFound: The queue does not exist.
@@ -496,6 +500,8 @@ class Client(SyncClient[AsyncClient]):
                 text=text,
                 filter=filter,
                 reason=reason,
+                group=group,
+                batch=batch,
                 consistency=consistency,
             )
         )
@@ -1410,6 +1416,7 @@ class SyncQueue(SyncObject[Queue]):
         state: str = "ready",
         limit: int = 100,
         cursor: str | None = None,
+        group: str | None = None,
         consistency: Consistency = "linearizable",
     ) -> Page:
         """Return a page of ready, delayed or leased messages without leasing them. For the next page, pass
@@ -1419,11 +1426,15 @@ class SyncQueue(SyncObject[Queue]):
             state: "ready", "delayed" or "leased".
             limit: Maximum number of messages on the page.
             cursor: The `cursor` of the previous page. Omit it for the first page.
+            group: Only messages with exactly this group key. A page may then be empty although more pages follow:
+                continue until the cursor is None.
 
         Raises:
             NotFound: The queue does not exist.
         """
-        return self._loop.run(self._wrapped.peek(state=state, limit=limit, cursor=cursor, consistency=consistency))
+        return self._loop.run(
+            self._wrapped.peek(state=state, limit=limit, cursor=cursor, group=group, consistency=consistency)
+        )
 
     def define(
         self, settings: QueueSettings | None = None, *, if_missing: bool = False, **given: Unpack[QueueChanges]

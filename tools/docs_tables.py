@@ -66,20 +66,31 @@ _DEFAULT_FACTS = {
     "node": "n2",
     "length": "12 s",
 }
+_MORE_WORKERS = "Start more workers, unless a limit of the queue holds them back."
 _FAILURE_FACTS = {"failed": "failed", "since": "since 14:02 UTC", "last": ', last with "503"', "how": ""}
 _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     "no-consumer": {"since": "since 00:30 UTC", "wait": "1,961 messages wait"},
     "silent-worker": {"leased": "5 messages", "seen": " then"},
-    "long-lease": {"message": "9-0-1", "usual": "Other jobs take about 2 s", "wait": "1,961 messages wait"},
-    "blocked-group": {"message": "9-0-1", "group": "customer-4711", "until": "until 01:30 UTC"},
+    "long-lease": {
+        "message": "9-0-1",
+        "usual": "Other jobs take about 2 s",
+        "wait": "1,961 messages wait",
+        "advice": "The handler may be hanging. Check the log of that worker, and restart the worker.",
+    },
+    "blocked-group": {
+        "message": "9-0-1",
+        "group": "customer-4711",
+        "until": "until 01:30 UTC",
+        "advice": "Restart that worker.",
+    },
     "failing-message": {
         "message": "8-9-1",
         "failures": "89 times",
         "last": ', last with "500 from partner"',
         "next": "The next attempt is in 4 s",
     },
-    "failing-queue": {"queue": "crm", "workers": ", on 3 workers", "jobs": "185", **_FAILURE_FACTS},
-    "failing-worker": {"queue": "crm", "who": "Only `worker-3`", "jobs": "96", **_FAILURE_FACTS},
+    "failing-queue": {"queue": "crm", "workers": ", on 3 workers", "attempts": "185", **_FAILURE_FACTS},
+    "failing-worker": {"queue": "crm", "who": "Only `worker-3`", "attempts": "96", **_FAILURE_FACTS},
     "all-delayed": {"all": "All 41 messages are", "next": "The next is due in 5 h 40 min"},
     "paused": {
         "paused": "has been paused since 00:30 UTC",
@@ -93,13 +104,20 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "left": "48 s",
         "wait": "807 messages wait",
     },
-    "full": {"has": "10,000", "most": "10,000 messages"},
+    "full": {"has": "10,000", "most": "10,000 messages", "advice": _MORE_WORKERS},
     "group-limit": {
-        "ready": "12",
+        "ready": "All 12 ready messages",
+        "retried": "",
         "most": "1",
         "first": " `customer-4711` waits for 9-0-1, which `worker-3` has leased since 00:30 UTC.",
     },
-    "large-group": {"group": "acme", "has": "99,812", "ready": "100,000", "others": "other 12 groups are"},
+    "large-group": {
+        "group": "acme",
+        "has": "99,812",
+        "ready": "100,000",
+        "others": "other 12 groups are",
+        "advice": " More workers would empty the queue sooner.",
+    },
     "lease-limit": {"most": "4 messages"},
     "rate-limit": {"most": "100 messages are", "window": "1 min"},
     "dead-letters": {
@@ -107,7 +125,7 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "letters": "679 dead letters",
         "reasons": ': 463 "no such mailbox", 216 "template missing"',
     },
-    "slow-consumers": {"come": "46", "acked": "17", "growth": "1,740"},
+    "slow-consumers": {"come": "46", "acked": "17", "growth": "1,740", "advice": _MORE_WORKERS},
     "quarantined": {
         "owner": "queue `thumbnails`",
         "entry": "48211",

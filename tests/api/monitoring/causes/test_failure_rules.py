@@ -164,7 +164,7 @@ async def test_an_outage_is_named_while_a_circuit_breaker_holds_messages_back_an
     await hold_back(client, 25)
     [cause] = await blamed(client)
     assert (cause["level"], cause["reason"]) == ("stuck", "503")
-    assert "have failed at least since" in cause["text"]
+    assert "have failed or been released at least since" in cause["text"]
 
 
 async def test_delayed_releases_alone_deserve_a_look_only_if_there_are_many(client: Client) -> None:
