@@ -52,7 +52,8 @@ class Enqueues(Load):
 
     def warm_up(self, cluster: CountedCluster) -> None:
         cluster.send([plain_enqueue(f"in-{self.size}")])  # an SQS send does not create its queue
-        for _ in range(2):
+        # Python specializes a function's bytecode after eight calls.
+        for _ in range(16 if self.connections == 1 else 2):
             self.run_round(cluster, self.round_ms)
 
     def run_round(self, cluster: CountedCluster, after_ms: int) -> None:

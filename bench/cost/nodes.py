@@ -6,6 +6,7 @@ because the nodes may come from another checkout.
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import importlib
 import itertools
@@ -27,6 +28,7 @@ def run_nodes(commands: list[list[str]], by_function: bool) -> None:
     gc.disable()  # a collection would fall into one count or another
     lmdb_open = lmdb.open  # valgrind cannot map a terabyte
     lmdb.open = lambda *path, **options: lmdb_open(*path, **options | {"map_size": 1 << 30})
+    even_out_periodic_work()
     pids = []
     for command in commands:
         pids.append(os.fork())
@@ -39,6 +41,20 @@ def run_nodes(commands: list[list[str]], by_function: bool) -> None:
             cli.main()
     print(pids, flush=True)
     os.wait()
+
+
+def even_out_periodic_work() -> None:
+    """Give each count the same periodic work, so that subtracting an idle count removes it.
+
+    Background tasks that poll every few seconds would fall into some counts only, so they never wake up. The health
+    check of the replica runs once in each count.
+    """
+
+    def postponed(wait: Any) -> Any:
+        return lambda seconds, *rest: wait(seconds + 86_400 if seconds and seconds >= 1 else seconds, *rest)
+
+    vars(asyncio).update(sleep=postponed(asyncio.sleep), timeout=postponed(asyncio.timeout))
+    vars(importlib.import_module("raftq.replication.health_checks"))["_CHECK_SECONDS"] = 0.5
 
 
 def trace_bytecodes(file_prefix: str) -> None:
