@@ -32,7 +32,7 @@ from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues import message_format
 from raftq.queues.counters import COUNTS
 from raftq.queues.features.topics import filters
-from raftq.queues.views import view
+from raftq.queues.views import text_search, view
 from raftq.queues.views.view import MessageState, PeekedMessage, QueueCounters
 from raftq.requests import REASON_BYTES_MAX
 
@@ -41,8 +41,6 @@ STATES = ("ready", "delayed", "leased", "any")
 _MESSAGES_PER_QUEUE_MAX = 1000
 #: A page ends after reading this many records, even if it has no matches: for one queue, and for a whole namespace.
 _QUEUE_PAGE_RECORDS_MAX, _NAMESPACE_PAGE_RECORDS_MAX = 200 * RECORDS_PER_STEP, 50 * RECORDS_PER_STEP
-#: Bytes of a large message that are searched before yielding to the event loop. That takes 5 ms at worst.
-_STEP_BYTES = 512 * 1024
 
 _State = MessageState | Literal["any"]
 
@@ -296,7 +294,7 @@ class _Matcher:
         text, filter_text, reason = ctx.query.get("text", ""), ctx.query.get("filter", "{}"), ctx.query.get("reason")
         if reason is not None and not 0 < len(reason.encode("utf-8", "replace")) <= REASON_BYTES_MAX:
             raise problems.invalid("query.reason", f"give 1 to {REASON_BYTES_MAX:,} bytes of text")
-        self._texts = search_forms(text)
+        self._search = text_search.TextSearch(tuple(search_forms(text))) if text else None
         try:
             self._filter = filters.parse(filter_text.encode())
         except ValueError as error:
@@ -304,8 +302,6 @@ class _Matcher:
         self._view = ctx.node.replica.stale
         #: Set if the search text is a message id. A dead letter then matches by its id in the original queue.
         self._message_position = identifiers.parse_message_id(text)
-        #: Chunks of a large body overlap by this many bytes, so that a match across a chunk boundary is found.
-        self._overlap = max(map(len, self._texts), default=1) - 1
         #: The wanted failure reason, without numbers and ids. None if any reason matches.
         self._normalized_reason = None if reason is None else failure_reasons.normalize(reason)
         #: The wanted group key and batch name, which must match exactly. None if any matches.
@@ -313,7 +309,7 @@ class _Matcher:
             identifiers.checked_id(f"query.{name}", ctx.query[name]) if name in ctx.query else None
             for name in ("group", "batch")
         )
-        self.matches_all = self._filter.matches_all and not (self._texts or reason or self._group or self._batch)
+        self.matches_all = self._filter.matches_all and not (text or reason or self._group or self._batch)
 
     def _batch_of(self, queue_number: int, peeked: PeekedMessage) -> str:
         """Return the name of the batch that the message is a part of, or ""."""
@@ -322,7 +318,7 @@ class _Matcher:
     def matches(self, queue_number: int, peeked: PeekedMessage) -> Generator[int, None, bool]:
         """Return whether the message matches. Only `text` ignores the case of letters.
 
-        Between the chunks of a large message, yield RECORDS_PER_STEP, which makes `_scan` let the event loop run.
+        Yield the searched bytes as a number of records, so that `_scan` lets the event loop run within a large message.
         """
         if self._normalized_reason is not None and self._normalized_reason != failure_reasons.normalize(
             failure_reasons.failure_reason(peeked) or ""
@@ -336,15 +332,13 @@ class _Matcher:
         dead = message.extension.dead
         if dead is not None and self._message_position == (dead.queue_number, dead.priority, dead.number):
             return True
-        if not self._texts:
+        if self._search is None:
             return True
         batch = self._batch_of(queue_number, peeked)
         other_fields = f"{message.group}\n{batch}\n{dead.reason if dead else ''}\n{peeked.nack_reason or ''}"
         for haystack in (message.body, message.attributes, other_fields.encode()):
-            for offset in range(0, len(haystack), _STEP_BYTES):
-                if offset:
-                    yield RECORDS_PER_STEP
-                chunk = haystack[offset : offset + _STEP_BYTES + self._overlap].lower()
-                if any(text in chunk for text in self._texts):
+            for is_found, size in self._search.steps(haystack):
+                if is_found:
                     return True
+                yield RECORDS_PER_STEP * size // text_search.STEP_BYTES
         return False

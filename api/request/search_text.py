@@ -10,9 +10,10 @@ TEXT_CHARACTERS_MAX = 200
 
 
 def search_forms(text: str) -> set[bytes]:
-    """Return the text and its JSON-escaped forms in lower case, because bodies are stored exactly as they were sent.
+    """Return the text and its JSON-escaped forms in lower case. The set is empty for an empty text.
 
-    The set is empty for an empty text. Raises Problem 422.
+    `TextSearch` needs only the text. The other forms are for nodes of 0.5.0, which compare bytes when they answer a
+    query of the archive. Raises Problem 422.
     """
     if len(text) > TEXT_CHARACTERS_MAX:
         raise problems.invalid("query.text", f"give at most {TEXT_CHARACTERS_MAX} characters")

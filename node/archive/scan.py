@@ -32,12 +32,15 @@ from raftq.queues.archive.records import (
     Record,
     Series,
 )
+from raftq.queues.views.text_search import search_for
 
 #: A query ends with a cursor after this much work, counted in bytes read, or when its items have `_RESULT_BYTES`.
 _WORK_MAX: Final = 32 << 20
 _RESULT_BYTES: Final = 2 << 20
 #: The work of reading a chunk or the head of a chunk, and of testing one message.
 _CHUNK_WORK, _MESSAGE_WORK = 2048, 1024
+#: Searching a byte for a text is this many times the work of reading it.
+_SEARCH_WORK: Final = 4
 #: Number of full files whose lists of chunks stay in memory.
 _CACHED_SEGMENTS: Final = 6
 
@@ -94,8 +97,7 @@ class Scanner:
             if summary is None or not _may_match(query, summary):
                 continue
             for chunk, payload in self._payloads(query, series, segment, step):
-                lowered = payload.lower() if query.texts else b""
-                if not query.texts or any(text in lowered for text in query.texts):
+                if not query.texts or search_for(query.texts).is_in(payload):
                     yield from self._matches(query, series.kind, payload, step)
                 yield (chunk.first_index, 0) if query.newest_first else (chunk.last_index, AFTER_ENTRY - 1), None
 
@@ -105,7 +107,7 @@ class Scanner:
             try:
                 for chunk in self._chunks(series, segment, file)[::step]:
                     if _may_match(query, chunk):
-                        self.work += _CHUNK_WORK + chunk.size
+                        self.work += _CHUNK_WORK + chunk.size * (_SEARCH_WORK if query.texts else 1)
                         if (payload := segment.read(series, chunk, file)) is None:
                             raise _Unreadable
                         yield chunk, payload

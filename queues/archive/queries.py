@@ -12,6 +12,7 @@ from raftq.queues.archive.records import FINISHED, PURGED, Messages
 from raftq.queues.blocks import Block
 from raftq.queues.features.message_history import Attempt, Move, decode_history
 from raftq.queues.records import MessagePosition
+from raftq.queues.views.text_search import search_for
 
 #: Where an item is in the archive, on every node: (log index, number within that entry). See `position_number`.
 Position = tuple[int, int]
@@ -64,7 +65,7 @@ class Query(msgspec.Struct, frozen=True):
     #: Both times are inclusive.
     since_ms: int = 0
     until_ms: int = 1 << 62
-    #: The forms of the search text, in lower case. A message must contain one of them.
+    #: The forms of the search text: see `search_forms`. A message must contain one of them.
     texts: tuple[bytes, ...] = ()
     outcomes: tuple[str, ...] = ()
     worker: str | None = None
@@ -154,5 +155,4 @@ def matching(query: Query, record: Messages, offsets: range) -> Iterator[tuple[i
 def _contains(texts: tuple[bytes, ...], record: Messages, number: int, data: bytes) -> bool:
     message = message_format.unpack_message(data)
     reasons = "\n".join([message.group, record.reason, *[attempt.error for attempt in attempts_of(record, number)]])
-    haystack = b"\n".join((message.body, message.attributes, reasons.encode())).lower()
-    return any(text in haystack for text in texts)
+    return search_for(texts).is_in(b"\n".join((message.body, message.attributes, reasons.encode())))

@@ -45,6 +45,15 @@ async def test_an_acked_message_keeps_its_content_worker_times_and_attempts(clus
         assert len(await cluster.messages(query)) == count, query
 
 
+async def test_a_search_finds_a_value_however_its_producer_encoded_it(cluster: Cluster) -> None:
+    client = await cluster.start()
+    body = rb'{"body": {"url": "a\/b", "name": "\u00c4 \u0026 O"}}'
+    await client("POST", MESSAGES, data=body, headers={"Content-Type": "application/json"})
+    await client("GET", "/q/jobs")
+    for text in ("a/b", "%C3%A4%20%26%20o", '"url":"a'):
+        assert len(await cluster.messages(f"text={text}")) == 1, text
+
+
 async def test_every_way_of_leaving_a_queue_has_its_outcome(cluster: Cluster) -> None:
     client = await cluster.start()
     await client.enqueue("taken")

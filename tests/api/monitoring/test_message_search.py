@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from raftq.api.monitoring import message_search as search_module
+from raftq.queues.views import text_search
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer, guarded
 
@@ -105,7 +106,7 @@ async def test_a_page_ends_after_some_records_and_loses_nothing(
 async def test_a_text_is_found_anywhere_in_a_message_that_takes_several_steps(
     client: Client, monkeypatch: pytest.MonkeyPatch, text: str
 ) -> None:
-    monkeypatch.setattr(search_module, "_STEP_BYTES", 8)
+    monkeypatch.setattr(text_search, "STEP_BYTES", 8)
     texts = [f"{'-' * at}sträuße" for at in range(20)]
     await client.enqueue(*texts, "-" * 40, "sträu-ße")
     found = [one for _, one in bodies(await search(client, text))]
