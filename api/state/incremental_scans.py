@@ -1,9 +1,9 @@
 """Scans: reads of many queues, messages or other records, split into steps so that they do not block the event loop.
 
-A step reads at most RECORDS_PER_STEP records, and then yields to the loop. The steps of all scans on a node run one at
-a time, in order. While the node is applying log entries, scans are throttled: they pause for three times as long as
+A step reads at most RECORDS_PER_STEP records, and then yields to the loop. The steps of a `Scanner`'s scans run one
+at a time, in order. While the node is applying log entries, scans are throttled: they pause for three times as long as
 their steps took, so together they use a quarter of the loop's time. Short steps share one pause, since each pause costs
-a busy machine a wake-up of the process.
+a busy machine a wake-up of the process. A node has two scanners: one for requests, and one for its background scans.
 
 A scan is cancelled when its last client disconnects. A client that starts too many scans is refused with 429.
 """
@@ -81,7 +81,7 @@ class _SharedScan:
 
 
 class Scanner:
-    """Runs and throttles all scans of a node."""
+    """Runs scans one step at a time, and throttles them."""
 
     def __init__(self, applied_index: Callable[[], int], fail: Callable[[Exception], None]) -> None:
         """`applied_index` returns the index of the last applied log entry. `fail` reports damaged tables."""

@@ -50,8 +50,15 @@ def looks(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 @asynccontextmanager
 async def held(client: Client) -> AsyncIterator[None]:
     """Block all scan steps of the node during the `with` block."""
-    async with client.node.api.shared.scanner._step_lock:
+    shared = client.node.api.shared
+    async with shared.scanner._step_lock, shared.background_scanner._step_lock:
         yield
+
+
+async def test_a_list_of_queues_does_not_wait_for_background_scans(client: Client) -> None:
+    fill(client, 60)
+    async with client.node.api.shared.background_scanner._step_lock:
+        assert len((await client("GET", "/v1/queues?limit=100")).json["queues"]) == 60
 
 
 async def fill_and_explain(client: Client, looks: list[int]) -> None:
