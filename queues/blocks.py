@@ -127,8 +127,10 @@ class Block:
         data = self.value[first + begin : first + end_offsets[start + count - 1]]
         if count == 1:
             return _SINGLE_HEADER.pack(self.enqueued_at_ms, 1, len(data)) + data
-        ends = [end - begin for end in end_offsets[start : start + count]]
-        return struct.pack(f"<QI{count}I", self.enqueued_at_ms, count, *ends) + data
+        # One subtraction of long integers lowers all end offsets. None is below `begin`, so none borrows from the next.
+        ends = self.value[BLOB_OFFSET + 4 + 4 * start : BLOB_OFFSET + 4 + 4 * (start + count)]
+        lowered = int.from_bytes(ends, "little") - int.from_bytes(begin.to_bytes(4, "little") * count, "little")
+        return _BLOCK_HEADER.pack(self.enqueued_at_ms, count) + lowered.to_bytes(4 * count, "little") + data
 
     def group(self, offset: int) -> bytes:
         """Return the group key of the message at index `offset` of the block."""
