@@ -53,6 +53,9 @@ MOVE = table(b"\xbb", cleanup_order=187)
 #: Maximum number of messages that one step reads, and the total size at which it reads no further one.
 STEP_MESSAGES_MAX = 150
 STEP_BYTES_MAX = 1024 * 1024
+#: From this machine version on, a step reads fewer messages: 150 took over 50 ms in a fair queue with a group limit.
+SHORT_STEPS_VERSION: Final = 15
+SHORT_STEP_MESSAGES_MAX = 50
 #: Maximum number of unreadable messages that a move lists.
 UNREADABLE_MAX: Final = 20
 
@@ -96,6 +99,10 @@ class MoveRecord(msgspec.Struct, array_like=True, gc=False):
 
 
 decode_move = msgspec.msgpack.Decoder(MoveRecord).decode
+
+
+def step_messages_max(version: int) -> int:
+    return min(STEP_MESSAGES_MAX, SHORT_STEP_MESSAGES_MAX) if version >= SHORT_STEPS_VERSION else STEP_MESSAGES_MAX
 
 
 def find(state: State, queue: QueueRecord) -> MoveRecord | None:
@@ -234,9 +241,9 @@ class _Step:
         """Return the messages of this step, and advance the record's cursor past them."""
         copies: list[MessageCopy] = []
         stored = CopyReads(self._state).stored_messages(self._queue, record.next_number, self._meta.wall_ms)
-        size = 0
+        size, count_max = 0, step_messages_max(self._state.cluster.version)
         for count, (position, copy) in enumerate(stored):
-            if count >= STEP_MESSAGES_MAX or size >= STEP_BYTES_MAX:
+            if count >= count_max or size >= STEP_BYTES_MAX:
                 return copies
             record.next_number = position[2] + 1
             if copy is None:

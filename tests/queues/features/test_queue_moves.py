@@ -186,6 +186,16 @@ def test_a_missing_target_is_created_alike_and_partitions_keep_their_groups(
         )
 
 
+@pytest.mark.parametrize(("version", "moved"), [(14, 150), (15, 50)])
+def test_steps_are_shorter_from_version_15(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch, version: int, moved: int
+) -> None:
+    monkeypatch.undo()
+    driver.do(SetVersion(version))
+    driver.enqueue(*[b"1"] * 151)
+    assert driver.do(c.MoveMessages(QUEUE, NEW)).moved == moved
+
+
 @pytest.mark.parametrize("options", [{"fair": 1}, {}])
 def test_corrupt_indexes_are_not_read(driver: Driver, monkeypatch: pytest.MonkeyPatch, options: Any) -> None:
     driver.do(c.DefineQueueWithOptions(QUEUE, c.QueueSettings(max_leased_per_group=2), options=options))

@@ -47,6 +47,7 @@ STEP_LIMITS: dict[str, tuple[int, ...]] = {
     "metadata._CACHE_MAX": _COUNTS,
     "quarantine.parked_timers.RESTORED_AT_ONCE_MAX": _COUNTS,
     "queue_moves.STEP_BYTES_MAX": _SIZES,
+    "queue_moves.SHORT_STEP_MESSAGES_MAX": _COUNTS,
     "queue_moves.STEP_MESSAGES_MAX": _COUNTS,
     "queue_store._CACHE_MAX": _COUNTS,
     "reads.leased_messages.LEASES_BYTES_MAX": _SIZES,
@@ -84,6 +85,11 @@ FIXED: set[str] = {
     # Above these, the archive has a gap
     "archive.recorder.PURGES_MAX",
     "archive.recorder._ENTRY_BYTES_MAX",
+    # Searches, which no command runs
+    "views.text_search.STEP_BYTES",
+    "views.text_search._CHARACTER_BYTES_MAX",
+    "views.text_search._ESCAPE_DEPTH_MAX",
+    "views.text_search._INDENTATION_BYTES",
     # Formats
     "commands.VERSION_MAX",
     "ids_after_restore.SKIPPED_QUEUE_NUMBER_MAX",

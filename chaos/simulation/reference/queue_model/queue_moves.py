@@ -66,8 +66,9 @@ def _refusal(model: ModelState, command: MoveMessages, queues: list[Queue]) -> R
 
 def _step(model: ModelState, meta: Meta, queue: Queue, named_target: str, target: str) -> int:
     is_quarantined, moved, size = model.receiver(queue.key) != queue.key, 0, 0
+    moved_max = queue_moves.step_messages_max(model.version)
     for message in sorted(queue.messages, key=lambda message: message.number):
-        if message.moved_to is None and moved < queue_moves.STEP_MESSAGES_MAX and size < queue_moves.STEP_BYTES_MAX:
+        if message.moved_to is None and moved < moved_max and size < queue_moves.STEP_BYTES_MAX:
             _copy(model, meta, queue, message, target)
             message.moved_to, message.part = named_target, None
             moved, size = moved + 1, size + len(message.data)
