@@ -85,6 +85,7 @@ class ReplayOperations(ArchiveOperations):
         partial: bool = False,
         dry_run: bool = False,
         counted: ReplayProgress | None = None,
+        as_of: str | None = None,
         on_progress: Callable[[ReplayProgress], object] | None = None,
     ) -> ReplayProgress:
         """Enqueue archived messages again, as new messages. It needs the scopes `admin`, `read` and `produce`.
@@ -101,6 +102,7 @@ class ReplayOperations(ArchiveOperations):
             partial: Continue even if the archive has a gap.
             dry_run: Only count the messages, as `left`. Pass the result as `counted` to replay exactly these.
             counted: The result of a dry run.
+            as_of: The `as_of` of an earlier dry run. A new replay then excludes messages that left the queue later.
             on_progress: A callback that is called after each step. It must not block.
 
         Raises:
@@ -118,7 +120,7 @@ class ReplayOperations(ArchiveOperations):
             "text": text,
         }
         body |= {"id": message_id, "messages_per_second": messages_per_second, "partial": partial}
-        plan = counted or await self._count_replay(path, body, again=again)
+        plan = counted or await self._count_replay(path, body | {"as_of": as_of}, again=again)
         if dry_run or plan.done:
             return plan
 

@@ -223,6 +223,7 @@ class Client(SyncClient[AsyncClient]):
         partial: bool = False,
         dry_run: bool = False,
         counted: ReplayProgress | None = None,
+        as_of: str | None = None,
         on_progress: Callable[[ReplayProgress], object] | None = None,
     ) -> ReplayProgress:
         """Enqueue archived messages again, as new messages. It needs the scopes `admin`, `read` and `produce`.
@@ -239,6 +240,7 @@ class Client(SyncClient[AsyncClient]):
             partial: Continue even if the archive has a gap.
             dry_run: Only count the messages, as `left`. Pass the result as `counted` to replay exactly these.
             counted: The result of a dry run.
+            as_of: The `as_of` of an earlier dry run. A new replay then excludes messages that left the queue later.
             on_progress: A callback that is called after each step. It must not block.
 
         Raises:
@@ -262,6 +264,7 @@ class Client(SyncClient[AsyncClient]):
                 partial=partial,
                 dry_run=dry_run,
                 counted=counted,
+                as_of=as_of,
                 on_progress=on_progress,
             )
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from datetime import UTC, datetime, time
+from datetime import datetime, time
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -16,10 +16,10 @@ from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.confirmation import confirm, yes_option
 from raftq.cli.common.connection import ErrorHints, call_cluster, print_if_json, print_result, queue_options
 from raftq.cli.common.name_arguments import queue_argument
-from raftq.cli.common.option_types import Number, resolve_period_end
+from raftq.cli.common.option_types import Number, resolve_period
 from raftq.cli.common.output import echo
 from raftq.cli.common.paged_lists import Columns, print_pages
-from raftq.cli.common.table_output import format_duration, format_utc, print_table
+from raftq.cli.common.table_output import format_duration, format_period, format_utc, print_table
 
 if TYPE_CHECKING:
     from raftq.client.archive import ArchivedMessage, ArchivePage
@@ -88,10 +88,7 @@ def list_messages(
 
     This works even if the queue has been deleted. The token needs the scopes admin and read.
     """
-    until = None if end is None else resolve_period_end(end, since, datetime.now(UTC))
-    if since is not None and until is not None and until < since:
-        times = [format_utc(int(timestamp.timestamp() * 1000)) for timestamp in (until, since)]
-        raise click.UsageError(f"--until ({times[0]}) is before --since ({times[1]}): swap them, or add the dates")
+    until = resolve_period(since, end)
     last_page: list[ArchivePage] = []
 
     async def messages(client: AsyncClient) -> AsyncIterator[list[ArchivedMessage]]:
@@ -103,7 +100,11 @@ def list_messages(
         lambda client: print_pages(messages(client), "messages", lambda _: _COLUMNS, output.to_json)
     )
     [page] = last_page
-    notes = [] if has_printed or not page.enabled else [f"no archived message of {queue} matches"]
+    notes = (
+        []
+        if has_printed or not page.enabled
+        else [f"no archived message of {queue} matches{format_period(since, until)}"]
+    )
     if page.cursor is not None:
         notes.append("there may be more: add --all, or narrow the time with --until")
     if page.mode == "off":

@@ -18,7 +18,7 @@ from raftq.cli.common.connection import ErrorHints, call_cluster, print_result, 
 from raftq.cli.common.interruption import reporting_interruption
 from raftq.cli.common.left_out import left_out_lines
 from raftq.cli.common.name_arguments import queue_argument, queue_option
-from raftq.cli.common.option_types import Number, PastTime, Rate, resolve_period_end
+from raftq.cli.common.option_types import REST_OF_SECOND, Number, PastTime, Rate, resolve_period_end
 from raftq.cli.common.output import echo
 from raftq.cli.common.progress import progress_bar
 from raftq.cli.common.table_output import format_duration, format_utc
@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
 P = TypeVar("P", bound="RunProgress")
 
+#: The `as_of` of a replay that ends before the first log entry.
+_EMPTY_RANGE = "0-0"
 _REPEAT = "run the same command again, which enqueues no message twice"
 _HINTS = ErrorHints(unavailable=f"check that the cluster runs, and {_REPEAT}", unknown=_REPEAT)
 
@@ -88,6 +90,8 @@ def replay(
     if start is not None and until is not None and (now - until if isinstance(until, timedelta) else until) < start:
         raise click.UsageError("--until is before --since: swap them, or add the dates")
     options |= {"since": since, "until": until}
+    if isinstance(until, datetime):
+        options["until"] = _end_of_earlier_run(queue, start, options) or until
     plan = call_cluster(lambda client: client.replay_archived(queue, dry_run=True, **options))
     period = (f"from {format_utc(plan.since_ms)} " if plan.since_ms else "") + f"until {format_utc(plan.until_ms)}"
     if plan.since_ms:  # the length reveals a local time that was read as yesterday's time in UTC
@@ -105,6 +109,8 @@ def replay(
     else:
         earlier = f"An earlier run has enqueued {plan.enqueued:,}. " if plan.enqueued else ""
         skipped = f" {format_count(plan.skipped, 'other')} cannot be replayed." if plan.skipped else ""
+        if yes:  # otherwise the question names the period
+            echo(f"replaying {found}", err=True)
         confirm(f"{earlier}Enqueue {found} again?{skipped}", yes)
         result = _run(
             f"the replay of {queue}",
@@ -112,6 +118,23 @@ def replay(
             lambda client, show: client.replay_archived(queue, counted=plan, on_progress=show, **options),
         )
         _report(result, f"replayed {format_count(result.enqueued)} of {queue}{_earlier_part(plan)}\nrange: {period}")
+
+
+def _end_of_earlier_run(queue: str, start: datetime | None, options: dict[str, Any]) -> datetime | None:
+    """Return the start of the second that --until names, if the cluster knows a replay with that end.
+
+    Release 0.5.0 sent that end for the same command. The end is part of a replay's identity, so a later end would start
+    a second replay, and enqueue the messages twice.
+    """
+    end: datetime = options["until"] - REST_OF_SECOND
+    if end.microsecond or (start is not None and end < start):
+        return None
+    # A new replay adopts the requested `as_of`, and a known replay keeps its own, even if it has enqueued nothing yet.
+    probe = options | {"until": end, "again": False, "partial": True, "as_of": _EMPTY_RANGE}
+    if call_cluster(lambda client: client.replay_archived(queue, dry_run=True, **probe)).as_of == _EMPTY_RANGE:
+        return None
+    echo("An earlier run has fixed the range of this replay: it excludes the second that --until names.", err=True)
+    return end
 
 
 @click.command()
@@ -133,6 +156,8 @@ def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
     If the command is interrupted, run it again, on any computer, and it continues. The token needs the scopes admin and
     read, and every scope that enqueueing these messages would need.
     """
+    if options["at"] is not None:  # a time from a log has a fraction, and may be slightly later than the purge
+        options["at"] = options["at"].replace(microsecond=0)
     plan = call_cluster(lambda client: client.undelete_queue(queue, dry_run=True, **options))
     purge = plan.purge
     event = f"the {'purge' if purge.kind == 'purged' else 'deletion'} of {queue} at {format_utc(purge.at_ms)}"

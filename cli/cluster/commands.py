@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from datetime import UTC, datetime, time
+from datetime import datetime, time
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -24,11 +24,12 @@ from raftq.cli.common.connection import (
     wants_json,
 )
 from raftq.cli.common.name_arguments import queue_option
-from raftq.cli.common.option_types import Number, PastTime, PeriodEnd, resolve_period_end
+from raftq.cli.common.option_types import Number, PastTime, PeriodEnd, resolve_period
 from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import (
     cluster_headline,
     format_duration,
+    format_period,
     format_role,
     format_utc,
     format_utc_ms,
@@ -167,10 +168,7 @@ def activity(queue: str | None, since: datetime | None, end: datetime | time | N
     The list also includes leader changes, node restarts, and what `raftq why` would have reported at the time. The
     newest action is first. Each node keeps its last 1,000 actions.
     """
-    until = None if end is None else resolve_period_end(end, since, datetime.now(UTC))
-    if since is not None and until is not None and until < since:
-        times = [format_utc(int(timestamp.timestamp() * 1000)) for timestamp in (until, since)]
-        raise click.UsageError(f"--until ({times[0]}) is before --since ({times[1]}): swap them, or add the dates")
+    until = resolve_period(since, end)
 
     async def find(client: AsyncClient) -> Activity:
         with suppress(Refused):  # older nodes refuse the parameters `nodes` and `causes`
@@ -185,7 +183,7 @@ def activity(queue: str | None, since: datetime | None, end: datetime | time | N
     if log.actions:
         print_table([("when", "who", "did", "what", "changes"), *map(_action_row, log.actions)], head=True)
     else:
-        filter_text = f" for {queue}" * (queue is not None) + " in that period" * bool(since or until)
+        filter_text = f" for {queue}" * (queue is not None) + format_period(since, until)
         echo(f"no actions are known{filter_text}", err=True)
     if log.silent_nodes:
         echo(f"actions on {', '.join(log.silent_nodes)} are missing: no answer", err=True)

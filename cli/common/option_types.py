@@ -11,16 +11,11 @@ from typing import Any
 import click
 
 from raftq import text_files, units
+from raftq.cli.common.times import ParsedTime, parse_time, refuse_time_like_number
 
-#: Examples of the formats that `parse_date_time` accepts, for error messages.
-TIME_FORMS = "tomorrow, 'tomorrow 9:00' or '2026-12-24 18:00' (UTC)"
-
-_DATE_TIME = re.compile(
-    r"(yesterday|today|tomorrow|\d{4}-\d\d-\d\d)(?:(?: +|T)(\d?\d:\d\d(?::\d\d)?)(?: *(Z|UTC|[+-]\d\d:?\d\d))?)?",
-    re.IGNORECASE | re.ASCII,
-)
-_TIME_OF_DAY = re.compile(r"\s*\d{1,2}:\d\d(:\d\d)?\s*(Z|UTC|[+-]\d\d:?\d\d)?\s*", re.IGNORECASE)
-_DAYS_FROM_TODAY = {"yesterday": -1, "today": 0, "tomorrow": 1}
+#: Added to an end that names a second, so that the period includes that second. The cluster stores milliseconds.
+REST_OF_SECOND = timedelta(milliseconds=999)
+_DAY = timedelta(days=1)
 
 
 class Number(click.IntRange):
@@ -84,13 +79,21 @@ class DurationOrTime(Duration):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         now = datetime.now(UTC)
         try:
-            timestamp = parse_date_time(value, now) if isinstance(value, str) else None
+            timestamp = _future_time(value, now) if isinstance(value, str) else None
             seconds = units.seconds(value) if timestamp is None else (timestamp - now).total_seconds()
         except ValueError as error:
-            self.fail(f"{error}; or a time, as {TIME_FORMS}", param, ctx)
+            self.fail(f"{error}; or a time, as tomorrow, 'tomorrow 9:00' or '2026-12-24 18:00' (UTC)", param, ctx)
         if timestamp is not None and seconds <= 0:
             self.fail(f"{value!r} has passed: it is {now:%Y-%m-%d %H:%M} UTC", param, ctx)
         return super().convert(seconds, param, ctx)
+
+
+def _future_time(text: str, now: datetime) -> datetime | None:
+    """Return the time that the text names, or None. `18:00` alone could be a duration, so it needs a date or a zone."""
+    parsed = parse_time(text, now, is_future=True)
+    if parsed is None or not (parsed.has_date or parsed.has_zone):
+        return None
+    return parsed.at if parsed.has_date else now + (parsed.at - now) % _DAY
 
 
 class PastTime(click.DateTime):
@@ -111,14 +114,13 @@ class PastTime(click.DateTime):
             return value
         now = datetime.now(UTC)
         try:
-            if _TIME_OF_DAY.fullmatch(value):
-                timestamp = parse_date_time(f"today {value}", now) or now
-                return now - (now - timestamp) % timedelta(days=1)
-            if (named := parse_date_time(value, now)) is not None:
-                return named
+            if (parsed := parse_time(value, now)) is not None:
+                return self._from_parsed(parsed, now)
+            refuse_time_like_number(value)
             if self._keeps_duration and value.strip().isdecimal():
                 raise ValueError(f"{value!r} could be a time or a duration: add a unit, as in 90s or 2h")
-            seconds = 0 if value.strip().lower() == "now" else units.seconds(value.removesuffix(" ago"))
+            duration = re.sub(r"\s+ago$", "", value.strip(), flags=re.IGNORECASE)
+            seconds = 0 if duration.lower() == "now" else units.seconds(duration)
             timestamp = now - timedelta(seconds=seconds)
             return now - timestamp if self._keeps_duration else timestamp
         except (ValueError, OverflowError) as error:
@@ -126,16 +128,19 @@ class PastTime(click.DateTime):
                 f"{error}; or a time, as 14:00 (UTC), 14:00+01:00, 'yesterday 9:00' or '2026-12-24 18:00'", param, ctx
             )
 
+    def _from_parsed(self, parsed: ParsedTime, now: datetime) -> datetime | time:
+        return parsed.at if parsed.has_date else now - (now - parsed.at) % _DAY
+
 
 class PeriodEnd(PastTime):
-    """Click type for the end of a time period.
+    """Click type for the end of a time period. An end that names a second includes all of that second.
 
     A bare time of day is returned without a date: `resolve_period_end` chooses the date.
     """
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        timestamp = super().convert(value, param, ctx)
-        return timestamp.timetz() if isinstance(value, str) and _TIME_OF_DAY.fullmatch(value) else timestamp
+    def _from_parsed(self, parsed: ParsedTime, now: datetime) -> datetime | time:  # noqa: ARG002
+        end = parsed.at + REST_OF_SECOND * parsed.names_second
+        return end if parsed.has_date else end.timetz()
 
 
 def resolve_period_end(end: datetime | time, start: datetime | None, now: datetime) -> datetime:
@@ -154,22 +159,13 @@ def resolve_period_end(end: datetime | time, start: datetime | None, now: dateti
     return today + day if today < start and today + day <= now + day / 2 else today
 
 
-def parse_date_time(text: str, now: datetime) -> datetime | None:
-    """Parse a text such as `tomorrow`, `2026-12-24` or `2026-12-24 18:00+01:00`. Return None if the text names no day.
-
-    A day without a time means 0:00. Raises ValueError for a date or time that does not exist.
-    """
-    matched = _DATE_TIME.fullmatch(" ".join(text.split()))
-    if matched is None:
-        return None
-    day, clock, zone = matched[1].lower(), matched[2] or "0:00", (matched[3] or "Z").upper()
-    if day in _DAYS_FROM_TODAY:
-        day = f"{now.astimezone(UTC) + timedelta(days=_DAYS_FROM_TODAY[day]):%Y-%m-%d}"
-    hours, _, rest = clock.partition(":")
-    try:
-        return datetime.fromisoformat(f"{day}T{hours:0>2}:{rest}{zone.replace('UTC', 'Z')}")
-    except ValueError as error:
-        raise ValueError(f"{text!r} is not a time: {error}") from error
+def resolve_period(since: datetime | None, end: datetime | time | None) -> datetime | None:
+    """Return the end of the period that --since and --until give. Raises UsageError if it is before the start."""
+    until = None if end is None else resolve_period_end(end, since, datetime.now(UTC))
+    if since is not None and until is not None and until < since:
+        times = [f"{timestamp:%Y-%m-%d %H:%M:%SZ}" for timestamp in (until, since)]
+        raise click.UsageError(f"--until ({times[0]}) is before --since ({times[1]}): swap them, or add the dates")
+    return until
 
 
 class Size(Number):

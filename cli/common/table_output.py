@@ -106,6 +106,12 @@ def format_utc(wall_ms: int | None) -> str:
     return datetime.fromtimestamp(wall_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%SZ")
 
 
+def format_period(since: datetime | None, until: datetime | None) -> str:
+    """Return how --since and --until were understood, with a leading space, or "" if neither was given."""
+    ends = {"from": since, "until": until}
+    return "".join(f" {word} {format_utc(int(at.timestamp() * 1000))}" for word, at in ends.items() if at is not None)
+
+
 def format_utc_ms(wall_ms: int) -> str:
     """Like `format_utc`, but exact to the millisecond."""
     return f"{format_utc(wall_ms).removesuffix('Z')}.{wall_ms % 1000:03} UTC"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from datetime import UTC, datetime
 from typing import Any, cast
 
 import pytest
@@ -84,10 +85,47 @@ async def test_a_replay_refuses_a_selection_that_is_probably_a_mistake(raftq: Ra
         ("--text", "", "would match every message"),
         ("--worker", "", "would match every message"),
         ("--since", "1400", "add a unit"),
+        ("--until", "15.30", "write 15:30"),
         ("--since", "tomorrow 23:00", "in the future"),
     ):
         assert error in (await raftq("archive", "replay", "mails", option, value, "--yes")).error
     assert (await raftq("stats", "mails", "--json")).json["ready"] == 0
+
+
+async def _finish_time(raftq: Raftq) -> datetime:
+    """Ack a message of `late` in the middle of a second, and return the start of that second."""
+    replica = raftq.node.replica
+    replica.later((1500 - replica.wall_ms() % 1000) / 1000)
+    await raftq("enqueue", "late", "x")
+    await raftq("ack", "late", (await raftq("lease", "late")).out.split()[0])
+    [message] = (await raftq("archive", "list", "late", "--json")).json["messages"]
+    assert message["finished_at_ms"] % 1000
+    replica.later(2)
+    return datetime.fromtimestamp(message["finished_at_ms"] // 1000, UTC)
+
+
+@pytest.mark.usefixtures("archived")
+async def test_an_end_includes_the_whole_second_that_it_names(raftq: Raftq) -> None:
+    listed = f"{await _finish_time(raftq):%Y-%m-%d %H:%M:%SZ}"
+    assert listed in (await raftq("archive", "list", "late", "--since", listed, "--until", listed)).out
+    ended = await raftq("archive", "replay", "late", "--until", listed, "--yes")
+    assert f"replaying 1 acked message that left late until {listed}\n" in ended.error
+    assert "add --again" in (await raftq("archive", "replay", "late", "--until", listed, "--yes")).out
+    assert (await raftq("stats", "late", "--json")).json["ready"] == 1
+
+
+@pytest.mark.usefixtures("archived")
+@pytest.mark.parametrize("requests", [1, 2])
+async def test_a_replay_that_release_0_5_began_with_the_same_command_is_recognized(raftq: Raftq, requests: int) -> None:
+    """That release sent the start of the named second. Its replay is interrupted, or has finished."""
+    until = await _finish_time(raftq)
+    async with AsyncClient(raftq.node.url) as client:
+        for _ in range(requests):
+            step = {"until_ms": int(until.timestamp()) * 1000, "messages_per_second": 1}
+            await client._post("/v1/queues/mails/archive/replay", step, dict[str, Any])
+    ended = await raftq("archive", "replay", "mails", "--until", f"{until:%Y-%m-%d %H:%M:%SZ}", "--yes")
+    assert (ended.code, "An earlier run has fixed the range" in ended.error) == (0, True)
+    assert (await raftq("stats", "mails", "--json")).json["ready"] == 2
 
 
 @pytest.mark.usefixtures("archived")

@@ -21,9 +21,9 @@ from raftq.cli.common.option_types import (
     PeriodEnd,
     Rate,
     Size,
-    parse_date_time,
     resolve_period_end,
 )
+from raftq.cli.common.times import parse_time
 
 
 @pytest.mark.parametrize(
@@ -84,11 +84,34 @@ def test_a_value_that_cannot_be_used_is_named(kind: click.ParamType, given: str,
         ("2026-12-24T18:00:05Z", "2026-12-24 18:00:05+00:00"),
         ("2026-12-24 18:00 +0100", "2026-12-24 17:00+00:00"),
         (" 2026-12-24\N{NO-BREAK SPACE}18:00 UTC", "2026-12-24 18:00+00:00"),
+        ("2026-12-24 18:00:05.120 UTC", "2026-12-24 18:00:05.120Z"),  # a worker's log
+        ('"2026-12-24T18:00:05.120999Z",', "2026-12-24 18:00:05.120Z"),  # a node's log
+        ("24 December 18:00 UTC.", "2026-12-24 18:00Z"),  # raftq why
+        ("2026-12-24 19:00:05 CET", "2026-12-24 18:00:05Z"),  # the dashboard
+        ("2026-12-24 13:00:05 GMT\N{MINUS SIGN}5", "2026-12-24 18:00:05Z"),
+        ("2026-12-24 23:30:05 GMT+5:30", "2026-12-24 18:00:05Z"),
+        ("[2026-12-24 18:00:05,120]", "2026-12-24 18:00:05.120Z"),  # Python's logging
+        ("2026-12-24 19:00:05.12+01", "2026-12-24 18:00:05.120Z"),  # psql
+        ("2026-12-24 19:00:05.123456789 +0100 CET", "2026-12-24 18:00:05.123Z"),  # Go
+        ("2026/12/24 18:00:05", "2026-12-24 18:00:05Z"),
+        ("[24/Dec/2026:19:00:05 +0100]", "2026-12-24 18:00:05Z"),  # nginx
+        ("Thu Dec 24 18:00:05 UTC 2026", "2026-12-24 18:00:05Z"),  # date
+        ("Thu Dec  3 12:00:05 AM PST 2026", "2026-12-03 08:00:05Z"),
+        ("Thu Dec 24 19:00:05 2026 +0100", "2026-12-24 18:00:05Z"),  # git
+        ("Thu, 24 Dec 2026 18:00:05 GMT", "2026-12-24 18:00:05Z"),  # HTTP
+        ("Thu 2026-12-24 18:00:05 UTC", "2026-12-24 18:00:05Z"),  # systemctl
+        ("Mar 24 18:00:05", "2026-03-24 18:00:05Z"),  # journalctl
+        ("Jan 2", "2027-01-02 00:00Z"),
+        ("Thu Dec 24 2026 19:00:05 GMT+0100 (Central European Standard Time)", "2026-12-24 18:00:05Z"),  # JavaScript
+        ("December 24th, 2026 at 6pm", "2026-12-24 18:00Z"),
+        ("20261224T180005Z", "2026-12-24 18:00:05Z"),
+        ("@1798135205", "2026-12-24 18:00:05Z"),
+        ("@1798135205120", "2026-12-24 18:00:05.120Z"),
     ],
 )
 def test_a_time_is_in_utc_unless_it_names_its_offset(text: str, at: str) -> None:
     now = datetime(2027, 1, 1, 0, 30, tzinfo=timezone(timedelta(hours=1)))
-    assert parse_date_time(text, now) == datetime.fromisoformat(at)
+    assert getattr(parse_time(text, now), "at", None) == datetime.fromisoformat(at)
 
 
 @pytest.mark.parametrize("text", ["14:00", "today 0:00", "2026-01-01", "2h", "90 min ago", "yesterday 23:59", "now"])
@@ -103,6 +126,37 @@ def test_a_time_of_day_with_an_offset_is_in_the_last_24_hours(text: str, utc: st
     before = datetime.now(UTC)
     assert before - timedelta(days=1) < PastTime().convert(text, None, None) <= datetime.now(UTC)
     assert f"{PeriodEnd().convert(text, None, None):%H:%M %Z}" == f"{utc} UTC"
+
+
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        ("15.30", "write 15:30 or 15.30s"),
+        ("9.05", "write 9:05 or 9.05s"),
+        ("20261224", "write 20261224s for seconds"),
+        ("1798135205", "write @1798135205 for a Unix time"),
+        ("1798135205.5", "write @1798135205.5 for a Unix time"),
+        ("2026-12-24 18:00 XYZ", "the zone XYZ is unknown or ambiguous"),
+        ("13:00 pm", "the hour must be in 1..12"),
+        ("Monday 14:00", "or a time, as"),
+        ("01/02/2026", "or a time, as"),
+    ],
+)
+def test_text_that_could_mean_several_times_is_refused(text: str, advice: str) -> None:
+    with pytest.raises(click.BadParameter, match=advice):
+        PastTime().convert(text, None, None)
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"), [("1.5", 1.5), ("90.25", 90.25), ("15.30s", 15.3), ("1.50h", 5400), ("2h AGO ", 7200)]
+)
+def test_other_numbers_are_durations(text: str, seconds: float) -> None:
+    assert PastTime(keeps_duration=True).convert(text, None, None) == timedelta(seconds=seconds)
+
+
+def test_a_future_date_without_a_year_may_be_in_the_next_year() -> None:
+    parsed = parse_time("24 March 9:00", datetime(2026, 12, 31, tzinfo=UTC), is_future=True)
+    assert getattr(parsed, "at", None) == datetime(2027, 3, 24, 9, tzinfo=UTC)
 
 
 def test_a_duration_may_be_given_by_the_time_when_it_ends() -> None:
@@ -143,7 +197,9 @@ def test_help_names_the_kind_of_value() -> None:
         ("10 14:05", "10 14:00", "14:10", "10 14:10"),
         ("10 14:05", None, "14:10", "10 14:10"),
         ("10 14:05", None, "9:00", "10 09:00"),
-        ("10 14:05", "07 14:00", "14:10:30", "10 14:10:30"),
+        ("10 14:05", "07 14:00", "14:10:30", "10 14:10:30.999"),
+        ("10 14:05", "10 14:00", "2026-12-10 14:00:00Z", "10 14:00:00.999"),
+        ("10 14:05", "10 14:00", "14:00:00.250", "10 14:00:00.250"),
         ("10 00:30", "09 23:00", "23:50", "09 23:50"),
         ("10 00:30", "09 23:00", "0:10", "10 00:10"),
         ("10 23:58", "10 23:53", "0:03", "11 00:03"),

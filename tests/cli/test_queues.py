@@ -66,7 +66,9 @@ async def test_activity_shows_who_did_what(raftq: Raftq) -> None:
         ["127.0.0.1", "paused", "queue jobs"],
         ["127.0.0.1", "created", "queue jobs", "lease_seconds=60.0"],
     ]
-    assert (await raftq("activity", "--until", "2001-01-01")).error == "no actions are known in that period\n"
+    assert (
+        await raftq("activity", "--until", "2001-01-01")
+    ).error == "no actions are known until 2001-01-01 00:00:00Z\n"
     assert (await raftq("activity", "--since", "2001-01-01 9:00")).out.splitlines() == [head, *rows]
     found = (await raftq("activity", "--queue", "jobs", "--limit", "1", "--json")).json
     assert [action["did"] for action in found["actions"]] == ["paused"]

@@ -87,7 +87,7 @@ export const activity = ({ filter: initial }) => {
     draw(true);
   };
   const filter = h("input", { type: "search", placeholder: "Filter by time, who, what or change", "aria-label": "Filter", value: initial.text, input: search });
-  const timeInput = (name, label) => h("label", {}, `${label} `, h("input", { type: "datetime-local", name, value: initial[name], change: () => (saveFilter(), load(true)) }));
+  const timeInput = (name, label) => h("label", {}, `${label} `, h("input", { type: "datetime-local", step: 1, name, value: initial[name], change: () => (saveFilter(), load(true)) }));
   const times = [timeInput("from", "From"), timeInput("to", "To")];
   const [from, until] = times.map((label) => label.querySelector("input"));
   const saveFilter = () => storeFilter({ text: filter.value.trim(), from: from.value, to: until.value, ...table.order() });
@@ -100,7 +100,7 @@ export const activity = ({ filter: initial }) => {
   const load = async (resort = false) => {
     const query = new URLSearchParams({ limit: ROWS_MAX, nodes: true, causes: true });
     if (from.value) query.set("since_ms", Date.parse(from.value));
-    if (until.value) query.set("until_ms", Date.parse(until.value));
+    if (until.value) query.set("until_ms", Date.parse(until.value) + 999); // the whole last second
     try {
       const response = await get(`v1/activity?${query}`);
       actions = withKeys(response.actions);
