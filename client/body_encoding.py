@@ -53,6 +53,8 @@ def encode_hook(value: Any) -> Any:
     """
     if isinstance(value, DecodedText | DecodedBytes):
         return str(value) if isinstance(value, str) else bytes(value)
+    if type(value).__module__ == "pydantic.networks":  # such as HttpUrl, outside a model
+        return str(value)
     try:
         dump = None if isinstance(value, type) else getattr(value, "model_dump", None)
         if dump is not None:

@@ -13,17 +13,23 @@ from typing import Any
 
 import msgspec
 
+from raftq.client.log import Log, RateLimitedLog
+from raftq.client.worker import pydantic_types
+
 #: Types that a body can have without conversion.
 BODY_TYPES = (dict, list, str, int, float, bool, bytes, type(None))
 #: Matches the pydantic error types that mean that a value has the wrong Python type.
 _WRONG_TYPE = re.compile(".*_type|is_instance_of")
+
+_log = RateLimitedLog(Log("raftq.worker"))
 
 
 def reader(kind: Any) -> Callable[[Any], Any]:
     """Return a function that converts a body into a value of type `kind`. That function raises ValueError or
     msgspec.ValidationError if the body does not match. Raises TypeError if no body can be converted into the type.
 
-    msgspec converts the types that it supports. pydantic converts the others, if the program has imported it.
+    msgspec converts the types that it supports, unless they contain rules that only pydantic applies. pydantic converts
+    the others, if the program has imported it.
     """
     import msgspec.inspect
 
@@ -32,17 +38,13 @@ def reader(kind: Any) -> Callable[[Any], Any]:
     try:
         custom = [found for found in _custom_types(msgspec.inspect.type_info(kind), set()) if not _accepts_body(found)]
         if not custom:
-            return functools.partial(msgspec.convert, type=kind, str_keys=True)
+            return _with_pydantic_rules(kind, functools.partial(msgspec.convert, type=kind, str_keys=True))
         name = getattr(custom[0], "__name__", custom[0])
         why = f"a body cannot be converted into {name}: use a dataclass or a pydantic model"
     except TypeError as error:
         why = str(error)
-    pydantic: Any = sys.modules.get("pydantic")
-    if pydantic is not None:
-        try:
-            return _pydantic_reader(pydantic.TypeAdapter(kind))
-        except pydantic.errors.PydanticSchemaGenerationError:
-            pass
+    if "pydantic" in sys.modules and (read := _pydantic_reader(kind)) is not None:
+        return read
     raise TypeError(why)
 
 
@@ -51,17 +53,44 @@ def result_reader(kind: Any) -> Callable[[Any], Any]:
     return _bytes_of_result if kind is bytes else reader(kind)
 
 
-def _pydantic_reader(adapter: Any) -> Callable[[Any], Any]:
-    """Return a converter that uses a pydantic `TypeAdapter`.
+def _with_pydantic_rules(kind: Any, convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Return msgspec's converter `convert`, or pydantic's if the type contains rules that msgspec would skip."""
+    if "pydantic" not in sys.modules or not pydantic_types.has_rules(kind):
+        return convert
+    validate = _pydantic_reader(kind)
+    if validate is None:
+        _log.warning(
+            f"pydantic cannot validate {getattr(kind, '__name__', kind)}, so its constraints and validators are "
+            "ignored: in a Struct, use msgspec.Meta"
+        )
+        return convert
+    if not any(isinstance(part, msgspec.Meta) for part in pydantic_types.parts(kind)):
+        return validate
+
+    def read(body: Any) -> Any:
+        convert(body)  # checks the constraints of `msgspec.Meta`, which pydantic ignores
+        return validate(body)
+
+    return read
+
+
+def _pydantic_reader(kind: Any) -> Callable[[Any], Any] | None:
+    """Return a converter that uses a pydantic `TypeAdapter`, or None if pydantic does not support the type.
 
     The converter accepts both field names, which raftq writes, and aliases, which other programs write. Accepting both
     needs pydantic 2.11 or later.
     """
+    pydantic: Any = sys.modules["pydantic"]
+    try:
+        adapter = pydantic.TypeAdapter(kind)
+    except pydantic.errors.PydanticSchemaGenerationError:
+        return None
+    has_bytes = any(part is bytes for part in pydantic_types.parts(kind))
     options = {"by_name": True} if "by_name" in inspect.signature(adapter.validate_python).parameters else {}
 
     def read(body: Any) -> Any:
         try:
-            return adapter.validate_python(body, **options)
+            return adapter.validate_python(pydantic_types.with_bytes(kind, body) if has_bytes else body, **options)
         except ValueError as error:
             # A strict pydantic model accepts the JSON form of a date, tuple or enum only when it parses JSON text
             # itself. So after a type error, encode the body as JSON and validate that text.

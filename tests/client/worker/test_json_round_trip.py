@@ -21,6 +21,7 @@ from pydantic import BaseModel, ConfigDict, Field, SecretStr
 from pydantic.alias_generators import to_camel
 
 from raftq import AsyncClient, Delivery, NextMessage, Worker
+from raftq.client.body_encoding import encode_hook
 from raftq.client.codec import MARK
 from raftq.client.worker import json_round_trip
 from raftq.client.worker.parameters import BodyConverter
@@ -28,6 +29,8 @@ from raftq.client.worker.type_conversion import result_reader
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
 from tests.client.fake_nodes import Node
+from tests.client.worker import pydantic_features
+from tests.client.worker.pydantic_features import FIELDS, FRAGILE_FIELDS, MODELS
 
 
 class Salted:
@@ -132,6 +135,8 @@ INTACT: dict[Any, st.SearchStrategy[Any]] = {
     ),
     Renamed: st.builds(Renamed, st.uuids(), st.datetimes(timezones=st.just(UTC)), dry_run=st.booleans()),
     Nested: st.builds(Nested, st.lists(CAMELS, max_size=2)),
+    pydantic.PositiveInt: st.integers(1, 9),
+    pydantic_features.Upload: st.builds(pydantic_features.Upload, fileName=st.just("a"), data=BYTES),
     dict[str, str]: st.dictionaries(TEXTS | st.sampled_from(["body", "results", "reason"]), TEXTS, max_size=2),
 }
 #: JSON changes some values of these types, or the values look as if a codec had encoded them.
@@ -243,6 +248,41 @@ async def test_values_arrive_intact_and_only_those_that_cannot_are_refused(node:
             assert {at: result_reader(trip.kind)(trip.progress[at]) for at in results} == results
             failures += len(sent) - len(results)
         assert (await client.stats("dead"))["ready"] == failures > 0
+
+
+@pytest.mark.parametrize("name", [*FIELDS, *FRAGILE_FIELDS, *MODELS])
+def test_a_handler_gets_what_pydantic_would_return_and_nothing_that_it_forbids(name: str) -> None:
+    features = [MODELS[name]] if name in MODELS else pydantic_features.variants((FIELDS | FRAGILE_FIELDS)[name])
+    for kind, valid, invalid in features:
+        converter, adapter = BodyConverter(kind), pydantic.TypeAdapter(kind)
+        assert not converter.fits(invalid), kind
+        for value in map(adapter.validate_python, examples(valid)):
+            try:
+                body = value if isinstance(value, bytes) else msgspec.to_builtins(value, enc_hook=encode_hook)
+                is_refused = converter.mismatch(value) is not None
+            except TypeError:
+                is_refused = True
+            if is_refused:
+                assert name in FRAGILE_FIELDS, value
+            elif isinstance(body, bytes):  # a binary body is the input of the validators
+                assert converter(Mock(body=body)) == adapter.validate_python(body)
+            else:
+                assert converter(Mock(body=msgspec.json.decode(msgspec.json.encode(body)))) == value
+
+
+def test_a_pydantic_dataclass_gets_its_defaults_and_the_results_of_its_validators() -> None:
+    refund = BodyConverter(pydantic_features.Refund)(Mock(body={"email": "Ada@Example.org"}))
+    assert vars(refund) == {"email": "ada@example.org", "cents": 100, "notes": []}
+
+
+def test_the_constraints_of_msgspec_apply_next_to_those_of_pydantic() -> None:
+    converter = BodyConverter(tuple[pydantic.PositiveInt, Annotated[int, msgspec.Meta(gt=0)]])
+    assert [converter.fits(body) for body in ([1, 1], [0, 1], [1, 0])] == [True, False, False]
+
+
+def test_a_pydantic_constraint_in_a_struct_is_reported_as_ignored(caplog: pytest.LogCaptureFixture) -> None:
+    assert BodyConverter(msgspec.defstruct("Order", [("cents", pydantic.PositiveInt)])).fits({"cents": 1})
+    assert "pydantic cannot validate Order" in caplog.text
 
 
 async def test_a_model_is_written_with_field_names_and_also_read_with_aliases(client: AsyncClient) -> None:

@@ -1,0 +1,102 @@
+"""Inspects a handler's type for pydantic's features outside of models, such as `PositiveInt` or a pydantic dataclass.
+
+msgspec would take these for an ordinary `int` or dataclass, and skip their constraints, validators and defaults. This
+module does not import pydantic.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import typing
+from base64 import b64decode
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from types import NoneType, UnionType
+from typing import Any
+
+import msgspec
+
+#: The packages that define pydantic's constraints, validators and field definitions.
+_PACKAGES = frozenset(("pydantic", "pydantic_core", "annotated_types"))
+#: Attributes with which a class, or the metadata of an `Annotated` type, configures pydantic.
+_HOOKS = ("__pydantic_fields__", "__pydantic_config__", "__get_pydantic_core_schema__")
+
+
+def has_rules(kind: Any) -> bool:
+    """Return whether the type contains anything that only pydantic applies."""
+    return any(
+        type(part).__module__.partition(".")[0] in _PACKAGES or any(hasattr(part, hook) for hook in _HOOKS)
+        for part in parts(kind)
+    )
+
+
+def parts(kind: Any) -> Iterator[Any]:
+    """Yield the type and all that it consists of: arguments, metadata, and the field types, defaults and validators of
+    classes. The fields of pydantic models are left out.
+    """
+    pending, seen = [kind], set[int]()
+    for part in pending:
+        if id(part) in seen:  # guard against recursive types
+            continue
+        seen.add(id(part))
+        yield part
+        pending += [typing.get_origin(part), *typing.get_args(part), _aliased(part)]
+        if isinstance(part, type) and (fields := _field_types(part)):
+            pending += fields.values()
+            yield from (field.default for field in getattr(part, "__dataclass_fields__", {}).values())
+            yield from (value for base in part.__mro__ for value in vars(base).values() if not callable(value))
+
+
+def with_bytes(kind: Any, value: Any) -> Any:
+    """Return the JSON value with its base64 text decoded wherever the type declares bytes.
+
+    raftq writes bytes outside of pydantic models as base64, and pydantic would take that text for the bytes themselves.
+    """
+    origin, arguments = typing.get_origin(kind) or kind, typing.get_args(kind)
+    if kind is bytes and isinstance(value, str):
+        with suppress(ValueError):
+            return b64decode(value, validate=True)
+    elif origin in (typing.Annotated, typing.Required, typing.NotRequired, typing.Final):
+        # With `Base64Bytes` and the like, pydantic decodes the text itself.
+        return value if any(hasattr(item, "encoder") for item in arguments[1:]) else with_bytes(arguments[0], value)
+    elif origin in (typing.Union, UnionType):
+        members = [member for member in arguments if member is not NoneType]
+        if isinstance(value, str) and str in members:
+            return value
+        return next((new for member in members if (new := with_bytes(member, value)) != value), value)
+    elif (aliased := _aliased(origin)) is not None:
+        return with_bytes(aliased, value)
+    elif isinstance(origin, type) and isinstance(value, dict | list):
+        return _items_with_bytes(origin, arguments, value)
+    return value
+
+
+def _items_with_bytes(origin: type, arguments: tuple[Any, ...], value: dict[Any, Any] | list[Any]) -> Any:
+    fields = _field_types(origin)
+    if isinstance(value, dict):
+        if fields:
+            return {name: with_bytes(fields.get(name), item) for name, item in value.items()}
+        if issubclass(origin, Mapping) and len(arguments) == 2:
+            return {with_bytes(arguments[0], key): with_bytes(arguments[1], item) for key, item in value.items()}
+        return value
+    kinds = list(fields.values() or arguments)
+    if not issubclass(origin, tuple) or ... in kinds:
+        kinds = kinds[:1] * len(value)
+    return [*map(with_bytes, kinds, value), *value[len(kinds) :]]
+
+
+def _aliased(kind: Any) -> Any:
+    """Return the type that a NewType or a `type` statement stands for, otherwise None."""
+    return getattr(kind, "__supertype__", None) or getattr(kind, "__value__", None)
+
+
+@functools.lru_cache(maxsize=1024)
+def _field_types(kind: type) -> dict[str, Any]:
+    """Return the field types of a dataclass, Struct, NamedTuple or TypedDict. Other classes have none."""
+    if dataclasses.is_dataclass(kind) or issubclass(kind, msgspec.Struct | tuple | dict):
+        try:
+            return typing.get_type_hints(kind, include_extras=True)
+        except NameError:  # pydantic can resolve local names that `typing` cannot
+            return {name: field.annotation for name, field in getattr(kind, "__pydantic_fields__", {}).items()}
+    return {}
