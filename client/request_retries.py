@@ -513,6 +513,9 @@ class RequestSender:
             return outcome if not isinstance(outcome, Response) else msgspec.msgpack.decode(outcome.body, type=Cluster)
         except Distrusted as error:
             return AttemptFailure(str(error), maybe_applied=False, untrusted=True)
+        except NotSent:
+            await self.discovery.fall_back(url)
+            return AttemptFailure(f"{url} does not answer", maybe_applied=False)
         # Catch every error, because this may run in a background task, where an exception would go unnoticed.
         except Exception:
             return AttemptFailure(f"{url} does not answer", maybe_applied=False)

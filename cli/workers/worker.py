@@ -36,6 +36,7 @@ from raftq.client.worker.thread_pool import cancel_other_tasks
 from raftq.client.worker.worker import Worker
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.terminals import escape_lines
+from raftq.urls import DEFAULT_URL
 
 #: How long to wait for handler threads after the worker has stopped.
 THREAD_JOIN_SECONDS = 0.5
@@ -153,7 +154,9 @@ def export_cluster_environment() -> None:
         os.environ["RAFTQ_NAMESPACE"] = namespace
     if os.environ.get("RAFTQ_URL"):
         return
-    os.environ["RAFTQ_URL"] = ",".join(resolve_urls())
+    urls = resolve_urls()
+    if urls[0] is not DEFAULT_URL:  # a client without a URL also tries the other nodes of `raftq up`
+        os.environ["RAFTQ_URL"] = ",".join(urls)
     if (ca_file := resolve_credentials().ca_file) is not None and not os.environ.get("RAFTQ_CA"):
         os.environ["RAFTQ_CA"] = str(ca_file)
 

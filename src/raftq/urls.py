@@ -12,8 +12,17 @@ from urllib.parse import urlsplit
 
 from raftq import units
 
+
+class DefaultUrl(str):
+    """The type of `DEFAULT_URL`. It tells a client that the user has named no URL, not even this one."""
+
+    __slots__ = ()
+
+
 #: URL of the first node that `raftq up` starts.
-DEFAULT_URL = "http://127.0.0.1:7701"
+DEFAULT_URL = DefaultUrl("http://127.0.0.1:7701")
+#: URLs of the other nodes that `raftq up` starts.
+FALLBACK_URLS = ("http://127.0.0.1:7702", "http://127.0.0.1:7703")
 
 #: Characters that host and port cannot contain. A browser would treat a backslash as a slash.
 _INVALID = re.compile(r"[\s\"'<>\\^`{|}]")
@@ -53,7 +62,9 @@ def without_path(url: str) -> str:
 def node_urls(value: str | Iterable[str], *, secure: bool = False, exact: bool = False) -> list[str]:
     """Return `node_url` of each URL. A text may contain several, separated by commas. Raises ValueError, also if there
     is none."""
-    texts = value if isinstance(value, Iterable) and not isinstance(value, str) else [value]
+    texts = list(value) if isinstance(value, Iterable) and not isinstance(value, str) else [value]
+    if len(texts) == 1 and isinstance(texts[0], DefaultUrl):
+        return texts  # parsing would return a plain string
     parts = [part for text in texts for part in _strip_quotes(text).split(",") if _strip_quotes(part)]
     urls = [node_url(part, secure=secure, exact=exact) for part in parts]
     if not urls:
