@@ -22,8 +22,14 @@ def _raftq_node() -> Iterator[Server]:
 
 
 @pytest.fixture
-def raftq_server(_raftq_node: Server) -> Server:
-    """A real cluster of one node at `raftq_server.url`. The default namespace is empty."""
+def raftq_server(_raftq_node: Server, monkeypatch: pytest.MonkeyPatch) -> Server:
+    """A real cluster of one node at `raftq_server.url`. The default namespace is empty.
+
+    During the test, RAFTQ_URL names this node, and the variables that belong to another cluster are unset.
+    """
+    monkeypatch.setenv("RAFTQ_URL", _raftq_node.url)
+    for name in ("RAFTQ_OUTBOX", "RAFTQ_TOKEN", "RAFTQ_CA"):
+        monkeypatch.delenv(name, raising=False)
     _raftq_node.clear()
     return _raftq_node
 

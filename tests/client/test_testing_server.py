@@ -95,13 +95,18 @@ async def test_a_silent_server_answers_again_afterwards() -> None:
 
 
 TESTS = """
+import os
 import urllib.request
 
 def enqueue(url):
     return urllib.request.urlopen(f"{url}/q/jobs", b"hello").status
 
 def test_one(raftq_server):
-    assert enqueue(raftq_server.url) == 201
+    assert enqueue(os.environ["RAFTQ_URL"]) == 201
+    assert not {"RAFTQ_OUTBOX", "RAFTQ_TOKEN", "RAFTQ_CA"} & set(os.environ)
+
+def test_without_the_fixture():
+    assert os.environ["RAFTQ_URL"] == os.environ["RAFTQ_TOKEN"] == "production"
 
 def test_other(raftq_server):
     assert enqueue(raftq_server.url) == 201
@@ -110,9 +115,12 @@ def test_other(raftq_server):
 """
 
 
-def test_the_fixture_needs_no_import_and_clears_the_server_for_each_test(tmp_path: Path) -> None:
+def test_the_fixture_needs_no_import_and_gives_each_test_a_clear_server_instead_of_the_real_cluster(
+    tmp_path: Path,
+) -> None:
     (tmp_path / "test_program.py").write_text(TESTS)
     environ = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST")}
+    environ |= dict.fromkeys(["RAFTQ_URL", "RAFTQ_OUTBOX", "RAFTQ_TOKEN", "RAFTQ_CA"], "production")
     ended = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "no:schemathesis", "-p", "no:cacheprovider", tmp_path],
         cwd=tmp_path,
@@ -121,4 +129,4 @@ def test_the_fixture_needs_no_import_and_clears_the_server_for_each_test(tmp_pat
         text=True,
         check=False,
     )
-    assert "2 passed" in ended.stdout, ended.stdout + ended.stderr
+    assert "3 passed" in ended.stdout, ended.stdout + ended.stderr
