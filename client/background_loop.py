@@ -80,6 +80,27 @@ class BackgroundLoop:
             if not call.is_finished:
                 self._cancel(call)
 
+    async def acall(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Like `call`, for a task of another event loop. No thread waits, and cancelling the task cancels the
+        coroutine.
+        """
+        try:
+            self._start_if_needed()
+        except BaseException:
+            coroutine.close()
+            raise
+        if self._is_exiting:  # the background loop has stopped, so the caller's loop takes its place
+            return await coroutine
+        call = _AwaitedCall(coroutine)
+        try:
+            self._add(call)
+            while not (await asyncio.wait([call.done], timeout=WAKE_SECONDS))[0]:
+                self._check_responsive(call)
+            return call.result()
+        finally:
+            if not call.is_finished:
+                self._cancel(call)
+
     def stop_soon(self, shutdown: Shutdown) -> None:
         """Run `shutdown`, then stop the loop.
 
@@ -217,7 +238,7 @@ class _Call(Generic[T]):
 
     def begin(self) -> None:
         self._task = asyncio.get_running_loop().create_task(self.coroutine, context=self._context)
-        self._task.add_done_callback(lambda _: self._waiting.release())
+        self._task.add_done_callback(lambda _: self._wake_caller())
 
     def cancel(self) -> None:
         if self._task is None:
@@ -229,6 +250,9 @@ class _Call(Generic[T]):
         """Fail a call that the loop has not started."""
         self.coroutine.close()
         self._error = error
+        self._wake_caller()
+
+    def _wake_caller(self) -> None:
         self._waiting.release()
 
     def on_heartbeat(self) -> None:
@@ -250,6 +274,18 @@ class _Call(Generic[T]):
             return self._task.result()
         except asyncio.CancelledError:
             raise OutcomeUnknown("it may have happened or not: the client was closed before the answer came") from None
+
+
+class _AwaitedCall(_Call[T]):
+    """A call whose caller is a task of another event loop, and waits for the future `done`."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
+        super().__init__(coroutine)
+        self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    def _wake_caller(self) -> None:
+        with suppress(RuntimeError):  # the caller's event loop is already closed
+            self.done.get_loop().call_soon_threadsafe(self.done.set_result, None)
 
 
 class _Executor(ThreadPoolExecutor):

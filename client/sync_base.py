@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Awaitable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from functools import partial
 from typing import Any, Generic, TypeVar
@@ -19,6 +19,7 @@ from raftq.client.event_loop_binding import CLOSED
 from raftq.client.request_retries import Patience
 
 T = TypeVar("T")
+R = TypeVar("R")
 
 #: Callers wait at least this long before they give up on a blocked background thread, since a busy machine may stall it
 #: briefly.
@@ -48,6 +49,13 @@ class LoopThread:
             coroutine.close()
             raise RuntimeError(CLOSED)
         return self._background.call(coroutine)
+
+    async def arun(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Like `run`, for a task of another event loop. It occupies no thread while it waits."""
+        if self._closed:
+            coroutine.close()
+            raise RuntimeError(CLOSED)
+        return await self._background.acall(coroutine)
 
     @contextmanager
     def entered(self, context: AbstractAsyncContextManager[T]) -> Iterator[T]:
@@ -87,6 +95,10 @@ class SyncClient(SyncObject[T]):
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    async def _acall(self, operation: Callable[[T], Coroutine[Any, Any, R]]) -> R:
+        """Run `operation` with the wrapped asyncio client, and await its result in the caller's event loop."""
+        return await self._loop.arun(operation(self._wrapped))
 
 
 async def _flush_at_exit(client: AsyncClient) -> None:

@@ -12,6 +12,7 @@ import functools
 import os
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Generator
+from concurrent.futures import Future
 from typing import Any, NoReturn, TypeVar
 
 from raftq.client.delivery import Delivery
@@ -51,15 +52,20 @@ class WorkerLoop(LoopThread):
         return threading.get_ident() == self._thread and os.getpid() == self._process
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        return self._submit(coroutine).result()
+
+    async def arun(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        return await asyncio.wrap_future(self._submit(coroutine))
+
+    def _submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         if os.getpid() != self._process:
             coroutine.close()
             raise RuntimeError("a delivery can be settled only in the process of its worker")
         try:
-            result = asyncio.run_coroutine_threadsafe(coroutine, self._worker_loop)
+            return asyncio.run_coroutine_threadsafe(coroutine, self._worker_loop)
         except RuntimeError:
             coroutine.close()
             raise RuntimeError("the worker has ended, and its messages were released") from None
-        return result.result()
 
 
 class CompletedAwaitable:

@@ -129,6 +129,28 @@ class HandlerFunction(Protocol[P, R_co]):
         """
         ...
 
+    @overload
+    async def aresult(
+        self: _Returning[Coroutine[Any, Any, B]], message_id: str, /, *, wait_seconds: float = 0.0
+    ) -> B: ...
+    @overload
+    async def aresult(self: _Returning[B], message_id: str, /, *, wait_seconds: float = 0.0) -> B:
+        """Like `result`, with the same `message_id` and `wait_seconds`, for async code such as a view. Await it whether
+        or not the handler is async. It occupies no thread while it waits.
+        """
+        ...
+
+    @overload
+    async def aresults(
+        self: _Returning[Coroutine[Any, Any, B]], message_ids: Sequence[str], /, *, wait_seconds: float = 0.0
+    ) -> list[B]: ...
+    @overload
+    async def aresults(self: _Returning[B], message_ids: Sequence[str], /, *, wait_seconds: float = 0.0) -> list[B]:
+        """Like `results`, with the same `message_ids` and `wait_seconds`, for async code. Await it whether or not the
+        handler is async.
+        """
+        ...
+
     def with_result(self, **options: Unpack[NextOptions]) -> NextMessage:
         """Like `message`, and with the same `options`, but the body will be the result of the preceding job."""
         ...

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any
 
@@ -56,7 +57,18 @@ async def ensure_result_retention(client: AsyncClient, queue: str, seconds: floa
         is_set = state.get("result_seconds") is not None
         return state if is_set else await client.change_queue(queue, {"result_seconds": seconds})
 
-    return await _with_retries(f"keep the results of {queue}", ensure) is not None
+    state = await _with_retries(f"keep the results of {queue}", ensure)
+    actual = None if state is None else state.get("result_seconds")
+    if actual is not None and not math.isclose(actual, seconds, abs_tol=0.001):  # nodes store milliseconds
+        _log.warning(
+            "the result_seconds of %s is %.12g, not %.12g; to change that: %s --result-seconds %.12g",
+            queue,
+            actual,
+            seconds,
+            settings_command(client, queue),
+            seconds,
+        )
+    return state is not None
 
 
 async def lacks_settings(client: AsyncClient, queue: str, settings: Collection[str]) -> bool:

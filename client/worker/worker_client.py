@@ -34,6 +34,8 @@ from raftq.client.worker.thread_pool import name_of
 Urls = str | Sequence[str] | AsyncClient | None
 #: What other task queue libraries call `enqueue`. Calling one of these names raises an error with a hint.
 FOREIGN_NAMES = ("delay", "apply_async", "send")
+#: The methods of a handler that read results.
+RESULT_NAMES = ("result", "results", "aresult", "aresults")
 
 
 class WorkerClient:
@@ -90,17 +92,20 @@ class WorkerClient:
                         setattr(function, vars(method)["__name__"], method)
                 if read is None:
                     no_results = f"{name} keeps no results: give its handler result_seconds"
-                    function.result = function.results = partial(_refuse, ValueError, no_results)
+                    for refused in RESULT_NAMES:
+                        setattr(function, refused, partial(_refuse, ValueError, no_results))
                 else:
                     function.result = partial(self._result if is_async else self._result_in_a_thread, queue, read)
                     function.results = partial(self._results if is_async else self._results_in_a_thread, queue, read)
+                    function.aresult = partial(self._result, queue, read)
+                    function.aresults = partial(self._results, queue, read)
                 for foreign in FOREIGN_NAMES:
                     if not hasattr(function, foreign):
                         advice = f"{name} has no {foreign}(): write {name}.enqueue(body)"
                         setattr(function, foreign, partial(_refuse, AttributeError, advice))
             elif isinstance(existing, partial):
                 several = f"{name} handles several queues: name one, as in Client().queue(name).enqueue(body)"
-                for refused in (*NAMES, "result", "results"):
+                for refused in (*NAMES, *RESULT_NAMES):
                     setattr(function, refused, partial(_refuse, ValueError, several))
 
     def _methods(self, target: EnqueueTarget, *, is_async: bool) -> list[HandlerMethod]:
@@ -185,7 +190,7 @@ class WorkerClient:
     def _result_in_a_thread(
         self, queue: str, read: Callable[[Any], Any], message: str, *, wait_seconds: float = 0.0
     ) -> Any:
-        _refuse_in_a_loop("result", "asyncio.to_thread(handler.result, id)")
+        _refuse_in_a_loop("result", "handler.aresult(id)")
         job = self._with_client_blocking(lambda client: client.job(queue, message, wait_seconds=wait_seconds))
         return _job_result(queue, read, job)
 
@@ -198,20 +203,21 @@ class WorkerClient:
     def _results_in_a_thread(
         self, queue: str, read: Callable[[Any], Any], messages: Sequence[str], *, wait_seconds: float = 0.0
     ) -> list[Any]:
-        _refuse_in_a_loop("results", "asyncio.to_thread(handler.results, ids)")
+        _refuse_in_a_loop("results", "handler.aresults(ids)")
         jobs = self._with_client_blocking(lambda client: client.jobs(queue, messages, wait_seconds=wait_seconds))
         return [_job_result(queue, read, job) for job in jobs]
 
     async def _with_client(self, operation: Callable[[Any], Any]) -> Any:
-        """Run `operation`, which calls a method of an AsyncClient or a Client, with the client that suits the current
-        thread.
+        """Run `operation`, which calls a method of an AsyncClient, with the client that suits the current thread.
+
+        No thread waits for the operation: a web server may await thousands at once, and its thread pool is small.
         """
-        urls = self._urls()
-        if self._running is not None and self._running[1].is_current_thread:
-            return await operation(self.running)
-        if isinstance(urls, AsyncClient) and self._running is None:
+        if (running := self._running) is not None:
+            client, loop = running
+            return await (operation(client) if loop.is_current_thread else loop.arun(operation(client)))
+        if isinstance(urls := self._urls(), AsyncClient):
             return await operation(urls)
-        return await asyncio.to_thread(self._with_client_blocking, operation)
+        return await self._separate_client()._acall(operation)
 
     def _with_client_blocking(self, operation: Callable[[Any], Any]) -> Any:
         if self._running is not None:

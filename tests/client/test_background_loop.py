@@ -164,3 +164,26 @@ def test_eventlet_is_refused(loop: BackgroundLoop, monkeypatch: pytest.MonkeyPat
     monkeypatch.setitem(sys.modules, "eventlet.patcher", SimpleNamespace(is_monkey_patched=lambda _: True))  # type: ignore[arg-type]
     with pytest.raises(RuntimeError, match="does not work with eventlet"):
         loop.call(answer())
+
+
+async def test_an_awaited_call_returns_raises_and_is_cancelled_with_its_caller(loop: BackgroundLoop) -> None:
+    started, ended = Future[None](), Future[None]()
+
+    async def fail() -> None:
+        raise KeyError("no")
+
+    async def hang() -> None:
+        started.set_result(None)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            ended.set_result(None)
+
+    assert await loop.acall(answer()) == 42
+    with pytest.raises(KeyError):
+        await loop.acall(fail())
+    caller = asyncio.create_task(loop.acall(hang()))
+    await asyncio.wrap_future(started)
+    caller.cancel()
+    await asyncio.wrap_future(ended)
+    assert caller.cancelled()

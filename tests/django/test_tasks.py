@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import transaction
@@ -21,7 +22,7 @@ from raftq.client.worker import circuit_breaker
 from raftq.django import task_options
 from raftq.django.backend import RaftqBackend
 from raftq.django.task_worker import TaskWorker
-from raftq.django.tasks_api import Task, TaskResult, task_finished
+from raftq.django.tasks_api import Task, TaskResult, TaskResultDoesNotExist, task_finished
 from raftq.testing import Server
 from tests.django.conftest import Run
 from tests.django.tasks import (
@@ -268,3 +269,20 @@ def test_the_worker_leaves_the_log_of_the_project_as_it_is() -> None:
     with override_settings(LOGGING={"version": 1}):
         assert isinstance(raftq.django.worker_default, TaskWorker)
     assert not log.disabled
+
+
+def test_an_async_view_holds_no_thread_while_the_cluster_is_silent(raftq_server: Server, client: Client) -> None:
+    async def views() -> None:
+        first = await note.aenqueue("first")
+        with raftq_server.silent():
+            waiting = asyncio.gather(note.aenqueue("second"), note.aget_result(first.id))
+            await asyncio.sleep(0)
+            for _ in range(3):  # all calls of `sync_to_async` share one thread
+                await sync_to_async(int)()
+            assert not waiting.done()
+        second, found = await waiting
+        assert (second.args, found.args) == (["second"], ["first"])
+        with pytest.raises(TaskResultDoesNotExist):
+            await note.aget_result("missing:1-0-1")
+
+    asyncio.run(views())

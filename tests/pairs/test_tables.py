@@ -49,7 +49,7 @@ def python_methods() -> Iterator[str]:
         for name, function in inspect.getmembers(owner, inspect.isfunction):
             if not name.startswith("_") and ("enqueue" in name or MESSAGE_TYPES.search(_parameter_types(function))):
                 yield f"{owner.__name__.removeprefix('raftq.')}.{name}"
-    for name in vars(HandlerFunction).keys() - {"result", "results"}:
+    for name in vars(HandlerFunction).keys() - {"result", "results", "aresult", "aresults"}:
         if not name.startswith("_"):
             yield f"HandlerFunction.{name}"
     yield "RaftqBackend.enqueue"  # the only method that Django lets a backend send with

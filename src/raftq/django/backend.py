@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Any
 
 import msgspec
+from asgiref.sync import sync_to_async
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
 from raftq.client import environment
+from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound
+from raftq.client.models import EnqueuedMessage
 from raftq.client.request_retries import Patience
 from raftq.client.sync import Client
 from raftq.client.validation import check_circuit_breaker
@@ -119,6 +123,25 @@ class RaftqBackend(BaseTaskBackend):
         Raises:
             RaftqError: The request to the cluster failed.
         """
+        result, job, result_id = self._prepare(task, args, kwargs)
+        if result_id is None:
+            result_id = _result_id(task, _send(self.client, task, job))
+        return self._announce(result, result_id)
+
+    async def aenqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
+        """Like `enqueue`, with the same `task`, `args` and `kwargs`. No thread waits for the cluster."""
+        if type(self).enqueue is not RaftqBackend.enqueue:  # a subclass expects its method to see all tasks
+            return await super().aenqueue(task, args, kwargs)
+        # Django's transactions and the receivers of its signals belong to the thread of `sync_to_async`.
+        result, job, result_id = await sync_to_async(self._prepare)(task, args, kwargs)
+        if result_id is None:
+            result_id = _result_id(task, await self.client._acall(lambda client: _send(client, task, job)))
+        return await sync_to_async(self._announce)(result, result_id)
+
+    def _prepare(self, task: Task, args: Any, kwargs: Any) -> tuple[TaskResult, Job, str | None]:
+        """Return the task's result and its message body. In a transaction, store the task in the outbox, and also
+        return the id of its result.
+        """
         self.validate_task(task)
         if task.run_after is not None and task.run_after.astimezone() > datetime.now(UTC) + DELAY_MAX:
             raise ValueError(f"run_after may be up to {DELAY_MAX.days} days ahead: it is {task.run_after}")
@@ -135,11 +158,9 @@ class RaftqBackend(BaseTaskBackend):
             from raftq.django import outbox  # its model can be imported only if the app is installed
 
             result_id = outbox.put(self.alias, self.settings.instructions(), task.queue_name, job)
-        if result_id is None:
-            message = job.message()
-            # The client combines tasks that several threads enqueue concurrently into one request.
-            sent = self.client.queue(task.queue_name).enqueue(job, priority=message.priority, eta=message.eta)
-            result_id = f"{task.queue_name}:{sent.id}"
+        return result, job, result_id
+
+    def _announce(self, result: TaskResult, result_id: str) -> TaskResult:
         update_result(result, id=result_id)
         task_enqueued.send(type(self), task_result=result)
         return result
@@ -153,6 +174,28 @@ class RaftqBackend(BaseTaskBackend):
         """
         if not self.supports_get_result:
             return super().get_result(result_id)
+        location = self._locate(result_id)
+        if isinstance(location, TaskResult):
+            return location
+        with _must_exist(result_id):
+            found = self.client.job(*location)
+        return result_from_message(found, result_id=result_id, queue=location[0], backend=self.alias)
+
+    async def aget_result(self, result_id: str) -> TaskResult:
+        """Like `get_result`, with the same `result_id`. No thread waits for the cluster."""
+        if not self.supports_get_result or type(self).get_result is not RaftqBackend.get_result:
+            return await super().aget_result(result_id)
+        location = await sync_to_async(self._locate)(result_id)
+        if isinstance(location, TaskResult):
+            return location
+        with _must_exist(result_id):
+            found = await self.client._acall(lambda client: client.job(*location))
+        # This imports the task's module, which may use the database.
+        convert = sync_to_async(result_from_message)
+        return await convert(found, result_id=result_id, queue=location[0], backend=self.alias)
+
+    def _locate(self, result_id: str) -> tuple[str, str] | TaskResult:
+        """Return the queue and the id of the task's message, or the task's result if it is still in the outbox."""
         queue, _, message_id = result_id.rpartition(":")
         if not queue and apps.is_installed("raftq.django"):
             from raftq.django import outbox
@@ -161,8 +204,22 @@ class RaftqBackend(BaseTaskBackend):
             if not row.message_id:
                 return outbox.result(row)
             queue, message_id = row.queue, row.message_id
-        try:
-            found = self.client.job(queue, message_id)
-        except (NotFound, ValueError) as error:
-            raise TaskResultDoesNotExist(result_id) from error
-        return result_from_message(found, result_id=result_id, queue=queue, backend=self.alias)
+        return queue, message_id
+
+
+def _send(client: Client | AsyncClient, task: Task, job: Job) -> Any:
+    """Return what the client's `enqueue` returns. The client combines concurrent calls into one request."""
+    message = job.message()
+    return client.queue(task.queue_name).enqueue(job, priority=message.priority, eta=message.eta)
+
+
+def _result_id(task: Task, sent: EnqueuedMessage) -> str:
+    return f"{task.queue_name}:{sent.id}"
+
+
+@contextmanager
+def _must_exist(result_id: str) -> Iterator[None]:
+    try:
+        yield
+    except (NotFound, ValueError) as error:
+        raise TaskResultDoesNotExist(result_id) from error

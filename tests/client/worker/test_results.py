@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import pytest
@@ -64,8 +67,61 @@ async def test_a_function_in_a_thread_returns_its_result_to_any_program(node: No
     job = await asyncio.to_thread(export.enqueue, "ada")
     await worker.run(until_empty=True)
     assert await asyncio.to_thread(export.result, job.id) == [Link("ada")]
-    with pytest.raises(RuntimeError, match=r"await asyncio.to_thread\(handler.result, id\)"):
+    with pytest.raises(RuntimeError, match=r"await handler.aresult\(id\)"):
         export.result(job.id)
+    assert await export.aresult(job.id) == [Link("ada")]
+    assert await export.aresults([job.id]) == [[Link("ada")]]
+
+
+class NoThreads(ThreadPoolExecutor):
+    def submit(self, *_: Any, **__: Any) -> Any:
+        raise AssertionError("an await has occupied a thread")
+
+
+@pytest.mark.parametrize("is_running", [False, True], ids=["imported", "running in another thread"])
+async def test_awaiting_a_handlers_methods_occupies_no_thread(node: Node, is_running: bool) -> None:
+    worker = Worker(node.url)
+
+    @worker.handler("exports", result_seconds=3600)
+    async def export(customer: str) -> str:
+        return customer
+
+    async def web_server() -> list[str]:
+        asyncio.get_running_loop().set_default_executor(NoThreads())
+        jobs = [await export.enqueue("ada"), *await export.aenqueue_many(["bob"])]
+        started.set()
+        return [await export.result(jobs[0].id, wait_seconds=60), *await export.aresults([jobs[1].id], wait_seconds=60)]
+
+    started = threading.Event()
+    async with AsyncClient(node.url) as client:
+        await client.define_queue("exports", {"result_seconds": 3600})
+    served = asyncio.to_thread(lambda: asyncio.run(web_server()))
+    if is_running:
+        async with at_work(worker):
+            await until(lambda: worker._client._running is not None)
+            assert await served == ["ada", "bob"]
+    else:
+        serving = asyncio.ensure_future(served)
+        await until(lambda: started.is_set() or serving.done())
+        other = Worker(node.url)
+        other.handler("exports", result_seconds=3600)(partial(export))
+        await other.run(until_empty=True)
+        assert await serving == ["ada", "bob"]
+
+
+@pytest.mark.parametrize(("stored", "wanted", "warns"), [(2, 2_592_000, True), (60, 2, True), (1.1, 1.1, False)])
+async def test_a_result_seconds_that_differs_from_the_queues_is_logged(
+    client: AsyncClient, caplog: pytest.LogCaptureFixture, stored: float, wanted: float, warns: bool
+) -> None:
+    worker = Worker(client)
+
+    @worker.handler("exports", result_seconds=wanted)
+    def export() -> None: ...
+
+    await client.define_queue("exports", {"result_seconds": stored})
+    await worker.run(until_empty=True)
+    assert (f"exports --result-seconds {wanted}" in caplog.text) == warns
+    assert (await client.queue_settings("exports"))["result_seconds"] == stored
 
 
 async def test_a_failed_job_says_why(client: AsyncClient) -> None:
