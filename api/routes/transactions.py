@@ -21,6 +21,7 @@ from raftq.api.routes.messages import (
     enqueue,
     message_content,
     message_options,
+    pause_access,
     receipt_checks,
     settlements,
     value_conversion,
@@ -147,7 +148,9 @@ def _plan(ctx: RequestContext, field: str, operation: request_schemas.OperationR
         if not payload.receipts:
             raise problems.invalid("receipts", "give at least one")
         queues = identifiers.parse_receipts(list(dict.fromkeys(payload.receipts)), ctx.shared.version)
-        factory = settlements.FACTORY_BUILDERS[kind](queue, payload, ctx.content_type)
+        factory = settlements.FACTORY_BUILDERS[kind](
+            queue, pause_access.restrict(ctx, queue, payload), ctx.content_type
+        )
         return _PlannedOperation([factory(number, leases) for number, leases in queues.items()], payload.receipts, 0)
 
 

@@ -16,15 +16,18 @@ all waiters are woken: they read the tables again, and wait again.
 
 Leases of whole groups can take messages that other leases cannot, so they have a separate wait queue. Waiters for
 specific group keys are in no wait queue: each is woken when its node applies a message with one of its keys.
+
+The partitions of a queue with `max_leased` compete for its free leases. The leader wakes only as many of their waiters
+as leases are free, and serves their wait queues round robin. The invariant then holds for these wait queues together.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, deque
 from collections.abc import Iterable
 from itertools import count, takewhile
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftq.api.interfaces import Node
 from raftq.api.state.loop_throttle import LoopThrottle, wake
@@ -130,7 +133,7 @@ class _RemoteWaiters:
 class _WaitQueue:
     """All long polls that wait for messages of one queue."""
 
-    __slots__ = ("by_node", "group_waiters", "local", "reported")
+    __slots__ = ("by_node", "group_waiters", "local", "reported", "turn")
 
     def __init__(self) -> None:
         self.local = _LocalWaiters()
@@ -140,6 +143,16 @@ class _WaitQueue:
         self.reported = (0, 0)
         #: This node's waiters for specific group keys, in order of arrival.
         self.group_waiters: dict[Waiter, None] = {}
+        #: Position in the round robin over the wait queues that share a `max_leased`. The lowest is served first.
+        self.turn = next(_tickets)
+
+    @property
+    def waiting(self) -> int:
+        return sum(waiters.waiting for waiters in self.by_node.values())
+
+    @property
+    def awake(self) -> int:
+        return sum(waiters.awake for waiters in self.by_node.values())
 
     def is_empty(self) -> bool:
         return not (self.local.waiting or self.local.awake or self.group_waiters or len(self.by_node) > 1)
@@ -147,7 +160,7 @@ class _WaitQueue:
     def wake(self, ready: int) -> Counter[str]:
         """Wake waiters until as many are awake as messages are ready. Return how many were woken on each node."""
         woken: Counter[str] = Counter()
-        for _ in range(ready - sum(waiters.awake for waiters in self.by_node.values())):
+        for _ in range(ready - self.awake):
             node = next((node for node, waiters in self.by_node.items() if waiters.waiting), None)
             if node is None:
                 break
@@ -168,6 +181,15 @@ class _WaitQueue:
             wake(waiter.future)
 
 
+class _SharedLimit(NamedTuple):
+    """The `max_leased` of a partitioned queue."""
+
+    #: The existing wait queues of the queue and its partitions.
+    names: list[str]
+    #: Number of further messages that may be leased.
+    free: int
+
+
 class Waiters:
     def __init__(self, node: Node, throttle: LoopThrottle) -> None:
         self._node, self._throttle = node, throttle
@@ -180,6 +202,17 @@ class Waiters:
         return sum(
             wait_queue.local.waiting + len(wait_queue.group_waiters) for wait_queue in self._wait_queues.values()
         )
+
+    def needs_turn(self, lease: Lease) -> bool:
+        """Return whether this long poll must wait until it is woken, even if it could lease messages now.
+
+        This is the case if it could take the last free leases from the other partitions. Otherwise the consumer that
+        has just acked would usually be faster than the waiter that its ack has woken. Raises NotLeader.
+        """
+        view, whole = self._node.replica.stale(), lease.queue.rpartition(".")[0]
+        if lease.groups is not None or view.partitions(whole) is None or (free := view.free_leases(whole)) is None:
+            return False
+        return free <= lease.max and self._shared_limit(lease.queue) is not None
 
     async def wait(self, waiter: Waiter, deadline: float) -> None:
         """Wait until there may be a message for the waiter, or until event loop time `deadline`.
@@ -194,7 +227,14 @@ class Waiters:
         waiter.future = loop.create_future()
         wait_queue = self._wait_queues.setdefault(waiter.queue_name, _WaitQueue())
         if waiter.groups is None:
+            was_awake = waiter.awake
             wait_queue.local.add(waiter)
+            if self._node.leads() and (limit := self._shared_limit(waiter.queue_name)) is not None:
+                if was_awake:  # the lease that was free for this waiter may be of use to another partition
+                    others = [name for name in limit.names if name != waiter.queue_name]
+                    self._take_turns(others, limit.free - wait_queue.awake)
+                else:
+                    self._take_turns(limit.names, limit.free)
             self._schedule_report(waiter.queue_name)
         else:
             wait_queue.group_waiters[waiter] = None
@@ -222,8 +262,8 @@ class Waiters:
             return
         wait_queue = self._wait_queues[waiter.queue_name]
         wait_queue.local.end_turn(waiter)
-        if self._node.leads() and any(waiters.waiting for waiters in wait_queue.by_node.values()):
-            self._distribute(waiter.queue_name, self._ready(waiter.queue_name))
+        if self._node.leads():
+            self._distribute(waiter.queue_name)
         self._after_change(waiter.queue_name)
 
     def close(self) -> None:
@@ -258,25 +298,42 @@ class Waiters:
                 if wait_queue in self._wait_queues:
                     to_count[wait_queue] = None
         for name in prefixes:
-            if name:
-                to_count.update(dict.fromkeys(self._sharing_max_leased(name)))
+            # When a lease ends, all partitions under its limit have room again, but only one has an effect.
+            if name and (limit := self._shared_limit(name)) is not None:
+                if self._node.leads():
+                    self._take_turns(limit.names, limit.free)
+                for wait_queue in limit.names:
+                    to_count.pop(wait_queue, None)
+                    self._wake_group_waiters(wait_queue)
         for wait_queue in to_count:
-            self._wake(wait_queue, self._ready(wait_queue))
+            self._wake(wait_queue)
 
-    def _sharing_max_leased(self, name: str) -> list[str]:
-        """Return the wait queues of the partitions of `name`, if they share a `max_leased`.
-
-        When a lease ends, all of these partitions have room again, but only one has an effect.
-        """
+    def _shared_limit(self, name: str) -> _SharedLimit | None:
+        """Return the limit of this wait queue, if it belongs to a partitioned queue with `max_leased`."""
         try:
             view = self._node.replica.stale()
         except NotLeader:  # a snapshot is replacing the tables, after which all waiters are woken
-            return []
-        count = view.partitions(name)
-        if count is None or "max_leased" not in view.options(name):
-            return []
-        names = [f"{name}.{offset}{suffix}" for offset in range(count) for suffix in ("", _WHOLE_GROUPS)]
-        return [wait_queue for wait_queue in names if wait_queue in self._wait_queues]
+            return None
+        key = name.removesuffix(_WHOLE_GROUPS)
+        whole = key if view.partitions(key) else key.rpartition(".")[0]
+        if (count := view.partitions(whole)) is None or (free := view.free_leases(whole)) is None:
+            return None
+        queues = [whole, *(f"{whole}.{offset}" for offset in range(count))]
+        if key not in queues:  # an ordinary queue whose name only looks like that of a partition
+            return None
+        names = [queue + suffix for queue in queues for suffix in ("", _WHOLE_GROUPS)]
+        return _SharedLimit([wait_queue for wait_queue in names if wait_queue in self._wait_queues], free)
+
+    def _take_turns(self, names: list[str], free: int) -> None:
+        """On the leader: wake one waiter of each of these wait queues in turn, until `free` waiters are awake."""
+        free -= sum(self._wait_queues[name].awake for name in names)
+        turns = deque(sorted(names, key=lambda name: self._wait_queues[name].turn) if free > 0 else ())
+        while free > 0 and turns:
+            wait_queue = self._wait_queues[name := turns.popleft()]
+            if wait_queue.waiting and self._ready(name) > wait_queue.awake:
+                self._wake_on_all_nodes(name, wait_queue.awake + 1)
+                wait_queue.turn, free = next(_tickets), free - 1
+                turns.append(name)
 
     def on_peer_message(self, node: str, message: dict[str, Any]) -> None:
         """Handle a message from another node, or the notice that it has disconnected or that its
@@ -290,7 +347,7 @@ class Waiters:
                         by_node[node] = _RemoteWaiters(waiting, awake)
                     else:
                         by_node.pop(node, None)
-                    self._distribute(name, self._ready(name))
+                    self._distribute(name)
                     self._after_change(name)
             case "wake":
                 for name, number in message["queues"].items():
@@ -298,7 +355,7 @@ class Waiters:
             case "disconnected":
                 for name in [name for name, wait_queue in self._wait_queues.items() if node in wait_queue.by_node]:
                     del self._wait_queues[name].by_node[node]
-                    self._distribute(name, self._ready(name))
+                    self._distribute(name)
                     self._after_change(name)
                 if not self._node.leads():
                     # The lost peer may be the leader, which has then forgotten this node's long polls. Waking them
@@ -315,15 +372,24 @@ class Waiters:
         except NotLeader:  # a snapshot is replacing the tables, after which all waiters are woken
             return 0
 
-    def _wake(self, name: str, ready: int) -> None:
+    def _wake(self, name: str, ready: int | None = None) -> None:
         if self._node.leads():
             self._distribute(name, ready)
+        self._wake_group_waiters(name)
+
+    def _wake_group_waiters(self, name: str) -> None:
         for waiter in self._wait_queues[name].group_waiters:
             if self._ready(name, waiter.groups):
                 wake(waiter.future)
 
-    def _distribute(self, name: str, ready: int) -> None:
-        """On the leader: wake waiters on all nodes, as many as there are ready messages."""
+    def _distribute(self, name: str, ready: int | None = None) -> None:
+        """On the leader: wake as many waiters as there are ready messages. `ready` is their number, if it is known."""
+        if (limit := self._shared_limit(name)) is not None:
+            self._take_turns(limit.names, limit.free)
+        elif self._wait_queues[name].waiting:
+            self._wake_on_all_nodes(name, self._ready(name) if ready is None else ready)
+
+    def _wake_on_all_nodes(self, name: str, ready: int) -> None:
         for node, number in self._wait_queues[name].wake(ready).items():
             if node != _LOCAL_NODE:
                 self._node.replica.notify(node, {"type": "wake", "queues": {name: number}})

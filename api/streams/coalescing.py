@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from raftq.api.http import identifiers
 from raftq.api.http.request_schemas import MessageRequest
 from raftq.api.request.proposals import downgrade_command, record_producer, request_key
-from raftq.api.routes.messages import batch_access, enqueue, message_options, settlements
+from raftq.api.routes.messages import batch_access, enqueue, message_options, pause_access, settlements
 from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_parts
 from raftq.api.streams import frames
 from raftq.api.streams.frames import Enqueue, FrameFormat, InvalidOperation, Operation, Settlement
@@ -119,7 +119,7 @@ class CoalescedSettlement:
         `leases` holds their distinct receipts, all for one queue number.
         """
         [(self._number, self._slots)] = leases.items()
-        payload = operations[0]
+        payload = pause_access.restrict(ctx, ctx.queue, operations[0])
         if isinstance(payload, frames.Ack) and payload.results is not None:
             receipts, results = (
                 [item for operation in operations for item in getattr(operation, name)] for name in _LISTS

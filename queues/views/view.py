@@ -125,6 +125,11 @@ class View(
         )
         return self._state.component(LeaseLimits).allowed(key, count)  # partitions share one limit
 
+    def free_leases(self, key: str) -> int | None:
+        """Return how many more messages `max_leased` allows to be leased, or None if the queue has no such limit."""
+        limits = self._state.component(LeaseLimits)
+        return limits.allowed(key, limits.limits[key]) if key in limits.limits else None
+
     def diagnostics(self, key: str, failures_min: int) -> QueueDiagnostics | None:
         """Return the facts that explain why a queue's messages are waiting, including a message that has failed at
         least `failures_min` times. Return None for an unknown or quarantined queue, and a partitioned name.

@@ -71,9 +71,12 @@ async def acquire(
     `lookahead` describes the queue's next messages, if the caller has already read it. Raises ReplicaError or Problem.
     """
     lookahead = lookahead or ctx.node.replica.stale().lookahead(command.queue)
-    if command.request is not None or lookahead.ready_for(command):
+    needs_turn = bool(wait_seconds) and ctx.shared.waiters.needs_turn(command)
+    if command.request is not None or (not needs_turn and lookahead.ready_for(command)):
+        # A retry gets the messages of its earlier attempt without waiting for a turn.
+        first_attempt = replace(command, replay_only=True) if needs_turn else command
         try:
-            committed = await _propose_lease(ctx, command, lookahead)
+            committed = await _propose_lease(ctx, first_attempt, lookahead)
         except NothingReady:
             committed = None
         if committed is not None and (committed.reply.ranges or not wait_seconds):
@@ -187,7 +190,8 @@ async def _poll(
         if command.groups is not None and info.settings.max_leased_per_group is None:
             raise problems.invalid("groups", commands.WITHOUT_GROUPS)
         lookahead = view.lookahead(queue)
-        if lookahead.ready_for(command):
+        has_turn = waiter.awake or now() >= deadline or not ctx.shared.waiters.needs_turn(command)
+        if has_turn and lookahead.ready_for(command):
             with suppress(NothingReady):
                 committed = await _propose_lease(ctx, command, lookahead)
                 if committed.reply.ranges:
@@ -199,7 +203,7 @@ async def _poll(
             # messages. Fetch the cached reply of that attempt, without leasing anything new.
             return await _propose_lease(ctx, replace(command, replay_only=True), lookahead)
         # There is no await between this check and the wait, so no wake-up can be lost.
-        if not replica.stale().lookahead(queue).ready_for(command):
+        if not (has_turn and replica.stale().lookahead(queue).ready_for(command)):
             await ctx.shared.waiters.wait(waiter, deadline)
 
 

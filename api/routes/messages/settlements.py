@@ -18,7 +18,7 @@ from raftq.api.request import leader_retries
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose, request_key
 from raftq.api.request.reads import linearizable_view, up_to_date_view
-from raftq.api.routes.messages import receipt_checks, value_conversion
+from raftq.api.routes.messages import pause_access, receipt_checks, value_conversion
 from raftq.queues import commands, replies
 from raftq.queues.commands import LeaseSlots, RequestKey
 from raftq.replication.replica import Committed, DiskReserve, OutcomeUnknown
@@ -161,7 +161,7 @@ FACTORY_BUILDERS: dict[str, Callable[[str, Any, str], CommandFactory[Any]]] = {
 async def _settle(
     ctx: RequestContext, schema: Schema[G], build_factory: Callable[[str, G, str, RequestKey | None], SettleFactory]
 ) -> Response:
-    payload = await ctx.decode(schema)
+    payload = pause_access.restrict(ctx, ctx.queue, await ctx.decode(schema))
     factory = build_factory(
         ctx.queue, payload, ctx.content_type, request_key(payload.request_id, payload.request_seconds)
     )

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from raftq import AsyncClient, Release
 from raftq.queues.commands import PauseQueueBy
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
@@ -128,3 +129,28 @@ async def test_advice_for_a_partition_names_the_queue_that_can_be_changed(
         assert cause["queue"] in ("jobs.0", "jobs.1")
         assert cause["partitioned_queue"] == "jobs"
         assert f"`raftq queues {command}" in cause["help"]
+
+
+@pytest.mark.parametrize("way", ["route", "transaction", "stream"])
+@pytest.mark.parametrize(
+    ("names", "partitions", "is_paused"),
+    [("jobs.0", 2, False), ("jobs", 2, True), ("jobs.*", 2, True), ("jobs.0", 1, True), ("jobs.0", None, True)],
+)
+async def test_only_a_token_for_all_partitions_pauses_them_and_another_delays_its_messages(
+    client: Client, way: str, names: str, partitions: int | None, is_paused: bool
+) -> None:
+    await client("PUT", QUEUE, {"partitions": partitions} if partitions else {})
+    await client("POST", f"{QUEUE}.0/messages", {"body": 1})
+    [message] = (await client("POST", f"{QUEUE}.0/lease", {})).json["messages"]
+    client.node.tokens_required = True
+    token = bearer(client, f"consume:{names}")["Authorization"].removeprefix("Bearer ")
+    async with AsyncClient(client.node.url, token=token) as tenant:
+        if way == "route":
+            await tenant.release("jobs.0", [message["receipt"]], pause_seconds=60)
+        elif way == "transaction":
+            await tenant.transact([Release("jobs.0", [message["receipt"]], pause_seconds=60)])
+        else:
+            async with tenant.stream() as stream:
+                await stream.release("jobs.0", [message["receipt"]], pause_seconds=60)
+        stats = await tenant.stats("jobs.0")
+    assert (stats["paused"], stats["delayed"], stats["leased"]) == (is_paused, not is_paused, 0)

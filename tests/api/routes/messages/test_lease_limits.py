@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
+from raftq.api.http.identifiers import parse_receipts
 from raftq.api.state import long_poll_waiters
-from raftq.queues.commands import VERSION_MAX
+from raftq.queues.commands import VERSION_MAX, Ack, PurgeQueue
 from raftq.queues.features.queue_options import OPTIONS
 from raftq.replication.commands import SetVersion
-from tests.api.conftest import Client
+from tests.api.conftest import Client, Serve
 from tests.api.routes.messages.test_leases import LEASE, until
 
 
@@ -66,3 +69,96 @@ async def test_an_ack_wakes_a_long_poll_on_any_partition(client: Client) -> None
     await client("POST", "/v1/queues/jobs/ack", {"receipts": [first["receipt"]]})
     assert client.node.api.shared.waiters.waiting() == 0
     assert len((await poll).json["messages"]) == 1
+
+
+def _poll(client: Client, queue: str, **fields: str) -> asyncio.Task[Any]:
+    return asyncio.create_task(client("POST", f"/v1/queues/{queue}/lease", {"wait_seconds": 60, **fields}))
+
+
+async def test_the_long_polls_of_partitions_take_turns_under_their_limit(client: Client) -> None:
+    client.replica.apply(SetVersion(VERSION_MAX))
+    await client("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": 4})
+    for body in range(16):
+        await client.enqueue(body)
+    [message], served = await client.lease(), list[int]()
+    polls: dict[asyncio.Task[Any], int] = {}
+    for _ in range(12):
+        for partition in sorted({0, 1, 2, 3} - set(polls.values())):
+            polls[_poll(client, f"jobs.{partition}")] = partition
+            await until(lambda: client.node.api.shared.waiters.waiting() == len(polls))
+        await client("POST", "/v1/queues/jobs/ack", {"receipts": [message["receipt"]]})
+        [done], _ = await asyncio.wait(polls, return_when=asyncio.FIRST_COMPLETED)
+        served.append(polls.pop(done))
+        [message] = done.result().json["messages"]
+    assert served == [0, 1, 2, 3] * 3
+    for poll in polls:
+        poll.cancel()
+
+
+@pytest.mark.parametrize("why", ["empty", "disconnected"])
+async def test_a_partition_that_does_not_use_its_turn_passes_it_on(client: Client, why: str) -> None:
+    client.replica.apply(SetVersion(VERSION_MAX))
+    await client("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": 3})
+    for body in range(3):
+        await client.enqueue(body)
+    [first], waiters, polls = await client.lease(), client.node.api.shared.waiters, []
+    for queue in ("jobs.1", "jobs.2"):
+        polls.append(_poll(client, queue))
+        await until(lambda: waiters.waiting() == len(polls))
+    number, leases = next(iter(parse_receipts([first["receipt"]], VERSION_MAX).items()))
+    client.replica.apply(Ack("default/jobs", number, leases))
+    assert waiters.waiting() == 1
+    if why == "empty":
+        client.replica.apply(PurgeQueue("default/jobs.1"))
+    else:
+        polls[0].cancel()
+    assert len((await polls[1]).json["messages"]) == 1
+    polls[0].cancel()
+
+
+async def test_a_queue_that_only_looks_like_a_partition_has_no_part_in_the_limit(client: Client) -> None:
+    client.replica.apply(SetVersion(VERSION_MAX))
+    await client("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": 2})
+    await client("PUT", "/v1/queues/jobs.7", {})
+    poll = _poll(client, "jobs.7")
+    await until(lambda: client.node.api.shared.waiters.waiting() == 1)
+    await client("POST", "/v1/queues/jobs.7/messages", {"body": 1})
+    assert client.node.api.shared.waiters.waiting() == 0
+    assert len((await poll).json["messages"]) == 1
+
+
+@pytest.mark.parametrize("fields", [{}, {"request_id": "r1"}])
+async def test_a_new_long_poll_does_not_take_the_lease_for_which_another_partition_was_woken(
+    client: Client, monkeypatch: pytest.MonkeyPatch, fields: dict[str, str]
+) -> None:
+    client.replica.apply(SetVersion(VERSION_MAX))
+    await client("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": 2})
+    for body in range(4):
+        await client.enqueue(body)
+    [first], waiters, may_run = await client.lease(), client.node.api.shared.waiters, asyncio.Event()
+    monkeypatch.setattr(waiters, "_throttle", SimpleNamespace(wait_turn=may_run.wait))  # holds up woken waiters
+    woken = _poll(client, "jobs.1")
+    await until(lambda: waiters.waiting() == 1)
+    await client("POST", "/v1/queues/jobs/ack", {"receipts": [first["receipt"]]})
+    new = _poll(client, "jobs.0", **fields)
+    await until(lambda: waiters.waiting() == 1 or new.done())
+    assert not new.done()
+    may_run.set()
+    [second] = (await woken).json["messages"]
+    await client("POST", "/v1/queues/jobs/ack", {"receipts": [second["receipt"]]})
+    [third] = (await new).json["messages"]
+    if fields:
+        assert (await _poll(client, "jobs.0", **fields)).json["messages"][0]["receipt"] == third["receipt"]
+
+
+async def test_a_long_poll_on_a_partition_gets_the_last_free_lease_if_nobody_else_waits(serve: Serve) -> None:
+    leader, follower = await serve(), await serve()
+    leader.replica.apply(SetVersion(VERSION_MAX))
+    await leader("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": 2})
+    follower.node.follow(leader.node.url, leader.node)
+    for client in (leader, follower):
+        await leader("POST", "/v1/queues/jobs.1/messages", {"body": 1})
+        poll = client("POST", "/v1/queues/jobs.1/lease", {"wait_seconds": 60}, headers={"Raftq-Forward": "proxy"})
+        task = asyncio.create_task(poll)
+        await until(task.done)
+        await leader("POST", "/v1/queues/jobs/ack", {"receipts": [task.result().json["messages"][0]["receipt"]]})
