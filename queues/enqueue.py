@@ -60,7 +60,10 @@ class Enqueued(Reply, tag=1):
     @property
     def count(self) -> int:
         """Number of messages in the request, including duplicates."""
-        return sum([span[2] for span in self.spans or ()]) if self.positions is None else len(self.positions)
+        if self.positions is not None:
+            return len(self.positions)
+        spans = self.spans or ()
+        return spans[0][2] if len(spans) == 1 else sum([span[2] for span in spans])
 
     def messages(self) -> list[tuple[int, int, int, bool]]:
         """Return (queue number, priority, sequence number, is duplicate) of each message, in request order."""

@@ -260,6 +260,11 @@ def count(blob: bytes | memoryview, offset: int = 0) -> int:
     return int(_COUNT.unpack_from(blob, offset)[0])
 
 
+def is_single(blob: bytes) -> bool:
+    """Return whether the blob has exactly one message."""
+    return blob[:4] == _ONE
+
+
 def unpack(blob: bytes, offset: int = 0) -> list[bytes]:
     """Return the packed messages of the blob at `offset`."""
     base = offset + 4 + 4 * count(blob, offset)

@@ -264,6 +264,8 @@ def _node_families() -> Iterator[Family]:
     text = "WebSocket operations that were refused because the token does not allow them. Refused HTTP requests are "
     text += "counted in `raftq_requests_total`."
     yield Family("raftq_stream_forbidden_total", "counter", text, _unlabelled(lambda s: s.shared.counters.forbidden))
+    text = "Requests for one message that were stored by one command, together with concurrent requests."
+    yield Family("raftq_coalesced_enqueues_total", "counter", text, _unlabelled(lambda s: s.shared.enqueues.coalesced))
     yield _gauge("raftq_requests_in_flight", "HTTP requests in progress.", lambda s: s.shared.counters.in_flight)
     yield _gauge("raftq_waiters", "Long polls that are waiting for a message.", lambda s: s.shared.waiters.waiting())
     yield _gauge("raftq_connections", "Open client connections.", lambda s: s.shared.counters.connections)

@@ -39,21 +39,26 @@ async def propose(
 
     Raises ReplicaError, or Problem if the state machine refuses the command.
     """
-    if ctx.node.replica.is_standby:  # the node was demoted while this request, such as a long poll, was waiting
+    shared, replica = ctx.shared, ctx.node.replica
+    if replica.is_standby:  # the node was demoted while this request, such as a long poll, was waiting
         raise problems.standby()
-    if ctx.shared.is_replaced:
+    if shared.is_replaced:
         raise problems.replaced()
-    if command.since > ctx.shared.version:
+    if command.since > shared.version:
         await confirm_version(ctx, command.since)
         command = downgrade_command(ctx, command)
     if ctx.arrived_at:
-        ctx.shared.counters.parse_seconds.observe(monotonic() - ctx.arrived_at)
+        shared.counters.parse_seconds.observe(monotonic() - ctx.arrived_at)
         ctx.arrived_at = 0.0
-    commit: Callable[[], Awaitable[Committed]] = partial(ctx.node.replica.propose, command, ctx.client, ctx.token)
+    commit: Callable[[], Awaitable[Committed]]
     if len(ctx.body) > LARGE_BYTES:
-        commit = partial(_commit_large, ctx, command, commit)
+        commit = partial(_commit_large, ctx, command)
     else:
-        ctx.shared.admission.large_commands.small_commands += 1
+        shared.admission.large_commands.small_commands += 1
+        if type(command) is commands.Enqueue:
+            commit = partial(shared.enqueues.propose, command, ctx.client, ctx.token)
+        else:
+            commit = partial(replica.propose, command, ctx.client, ctx.token)
     try:
         committed = await commit()
     except NotLeader as error:
@@ -129,9 +134,7 @@ def downgrade_command(ctx: RequestContext, command: Any) -> Any:
     return downgrade_command(ctx, command.fallback())
 
 
-async def _commit_large(
-    ctx: RequestContext, command: commands.QueueCommand, commit: Callable[[], Awaitable[Committed]]
-) -> Committed:
+async def _commit_large(ctx: RequestContext, command: commands.QueueCommand) -> Committed:
     """Commit a large command when it is its turn: `LargeCommandGate` lets one large command at a time into the log.
 
     A client that times out sends its request again. Under load, the nodes could end up doing nothing but replicate such
@@ -152,7 +155,7 @@ async def _commit_large(
                 committed = await ctx.node.replica.propose(probe, ctx.client, ctx.token)
                 if not isinstance(committed.reply, replies.Refused):
                     return committed
-            return await commit()
+            return await ctx.node.replica.propose(command, ctx.client, ctx.token)
 
 
 def _reply_cache_probe(command: commands.QueueCommand) -> commands.Enqueue | commands.Publish | None:

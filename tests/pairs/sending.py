@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing
@@ -9,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from raftq import Enqueue, Schedule, outbox
+from raftq import AsyncClient, Enqueue, Schedule, outbox
 from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
 from tests.pairs import services
@@ -59,6 +60,21 @@ def by_client(scenario: Scenario, numbers: list[int]) -> None:
         options = scenario.options(n)
         options.pop("encoding", None)  # only `NewMessage` has it
         queue.enqueue(scenario.body(n), **options)
+
+
+def by_concurrent_requests(scenario: Scenario, numbers: list[int]) -> None:
+    """Send each message in a request of its own, and as many at once as their order allows. The node coalesces them."""
+    options = scenario.options(0)
+    is_ordered = "group" in options and scenario.settings["max_leased_per_group"]
+    width = 2 if is_ordered else 4 if "replace_key" in options else len(numbers)
+
+    async def send() -> None:
+        async with AsyncClient(**scenario.sender_arguments) as client:
+            for start in range(0, len(numbers), width):
+                messages = map(scenario.new_message, numbers[start : start + width])
+                await asyncio.gather(*(client.enqueue(scenario.queue, [message]) for message in messages))
+
+    scenario.await_(send())
 
 
 def by_stream(scenario: Scenario, numbers: list[int]) -> None:
@@ -216,6 +232,7 @@ SEND = {
     "enqueue": Sender(by_handler, ("HandlerFunction.enqueue", "HandlerFunction.aenqueue")),
     "bulk": Sender(in_bulk, ("HandlerFunction.enqueue_many", "HandlerFunction.aenqueue_many")),
     "client": Sender(by_client, ("AsyncClient.enqueue", "Queue.enqueue", "Queue.enqueue_many"), knows_handler=False),
+    "concurrent requests": Sender(by_concurrent_requests, ("AsyncClient.enqueue",), knows_handler=False),
     "stream": Sender(by_stream, ("Stream.enqueue",), knows_handler=False),
     "command": Sender(by_command, ("raftq enqueue",), knows_handler=False),
     "transaction": Sender(by_transaction, ("AsyncClient.transact", "Delivery.transact")),

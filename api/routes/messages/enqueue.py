@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from operator import attrgetter
 
 from raftq.api.http import identifiers, problems, request_schemas
 from raftq.api.http.problems import Problem
@@ -16,11 +17,13 @@ from raftq.api.request.reads import catch_up_for_targets, up_to_date_view
 from raftq.api.routes.messages import batch_access, batch_duplicates, message_content, message_options, value_conversion
 from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_parts
 from raftq.queues import replies
-from raftq.queues.commands import EnqueuePart
+from raftq.queues.commands import Enqueue, EnqueuePart
 
 #: Bytes of a request whose messages are encoded for storage before yielding to the event loop. That takes 10 ms at
 #: worst.
 _STEP_BYTES = 1024 * 1024
+_message_fields = attrgetter(*request_schemas.MESSAGE_DEFAULTS)
+_DEFAULT_FIELDS = tuple(request_schemas.MESSAGE_DEFAULTS.values())
 
 
 async def enqueue(ctx: RequestContext) -> Response:
@@ -29,16 +32,12 @@ async def enqueue(ctx: RequestContext) -> Response:
     payload = await ctx.decode(request_schemas.ENQUEUE)
     parts = await build_parts(ctx, payload)
     request = request_key(payload.request_id, payload.request_seconds)
-    if ctx.token is not None:
-        await batch_access.authorize(ctx, payload.messages or [payload])
-    if payload.then or payload.messages:
-        then = [later for message in payload.messages or [payload] if message.then for later in message.then]
-        await message_options.confirm_version_for(ctx, then)
-        if then:
-            await catch_up_for_targets(ctx, message_options.target_queues(payload.messages or [payload]))
-    command = message_options.enqueue_command(
-        ctx, queue, payload.messages or [payload], parts, request, payload.auto_create
-    )
+    messages = payload.messages or [payload]
+    if message_options.has_options(messages):
+        await _prepare_options(ctx, messages)
+        command = message_options.enqueue_command(ctx, queue, messages, parts, request, payload.auto_create)
+    else:
+        command = Enqueue(queue, parts, request, payload.auto_create)
     try:
         reply, committed = await propose(ctx, command, replies.Enqueued, queue)
     except Problem as problem:
@@ -50,6 +49,15 @@ async def enqueue(ctx: RequestContext) -> Response:
     return enqueue_response(ctx, reply, committed.index)
 
 
+async def _prepare_options(ctx: RequestContext, messages: Sequence[MessageRequest]) -> None:
+    """Authorize the batches of the messages, and catch up as far as their follow-ups need it."""
+    if ctx.token is not None:
+        await batch_access.authorize(ctx, messages)
+    if then := [later for message in messages if message.then for later in message.then]:
+        await message_options.confirm_version_for(ctx, then)
+        await catch_up_for_targets(ctx, message_options.target_queues(messages))
+
+
 async def build_parts(ctx: RequestContext, payload: PublishRequest) -> list[EnqueuePart]:
     """Validate the request's messages, and encode them for an enqueue command. Raises Problem 413 or 422.
 
@@ -57,14 +65,15 @@ async def build_parts(ctx: RequestContext, payload: PublishRequest) -> list[Enqu
     event loop regularly.
     """
     messages: list[MessageRequest] = [payload] if payload.messages is None else checked_messages(ctx, payload)
+    if len(ctx.body) <= value_conversion.STEP_BYTES:
+        return split_into_parts(messages, pack_messages(ctx, messages, payload), sender_name(ctx))
     if len(ctx.body) > _STEP_BYTES:
         await asyncio.sleep(0)  # yield first, since decoding the request has already taken a while
     packed_messages = message_content.pack_plain(messages, ctx.body, ctx.content_type, ctx.node.limits)
     if packed_messages is None:
-        if len(ctx.body) > value_conversion.STEP_BYTES:
-            await value_conversion.convert_in_steps([payload], ctx.content_type)
+        await value_conversion.convert_in_steps([payload], ctx.content_type)
         packed_messages = []
-        step = max(len(messages) * _STEP_BYTES // (len(ctx.body) or 1), 1)
+        step = max(len(messages) * _STEP_BYTES // len(ctx.body), 1)
         for start in range(0, len(messages), step):
             if start:
                 await asyncio.sleep(0)
@@ -81,9 +90,9 @@ def checked_messages(ctx: RequestContext, payload: PublishRequest) -> list[Messa
         raise problems.too_large("messages", detail)
     if not messages:
         raise problems.invalid("messages", "give at least one message")
-    for field, default in request_schemas.MESSAGE_DEFAULTS.items():
-        if getattr(payload, field) != default:
-            raise _misplaced(field)
+    if _message_fields(payload) != _DEFAULT_FIELDS:
+        defaults = request_schemas.MESSAGE_DEFAULTS
+        raise _misplaced(next(field for field in defaults if getattr(payload, field) != defaults[field]))
     if payload.attributes not in request_schemas.NO_ATTRIBUTES:
         raise _misplaced("attributes")
     if len(payload.body):
@@ -120,10 +129,14 @@ def _pack_individually(
 
 def enqueue_response(ctx: RequestContext, reply: replies.Enqueued, index: int) -> Response:
     """Return the 201 response to an enqueue. `index` is the index of its log entry."""
-    if ctx.response_type is JSON and reply.spans is not None and len(reply.spans) == 1:
-        return Response(
-            b'{"messages":[%b],"index":%d}' % (_range_json(reply.queue_number, *reply.spans[0]), index), 201
-        )
+    if reply.spans is not None and len(reply.spans) == 1:
+        priority, first, count = reply.spans[0]
+        if count == 1:
+            result = EnqueueResult(identifiers.message_id(reply.queue_number, priority, first), False)
+            return ctx.respond(EnqueueResponse([result], index), 201)
+        if ctx.response_type is JSON:
+            results = _range_json(reply.queue_number, priority, first, count)
+            return Response(b'{"messages":[%b],"index":%d}' % (results, index), 201)
     return ctx.respond(EnqueueResponse(enqueue_results(reply.messages()), index), 201)
 
 

@@ -28,27 +28,39 @@ class UnstorableValue(ValueError):
     """A value that cannot be stored as JSON. The message says why."""
 
 
+#: The errors of msgspec for a value that is malformed, or that JSON cannot represent.
+_CONVERSION_ERRORS = (msgspec.MsgspecError, UnicodeError, TypeError, ValueError, RecursionError)
+
+
 def to_json(data: bytes) -> Steps[bytes]:
     """Convert one msgpack value to JSON text. Raises UnstorableValue."""
+    if len(data) <= STEP_BYTES:
+        return small_to_json(data)
+    output: list[bytes] = []
     try:
-        if len(data) <= STEP_BYTES:
-            return _convert_at_once(data)
-        output: list[bytes] = []
         yield from _convert(data, 0, output)
-        return b"".join(output)
     except UnstorableValue:
         raise
-    except (msgspec.MsgspecError, UnicodeError, TypeError, ValueError, RecursionError) as error:
-        raise UnstorableValue(f"has no JSON form ({error}): send it as binary") from error
+    except _CONVERSION_ERRORS as error:
+        raise _no_json_form(error) from error
+    return b"".join(output)
 
 
-def _convert_at_once(data: bytes) -> bytes:
-    value = msgspec.msgpack.decode(data)
-    text = encoding.as_json(value)
+def small_to_json(data: bytes) -> bytes:
+    """Like `to_json`, but at once, for a value of about `STEP_BYTES` at most."""
+    try:
+        value = msgspec.msgpack.decode(data)
+        text = encoding.as_json(value)
+    except _CONVERSION_ERRORS as error:
+        raise _no_json_form(error) from error
     # msgspec silently writes NaN and infinity as null, so look for them if the text contains null.
     if b"null" in text and not _is_finite(value):
         raise UnstorableValue("NaN and infinity have no JSON form: send them as text")
     return text
+
+
+def _no_json_form(error: Exception) -> UnstorableValue:
+    return UnstorableValue(f"has no JSON form ({error}): send it as binary")
 
 
 def _is_finite(value: Any) -> bool:
@@ -79,13 +91,13 @@ def _convert(data: bytes, offset: int, output: list[bytes]) -> Steps[int]:
         count, end = _children_in_step(data, offset, min(count, left), is_map=is_map)
         if count:
             chunk = (_MAP if is_map else _ARRAY) + count.to_bytes(4, "big") + data[offset:end]
-            output.append(_convert_at_once(chunk)[1:-1])
+            output.append(small_to_json(chunk)[1:-1])
             left -= count
             count = max(count * STEP_BYTES // (end - offset) * 3 // 4, 1)
         else:
             if is_map:
                 end = _value_end(data, offset)
-                output.append(_convert_at_once(b"\x81%b\xc0" % data[offset:end])[1 : -len(b"null}")])
+                output.append(small_to_json(b"\x81%b\xc0" % data[offset:end])[1 : -len(b"null}")])
                 offset = end
             yield
             end = yield from _convert(data, offset, output)
@@ -116,7 +128,7 @@ def _container_header(data: bytes, offset: int) -> tuple[bool, int, int]:
 def _convert_scalar(data: bytes, output: list[bytes]) -> Steps[None]:
     value = msgspec.msgpack.decode(data)
     if not isinstance(value, str):
-        output.append(_convert_at_once(data))
+        output.append(small_to_json(data))
         return
     output.append(b'"')
     for offset in range(0, len(value), STEP_BYTES):

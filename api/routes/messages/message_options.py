@@ -70,14 +70,16 @@ def publish_command(
     return commands.PublishWithOptions(topic, parts, request, options=options)
 
 
+def has_options(messages: Sequence[MessageRequest]) -> bool:
+    """Return whether one of the messages has an option. Most have none, so this check must be cheap."""
+    for item in messages:  # `any` over a generator takes twice as long
+        if item.batch is not None or item.then or item.dedup_until is not None or item.expires_seconds is not None:
+            return True
+    return False
+
+
 def _options(ctx: RequestContext, messages: Sequence[MessageRequest]) -> list[AppliedOption]:
-    # Keep this check cheap, since most requests have no options. `any` over a generator would take twice as long as
-    # over this list.
-    has_options = [
-        item.batch is not None or item.then or item.dedup_until is not None or item.expires_seconds is not None
-        for item in messages
-    ]
-    if not any(has_options):
+    if not has_options(messages):
         return []
     check_follow_up_count([item.then for item in messages])
     return [selection for build in _OPTION_BUILDERS for selection in _option_runs(ctx, messages, build)]

@@ -110,10 +110,18 @@ def _conversion_result(raw: msgspec.Raw, steps: Steps[tuple[bytes, int]]) -> tup
 
 def convert_body(message: MessageRequest, content_type: str, field: str) -> tuple[bytes, int]:
     """Return the message body in its stored form, and its kind (JSON or binary). Raises Problem 422."""
+    size, is_raw = len(message.body), type(message.body) is not _ConvertedValue
     # Empty bytes mean that the body is missing, unless it was already converted: a binary body may be empty.
-    if not len(message.body) and not isinstance(message.body, _ConvertedValue):
+    if is_raw and not size:
         raise problems.invalid(f"{field}body", "is missing: give any JSON value, also null")
     try:
+        # Fast path for a small value that is not binary: the generators would take longer than the conversion.
+        if is_raw and size <= large_msgpack.STEP_BYTES and message.encoding is None:
+            data = bytes(message.body)
+            if data[0] not in _BIN:  # no JSON text begins with these bytes either
+                text = data if content_type is JSON else large_msgpack.small_to_json(data)
+                is_flat = text.count(b"[") + text.count(b"{") <= DEPTH_MAX
+                return text if is_flat else run_at_once(_checked_depth(text)), message_format.JSON
         return _conversion_result(message.body, _body_steps(message, content_type))
     except UnstorableValue as error:
         raise problems.invalid(f"{field}body", str(error)) from error

@@ -1,0 +1,149 @@
+"""Proposes the single enqueues of concurrent requests as one command, `EnqueueSingles`.
+
+Each request is authorized, admitted, validated and counted by itself, and builds its own `Enqueue`. Only the proposal
+is shared. Commands gather for one iteration of the event loop, so the groups grow with the load, and there is no timer.
+
+Invariant: a request gets a reply of the shared command, or its unknown outcome. In every other case, the shared command
+has had no effect, and the request's own command is proposed. So a refusal always describes the request itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Hashable
+from functools import partial
+from typing import Final
+
+from raftq.api.interfaces import Node
+from raftq.queues import message_format
+from raftq.queues.commands import Enqueue, EnqueuePart, EnqueueSingles
+from raftq.queues.replies import SinglesEnqueued
+from raftq.replication.replica import Committed, OutcomeUnknown, ReplicaError, Token
+
+#: A larger message gains little from coalescing.
+_MESSAGE_BYTES_MAX: Final = 4096
+#: Keeps the work of one command far below that of a full log entry.
+_REQUESTS_MAX: Final = 256
+
+
+class _Group:
+    """Commands that differ only in their message, dedup id and request id."""
+
+    __slots__ = ("bytes", "client", "commands", "futures", "token")
+
+    def __init__(self, client: str, token: Token | None) -> None:
+        self.client, self.token = client, token
+        self.commands: list[Enqueue] = []
+        self.futures: list[asyncio.Future[Committed]] = []
+        self.bytes = 0
+
+    def shared_command(self) -> EnqueueSingles:
+        first, parts = self.commands[0], [command.parts[0] for command in self.commands]
+        part = EnqueuePart(parts[0].priority, parts[0].delay_ms, message_format.join_singles([p.blob for p in parts]))
+        if parts[0].dedup_ids is not None:
+            part.dedup_ids = [dedup_id for single in parts for dedup_id in single.dedup_ids or ()]
+        ids = [command.request.id if command.request else "" for command in self.commands]
+        return EnqueueSingles(first.queue, part, ids, first.request.keep_ms if first.request else 0)
+
+
+class EnqueueCoalescer:
+    def __init__(self, node: Node) -> None:
+        self._node, self._loop = node, asyncio.get_running_loop()
+        #: The groups of this iteration of the event loop.
+        self._groups: dict[Hashable, _Group] = {}
+        #: The outcome of the latest command. If it is pending, the next command is concurrent with that one.
+        self._latest: asyncio.Future[Committed] | None = None
+        #: True if the latest groups have shared a command. The clients tend to send their next requests together too.
+        self._is_crowded = False
+        #: Number of requests that a shared command has enqueued.
+        self.coalesced = 0
+
+    def propose(self, command: Enqueue, client: str, token: Token | None) -> asyncio.Future[Committed]:
+        """Like `Replica.propose`, but the command may be applied after commands that are proposed later."""
+        if not self._is_crowded and (self._latest is None or self._latest.done()):
+            self._latest = self._node.replica.propose(command, client, token)
+            return self._latest
+        part, request = command.parts[0], command.request
+        size = len(part.blob)
+        if (
+            len(command.parts) > 1
+            or size > _MESSAGE_BYTES_MAX
+            or part.replace_keys
+            or not message_format.is_single(part.blob)
+        ):
+            return self._node.replica.propose(command, client, token)
+        # The leader serves clients round robin, and checks the token of a forwarded command.
+        sender = client if token is None else (client, token.id, token.digest)
+        key = sender, command.queue, part.priority, part.delay_ms, part.dedup_ids is None, request and request.keep_ms
+        group = self._groups.get(key)
+        if group is None:
+            if not self._can_share(command.queue):
+                return self._node.replica.propose(command, client, token)
+            if not self._groups:
+                self._loop.call_soon(self._propose_groups)
+            group = self._groups[key] = _Group(client, token)
+        elif group.bytes + size > message_format.BLOB_BYTES_MAX or len(group.commands) == _REQUESTS_MAX:
+            self._propose_group(group)
+            group = self._groups[key] = _Group(client, token)
+        self._latest = future = self._loop.create_future()
+        group.commands.append(command)
+        group.futures.append(future)
+        group.bytes += size
+        return future
+
+    def _can_share(self, queue: str) -> bool:
+        """Return whether all nodes know the shared command, and the local tables suggest that it will succeed."""
+        try:
+            view = self._node.replica.stale()
+        except ReplicaError:
+            return False
+        return view.version >= EnqueueSingles.since and view.partitions(queue) is None and bool(view.settings(queue))
+
+    def _propose_groups(self) -> None:
+        groups, self._groups, self._is_crowded = self._groups, {}, False
+        for group in groups.values():
+            self._propose_group(group)
+
+    def _propose_group(self, group: _Group) -> None:
+        if len(group.commands) == 1:
+            self._propose_each(group)
+        else:
+            self._is_crowded = True
+            self._submit(group.shared_command(), group).add_done_callback(partial(self._on_shared_outcome, group))
+
+    def _on_shared_outcome(self, group: _Group, outcome: asyncio.Future[Committed]) -> None:
+        error = outcome.exception()
+        if error is None and isinstance((shared := outcome.result()).reply, SinglesEnqueued):
+            self.coalesced += len(group.futures)
+            index, position, wall_ms = shared.index, shared.position, shared.wall_ms
+            for future, reply in zip(group.futures, shared.reply.replies, strict=True):
+                if not future.done():
+                    future.set_result(Committed(index, position, reply, None, wall_ms))
+        elif error is None or (isinstance(error, ReplicaError) and not isinstance(error, OutcomeUnknown)):
+            self._propose_each(group)
+        else:
+            for future in group.futures:
+                _copy_outcome(future, outcome)
+
+    def _propose_each(self, group: _Group) -> None:
+        for command, future in zip(group.commands, group.futures, strict=True):
+            self._submit(command, group).add_done_callback(partial(_copy_outcome, future))
+
+    def _submit(self, command: Enqueue | EnqueueSingles, group: _Group) -> asyncio.Future[Committed]:
+        """Propose a command, and report even an immediate error through the future."""
+        try:
+            return self._node.replica.propose(command, group.client, group.token)
+        except Exception as error:
+            failed: asyncio.Future[Committed] = self._loop.create_future()
+            failed.set_exception(error)
+            return failed
+
+
+def _copy_outcome(future: asyncio.Future[Committed], outcome: asyncio.Future[Committed]) -> None:
+    error = outcome.exception()
+    if future.done():  # the request's task was cancelled
+        return
+    if error is None:
+        future.set_result(outcome.result())
+    else:
+        future.set_exception(error)

@@ -1,0 +1,258 @@
+"""Concurrent single enqueues share a command, and each has the response and the effect that it would have alone."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+from typing import Any
+
+import msgspec
+import pytest
+
+from raftq.api.http import token_format
+from raftq.queues import commands, message_format
+from raftq.queues.commands import DefineQueue, Enqueue, EnqueuePart, EnqueueSingles, Grant, QueueSettings, RequestKey
+from raftq.queues.replies import Refused
+from raftq.replication.commands import SetVersion
+from raftq.replication.replica import NotLeader, OutcomeUnknown, Overloaded, Quarantined, TokenRefused
+from tests.api.conftest import Client, Connect, Serve
+from tests.api.raw_http_client import GET, Answered, Raw
+from tests.queues.conftest import QUEUE, blob
+
+DEFINITIONS = [
+    DefineQueue(QUEUE, QueueSettings()),
+    DefineQueue("other/jobs", QueueSettings()),
+    DefineQueue("default/small", QueueSettings(max_messages=9)),
+    DefineQueue("default/light", QueueSettings(max_bytes=300)),
+    DefineQueue("default/jobs.fifo", QueueSettings(max_leased_per_group=1)),
+    DefineQueue("default/spread", QueueSettings(), partitions=3),
+    commands.DefineQueueWithOptions("default/fair", QueueSettings(), options={"fair": 1}),
+]
+NAMES = ["jobs", "small", "light", "jobs.fifo", "spread", "fair", "missing"]
+#: Name -> (token, the queues that it may enqueue into).
+TOKENS = {"web": (token_format.new(), "*"), "cron": (token_format.new(), "*"), "guest": (token_format.new(), "fair")}
+#: Values of optional fields. Some of them are invalid.
+FIELDS: dict[str, list[Any]] = {
+    "group": ["a", "b", ""],
+    "dedup_id": ["x", "y", "z"],
+    "attributes": [{"traceparent": "00-1-2-01"}, {"n": 1}, []],
+    "priority": [0, 5, 10],
+    "delay_seconds": [0, 1],
+    "replace_key": ["k"],
+    "expires_seconds": [100],
+}
+
+
+async def started(serve: Serve, version: int = EnqueueSingles.since) -> Client:
+    client = await serve()
+    for command in (SetVersion(version), *DEFINITIONS):
+        client.replica.apply(command)
+    for name, (token, names) in TOKENS.items():
+        digest = token_format.digest(token.secret)
+        client.replica.apply(commands.CreateToken(token.id, digest, name, "*", [Grant("produce", names)]))
+    client.replica.applied.clear()
+    return client
+
+
+def post(path: str, headers: dict[str, str], body: bytes) -> bytes:
+    lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+    return f"POST {path} HTTP/1.1\r\nHost: x\r\n{lines}Content-Length: {len(body)}\r\n\r\n".encode() + body
+
+
+def native_request(queue: str, message: dict[str, Any], headers: dict[str, str], **fields: Any) -> bytes:
+    """Return an enqueue in the form that the Python client sends."""
+    formats = {"Content-Type": "application/msgpack", "Accept": "application/msgpack"}
+    body = msgspec.msgpack.encode({"messages": [message], **fields})
+    return post(f"/v1/queues/{queue}/messages", headers | formats, body)
+
+
+def sqs_request(queue: str, message: dict[str, Any], request_id: str | None) -> bytes:
+    names = {"body": "MessageBody", "group": "MessageGroupId", "dedup_id": "MessageDeduplicationId"}
+    content = {"QueueUrl": queue} | {field: message[name] for name, field in names.items() if name in message}
+    headers = {"X-Amz-Target": "AmazonSQS.SendMessage"} | ({"amz-sdk-invocation-id": request_id} if request_id else {})
+    return post("/", headers, msgspec.json.encode(content))
+
+
+def random_requests(random: Random, prefix: str, *, has_tokens: bool) -> dict[str, bytes]:
+    """Return similar requests, by the unique body of their message."""
+    queues = random.choices(NAMES, k=2)
+    rates = {name: random.choice([0, 0, 0.2, 1]) for name in FIELDS} | {"replace_key": 0.05, "expires_seconds": 0.05}
+    id_count, sqs_rate = random.choice([12, 10**9]), 0 if has_tokens else random.choice([0, 0.5, 1])
+    requests = {}
+    for number in range(16):
+        body, queue = f"<{prefix}-{number}>", random.choice([queues[0], *queues])
+        message = {name: random.choice(FIELDS[name]) for name, rate in rates.items() if random.random() < rate}
+        message["body"] = body
+        request_id = random.choice([None, *[f"r{random.randrange(id_count)}"] * 4])
+        headers = {"Raftq-Worker": f"w{number % 2}", "Raftq-Namespace": random.choice(["default"] * 5 + ["other"])}
+        if has_tokens:
+            headers["Authorization"] = f"Bearer {token_format.text(TOKENS[random.choice(['web', *TOKENS])][0])}"
+        if random.random() < sqs_rate:
+            requests[body] = sqs_request(queue, message, request_id)
+        else:
+            seconds = random.choice([None, None, None, 2]) if request_id else None
+            requests[body] = native_request(queue, message, headers, request_id=request_id, request_seconds=seconds)
+    return requests
+
+
+async def accepted_connections(client: Client, connect: Connect, count: int) -> list[Raw]:
+    """Return connections that the node has accepted, and on which no request is in progress."""
+    connections = [await connect(client) for _ in range(count)]
+    for raw in connections:
+        await raw.ask(GET)
+    client.node.api.shared.counters.responses.clear()
+    return connections
+
+
+async def send_together(connections: list[Raw], requests: list[bytes]) -> list[Answered]:
+    """Send all requests before the node, which shares the event loop, can read any of them."""
+    for raw, request in zip(connections, requests, strict=True):
+        raw.writer.write(request)
+    return [await raw.answer() for raw in connections]
+
+
+def record_order(client: Client) -> list[str]:
+    """Return a list that receives the body of each request at the moment at which the request is decided."""
+    order, apply = list[str](), client.replica.apply
+
+    def recording(command: Any) -> Any:
+        committed = apply(command)
+        is_shared = isinstance(command, EnqueueSingles)
+        if isinstance(command, Enqueue) or (is_shared and not isinstance(committed.reply, Refused)):
+            messages = message_format.unpack((command.part if is_shared else command.parts[0]).blob)
+            order.extend(msgspec.json.decode(message_format.unpack_message(data).body) for data in messages)
+        return committed
+
+    client.replica.apply = recording
+    return order
+
+
+def content(response: Answered) -> tuple[int, Any]:
+    """Return the status and the body, without the index of the log entry."""
+    decoded = (msgspec.msgpack if b"msgpack" in response.head else msgspec.json).decode(response.body)
+    return response.status, decoded | {"index": None}
+
+
+def effects(client: Client) -> list[Any]:
+    """Return the node's records of requests, and all stored messages in the order in which they are delivered."""
+    shared, replica = client.node.api.shared, client.replica
+    found = [shared.counters.responses, dict(shared.producers.last_hour("default", replica.clock_ms))]
+    replica.later(2)
+    for key in (f"{namespace}/{name}" for namespace in ("default", "other") for name in NAMES):
+        while leased := replica.apply(commands.Lease(key, 100, settle=True)).details:
+            found.append(leased)
+    return found
+
+
+@pytest.mark.parametrize("has_tokens", [False, True])
+@pytest.mark.parametrize("seed", range(3))
+async def test_concurrent_requests_act_as_if_they_came_one_after_another(
+    serve: Serve, connect: Connect, seed: int, has_tokens: bool
+) -> None:
+    random, together, alone = Random(seed), await started(serve), await started(serve)
+    together.node.tokens_required = alone.node.tokens_required = has_tokens
+    connections, connection = await accepted_connections(together, connect, 16), await connect(alone)
+    order = record_order(together)
+    for burst in range(8):
+        requests = random_requests(random, str(burst), has_tokens=has_tokens)
+        order.clear()
+        responses = dict(zip(requests, await send_together(connections, [*requests.values()]), strict=True))
+        for body in [*order, *(body for body in requests if body not in order)]:
+            assert content(responses[body]) == content(await connection.ask(requests[body])), requests[body]
+        seconds = random.choice([0, 3])
+        for client in (together, alone):
+            client.replica.later(seconds)
+    assert effects(together) == effects(alone)
+    assert together.node.api.shared.enqueues.coalesced > 0 == alone.node.api.shared.enqueues.coalesced
+
+
+@pytest.mark.parametrize("api", ["native", "SQS"])
+async def test_a_retry_gets_the_response_of_a_coalesced_request(serve: Serve, connect: Connect, api: str) -> None:
+    client = await started(serve)
+    connections = await accepted_connections(client, connect, 6)
+    requests = [
+        sqs_request("jobs", {"body": name}, name)
+        if api == "SQS"
+        else native_request("jobs", {"body": name}, {}, request_id=name)
+        for name in "abcdef"
+    ]
+    first = list(map(content, await send_together(connections, requests)))
+    assert client.node.api.shared.enqueues.coalesced >= 2
+    client.replica.later(1)
+    assert list(map(content, await send_together(connections, requests))) == first
+    assert client.replica.stale().ready(QUEUE) == 6
+
+
+def single(number: int, size: int = 1) -> Enqueue:
+    return Enqueue(QUEUE, [EnqueuePart(0, None, blob(b"1" * size))], RequestKey(f"r{number}", 1_000))
+
+
+def propose_together(client: Client, count: int, size: int = 1) -> list[asyncio.Future[Any]]:
+    """Propose commands at once. The first does not know of the others, and is proposed alone."""
+    return [client.node.api.shared.enqueues.propose(single(number, size), "a", None) for number in range(count)]
+
+
+async def test_a_request_that_arrives_alone_is_proposed_at_once(serve: Serve) -> None:
+    client = await started(serve)
+    await asyncio.gather(*propose_together(client, 5))
+    await propose_together(client, 1)[0]  # shows that the crowd has gone
+    client.replica.refuse = Overloaded()
+    with pytest.raises(Overloaded):
+        propose_together(client, 1)
+
+
+async def test_no_shared_command_is_proposed_while_a_node_may_not_know_it(serve: Serve) -> None:
+    client = await started(serve, EnqueueSingles.since - 1)
+    await asyncio.gather(*propose_together(client, 5))
+    assert client.replica.applied == list(map(single, range(5)))
+
+
+async def test_clients_and_tokens_do_not_share_commands(serve: Serve) -> None:
+    client = await started(serve)
+    web, cron = (client.replica.stale().token(TOKENS[name][0].id) for name in ("web", "cron"))
+    senders = [("first", None), *[("a", None), ("b", None), ("a", web), ("a", cron)] * 2]
+    propose = client.node.api.shared.enqueues.propose
+    await asyncio.gather(*(propose(single(number), *sender) for number, sender in enumerate(senders)))
+    shared = [command.request_ids for command in client.replica.applied[1:]]
+    assert shared == [["r1", "r5"], ["r2", "r6"], ["r3", "r7"], ["r4", "r8"]]
+
+
+@pytest.mark.parametrize(("count", "size"), [(600, 1), (40, 4_000)])
+async def test_a_shared_command_is_bounded(serve: Serve, count: int, size: int) -> None:
+    client = await started(serve)
+    await asyncio.gather(*propose_together(client, count, size))
+    parts = [command.part for command in client.replica.applied[1:]]
+    assert len(parts) == 3
+    assert all(len(part.blob) <= message_format.BLOB_BYTES_MAX for part in parts)
+    assert client.replica.stale().ready(QUEUE) == count
+
+
+async def test_nothing_is_proposed_again_after_an_unknown_outcome(serve: Serve) -> None:
+    client = await started(serve)
+    client.replica.unsure = OutcomeUnknown("leadership was lost")
+    outcomes = await asyncio.gather(*propose_together(client, 5), return_exceptions=True)
+    assert outcomes == [client.replica.unsure] * 5
+    assert list(map(type, client.replica.applied)) == [Enqueue, EnqueueSingles]
+
+
+async def test_each_command_is_proposed_alone_if_no_leader_took_the_shared_one(serve: Serve) -> None:
+    client = await started(serve)
+    client.replica.untaken[EnqueueSingles] = 1
+    await asyncio.gather(*propose_together(client, 5))
+    assert client.replica.applied == list(map(single, range(5)))
+
+
+@pytest.mark.parametrize("error", [NotLeader("n2"), TokenRefused(), Quarantined("queue"), ZeroDivisionError()])
+async def test_every_request_learns_of_a_lasting_error(serve: Serve, error: Exception) -> None:
+    client = await started(serve)
+    first, *others = propose_together(client, 5)
+    client.replica.refuse = error
+    await first
+    assert await asyncio.gather(*others, return_exceptions=True) == [error] * 4
+
+
+async def test_a_cancelled_request_does_not_affect_the_others(serve: Serve) -> None:
+    client = await started(serve)
+    futures = propose_together(client, 5)
+    futures.pop(2).cancel()
+    assert [committed.reply.spans[0][1] for committed in await asyncio.gather(*futures)] == [1, 2, 4, 5]
