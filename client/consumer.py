@@ -112,6 +112,10 @@ class Consumer:
         """
         self._prefetcher.work, self._prefetcher.is_shared = work, is_shared
 
+    def next_prefetched(self) -> Delivery | None:
+        """Called by a worker to take the next message, if that needs no waiting."""
+        return self._prefetcher.next_prefetched()
+
     def suspend_prefetch(self) -> None:
         """Release the prefetched messages except the next one, and lease only for waiting tasks until
         `resume_prefetch`.
@@ -231,6 +235,20 @@ class _Prefetcher:
             if item is not None:
                 raise item
             return None
+
+    def next_prefetched(self) -> Delivery | None:
+        """Like `next`, but return None instead of waiting, and at the end of the iteration."""
+        while not self._ready.empty():
+            item = self._ready.get_nowait()
+            if not isinstance(item, Delivery):
+                self._ready.put_nowait(item)  # nothing follows the end marker, so the order is kept
+                return None
+            if self._request is None:
+                self._fetch_if_needed()
+            if item.take(self.work):
+                self._taken += 1
+                return item
+        return None
 
     def suspend(self) -> None:
         self.is_suspended, self._prefetch_target = True, 0

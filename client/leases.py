@@ -239,8 +239,8 @@ class Leases:
 
         The lease is still extended until `drop` is called.
         """
-        fields = {name: value for name, value in options.items() if name != "result"}
-        action = Action(delivery.queue, verb, tuple(fields.items()), linger_seconds)
+        fields = tuple(item for item in options.items() if item[0] != "result") if options else ()
+        action = Action(delivery.queue, verb, fields, linger_seconds)
         return self._settlements.settle(action, delivery.own_receipt, options.get("result", b""))
 
     def release(

@@ -22,6 +22,9 @@ _TRANSACTIONAL = (
     ("sqlalchemy.ext.asyncio", "AsyncConnection"),
 )
 
+#: Does nothing. One shared object is faster than a new one for each job.
+NO_CONTEXT = nullcontext()
+
 _log = Log("raftq.worker")
 
 
@@ -33,8 +36,8 @@ def app_context() -> AbstractContextManager[Any]:
     """
     flask: Any = sys.modules.get("flask")
     # Check for the attribute, not only for the module, since another thread may still be importing flask.
-    if not hasattr(flask, "has_app_context") or not flask.has_app_context():
-        return nullcontext()
+    if flask is None or not hasattr(flask, "has_app_context") or not flask.has_app_context():
+        return NO_CONTEXT
     context: AbstractContextManager[Any] = flask.current_app.app_context()
     return context
 
@@ -44,7 +47,9 @@ def error_scope() -> AbstractContextManager[Any]:
 
     The job's failure must be logged inside it.
     """
-    scope: AbstractContextManager[Any] = getattr(sys.modules.get("sentry_sdk"), "isolation_scope", nullcontext)()
+    if (sentry := sys.modules.get("sentry_sdk")) is None:
+        return NO_CONTEXT
+    scope: AbstractContextManager[Any] = getattr(sentry, "isolation_scope", nullcontext)()
     return scope
 
 
