@@ -27,6 +27,8 @@ from raftq.bench.thresholds import at_least
 from raftq.free_ports import free_port_range
 
 SYSTEMS: Final = ("raftq", "rabbitmq", "nats")
+#: Appended to a scenario's name, for the run in which raftq gets no request ids and NATS no message ids.
+WITHOUT_IDS: Final = ", without ids"
 _NODES: Final = 3
 _TRIES: Final = 3
 #: Pause after the start of a system, before it is measured.
@@ -47,13 +49,15 @@ _INSTALL_HINT: Final = (
 #: Output of the Go load generator: messages per second, request latency in ms, and the CPU time of all nodes per 10,000
 #: messages.
 Result = dict[str, float]
+#: The result of each round, by the name of the table row and by system.
+Results = dict[str, dict[str, list[Result]]]
 
 
 class Scenario(NamedTuple):
     name: str
     #: Command-line arguments of the Go load generator.
     load: tuple[str, ...]
-    #: Threshold for raftq's rate divided by the rate of the faster of RabbitMQ and NATS.
+    #: Threshold for raftq's rate divided by the rate of the faster of RabbitMQ and NATS, with ids.
     ratio_min: float
 
 
@@ -66,20 +70,22 @@ class RunningSystem(NamedTuple):
 
 SCENARIOS: Final = (
     Scenario("1 connection, 1 in flight", ("-connections=1",), 1.0),
-    Scenario("32 connections, 1 in flight each", ("-connections=32",), 1.25),
-    Scenario("256 connections, 1 in flight each", ("-connections=256",), 1.25),
-    Scenario("1 connection, 256 in flight", ("-kind=stream",), 2.5),
-    Scenario("8 connections, 100 messages per request", ("-kind=batch", "-connections=8"), 4.0),
-    Scenario("enqueue, deliver, ack, in bulk", ("-kind=cycle",), 6.0),
+    Scenario("32 connections, 1 in flight each", ("-connections=32",), 1.5),
+    Scenario("256 connections, 1 in flight each", ("-connections=256",), 1.5),
+    Scenario("1 connection, 256 in flight", ("-kind=stream",), 2.0),
+    Scenario("8 connections, 100 messages per request", ("-kind=batch", "-connections=8"), 3.5),
+    Scenario("enqueue, deliver, ack, in bulk", ("-kind=cycle",), 4.0),
 )
 
 
 def run(
-    folder: Path, *, rounds: Annotated[int, "over all systems"] = 3, seconds: Annotated[int, "per measurement"] = 3
+    folder: Path, *, rounds: Annotated[int, "over all systems"] = 5, seconds: Annotated[float, "per measurement"] = 2.0
 ) -> BenchmarkResult:
     """Compare raftq with RabbitMQ and NATS."""
-    results: dict[str, dict[str, list[Result]]] = {
-        scenario.name: {one: [] for one in SYSTEMS} for scenario in SCENARIOS
+    results: Results = {
+        scenario.name + suffix: {system: [] for system in SYSTEMS}
+        for scenario in SCENARIOS
+        for suffix in ("", WITHOUT_IDS)
     }
     idle: dict[str, list[float]] = {system: [] for system in SYSTEMS}
     with tempfile.TemporaryDirectory(prefix="peers-", dir=folder) as name:
@@ -95,7 +101,11 @@ def run(
                         print_progress(f"round {round_index + 1}: {system}, {scenario.name}")
                         command = [str(program), f"-system={system}", f"-hosts={','.join(running.hosts)}"]
                         command += [f"-pids={','.join(map(str, running.pids))}", f"-seconds={seconds}", *scenario.load]
-                        results[scenario.name][system].append(_run_load(command, f"queue-{at}"))
+                        with_ids = _run_load([*command, "-ids"], f"ids-{at}")
+                        # RabbitMQ's quorum queues do not deduplicate, so one measurement serves both rows.
+                        without_ids = with_ids if system == "rabbitmq" else _run_load(command, f"queue-{at}")
+                        results[scenario.name][system].append(with_ids)
+                        results[scenario.name + WITHOUT_IDS][system].append(without_ids)
     return build_result(rounds, seconds, results, idle, _versions())
 
 
@@ -136,7 +146,7 @@ def _build_load_program(folder: Path) -> Path:
     if go is None or not Path("/usr/share/gocode/src/github.com/nats-io").exists():
         raise SystemExit(_INSTALL_HINT)
     path = folder / "peers_load"
-    packages = {"GO111MODULE": "off", "GOPATH": "/usr/share/gocode", "GOCACHE": str(folder / "go-cache")}
+    packages = {"GO111MODULE": "off", "GOPATH": "/usr/share/gocode", "GOCACHE": str(_DEBIAN.with_name("go-cache"))}
     subprocess.run([go, "build", "-o", path, "."], cwd=_LOAD, env=os.environ | packages, check=True)
     return path
 
@@ -258,14 +268,11 @@ def _processes(programs: Sequence[subprocess.Popen[bytes]]) -> list[int]:
 def build_result(
     rounds: int,
     seconds: float,
-    results: dict[str, dict[str, list[Result]]],
+    results: Results,
     idle: dict[str, list[float]],
     versions: dict[str, str],
 ) -> BenchmarkResult:
-    """Build the result tables. `results` has the result of each round, by scenario and system.
-
-    `versions` has the versions of RabbitMQ and NATS.
-    """
+    """Build the result tables. `versions` has the versions of RabbitMQ and NATS."""
 
     def ratios(scenario: str, name: str) -> list[list[float]]:
         """Return, for RabbitMQ and for NATS, raftq's value `name` divided by that system's value in each round."""
@@ -276,21 +283,32 @@ def build_result(
         rows: list[Row] = [(scenario, *map(with_range, ratios(scenario, name))) for scenario in scenarios]
         return Table((title, "raftq / RabbitMQ", "raftq / NATS"), rows)
 
+    def to_the_faster(scenario: str) -> list[float]:
+        return list(map(min, *ratios(scenario, "rate")))
+
+    def throughput(scenario: str) -> Row:
+        rate = system_stats.median(result["rate"] for result in results[scenario]["raftq"])
+        return scenario, *map(with_range, (*ratios(scenario, "rate"), to_the_faster(scenario))), rate
+
     thresholds = [
-        at_least(
-            f"{name}: to the faster one", min(map(system_stats.median, ratios(name, "rate"))), least, "of its rate"
-        )
+        at_least(f"{name}: to the faster one", system_stats.median(to_the_faster(name)), least, "of its rate")
         for name, _, least in SCENARIOS
     ]
     own_memory, rabbitmq_memory, nats_memory = (system_stats.median(idle[system]) for system in SYSTEMS)
+    names = [scenario.name for scenario in SCENARIOS]
+    compared = ("raftq / RabbitMQ", "raftq / NATS", "raftq / the faster", "raftq's messages per second")
     parts = (
-        table("throughput (higher is better)", "rate", results),
-        table("median latency (lower is better)", "p50_ms", [name for name in results if "1 in flight" in name]),
-        table("CPU time per message (lower is better)", "cpu_seconds", results),
+        Table(("throughput (higher is better)", *compared), [throughput(name) for name in results]),
+        table("median latency (lower is better)", "p50_ms", [name for name in names if "1 in flight" in name]),
+        table("CPU time per message (lower is better)", "cpu_seconds", names),
         f"An idle raftq cluster uses {own_memory / rabbitmq_memory:.2f} times the memory of RabbitMQ, and "
         f"{own_memory / nats_memory:.1f} times the memory of NATS.",
         "Each system has three nodes, and only one system runs at a time. A ratio compares two measurements of "
         f"{seconds:g} s from the same round. {describe_rounds(rounds)}",
+        "Unless a row says otherwise, the load generator sends ids that make it safe to repeat an enqueue: a "
+        "`request_id` in each request to raftq, and a `Nats-Msg-Id` in each message to NATS. With ids and 256 messages "
+        "in flight, the waiting messages share one request to raftq, as in its Python client. Without ids, each is a "
+        "request of its own. RabbitMQ gets no ids, since its quorum queues do not deduplicate. raftq's archive is on.",
         "All three systems sync each message to disk on a majority of the nodes before they respond. The load "
         "generator uses raftq's WebSocket API for 256 messages in flight and for deliveries, and HTTP otherwise. "
         f"RabbitMQ {versions['rabbitmq']} uses quorum queues, publisher confirms and `raft.segment_max_entries = "

@@ -1,17 +1,17 @@
-"""`make workers`: benchmark of raftq's workers against Celery on Redis without persistence, with jobs that do nothing.
+"""`make workers`: benchmark of raftq's workers against Celery and Dramatiq, with jobs that do nothing.
 
-A raftq job is stored on the disks of three nodes, and is acked when it is done. Celery is configured to ack late, too.
+A raftq job is stored on the disks of three nodes, and is acked when it is done. The others use Redis without
+persistence. Dramatiq acks a job when it is done, and Celery is configured to do so.
 """
 
 from __future__ import annotations
 
-import os
 import socket
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
@@ -30,8 +30,7 @@ RAFTQ: Final[Mapping[str, tuple[str, bool]]] = {
     "raftq, asyncio, 50 at a time": ("concurrency=50", True),
 }
 CELERY: Final = "Celery, 2 processes"
-#: Worker configuration -> threshold for its rate, as a multiple of Celery's rate.
-RATIO_MIN: Final = {"raftq, 5 threads (the default)": 1.5, "raftq, 2 processes": 1.0}
+DRAMATIQ: Final = "Dramatiq, 8 threads"
 #: Share of the jobs that is left out of the measurement, while the worker starts and reaches a steady rate.
 _WARMUP_SHARE: Final = 0.2
 
@@ -58,6 +57,20 @@ if __name__ == "__main__":
     for number in range(int(sys.argv[1])):
         job.delay(number)
 """
+_DRAMATIQ_PROGRAM = """
+import sys
+import dramatiq
+from dramatiq.brokers.redis import RedisBroker
+
+dramatiq.set_broker(RedisBroker(host="127.0.0.1", port={port}))
+
+@dramatiq.actor(actor_name="job")
+def job(number): ...
+
+if __name__ == "__main__":
+    for number in range(int(sys.argv[1])):
+        job.send(number)
+"""
 
 
 class WorkerResult(NamedTuple):
@@ -67,52 +80,77 @@ class WorkerResult(NamedTuple):
 
 
 def run(
-    folder: Path, *, jobs: Annotated[int, "per measurement"] = 3000, rounds: Annotated[int, "over all workers"] = 3
+    folder: Path, *, jobs: Annotated[int, "per measurement"] = 6000, rounds: Annotated[int, "over all workers"] = 5
 ) -> BenchmarkResult:
-    """Compare raftq's workers with Celery's."""
-    port, results = free_port(), {name: list[Sequence[float]]() for name in (CELERY, *RAFTQ)}
+    """Compare raftq's workers with those of Celery and Dramatiq."""
+    port, results = free_port(), {name: list[WorkerResult]() for name in (CELERY, DRAMATIQ, *RAFTQ)}
     with ExitStack() as stack:
         nodes = stack.enter_context(cluster.running(folder))
-        redis = ["redis-server", "--port", str(port), "--save", "", "--appendonly", "no"]
+        redis = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--appendonly", "no"]
         stack.enter_context(cluster.running_process(redis, nodes.folder))
         cluster.wait_until(lambda: cluster.is_listening(port), "redis-server listens")
         for round_index in range(rounds):
             print_progress(f"round {round_index + 1}")
-            celery = _celery(nodes.folder, port, jobs)
-            for name, measured in results.items():
-                result = celery if name == CELERY else _raftq(nodes, name, round_index, jobs)
-                measured.append((result.per_second / celery.per_second, *result))
-    rows = {name: medians(some) for name, some in results.items()}
+            results[CELERY].append(_celery(nodes.folder, port, jobs))
+            results[DRAMATIQ].append(_dramatiq(nodes.folder, port, jobs))
+            for name in RAFTQ:
+                results[name].append(_raftq(nodes, name, round_index, jobs))
+    return build_result(results, jobs)
+
+
+def build_result(results: Mapping[str, Sequence[WorkerResult]], jobs: int) -> BenchmarkResult:
+    """Build the result table. `results` has the result of each round, by worker configuration."""
+
+    def ratios(name: str, other: str) -> list[float]:
+        return [ours.per_second / theirs.per_second for ours, theirs in zip(results[name], results[other], strict=True)]
+
+    head = ("worker", "throughput / Celery's", "throughput / Dramatiq's", "jobs per second", "worker's CPU ms per job")
+    rows = [
+        (name, with_range(ratios(name, CELERY)), with_range(ratios(name, DRAMATIQ)), *medians(measured))
+        for name, measured in results.items()
+    ]
     text = (
-        f"Each worker runs {jobs:,} jobs that do nothing. Celery's broker is a Redis server that writes nothing to "
-        f"disk. A ratio compares two measurements from the same round. {describe_rounds(rounds)}"
+        f"Each worker runs {jobs:,} jobs that do nothing. The broker of Celery and Dramatiq is a Redis server that "
+        "writes nothing to disk. The workers with threads have one process. A ratio compares two measurements from the "
+        f"same round. {describe_rounds(len(results[CELERY]))}"
     )
-    head = ("worker", "throughput / Celery's throughput", "jobs per second", "worker's CPU ms per job")
-    table = Table(head, [(name, with_range(each[0] for each in results[name]), *row[1:]) for name, row in rows.items()])
-    thresholds = [at_least(name, rows[name][0], least, "of Celery's rate") for name, least in RATIO_MIN.items()]
-    return BenchmarkResult([table, text], thresholds)
+    threads, processes = "raftq, 5 threads (the default)", "raftq, 2 processes"
+    thresholds = [
+        at_least(f"{threads}, lowest round", min(ratios(threads, DRAMATIQ)), 2.0, "of Dramatiq's rate"),
+        at_least(processes, system_stats.median(ratios(processes, CELERY)), 3.0, "of Celery's rate"),
+    ]
+    return BenchmarkResult([Table(head, rows), text], thresholds)
 
 
 def _celery(folder: Path, port: int, jobs: int) -> WorkerResult:
     (folder / "celery_jobs.py").write_text(_CELERY_PROGRAM.format(port=port))
     subprocess.run([sys.executable, "celery_jobs.py", str(jobs)], cwd=folder, check=True)
-
-    def left() -> int:
-        with socket.create_connection(("127.0.0.1", port)) as redis, redis.makefile("rwb") as lines:
-            lines.write(b"LLEN celery\r\nHLEN unacked\r\n")
-            lines.flush()
-            return sum(int(lines.readline()[1:]) for _ in range(2))
-
     options = ["--concurrency", "2", "--loglevel", "ERROR", "--without-gossip", "--without-mingle"]
-    return _measure_worker(
-        [cluster.find_command("celery"), "-A", "celery_jobs", "worker", *options], folder, left, jobs
-    )
+    command = [cluster.find_command("celery"), "-A", "celery_jobs", "worker", *options]
+    return _measure_worker(command, folder, lambda: _redis_sum(port, "LLEN celery", "HLEN unacked"), jobs)
+
+
+def _dramatiq(folder: Path, port: int, jobs: int) -> WorkerResult:
+    (folder / "dramatiq_jobs.py").write_text(_DRAMATIQ_PROGRAM.format(port=port))
+    subprocess.run([sys.executable, "dramatiq_jobs.py", str(jobs)], cwd=folder, check=True)
+    command = [cluster.find_command("dramatiq"), "dramatiq_jobs", "--processes", "1", "--threads", "8"]
+    # Dramatiq stores a message in this hash until the message is acked.
+    return _measure_worker(command, folder, lambda: _redis_sum(port, "HLEN dramatiq:default.msgs"), jobs)
+
+
+def _redis_sum(port: int, *commands: str) -> int:
+    """Run Redis commands that return integers, and return their sum."""
+    with socket.create_connection(("127.0.0.1", port)) as redis, redis.makefile("rwb") as lines:
+        lines.write("".join(f"{command}\r\n" for command in commands).encode())
+        lines.flush()
+        return sum(int(lines.readline()[1:]) for _ in commands)
 
 
 def _raftq(nodes: Cluster, name: str, round_index: int, jobs: int) -> WorkerResult:
     (options, is_async), queue = RAFTQ[name], f"jobs-{list(RAFTQ).index(name)}-{round_index}"
+    leader = nodes.leader()
     program = _RAFTQ_PROGRAM.format(
-        url=nodes.leader().api_url,
+        url=leader.api_url,
         processes="process" in options,
         queue=queue,
         options=options,
@@ -124,7 +162,7 @@ def _raftq(nodes: Cluster, name: str, round_index: int, jobs: int) -> WorkerResu
         nodes.request("POST", f"/v1/queues/{queue}/messages", {"messages": messages})
 
     def left() -> int:
-        stats = nodes.stats(queue)
+        stats = nodes.request("GET", f"/v1/queues/{queue}/stats", node=leader)
         return int(stats["ready"] + stats["leased"])
 
     return _measure_worker([cluster.find_command("raftq"), "worker", "raftq_jobs:worker"], nodes.folder, left, jobs)
@@ -136,20 +174,19 @@ def _measure_worker(command: Sequence[str], folder: Path, left: Callable[[], int
         remaining = cluster.wait_until(
             lambda: 0 < (count := left()) <= jobs * (1 - _WARMUP_SHARE) and count, "the worker works"
         )
-        start, cpu_before = time.monotonic(), _session_cpu(worker.pid)
+        start, cpu_before = time.monotonic(), _tree_cpu_seconds(worker.pid)
         cluster.wait_until(lambda: not left(), "all jobs are done")
         seconds = time.monotonic() - start
-        return WorkerResult(remaining / seconds, (_session_cpu(worker.pid) - cpu_before) / remaining * 1000)
+        return WorkerResult(remaining / seconds, (_tree_cpu_seconds(worker.pid) - cpu_before) / remaining * 1000)
 
 
-def _session_cpu(session: int) -> float:
-    """Return the CPU seconds of a program and all processes that it has started."""
-    pids = [int(folder.name) for folder in Path("/proc").glob("[0-9]*")]
-    return sum(system_stats.cpu_seconds(pid) for pid in pids if _is_in(pid, session))
-
-
-def _is_in(pid: int, session: int) -> bool:
-    try:
-        return os.getsid(pid) == session
-    except ProcessLookupError:
-        return False
+def _tree_cpu_seconds(pid: int) -> float:
+    """Return the CPU seconds of a process and its descendants, including those with a session of their own."""
+    parents = {}
+    for folder in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):  # the process has exited
+            parents[int(folder.name)] = int((folder / "stat").read_text().rpartition(")")[2].split()[1])
+    tree = [pid]
+    for member in tree:
+        tree.extend(child for child, parent in parents.items() if parent == member)
+    return sum(map(system_stats.cpu_seconds, tree))

@@ -4,6 +4,8 @@ package main
 
 import (
 	"bytes"
+	"crypto/rand"
+	"encoding/hex"
 	"encoding/json"
 	"flag"
 	"log"
@@ -20,7 +22,8 @@ const (
 	batchSize   = 100
 	inFlight    = 256
 	unackedMost = 4000
-	warmUp      = 500 * time.Millisecond
+	warmUp      = 300 * time.Millisecond
+	coolDown    = 200 * time.Millisecond
 )
 
 // A broker is a cluster of three nodes. Nodes are numbers from 0 on.
@@ -39,7 +42,18 @@ type broker interface {
 var (
 	queue string
 	body  = strings.Repeat("0123456789", 10)
+	// withIDs makes it safe to repeat an enqueue: raftq gets an id for each request, and NATS for each message.
+	withIDs bool
 )
+
+// newID returns an id of the same form as the request ids of raftq's Python client.
+func newID() string {
+	var id [16]byte
+	if _, err := rand.Read(id[:]); err != nil {
+		log.Fatal(err)
+	}
+	return hex.EncodeToString(id[:])
+}
 
 // A meter counts the messages that are done between its start and its end.
 type meter struct {
@@ -92,10 +106,13 @@ func cpuSeconds(pids []string) float64 {
 
 // send repeats requests on some connections to a node.
 func send(b broker, m *meter, node, connections, messages int) {
+	connected := make(chan struct{}) // connecting would take long under the load of the first connections
+	defer close(connected)
 	for at := 0; at < connections; at++ {
 		call, err := b.sender(node, messages)
 		m.check(err)
 		go func() {
+			<-connected
 			for !m.ended.Load() {
 				began := time.Now()
 				m.check(call())
@@ -164,6 +181,7 @@ func circulate(b broker, m *meter, node int) {
 func main() {
 	system := flag.String("system", "", "raftq, rabbitmq or nats")
 	flag.StringVar(&queue, "queue", "jobs", "name of a new queue")
+	flag.BoolVar(&withIDs, "ids", false, "send request ids to raftq, and message ids to NATS")
 	hosts := flag.String("hosts", "", "HOST:PORT of each node, separated by commas")
 	kind := flag.String("kind", "single", "single, stream, batch or cycle")
 	connections := flag.Int("connections", 1, "of the kinds single and batch")
@@ -196,7 +214,7 @@ func main() {
 	m.running.Store(false)
 	took, worked := time.Since(began).Seconds(), cpuSeconds(pids)-worked
 	m.ended.Store(true)
-	time.Sleep(warmUp) // what is in flight ends
+	time.Sleep(coolDown) // what is in flight ends
 	if err := b.remove(); err != nil {
 		log.Fatal(err)
 	}

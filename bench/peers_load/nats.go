@@ -24,8 +24,9 @@ func (s *jetStream) connect(node int) (*nats.Conn, error) {
 }
 
 type natsAnswer struct {
-	Error   *struct{ Description string }
-	Cluster struct {
+	Error     *struct{ Description string }
+	Duplicate bool
+	Cluster   struct {
 		Leader   string
 		Replicas []struct{ Current bool }
 	}
@@ -40,7 +41,19 @@ func decoded(message *nats.Msg, err error) (natsAnswer, error) {
 	if err == nil && answer.Error != nil {
 		err = errors.New("nats: " + answer.Error.Description)
 	}
+	if err == nil && answer.Duplicate {
+		err = errors.New("nats: a message id was used twice")
+	}
 	return answer, err
+}
+
+func newMessage() *nats.Msg {
+	message := nats.NewMsg(queue)
+	message.Data = []byte(body)
+	if withIDs {
+		message.Header.Set(nats.MsgIdHdr, newID())
+	}
+	return message
 }
 
 func (s *jetStream) create() (int, error) {
@@ -88,14 +101,13 @@ func (s *jetStream) sender(node, messages int) (func() error, error) {
 	batches := 0
 	return func() error {
 		if messages == 1 {
-			_, err := decoded(conn.Request(queue, []byte(body), natsSeconds))
+			_, err := decoded(conn.RequestMsg(newMessage(), natsSeconds))
 			return err
 		}
 		batches++ // an atomic batch: its last message commits all
 		id := fmt.Sprintf("%p-%d", conn, batches)
 		for number := 1; ; number++ {
-			message := nats.NewMsg(queue)
-			message.Data = []byte(body)
+			message := newMessage()
 			message.Header.Set("Nats-Batch-Id", id)
 			message.Header.Set("Nats-Batch-Sequence", strconv.Itoa(number))
 			if number == messages {
@@ -123,7 +135,9 @@ func (s *jetStream) stream(node int, done func(int)) (func(int) error, error) {
 	})
 	return func(messages int) error {
 		for at := 0; at < messages; at++ {
-			if err := conn.PublishRequest(queue, inbox, []byte(body)); err != nil {
+			message := newMessage()
+			message.Reply = inbox
+			if err := conn.PublishMsg(message); err != nil {
 				return err
 			}
 		}

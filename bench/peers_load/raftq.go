@@ -70,21 +70,32 @@ func (r *raftq) remove() error {
 
 func (r *raftq) sender(node, messages int) (func() error, error) {
 	client := &http.Client{Transport: &http.Transport{MaxConnsPerHost: 1, DisableCompression: true}}
-	message := `{"body":"` + body + `"}`
+	fields := `"body":"` + body + `"`
 	if messages > 1 {
-		message = `{"messages":[` + strings.TrimSuffix(strings.Repeat(message+",", messages), ",") + `]}`
+		fields = messagesField(messages)
 	}
 	url := r.url(node, "/v1/queues/"+queue+"/messages")
 	return func() error {
-		_, err := ask(client, "POST", url, message)
+		_, err := ask(client, "POST", url, "{"+fields+idField()+"}")
 		return err
 	}, nil
+}
+
+func messagesField(messages int) string {
+	return `"messages":[` + strings.TrimSuffix(strings.Repeat(`{"body":"`+body+`"},`, messages), ",") + `]`
+}
+
+func idField() string {
+	if !withIDs {
+		return ""
+	}
+	return `,"request_id":"` + newID() + `"`
 }
 
 // An answer or a push of the WebSocket.
 type event struct {
 	Problem, Ended json.RawMessage
-	Answer         struct{ Results []struct{ Status string } }
+	Answer         struct{ Messages, Results []struct{} }
 	Push           struct{ Messages []struct{ Receipt string } }
 }
 
@@ -117,11 +128,23 @@ func (r *raftq) stream(node int, done func(int)) (func(int) error, error) {
 			if err != nil {
 				return // the next write fails, too
 			}
-			done(len(events))
+			messages := len(events)
+			if withIDs {
+				messages = 0
+				for _, each := range events {
+					messages += len(each.Answer.Messages)
+				}
+			}
+			done(messages)
 		}
 	}()
 	id := 0
 	return func(messages int) error {
+		if withIDs { // as in the Python client, the waiting messages share one request and its id
+			id++
+			operation := fmt.Sprintf(`{"op":"enqueue","id":%d,"queue":"%s",%s%s}`, id, queue, messagesField(messages), idField())
+			return conn.WriteMessage(websocket.TextMessage, []byte(operation))
+		}
 		frame := bytes.NewBufferString("[")
 		for at := 0; at < messages; at++ {
 			id++
@@ -156,6 +179,9 @@ func (r *raftq) consumer(node int) (func() (int, error), error) {
 			if len(receipts) > 0 {
 				id++
 				ack := map[string]any{"op": "ack", "id": id, "queue": queue, "receipts": receipts}
+				if withIDs {
+					ack["request_id"] = newID()
+				}
 				if err := conn.WriteJSON(ack); err != nil {
 					return 0, err
 				}

@@ -10,8 +10,9 @@ def results(rate):
 def outcome():
     rates = {"raftq": 300.0, "rabbitmq": 600.0, "nats": 200.0}
     found = {
-        scenario.name: {system: results(rate) for system, rate in rates.items()}
+        scenario.name + suffix: {system: results(own if system == "raftq" else rate) for system, rate in rates.items()}
         for scenario in broker_comparison.SCENARIOS
+        for suffix, own in (("", rates["raftq"]), (broker_comparison.WITHOUT_IDS, 1200.0))
     }
     idle = {system: [2.0**20] for system in broker_comparison.SYSTEMS}
     return broker_comparison.build_result(2, 3, found, idle, {"rabbitmq": "4.3.6", "nats": "2.15.1"})
@@ -26,7 +27,10 @@ def test_the_faster_one_of_the_others_decides():
 
 def test_the_tables_show_the_ratios_of_rates_and_latencies():
     body = outcome().body
-    assert "| 1 connection, 1 in flight | 0.500 (0.500 to 0.500) | 1.50 (1.50 to 1.50) |" in body
+    assert (
+        "| 1 connection, 1 in flight | 0.500 (0.500 to 0.500) | 1.50 (1.50 to 1.50) | 0.500 (0.500 to 0.500) |" in body
+    )
+    assert "| 1 connection, 1 in flight, without ids | 2.00 (2.00 to 2.00) | 6.00 (6.00 to 6.00) | 2.00 (" in body
     assert "| 1 connection, 1 in flight | 2.00 (2.00 to 2.00) | 0.667 (0.667 to 0.667) |" in body
     assert "1.00 times the memory of RabbitMQ" in body
     assert "RabbitMQ 4.3.6 uses quorum queues" in body

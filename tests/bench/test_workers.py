@@ -1,4 +1,4 @@
-"""A small run of `workers` without Celery: it works, whatever its speed."""
+"""A small run of `workers` with only raftq, and the evaluation of the rounds."""
 
 from __future__ import annotations
 
@@ -16,3 +16,10 @@ def test_every_kind_of_worker_does_all_jobs(tmp_path: Path) -> None:
         for name in workers.RAFTQ:
             worked = workers._raftq(nodes, name, 0, 2000)
             assert min(worked) > 0
+
+
+def test_the_lowest_round_decides_against_dramatiq_and_the_median_against_celery() -> None:
+    rates = {workers.CELERY: (100, 100, 100), workers.DRAMATIQ: (100, 400, 100)}
+    rates |= dict.fromkeys(workers.RAFTQ, (200, 400, 500))
+    results = {name: [workers.WorkerResult(rate, 0.1) for rate in rounds] for name, rounds in rates.items()}
+    assert [threshold.value for threshold in workers.build_result(results, 1000).thresholds] == [1.0, 4.0]
