@@ -47,6 +47,7 @@ from raftq.client.stats import Stats
 from raftq.client.sync import Client, SyncBatch, SyncDelivery, SyncQueue
 from raftq.client.transactions import Ack, Enqueue, Nack, Reject, Release
 from raftq.client.worker.delivery import Rejected
+from raftq.client.worker.lifespan import Lifespan
 from raftq.client.worker.log_fields import LogFields
 from raftq.client.worker.worker import Worker
 
@@ -74,6 +75,7 @@ __all__ = [
     "JobFailed",
     "LeaseLost",
     "LeasedMessage",
+    "Lifespan",
     "LogFields",
     "Message",
     "MoveStep",

@@ -96,8 +96,8 @@ class Recorder:
     def work(self, worker: Worker, *, follow_failures: bool = False, seconds: float | None = None) -> Awaitable[None]:
         """Call the worker's handlers in this thread with all recorded messages, including those that handlers
         enqueue and the follow-up messages of jobs and batches. In an async test, await the call. Messages without a
-        handler, or for another namespace, are left alone. Middlewares, hooks, timeouts and processes are not
-        used.
+        handler, or for another namespace, are left alone. The worker's lifespans are open during the call.
+        Middlewares, hooks, timeouts and processes are not used.
 
         The first error of a handler propagates. The next call retries that message, unless the error was
         `Rejected`.

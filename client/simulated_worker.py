@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Coroutine, Generator, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import copy_context
 from typing import Any, cast
@@ -28,6 +28,7 @@ from raftq.client.worker.delivery import CompletedAwaitable, HandlerDelivery, Re
 from raftq.client.worker.failure_log import one_line
 from raftq.client.worker.handler import DEFAULT_BACKOFF_SECONDS, DEFAULT_BACKOFF_SECONDS_MAX, Handler
 from raftq.client.worker.kind_routing import select_handler
+from raftq.client.worker.lifespan import LifespanRunner
 from raftq.client.worker.parameters import check_intact
 from raftq.client.worker.thread_pool import Outcome, has_type, refuse_lazy
 from raftq.client.worker.worker import Worker
@@ -69,10 +70,11 @@ class SimulatedWorker:
         self._depths: dict[str, int] = {}
 
     def run(self, seconds: float | None) -> Awaitable[None]:
-        """Run the simulation. Inside an event loop, run only up to the first async handler, and return a coroutine for
-        the rest.
+        """Run the simulation. Inside an event loop, run only up to the first async handler or lifespan, and return a
+        coroutine for the rest.
         """
-        steps = self._steps(math.inf if seconds is None else self._jobs.now_seconds + seconds)
+        until_seconds = math.inf if seconds is None else self._jobs.now_seconds + seconds
+        steps = self._within_lifespans(self._worker._lifespans.runners, self._steps(until_seconds))
         with _outside_of_the_loop() as has_loop:
             step = next(steps, None)
         if has_loop and step is not None:
@@ -82,6 +84,34 @@ class SimulatedWorker:
                 while step is not None:
                     step = _resume(steps, runner.run(step, context=copy_context()))
         return CompletedAwaitable()
+
+    def _within_lifespans(self, runners: Sequence[LifespanRunner], steps: Steps) -> Steps:
+        if not runners:
+            yield from steps
+            return
+        runner = runners[0]
+        yield from self._lifespan_step(runner, runner.start, runner.start_here)
+        try:
+            yield from self._within_lifespans(runners[1:], steps)
+        except GeneratorExit:  # the test was cancelled or has not awaited the call, so nothing can be awaited any more
+            runner.stop_here()
+            raise
+        except BaseException:
+            yield from self._lifespan_step(runner, runner.stop, runner.stop_here)
+            raise
+        yield from self._lifespan_step(runner, runner.stop, runner.stop_here)
+
+    def _lifespan_step(
+        self, runner: LifespanRunner, in_loop: Callable[[], Awaitable[None]], here: Callable[[], None]
+    ) -> Steps:
+        async def call() -> Outcome:
+            async with self._worker._client.opened():
+                return await _outcome(in_loop())
+
+        if not runner.is_async:
+            here()
+        elif (error := (yield call()).error) is not None:
+            raise error
 
     def _steps(self, until_seconds: float) -> Steps:
         jobs = self._jobs

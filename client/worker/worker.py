@@ -13,9 +13,9 @@ from __future__ import annotations
 import inspect
 import sys
 import threading
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
-from typing import Any, ParamSpec, TypeVar, cast
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, nullcontext
+from typing import Any, ParamSpec, TypeVar, cast, overload
 
 from raftq.client import environment
 from raftq.client.client import AsyncClient
@@ -33,6 +33,7 @@ from raftq.client.validation import (
 from raftq.client.worker import metrics, unawaited_coroutines
 from raftq.client.worker.handler import Handler, Middleware, Retries
 from raftq.client.worker.handler_function import HandlerFunction
+from raftq.client.worker.lifespan import Lifespan, Lifespans
 from raftq.client.worker.metrics import DeliveryCounts
 from raftq.client.worker.parameters import result_converter
 from raftq.client.worker.processes.messages import HandlerKey
@@ -54,7 +55,7 @@ class Worker:
     """Calls handlers with messages until it is stopped. Start it with `raftq worker tasks:worker`, or with `run`.
 
     Args:
-        urls: As for AsyncClient. The default is RAFTQ_URL at the time of `run`, or else http://127.0.0.1:7701.
+        urls: As for AsyncClient. The default is RAFTQ_URL at the time of `run`, or else the local cluster.
             RAFTQ_TOKEN, RAFTQ_CA and RAFTQ_NAMESPACE are used in both cases. You may also pass an AsyncClient,
             which the worker does not close.
         concurrency: Number of messages that each handler processes at once, unless the handler sets its own.
@@ -127,7 +128,9 @@ class Worker:
         self.place: WorkerLocation | None = None
         self._client = WorkerClient(lambda: self.urls, patience, codec)
         self._on_start: list[Callable[[], Any]] = []
+        #: The program's hooks in the order of registration, then the hooks of the lifespans in reverse order.
         self._on_stop: list[Callable[[], Any]] = []
+        self._lifespans = Lifespans(self._client.opened)
         self._bindings: list[QueueBinding] = []
         self._middlewares: list[Middleware] = []
         self._run: WorkerRun | None = None
@@ -314,8 +317,52 @@ class Worker:
             function: A function without parameters, async or not.
         """
         _check_hook("on_stop", function)
-        self._on_stop.append(function)
+        self._on_stop.insert(len(self._on_stop) - len(self._lifespans.runners), function)
         return function
+
+    @overload
+    def lifespan(self, function: Callable[[], AsyncIterator[R]]) -> Lifespan[R]: ...
+    @overload
+    def lifespan(self, function: Callable[[], Iterator[R]]) -> Lifespan[R]: ...
+    @overload
+    def lifespan(self, function: Callable[[], AbstractContextManager[R]]) -> Lifespan[R]: ...
+    @overload
+    def lifespan(self, function: Callable[[], AbstractAsyncContextManager[R]]) -> Lifespan[R]: ...
+    def lifespan(self, function: Callable[[], Any]) -> Lifespan[Any]:
+        """Register a resource that handlers share, such as an HTTP client or a database pool. Each child process opens
+        its own. Handlers read the `value` of the returned `Lifespan`.
+
+        Lifespans open together with the `on_start` hooks, in the order of registration. If one raises, `run` fails.
+        They close in reverse order, after the `on_stop` hooks.
+
+        Args:
+            function: A function without parameters, async or not, that yields the resource once. It may have the
+                decorator `contextmanager` or `asynccontextmanager`.
+
+        Raises:
+            TypeError: The function has parameters, or is async and does not yield.
+
+        Example::
+
+            @worker.lifespan
+            async def http() -> AsyncIterator[aiohttp.ClientSession]:
+                async with aiohttp.ClientSession() as session:
+                    yield session
+
+            @worker.handler("pings")
+            async def ping(url: str) -> None:
+                await http.value.head(url)
+        """
+        _check_hook("lifespan", function)
+        lifespan = Lifespan[Any](function)
+        start, stop = self._lifespans.add(lifespan, self._stop_after_failure)
+        self._on_start.append(start)
+        self._on_stop.insert(len(self._on_stop) - len(self._lifespans.runners) + 1, stop)
+        return lifespan
+
+    def _stop_after_failure(self) -> None:
+        if not self.is_stopping:  # a second `stop` would cancel the running jobs
+            self.stop()
 
     @property
     def client(self) -> AsyncClient:
@@ -379,9 +426,8 @@ class Worker:
 
         `_keys` has the (queue, group keys) of the handlers that the child runs. Only subclasses use it.
         """
-        return ChildProgram(
-            {binding.key: binding.handlers for binding in self._bindings}, self._on_start, self._on_stop
-        )
+        handlers, for_child = {binding.key: binding.handlers for binding in self._bindings}, self._lifespans.for_child
+        return ChildProgram(handlers, for_child(self._on_start), for_child(self._on_stop))
 
     def _select_bindings(self, queues: Sequence[str]) -> list[QueueBinding]:
         if not self._bindings:

@@ -360,6 +360,8 @@ async def test_all_on_stop_functions_run_before_the_first_error_is_raised(client
 
 
 TYPED = """
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 from raftq import Delivery, SyncDelivery, Worker
 
 worker = Worker()
@@ -377,6 +379,15 @@ async def both(delivery: Delivery, order: Order) -> None: ...
 def bare(delivery: SyncDelivery) -> None:
     delivery.ack()
 
+@worker.lifespan
+async def shared() -> AsyncIterator[int]:
+    yield 1
+
+@worker.lifespan
+@contextmanager
+def pool() -> Iterator[str]:
+    yield "pool"
+
 async def main() -> None:
     number: int = plain(order=Order(), dry=True)
     plain.enqueue(Order(), delay_seconds=number)
@@ -388,6 +399,11 @@ async def main() -> None:
     await plain.aenqueue_many(Order() for _ in range(3))
     (await worker.client.stats("a"))["totals"]["acked"] + 1
     (await worker.client.stats("a"))["waiting"]  # wrong
+    await plain.aresult("1-0-1") + 1
+    (await plain.aresults(["1-0-1"]))[0].upper()  # wrong
+    shared.value + len(pool.value)
+    shared.value.upper()  # wrong
+    pool.value + 1  # wrong
     await plain.aenqueue("x")  # wrong
     plain.enqueue_many(["x"])  # wrong
     plain.enqueue("x")  # wrong
