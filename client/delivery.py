@@ -223,16 +223,20 @@ class Delivery:
         options = {"delay_seconds": delay_seconds, "reason": None if reason is None else _truncate_reason(reason)}
         await self._settle("nack", options)
 
-    async def release(self, *, delay_seconds: float | None = None, pause_seconds: PauseLength | None = None) -> None:
+    async def release(
+        self, *, delay_seconds: float | None = None, pause_seconds: PauseLength | None = None, reason: str | None = None
+    ) -> None:
         """Return the message to the queue without counting a failure. Raises the same errors as `ack`.
 
         Args:
             delay_seconds: Time until the message is ready again.
             pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
+            reason: Why the work failed, if it did. No retry is used, but statistics and `raftq why` show the failure.
         """
         check_seconds(delay_seconds=delay_seconds)
         pause = None if pause_seconds is None else pause_length_seconds(pause_seconds)
-        await self._settle("release", {"delay_seconds": delay_seconds, "pause_seconds": pause})
+        reason = None if reason is None else _truncate_reason(reason)
+        await self._settle("release", {"delay_seconds": delay_seconds, "pause_seconds": pause, "reason": reason})
 
     async def reject(self, *, reason: str | None = None) -> None:
         """Dead-letter the message at once. Without a dead-letter queue it is discarded. Raises the same errors as

@@ -169,6 +169,7 @@ class SettleOperations(ABC):
         *,
         delay_seconds: float | None = None,
         pause_seconds: PauseLength | None = None,
+        reason: str | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
         """Return messages to the queue without counting a failure. They become ready after `delay_seconds`.
@@ -176,9 +177,10 @@ class SettleOperations(ABC):
         Args:
             receipts: The receipts of the leases.
             pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
+            reason: Why the work failed, if it did. No retry is used, but statistics and `raftq why` show the failure.
         """
         pause = None if pause_seconds is None else pause_length_seconds(pause_seconds)
-        options = {"delay_seconds": delay_seconds, "pause_seconds": pause}
+        options = {"delay_seconds": delay_seconds, "pause_seconds": pause, "reason": reason}
         return await self._settle(queue, "release", receipts, options, **request)
 
     async def reject(

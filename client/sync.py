@@ -1242,6 +1242,7 @@ class Client(SyncClient[AsyncClient]):
         *,
         delay_seconds: float | None = None,
         pause_seconds: PauseLength | None = None,
+        reason: str | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
         """Return messages to the queue without counting a failure. They become ready after `delay_seconds`.
@@ -1249,9 +1250,12 @@ class Client(SyncClient[AsyncClient]):
         Args:
             receipts: The receipts of the leases.
             pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
+            reason: Why the work failed, if it did. No retry is used, but statistics and `raftq why` show the failure.
         """
         return self._loop.run(
-            self._wrapped.release(queue, receipts, delay_seconds=delay_seconds, pause_seconds=pause_seconds, **request)
+            self._wrapped.release(
+                queue, receipts, delay_seconds=delay_seconds, pause_seconds=pause_seconds, reason=reason, **request
+            )
         )
 
     def reject(
@@ -1643,6 +1647,10 @@ class SyncConsumer(SyncObject[Consumer]):
         except StopAsyncIteration:
             raise StopIteration from None
 
+    def next_prefetched(self) -> SyncDelivery | None:
+        """Called by a worker to take the next message, if that needs no waiting."""
+        return self._wrapped.next_prefetched()
+
     def close(self) -> None:
         """End the iteration and release the prefetched messages.
 
@@ -1783,14 +1791,17 @@ class SyncDelivery(SyncObject[Delivery]):
         """
         self._loop.run(self._wrapped.nack(delay_seconds=delay_seconds, reason=reason))
 
-    def release(self, *, delay_seconds: float | None = None, pause_seconds: PauseLength | None = None) -> None:
+    def release(
+        self, *, delay_seconds: float | None = None, pause_seconds: PauseLength | None = None, reason: str | None = None
+    ) -> None:
         """Return the message to the queue without counting a failure. Raises the same errors as `ack`.
 
         Args:
             delay_seconds: Time until the message is ready again.
             pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
+            reason: Why the work failed, if it did. No retry is used, but statistics and `raftq why` show the failure.
         """
-        self._loop.run(self._wrapped.release(delay_seconds=delay_seconds, pause_seconds=pause_seconds))
+        self._loop.run(self._wrapped.release(delay_seconds=delay_seconds, pause_seconds=pause_seconds, reason=reason))
 
     def reject(self, *, reason: str | None = None) -> None:
         """Dead-letter the message at once. Without a dead-letter queue it is discarded. Raises the same errors as
@@ -1943,6 +1954,7 @@ class SyncStream(SyncObject[Stream]):
         *,
         delay_seconds: float | None = None,
         pause_seconds: PauseLength | None = None,
+        reason: str | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
         """Return messages to the queue without counting a failure. They become ready after `delay_seconds`.
@@ -1950,9 +1962,12 @@ class SyncStream(SyncObject[Stream]):
         Args:
             receipts: The receipts of the leases.
             pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
+            reason: Why the work failed, if it did. No retry is used, but statistics and `raftq why` show the failure.
         """
         return self._loop.run(
-            self._wrapped.release(queue, receipts, delay_seconds=delay_seconds, pause_seconds=pause_seconds, **request)
+            self._wrapped.release(
+                queue, receipts, delay_seconds=delay_seconds, pause_seconds=pause_seconds, reason=reason, **request
+            )
         )
 
     def reject(

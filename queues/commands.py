@@ -81,6 +81,7 @@ from raftq.queues.leases import (
     Reject,
     Release,
     ReleaseLater,
+    ReleaseWithReason,
     Settle,
     Slots,
 )

@@ -40,6 +40,7 @@ from raftq.queues.records import (
     encode_bits,
 )
 from raftq.queues.state import LastLease, State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Maximum size of the name of a worker, in UTF-8.
@@ -142,6 +143,21 @@ class ReleaseLater(Release, tag=43):
     since = 10
     feature_name = "Releases with a delay"
     delay_ms: int = 0
+
+
+class ReleaseWithReason(ReleaseLater, tag=111):
+    """A release after a failed job, which uses no retry. The queue's totals count it as a nack."""
+
+    since = 15
+    feature_name = ""
+    retry_of = ReleaseLater
+    #: Why the job failed: not empty, and at most `REASON_BYTES_MAX` bytes.
+    reason: str = ""
+
+    @override
+    def fallback(self) -> QueueCommand:
+        fields = self.queue, self.queue_number, self.leases, self.request
+        return ReleaseLater(*fields, self.delay_ms) if self.delay_ms else Release(*fields)
 
 
 class Reject(Settle, tag=13):
@@ -412,14 +428,18 @@ def reject(state: State, meta: Meta, command: Reject) -> tuple[Settled | Refused
     return reply, effects + _dead_letter(state, meta, command, dead, reason)
 
 
-@handles(Release, ReleaseLater, weight=settle_weight)
+@handles(Release, ReleaseLater, ReleaseWithReason, weight=settle_weight)
 def release(state: State, meta: Meta, command: Release) -> tuple[Settled | Refused, list[Effect]]:
     delay_ms = command.delay_ms if isinstance(command, ReleaseLater) else 0
+    reason = command.reason if isinstance(command, ReleaseWithReason) else ""
 
     def action(queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:
-        for message_range in run_requeue_hooks(state, meta, queue, ranges, lease_id, "released"):
+        for message_range in run_requeue_hooks(state, meta, queue, ranges, lease_id, "released", reason):
             _requeue(state, meta, queue, message_range, delay_ms)
-        queue.released += slots.bit_count()
+        if reason:
+            queue.nacked += slots.bit_count()
+        else:
+            queue.released += slots.bit_count()
 
     return _settle(state, command, action)
 

@@ -209,14 +209,19 @@ class CircuitBreakers:
         return iter(list(self._breakers.values()))
 
 
-async def release(delivery: Delivery, delay_seconds: float | None = None, pause_seconds: float | None = None) -> None:
+async def release(
+    delivery: Delivery,
+    delay_seconds: float | None = None,
+    pause_seconds: float | None = None,
+    reason: str | None = None,
+) -> None:
     """Release a message with a delay, or with a pause of its queue. Raises the errors of `Delivery.release`.
 
     A cluster with an old node refuses the delay. The worker then sleeps for up to a second itself, and releases the
     message without a delay.
     """
     try:
-        await delivery.release(delay_seconds=delay_seconds, pause_seconds=pause_seconds)
+        await delivery.release(delay_seconds=delay_seconds, pause_seconds=pause_seconds, reason=reason)
     except Refused:
         await asyncio.sleep(min(delay_seconds or pause_seconds or 0.0, 1.0))
         await delivery.release()

@@ -187,7 +187,9 @@ class CopyReads(Reads):
             elif record is not None:
                 finished += 1
         for key, value in self._records(unique_jobs.HELD_ID, queue.number):
-            live[dedup.decode_dedup(value).number] = key[keys.QUEUE_PREFIX_BYTES :].decode()
+            # Only the latest holder is copied with its id. Otherwise a restore would drop the others as duplicates.
+            if unique_jobs.EARLIER not in (held_id := key[keys.QUEUE_PREFIX_BYTES :]):
+                live[dedup.decode_dedup(value).number] = held_id.decode()
         return live, finished
 
     def _copy_of(

@@ -2,7 +2,8 @@
 
 With `dedup_until` "done", the id is held as long as its message is in the queue. With "leased", it is held as long as
 the message is waiting, so one message can run while another waits. If the first message fails and returns while the
-second waits, both run, and the id stays with the second.
+second waits, both run. From `EARLIER_HOLDERS_VERSION` on, each of them blocks duplicates whenever it waits. Otherwise a
+job that keeps failing would gain a copy each time that its latest copy runs.
 
 Owns the table HELD_ID. Nothing is written when a message finishes: whether it still holds its id is derived from its
 current state. Invariant: each record has one timer in WALL_TIMER, at which the record is removed if its message is
@@ -28,7 +29,8 @@ from raftq.replication.state_machine import Meta
 from raftq.requests import DedupUntil
 
 #: Table: (queue, dedup id) -> DedupRecord of the latest message with this id. `expires_ms` is the time of the next
-#: check whether the message is gone.
+#: check whether the message is gone. The key of an *earlier holder*, a message that was leased when a later one took
+#: its id, continues with `EARLIER` and one byte for its slot.
 HELD_ID = table(b"Q", cleanup_order=25)
 
 #: In commands, the dedup ids of unique jobs begin with this prefix. It consists of two Unicode noncharacters.
@@ -37,6 +39,11 @@ PREFIXES: Final[dict[DedupUntil, str]] = {"done": f"{HELD_PREFIX}d", "leased": f
 #: Delay before the first check whether a unique job's message is gone, so that its dedup id record can be deleted. Each
 #: later check comes when the message's age has doubled.
 CHECK_DELAY_MS: Final = 60_000
+EARLIER_HOLDERS_VERSION: Final = 15
+#: Maximum number of earlier holders that are recorded for one id.
+EARLIER_HOLDERS_MAX: Final = 16
+#: A byte that no text in UTF-8 contains.
+EARLIER: Final = b"\xff"
 
 
 def until_of(dedup_id: str | None) -> DedupUntil | None:
@@ -58,26 +65,53 @@ class UniqueJobs(Feature):
 
     def holder(self, queue: QueueRecord, dedup_id: str) -> DedupRecord | None:
         """Return the record of the message that currently holds the dedup id, or None."""
-        value = self._txn.get(_key(queue, dedup_id))
-        if value is None:
-            return None
-        record = decode_dedup(value)
-        if record.number >= queue.next_number:  # the current command claimed the id, but has not stored the message yet
+        key = _key(queue, dedup_id)
+        value = self._txn.get(key)
+        if value is not None and self._holds(queue, dedup_id, record := decode_dedup(value)):
             return record
+        earlier = self._earlier_holders(key).values() if self._has_earlier_holders(dedup_id) else ()
+        return next((record for record in earlier if self._holds(queue, dedup_id, record)), None)
+
+    def _has_earlier_holders(self, dedup_id: str) -> bool:
+        return self._state.cluster.version >= EARLIER_HOLDERS_VERSION and dedup_id.startswith(PREFIXES["leased"])
+
+    def _earlier_holders(self, key: bytes) -> dict[bytes, DedupRecord]:
+        return {found: decode_dedup(value) for found, value in self._txn.scan(key + EARLIER, key + EARLIER + b"\xff")}
+
+    def _holds(self, queue: QueueRecord, dedup_id: str, record: DedupRecord) -> bool:
+        if record.number >= queue.next_number:  # the current command claimed the id, but has not stored the message yet
+            return True
+        if not dedup_id.startswith(PREFIXES["leased"]):
+            return self._is_live(queue, record)
         self._state.blocks.close(queue.number)
-        if dedup_id.startswith(PREFIXES["leased"]):
-            holds = Reads(self._state).waiting(queue, record.priority, record.number) is not None
-        else:
-            holds = self._state.blocks.find_live(queue.number, record.priority, record.number) is not None
-        return record if holds else None
+        return Reads(self._state).waiting(queue, record.priority, record.number) is not None
+
+    def _is_live(self, queue: QueueRecord, record: DedupRecord) -> bool:
+        self._state.blocks.close(queue.number)
+        return self._state.blocks.find_live(queue.number, record.priority, record.number) is not None
 
     def hold(self, meta: Meta, queue: QueueRecord, dedup_id: str, priority: int, number: int) -> None:
         """Assign the dedup id to a new message."""
         key = _key(queue, dedup_id)
         value = self._txn.get(key)
         if value is not None:
-            self._wall_timers.remove(decode_dedup(value).expires_ms, key)
+            previous = decode_dedup(value)
+            self._wall_timers.remove(previous.expires_ms, key)
+            if self._has_earlier_holders(dedup_id) and self._is_live(queue, previous):
+                self._add_earlier_holder(queue, key, previous)
         self._put(key, DedupRecord(priority, number, keys.after(meta.wall_ms, CHECK_DELAY_MS), queue.number))
+
+    def _add_earlier_holder(self, queue: QueueRecord, key: bytes, record: DedupRecord) -> None:
+        """Store the record in the first slot that is empty or whose message is gone, if there is such a slot."""
+        earlier = self._earlier_holders(key)
+        for slot in range(EARLIER_HOLDERS_MAX):
+            slot_key = key + EARLIER + bytes([slot])
+            if (occupant := earlier.get(slot_key)) is not None:
+                if self._is_live(queue, occupant):
+                    continue
+                self._wall_timers.remove(occupant.expires_ms, slot_key)
+            self._put(slot_key, record)
+            return
 
     def _put(self, key: bytes, record: DedupRecord) -> None:
         self._txn.put(key, records.encode(record))

@@ -78,12 +78,13 @@ class Streak(msgspec.Struct):
     #: Reason of the latest failure that had one.
     reason: str = ""
     #: A sample of the messages that had no failure before this run of failed jobs: (queue number, sequence number) ->
-    #: True if the message has failed since, False if it was only released.
+    #: True if the message has failed since, False if it was only released without a reason.
     new_messages: dict[tuple[int, int], bool] = {}
     #: Ids of the first leases that expired. An ack for one of them shows that its worker is only slow.
     expired_leases: list[int] = []
 
-    def add(self, queue_number: int, ranges: list[MessageRange], outcome: AttemptOutcome) -> None:
+    def add(self, queue_number: int, ranges: list[MessageRange], outcome: AttemptOutcome, reason: str) -> None:
+        has_failed = outcome != "released" or bool(reason)
         for message_range in ranges:
             count = message_range.count
             self.jobs += count
@@ -92,10 +93,12 @@ class Streak(msgspec.Struct):
             if message_range.failures:
                 continue
             # Released messages may fill only half of the sample, to leave room for messages that really fail.
-            limit = _SAMPLES_MAX // 2 if outcome == "released" else _SAMPLES_MAX
+            limit = _SAMPLES_MAX if has_failed else _SAMPLES_MAX // 2
             for number in range(message_range.first, message_range.first + min(count, limit)):
                 if (queue_number, number) in self.new_messages or len(self.new_messages) < limit:
-                    self.new_messages[queue_number, number] = outcome != "released"
+                    self.new_messages[queue_number, number] = has_failed or self.new_messages.get(
+                        (queue_number, number), False
+                    )
 
 
 class QueueStreaks(msgspec.Struct):
@@ -220,7 +223,7 @@ class FailureStreaks(Feature):
             self._size += 1
             streaks.append(record.workers[worker])
         for streak in streaks:
-            streak.add(queue.number, ranges, outcome)
+            streak.add(queue.number, ranges, outcome, reason)
             streak.longest_gap_ms, streak.last_ms = max(streak.longest_gap_ms, now_ms - streak.last_ms), now_ms
             streak.span_ms = max(streak.span_ms, (began_ms or now_ms) - streak.since_ms)
             streak.acked_meanwhile = record.acked - streak.acked_before

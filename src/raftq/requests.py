@@ -142,6 +142,9 @@ class ReleaseRequest(ReceiptsRequest):
     delay_seconds: Delay | None = None
     #: Also pause the queue for this time, if a receipt still holds its message. More than an hour counts as an hour.
     pause_seconds: PauseSeconds | None = None
+    #: Why the job failed, if it did. The release uses no retry, but statistics count it as a nack, and `raftq why`
+    #: quotes the reason. Ignored with `pause_seconds`. Its length is in bytes.
+    reason: Reason | None = None
 
 
 class RejectRequest(ReceiptsRequest):
@@ -171,6 +174,7 @@ class NackOperation(SettleOperation, frozen=True):
 class ReleaseOperation(SettleOperation, frozen=True):
     delay_seconds: Delay | None = None
     pause_seconds: PauseSeconds | None = None
+    reason: Reason | None = None
 
 
 class RejectOperation(SettleOperation, frozen=True):

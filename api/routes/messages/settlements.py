@@ -112,10 +112,13 @@ def nack_factory(
 def release_factory(
     queue: str, payload: ReleaseRequest | ReleaseOperation, _: str, request: RequestKey | None = None
 ) -> CommandFactory[commands.Release]:
-    delay_ms = milliseconds(payload.delay_seconds or 0)
+    """Return the factory of the release command. Raises Problem 422."""
+    delay_ms, reason = milliseconds(payload.delay_seconds or 0), _reason(payload)
     if payload.pause_seconds:
         pause_ms = milliseconds(min(payload.pause_seconds, WORKER_PAUSE_SECONDS_MAX))
         return partial(commands.ReleaseAndPause, queue, request=request, delay_ms=delay_ms, pause_ms=pause_ms)
+    if reason:
+        return partial(commands.ReleaseWithReason, queue, request=request, delay_ms=delay_ms, reason=reason)
     if not delay_ms:
         return partial(commands.Release, queue, request=request)
     return partial(commands.ReleaseLater, queue, request=request, delay_ms=delay_ms)
@@ -128,8 +131,10 @@ def reject_factory(
     return partial(commands.Reject, queue, reason=_reason(payload), request=request)
 
 
-def _reason(payload: NackRequest | NackOperation | RejectRequest | RejectOperation) -> str:
-    """Return the reason of a nack or reject, or an empty string. Raises Problem 422 if it is too long."""
+def _reason(
+    payload: NackRequest | NackOperation | ReleaseRequest | ReleaseOperation | RejectRequest | RejectOperation,
+) -> str:
+    """Return the reason of a settlement, or an empty string. Raises Problem 422 if it is too long."""
     reason = payload.reason or ""
     if len(reason.encode()) > REASON_BYTES_MAX:
         raise problems.invalid("reason", f"give at most {REASON_BYTES_MAX:,} bytes of text")

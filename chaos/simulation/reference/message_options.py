@@ -32,7 +32,7 @@ class ExpiringMessages:
 
 @dataclass(eq=False)
 class HeldDedupId:
-    """The last message with a `dedup_until` id, and the wall time of the next check whether that message is gone."""
+    """A message with a `dedup_until` id, and the wall time of the next check whether that message is gone."""
 
     message: Message
     check_ms: int
@@ -41,8 +41,8 @@ class HeldDedupId:
 class MessageOptions:
     def __init__(self) -> None:
         self._expiring: list[ExpiringMessages] = []
-        #: (queue number, dedup id) -> the last message with that id.
-        self._held: dict[tuple[int, str], HeldDedupId] = {}
+        #: (queue number, dedup id, slot) -> a message with that id. The last one has the slot -1.
+        self._held: dict[tuple[int, str, int], HeldDedupId] = {}
 
     def refusal(self, option: Any) -> Refused | None:
         return Refused("invalid") if isinstance(option, Expires) and option.after_ms < 1 else None
@@ -80,14 +80,24 @@ class MessageOptions:
 
     def holder(self, queue: Queue, dedup_id: str) -> Message | None:
         """Return the message that currently holds this `dedup_until` id, or None if the id is free."""
-        held = self._held.get((queue.number, dedup_id))
-        if held is None or held.message not in queue.messages:
-            return None
-        return None if dedup_id.startswith(PREFIXES["leased"]) and held.message.state == "leased" else held.message
+        for slot in range(-1, unique_jobs.EARLIER_HOLDERS_MAX):
+            held = self._live(queue, dedup_id, slot)
+            if held is not None and not (dedup_id.startswith(PREFIXES["leased"]) and held.message.state == "leased"):
+                return held.message
+        return None
 
-    def hold(self, queue: Queue, dedup_id: str | None, message: Message) -> None:
-        if dedup_id is not None and dedup_id.startswith(HELD_PREFIX):
-            self._held[queue.number, dedup_id] = HeldDedupId(message, queue.now_ms + unique_jobs.CHECK_DELAY_MS)
+    def _live(self, queue: Queue, dedup_id: str, slot: int) -> HeldDedupId | None:
+        held = self._held.get((queue.number, dedup_id, slot))
+        return held if held is not None and held.message in queue.messages else None
+
+    def hold(self, queue: Queue, dedup_id: str | None, message: Message, version: int) -> None:
+        if dedup_id is None or not dedup_id.startswith(HELD_PREFIX):
+            return
+        if version >= unique_jobs.EARLIER_HOLDERS_VERSION and (previous := self._live(queue, dedup_id, -1)):
+            free = [slot for slot in range(unique_jobs.EARLIER_HOLDERS_MAX) if not self._live(queue, dedup_id, slot)]
+            if free:
+                self._held[queue.number, dedup_id, free[0]] = previous
+        self._held[queue.number, dedup_id, -1] = HeldDedupId(message, queue.now_ms + unique_jobs.CHECK_DELAY_MS)
 
     def due(self, queue: Queue) -> Iterator[tuple[Any, ExpiringMessages | HeldDedupId]]:
         """Yield (sort key, record) for each timer of the queue's message options.
@@ -99,9 +109,10 @@ class MessageOptions:
             live = [message for message in entry.messages if message in queue.messages]
             if live and entry.check_ms is not None:
                 yield (entry.check_ms, -2.7, queue.number, entry.messages[0].sort_key), entry
-        for (number, dedup_id), held in self._held.items():
+        for (number, dedup_id, slot), held in self._held.items():
             if number == queue.number:
-                yield (held.check_ms, -2.5, number, dedup_id.encode()), held
+                suffix = b"" if slot < 0 else unique_jobs.EARLIER + bytes([slot])
+                yield (held.check_ms, -2.5, number, dedup_id.encode() + suffix), held
 
     def check_held_id(self, queue: Queue, held: HeldDedupId) -> int:
         """Delete the `dedup_until` id if the message that reserved it is gone, or else schedule the next check.

@@ -9,7 +9,7 @@ import pytest
 
 from raftq import AsyncClient, Client, NewMessage, QueueSettings, Worker
 from raftq.client.worker import circuit_breaker
-from raftq.queues.commands import VERSION_MAX, ReleaseLater
+from raftq.queues.commands import VERSION_MAX, ReleaseLater, ReleaseWithReason
 from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
@@ -123,3 +123,24 @@ def test_a_recorder_raises_errors_or_follows_a_long_breaker_until_it_expires() -
         assert recorder.enqueued("dead") == []
         recorder.work(worker, follow_failures=True)
     assert len(recorder.enqueued("dead")) == 6
+
+
+@pytest.mark.parametrize("version", [ReleaseWithReason.since, ReleaseWithReason.since - 1])
+async def test_a_failure_behind_an_open_breaker_is_in_the_statistics_and_the_history_but_uses_no_retry(
+    node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch, version: int
+) -> None:
+    monkeypatch.setattr(circuit_breaker, "FAILURES_TO_OPEN", 1)
+    node.replica.apply(SetVersion(version))
+    worker = Worker(client)
+
+    @worker.handler(QUEUE, circuit_breaker_seconds=600)
+    async def sync() -> None:
+        raise ConnectionError("503")
+
+    await enqueued(client, 1)
+    async with at_work(worker):
+        await until(lambda: worker.counts.ended[QUEUE, "released"])
+    [message] = (await client.peek(QUEUE, state="delayed")).messages
+    totals, is_upgraded = (await client.stats(QUEUE))["totals"], version == ReleaseWithReason.since
+    assert (message.failures, totals["nacked"], totals["released"]) == (0, is_upgraded, not is_upgraded)
+    assert ("ConnectionError: 503" in str(await client.story(message.id))) == is_upgraded

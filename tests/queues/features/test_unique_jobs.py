@@ -26,10 +26,11 @@ from raftq.queues.commands import (
     Redrive,
     Reject,
     Release,
+    ReleaseLater,
     Slots,
     Transact,
 )
-from raftq.queues.features.unique_jobs import HELD_ID, PREFIXES, HoldsId
+from raftq.queues.features.unique_jobs import EARLIER_HOLDERS_MAX, EARLIER_HOLDERS_VERSION, HELD_ID, PREFIXES, HoldsId
 from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver, blob
 
@@ -197,3 +198,44 @@ def test_older_machine_versions_keep_such_an_id_for_the_window() -> None:
     driver.do(message)
     driver.settle(driver.lease(), 0)
     assert driver.do(message).messages() == [(1, *AGAIN)]
+
+
+@pytest.mark.parametrize(("version", "copies"), [(EARLIER_HOLDERS_VERSION, 2), (EARLIER_HOLDERS_VERSION - 1, 11)])
+def test_a_job_that_keeps_failing_does_not_multiply(driver: Driver, version: int, copies: int) -> None:
+    driver.do(SetVersion(version))
+    enqueue(driver, "leased", "a")
+    for _ in range(10):
+        leased = driver.lease(1)
+        enqueue(driver, "leased", "a")
+        driver.settle(leased, 0, kind=ReleaseLater, delay_ms=1_000)
+        pass_ms(driver, 1_000 * (not driver.info().ready))
+    assert driver.info().ready + driver.info().delayed == copies
+
+
+def test_an_earlier_holder_blocks_duplicates_only_while_it_waits(driver: Driver) -> None:
+    driver.do(SetVersion(EARLIER_HOLDERS_VERSION))
+    enqueue(driver, "leased", "a")
+    first = driver.lease()
+    enqueue(driver, "leased", "a")
+    driver.settle(driver.lease(), 0)
+    driver.settle(first, 0, kind=Nack)
+    pass_ms(driver, 3_600_000)
+    assert enqueue(driver, "leased", "a", "ab") == [AGAIN, (0, 3, False)]
+    leased = driver.lease(2)
+    assert enqueue(driver, "leased", "a") == [(0, 4, False)]
+    driver.settle(leased, 0, 1)
+    driver.settle(driver.lease(), 0)
+    pass_ms(driver, 2 * 3_600_000)
+    assert not driver.keys(HELD_ID)
+
+
+@pytest.mark.parametrize(("running", "keys"), [(1, 2), (EARLIER_HOLDERS_MAX + 2, EARLIER_HOLDERS_MAX + 1)])
+def test_the_records_of_earlier_holders_are_reused_and_limited(driver: Driver, running: int, keys: int) -> None:
+    driver.do(SetVersion(EARLIER_HOLDERS_VERSION))
+    leases = []
+    for _ in range(EARLIER_HOLDERS_MAX + 4):
+        assert not enqueue(driver, "leased", "a")[0][2]
+        leases.append(driver.lease())
+        if len(leases) > running:
+            driver.settle(leases.pop(0), 0)
+    assert len(driver.keys(HELD_ID)) == keys

@@ -18,6 +18,7 @@ from raftq.queues.commands import (
     PublishWithOptions,
     Reject,
     Release,
+    ReleaseWithReason,
     Slots,
     Transact,
 )
@@ -113,3 +114,21 @@ class OptionRules(RuleBasedStateMachine):
                 queue, number, lease_id, slots = self.leases[-1]
                 settle = (Ack if step == "transact" else step)(queue, number, [Slots(lease_id, list(range(slots)))])
                 self.do(Transact(queue.partition("/")[0], [settle, command]) if step == "transact" else settle)
+
+    @rule(
+        steps=st.lists(st.sampled_from(["lease", "lease", "fail", "fail", "ack", "wait"]), min_size=4, max_size=10),
+        delay_ms=st.sampled_from([0, 500, 100_000]),
+    )
+    def unique_job_is_released_after_failures(self: Any, steps: list[str], delay_ms: int) -> None:
+        self.do(SetVersion(ReleaseWithReason.since))
+        part = replace(small(b"job")[0], priority=9, dedup_ids=[PREFIXES["leased"] + "job"])
+        for turn, step in enumerate(steps):
+            self.do(EnqueueWithOptions("default/a", [part], options=[AppliedOption(raw(HoldsId()))]))
+            if step == "lease":
+                self.lease("default/a", 1, None, None, 8 << 20, False)
+            elif step == "wait":
+                self.time_passes(500, 61_000, 1_000)
+            elif self.leases:
+                queue, number, lease_id, _ = self.leases[-1 - turn % min(len(self.leases), 2)]
+                named = queue, number, [Slots(lease_id, [0])]
+                self.do(Ack(*named) if step == "ack" else ReleaseWithReason(*named, None, delay_ms, "503"))

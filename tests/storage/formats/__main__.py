@@ -87,6 +87,7 @@ from raftq.queues.commands import (
     Release,
     ReleaseAndPause,
     ReleaseLater,
+    ReleaseWithReason,
     RequestKey,
     ResumeSchedule,
     RevokeToken,
@@ -102,6 +103,7 @@ from raftq.queues.commands import (
 )
 from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.queues.features.message_ttl import Expires
+from raftq.queues.features.queue_moves import SHORT_STEP_MESSAGES_MAX
 from raftq.queues.features.unique_jobs import PREFIXES, HoldsId
 from raftq.queues.machine import Machine
 from raftq.queues.replicated_machine import QueueMachine
@@ -183,6 +185,7 @@ class Story:
         await self._archived()
         await self._moved()
         await self._coalesced()
+        await self._outage()
         await self._do(SkipIds())
         await self._do(TakeDigest())
 
@@ -591,7 +594,7 @@ class Story:
         """A quarantined queue whose messages were all moved, and one whose move has a message left."""
         await self._do(Enqueue("default/rescued", [_part("ready", "leased"), _part("delayed", delay_ms=MONTH_MS)]))
         await self._lease("default/rescued", 1, 10 * MINUTE_MS)
-        await self._do(Enqueue("default/leaving", [_part(*map(str, range(151)))]))
+        await self._do(Enqueue("default/leaving", [_part(*map(str, range(SHORT_STEP_MESSAGES_MAX + 1)))]))
         for name in ("rescued", "leaving"):
             index = (await self._replica.propose(Expire())).index + 1
             await self._do(Void(index, f"queue default/{name}", "KeyError", "leases.py:7", "0.5.0"))
@@ -624,6 +627,17 @@ class Story:
         await self._do(SetArchiveMode("default/cards", "no-bodies"))
         await self._do(ForgetArchive("default/old-cards"))
         await self._do(SaveReplayState.numbered("cards", 1, b"progress"))
+
+    async def _outage(self) -> None:
+        """A unique job that fails without using a retry, after a second message has taken its id."""
+        name, part = "default/outage", _part("a", dedup_ids=[PREFIXES["leased"] + "a"])
+        await self._do(Enqueue(name, [part]))
+        leased = await self._do(Lease(name, 1))
+        await self._do(Enqueue(name, [part]))
+        held = [Slots(leased.lease_id, [0])]
+        await self._do(
+            ReleaseWithReason(name, leased.queue_number, held, RequestKey("r-1", MINUTE_MS), MINUTE_MS, "503")
+        )
 
     async def _coalesced(self) -> None:
         """Single enqueues that share a command, with and without request ids and dedup ids."""

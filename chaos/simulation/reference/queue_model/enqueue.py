@@ -81,7 +81,7 @@ def _store_one(model: ModelState, meta: Meta, queue: Queue, part: EnqueuePart) -
     if delay_ms > 0:
         message.state, message.due_ms = "delayed", meta.wall_ms + delay_ms
     queue.add(message)
-    model.message_options.hold(queue, dedup_id, message)
+    model.message_options.hold(queue, dedup_id, message, model.version)
     return (message.priority, message.number, False), queue.number
 
 

@@ -133,7 +133,7 @@ def _settle_one(model: ModelState, meta: Meta, command: Any, queue: Queue, messa
             queue.counts["rejected"] += 1
             return not queue.drop(message)
         case commands.Release():
-            queue.counts["released"] += 1
+            queue.counts["nacked" if getattr(command, "reason", "") else "released"] += 1
             requeue(meta, queue, message, requeue_delay_ms(model, queue, message, getattr(command, "delay_ms", 0)))
             return False
     queue.counts["nacked"] += 1

@@ -356,3 +356,13 @@ async def test_a_queue_that_fails_every_job_comes_before_an_older_and_larger_bac
         ("failing-queue", "stuck"),
         ("no-consumer", "stuck"),
     ]
+
+
+@pytest.mark.parametrize("nacks", [0, 4])
+async def test_releases_with_a_reason_are_failures_and_the_latest_reason_is_quoted(client: Client, nacks: int) -> None:
+    for _ in range(nacks):
+        await fail(client, WORKERS[0])
+    for worker in WORKERS * 4:
+        await job(client, worker, "release", reason="the key has expired", delay_seconds=3600)
+    [cause] = await blamed(client)
+    assert (cause["level"], 'last with "the key has expired"' in cause["text"]) == ("stuck", True)
