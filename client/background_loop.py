@@ -116,7 +116,7 @@ class BackgroundLoop:
             with suppress(RuntimeError):  # another thread has just stopped the loop
                 self.call(self._shut_down(shutdown))
             for thread in self._threads:
-                thread.join(self._blocked_timeout_seconds)
+                thread.join(min(self._blocked_timeout_seconds, threading.TIMEOUT_MAX))
 
     def stop_at_exit(self) -> None:
         try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import math
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -187,3 +188,10 @@ async def test_an_awaited_call_returns_raises_and_is_cancelled_with_its_caller(l
     caller.cancel()
     await asyncio.wrap_future(ended)
     assert caller.cancelled()
+
+
+def test_a_loop_without_a_timeout_stops() -> None:
+    loop = BackgroundLoop(math.inf, at_exit=nothing)
+    assert loop.call(answer()) == 42
+    loop.stop(nothing)
+    assert not loop._is_running
