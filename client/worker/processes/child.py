@@ -44,6 +44,7 @@ from raftq.client.worker.processes.messages import (
     RemoteError,
     safe_pickle,
 )
+from raftq.client.worker.processes.pipe import Pipe
 from raftq.client.worker.processes.worker_import import ChildHandler, WorkerLocation
 from raftq.client.worker.thread_pool import outcome_of, refuse_lazy
 
@@ -81,7 +82,8 @@ def run(connection: Connection, location: WorkerLocation, keys: Collection[Handl
         return
     worker.send(None)
     with unawaited_coroutines.detection_enabled():
-        while (job := worker.receive()) is not None:
+        while (fields := worker.receive()) is not None:
+            job = Job.unflatten(fields)
             worker.send(_run_job(program.handlers[job.key], job, worker))
     _call_hooks(program.on_stop)
 
@@ -120,13 +122,15 @@ def _call_hooks(hooks: list[Callable[[], Any]]) -> None:
             hook()
 
 
-def _run_job(handlers: Sequence[ChildHandler], job: Job, worker: _WorkerPipe) -> JobResult:
+def _run_job(handlers: Sequence[ChildHandler], job: Job, worker: _WorkerPipe) -> JobResult | None:
     delivery = RemoteDelivery(job.delivery, worker)
     value, error = outcome_of(functools.partial(copy_context().run, _call_handler, handlers, job, delivery, worker))
     delivery.end()
     with suppress(OSError, ValueError):  # standard output may be closed, or have no reader
         print(end="", flush=True)  # flush after each job, so that the lines of several processes do not interleave
-    return JobResult(safe_pickle(value)) if error is None else JobResult(failure=RemoteError.of(error))
+    if error is not None:
+        return JobResult(failure=RemoteError.of(error))
+    return None if value is None else JobResult(safe_pickle(value))
 
 
 @contextmanager
@@ -208,15 +212,15 @@ class _WorkerPipe:
     """The pipe to the worker process, shared by all threads of this process."""
 
     def __init__(self, connection: Connection) -> None:
-        self._connection = connection
+        self._pipe = Pipe(connection)
         self.lock = _PipeLock()
 
     def send(self, message: Any) -> None:
         with self.lock:
-            self._connection.send(message)
+            self._pipe.send(message)
 
     def receive(self) -> Any:
-        return self._connection.recv()
+        return self._pipe.receive()
 
 
 class RemoteDelivery(HandlerDelivery):
@@ -227,7 +231,7 @@ class RemoteDelivery(HandlerDelivery):
 
     def __init__(self, attributes: Mapping[str, Any], worker: _WorkerPipe) -> None:
         self.__dict__.update(attributes)
-        self._lost, self._settling, self.was_called = None, False, False
+        self._lost, self.place, self._settling, self.was_called = None, None, False, False
         #: The pipe to the worker. None once the handler has returned.
         self._worker: _WorkerPipe | None = worker
 

@@ -28,6 +28,15 @@ class Job(NamedTuple):
     trace: Mapping[str, str]
     work: WorkSpec
 
+    def flatten(self) -> tuple[Any, ...]:
+        """Return the form in which a job is sent. Pickling a class takes longer than all the rest of a small job."""
+        return self.key, self.delivery, self.trace, *self.work
+
+    @classmethod
+    def unflatten(cls, fields: tuple[Any, ...]) -> Job:
+        key, delivery, trace, *work = fields
+        return cls(key, delivery, trace, WorkSpec(*work))
+
 
 class DeliveryCall(NamedTuple):
     """Sent to the worker when a handler calls a method of its delivery.
@@ -58,7 +67,10 @@ class ForwardedLogRecord(NamedTuple):
 
 
 class JobResult(NamedTuple):
-    """Sent to the worker when the handler has finished: its pickled return value, or its exception."""
+    """Sent to the worker when the handler has finished: its pickled return value, or its exception.
+
+    If the handler has returned None, or nothing needs its result, the message is None instead.
+    """
 
     value: bytes = b""
     failure: RemoteError | None = None

@@ -4,6 +4,9 @@ message.
 Each process handles one message at a time. A thread of the worker waits for the process, executes the handler's calls
 on its delivery, and passes on its log records. A process that exits or is killed is replaced before the worker leases
 another message for it.
+
+Handing a job to a thread costs more than a short job itself. So the event loop sends the job and waits briefly, and a
+thread takes over only if the process does anything other than complete the job without a result.
 """
 
 from __future__ import annotations
@@ -37,7 +40,9 @@ from raftq.client.worker.processes.messages import (
     RemoteError,
     safe_unpickle,
 )
+from raftq.client.worker.processes.pipe import Pipe, encode
 from raftq.client.worker.processes.worker_import import NAME, ProgramWorker, WorkerLocation
+from raftq.client.worker.shared_timer import SharedTimer
 from raftq.client.worker.thread_pool import ThreadPool
 
 #: Interval between checks that a child process is still alive. EOF on its pipe is not enough, since programs that it
@@ -47,6 +52,8 @@ LIVENESS_CHECK_SECONDS = 1.0
 CLOSE_SECONDS = 5.0
 #: Delay before another attempt to start a replacement process.
 PAUSE_SECONDS = 1.0
+
+_NO_RESULT = encode(None)
 
 _log = Log("raftq.worker")
 
@@ -95,14 +102,29 @@ class ProcessPool:
 
         Raises the handler's exception, or JobCrashed. Cancelling this call kills the process.
         """
+        attributes = {name: value for name, value in vars(delivery).items() if name[0] != "_" and name != "place"}
+        unsent: bytes | memoryview = encode(
+            Job(self._keys[handler], attributes, tracing.outgoing_attributes(), work).flatten()
+        )
         process = self._free.pop()
         if not process.is_alive:  # the process was killed while it was idle
+            process.watcher.stop()
             self._all.discard(process)
             await self._start_one()
             process = self._free.pop()
-        attributes = {name: value for name, value in vars(delivery).items() if not name.startswith("_")}
-        job = Job(self._keys[handler], attributes, tracing.outgoing_attributes(), work)
-        return await self._use(process, process.work, job, delivery)
+        # A job with a timeout always gets a thread, which reports the job's end even while the event loop is blocked.
+        if work.timeout_seconds is None and not (unsent := process.send_some(unsent)):
+            try:
+                is_done = await process.watcher.completes_soon()
+            except asyncio.CancelledError:
+                process.kill()
+                with suppress(Exception):  # wait until the process has exited
+                    await self._use(process, process.work, b"", delivery)
+                raise
+            if is_done:
+                self._free.append(process)
+                return None
+        return await self._use(process, process.work, unsent, delivery)
 
     async def _start_one(self) -> None:
         process = _Process(self._location, set(self._keys.values()))
@@ -114,6 +136,7 @@ class ProcessPool:
 
         Afterwards the process returns to the pool, if it is still usable.
         """
+        process.watcher.stop()
         using = asyncio.create_task(self._threads.call(function, *args))
         self._uses.add(using)
         using.add_done_callback(self._on_call_done)
@@ -142,15 +165,58 @@ class ProcessPool:
             process.kill()
         if self._uses:
             await asyncio.wait(self._uses)
+        for process in self._free:
+            process.watcher.stop()
         await asyncio.gather(*[self._threads.call(process.close) for process in self._free])
 
 
+class _PipeWatcher:
+    """Lets the event loop wait for the end of a job. Call `stop` before a thread uses the pipe.
+
+    The reader outlives a job, since adding it for each job would be slow.
+    """
+
+    def __init__(self, pipe: Pipe) -> None:
+        self._pipe, self._loop = pipe, asyncio.get_running_loop()
+        self._waiter: asyncio.Future[None] | None = None
+        self._timer = SharedTimer()
+        self._is_reading = False
+
+    async def completes_soon(self) -> bool:
+        """Return True if the job completes without a result, and False as soon as the process sends anything else or
+        exits, or after at most SHORT_WAIT_SECONDS.
+        """
+        if not self._pipe.has_data:
+            if not self._is_reading:
+                self._is_reading = True
+                self._loop.add_reader(self._pipe.fd, self._on_readable)
+            self._waiter = self._timer.future()
+            await self._waiter
+        return self._pipe.skip(_NO_RESULT)
+
+    def stop(self) -> None:
+        if self._is_reading:
+            self._is_reading = False
+            self._loop.remove_reader(self._pipe.fd)
+
+    def _on_readable(self) -> None:
+        if self._waiter is None or self._waiter.done():
+            self.stop()  # the process is idle, so leave the data for the next job
+            return
+        with suppress(EOFError, OSError):  # the thread that takes over gets the error again
+            self._pipe.read_some()
+        self._waiter.set_result(None)
+
+
 class _Process:
-    """The worker's handle of one child process. All methods except `kill` block."""
+    """The worker's handle of one child process. `start`, `work` and `close` block."""
 
     def __init__(self, location: WorkerLocation, keys: set[HandlerKey]) -> None:
         spawn = multiprocessing.get_context("spawn")  # a fork would copy the worker's locks and connections
-        self._connection, self._child_connection = spawn.Pipe()
+        connection, self._child_connection = spawn.Pipe()
+        self._pipe = Pipe(connection)
+        os.set_blocking(self._pipe.fd, False)
+        self.watcher = _PipeWatcher(self._pipe)
         arguments = self._child_connection, location, keys, logging.root.level
         self._process = spawn.Process(target=child.run, args=arguments, name=NAME)
         self._is_ready = self._is_killed = False
@@ -192,21 +258,35 @@ class _Process:
             raise found.error()
         self._is_ready = True
 
-    def work(self, job: Job, delivery: HandlerDelivery) -> Any:
-        """Send a job to the process and return the handler's result. Raises the handler's exception, or JobCrashed."""
+    def send_some(self, job: bytes | memoryview) -> bytes | memoryview:
+        """Send as much of an encoded job as the pipe takes at once, and return the rest."""
+        try:
+            return self._pipe.write_some(job)
+        except OSError:  # `work` gets the error again
+            return job
+
+    def work(self, unsent: bytes | memoryview, delivery: HandlerDelivery) -> Any:
+        """Send the rest of an encoded job to the process, and return the handler's result.
+
+        Raises the handler's exception, or JobCrashed.
+        """
         self._is_ready = False
-        self._send(job)
-        while not isinstance(message := self._receive(), JobResult):
-            self._send(_call_delivery_method(message, delivery))
+        if unsent:
+            self._send(unsent)
+        while isinstance(message := self._receive(), DeliveryCall):
+            self._send(encode(_call_delivery_method(message, delivery)))
         self._is_ready = True
         delivery.finish()
-        if message.failure is not None:
-            raise message.failure.error()
-        return safe_unpickle(message.value)
+        result: JobResult | None = message
+        if result is None:
+            return None
+        if result.failure is not None:
+            raise result.failure.error()
+        return safe_unpickle(result.value)
 
-    def _send(self, message: Job | DeliveryResult) -> None:
+    def _send(self, data: bytes | memoryview) -> None:
         try:
-            self._connection.send(message)
+            self._pipe.write_all(data)
         except OSError:
             raise self._crashed() from None
 
@@ -214,10 +294,10 @@ class _Process:
         """Return the next message from the child. Log records that arrive first are logged."""
         try:
             while True:
-                if self._connection.poll(LIVENESS_CHECK_SECONDS):
-                    if not _log_if_record(message := self._connection.recv()):
+                if self._pipe.wait(LIVENESS_CHECK_SECONDS):
+                    if not _log_if_record(message := self._pipe.receive()):
                         return message
-                elif not self._process.is_alive() and not self._connection.poll():
+                elif not self._process.is_alive() and not self._pipe.wait(0.0):
                     raise EOFError
         except (EOFError, OSError):
             raise self._crashed() from None
@@ -247,9 +327,9 @@ class _Process:
         """Tell the process to run its `on_stop` hooks and exit. Kill it if that takes longer than CLOSE_SECONDS."""
         until = monotonic() + CLOSE_SECONDS
         with suppress(OSError, EOFError):
-            self._connection.send(None)
-            while self._connection.poll(max(until - monotonic(), 0.0)):
-                _log_if_record(self._connection.recv())
+            self._pipe.send(None)
+            while self._pipe.wait(max(until - monotonic(), 0.0)):
+                _log_if_record(self._pipe.receive())
         self._process.join(max(until - monotonic(), 0.0))
         self.kill()
 
