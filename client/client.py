@@ -69,7 +69,8 @@ class AsyncClient(ReplayOperations):
         urls: One or more nodes, as a list or a comma-separated string. The client discovers the other nodes and the
             leader. With None, the environment variables RAFTQ_URL, RAFTQ_TOKEN, RAFTQ_CA and RAFTQ_NAMESPACE are
             read at the first operation, for all arguments that are not given. Without RAFTQ_URL, the URL is
-            http://127.0.0.1:7701.
+            http://127.0.0.1:7701. If that node is down and there is no token, the client tries the other nodes of
+            `raftq up`.
         namespace: The namespace to use. The default is the token's namespace, or else `default`.
         patience: The timeouts of operations.
         transport: A replacement for the HTTP layer, for tests.
@@ -126,8 +127,15 @@ class AsyncClient(ReplayOperations):
         """
         if self._constructor_arguments["urls"] is not None:
             return self._constructor_arguments
+        environment.readers.add(self)
         found = {"urls": environment.urls(), **environment.access()._asdict()}
         return {name: value or found[name] for name, value in self._constructor_arguments.items()}
+
+    def _forget_environment(self) -> None:
+        """Read the cluster's URLs and token from the environment again at the next operation."""
+        for name in ("_access", "_caller"):
+            vars(self).pop(name, None)
+        self._token_namespace = None
 
     @cached_property
     def namespace(self) -> str | None:

@@ -7,7 +7,8 @@ Empty variables count as unset, since Docker Compose sets a variable without a v
 from __future__ import annotations
 
 import os
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
+from weakref import WeakSet
 
 from raftq import units
 from raftq.urls import DEFAULT_URL
@@ -19,6 +20,20 @@ class Access(NamedTuple):
     namespace: str | None
     token: str | None
     ca_file: str | None
+
+
+class _Reader(Protocol):
+    def _forget_environment(self) -> None: ...
+
+
+#: The clients that have taken their cluster from the environment.
+readers: WeakSet[_Reader] = WeakSet()
+
+
+def reload() -> None:
+    """Make these clients read the environment again. An application's client outlives the test that first used it."""
+    for reader in list(readers):
+        reader._forget_environment()
 
 
 def urls() -> str:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from raftq.client import environment
 from raftq.client.testing import Server
 
 if TYPE_CHECKING:
@@ -30,6 +31,7 @@ def raftq_server(_raftq_node: Server, monkeypatch: pytest.MonkeyPatch) -> Server
     monkeypatch.setenv("RAFTQ_URL", _raftq_node.url)
     for name in ("RAFTQ_OUTBOX", "RAFTQ_TOKEN", "RAFTQ_CA"):
         monkeypatch.delenv(name, raising=False)
+    environment.reload()
     _raftq_node.clear()
     return _raftq_node
 

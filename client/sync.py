@@ -99,7 +99,8 @@ class Client(SyncClient[AsyncClient]):
         urls: One or more nodes, as a list or a comma-separated string. The client discovers the other nodes and the
             leader. With None, the environment variables RAFTQ_URL, RAFTQ_TOKEN, RAFTQ_CA and RAFTQ_NAMESPACE are
             read at the first operation, for all arguments that are not given. Without RAFTQ_URL, the URL is
-            http://127.0.0.1:7701.
+            http://127.0.0.1:7701. If that node is down and there is no token, the client tries the other nodes of
+            `raftq up`.
         namespace: The namespace to use. The default is the token's namespace, or else `default`.
         patience: The timeouts of operations.
         transport: A replacement for the HTTP layer, for tests.

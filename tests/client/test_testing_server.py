@@ -98,6 +98,13 @@ TESTS = """
 import os
 import urllib.request
 
+import raftq
+
+client = raftq.Client()
+
+def test_an_earlier_test_uses_the_client(raftq_recorder):
+    client.queue("jobs").enqueue("recorded")
+
 def enqueue(url):
     return urllib.request.urlopen(f"{url}/q/jobs", b"hello").status
 
@@ -106,10 +113,10 @@ def test_one(raftq_server):
     assert not {"RAFTQ_OUTBOX", "RAFTQ_TOKEN", "RAFTQ_CA"} & set(os.environ)
 
 def test_without_the_fixture():
-    assert os.environ["RAFTQ_URL"] == os.environ["RAFTQ_TOKEN"] == "production"
+    assert os.environ["RAFTQ_URL"] == os.environ["RAFTQ_OUTBOX"] == "http://127.0.0.1:1"
 
 def test_other(raftq_server):
-    assert enqueue(raftq_server.url) == 201
+    client.queue("jobs").enqueue("hello")
     stats = urllib.request.urlopen(f"{raftq_server.url}/v1/queues/jobs/stats").read()
     assert b'"ready":1,' in stats.replace(b" ", b"")
 """
@@ -120,7 +127,8 @@ def test_the_fixture_needs_no_import_and_gives_each_test_a_clear_server_instead_
 ) -> None:
     (tmp_path / "test_program.py").write_text(TESTS)
     environ = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST")}
-    environ |= dict.fromkeys(["RAFTQ_URL", "RAFTQ_OUTBOX", "RAFTQ_TOKEN", "RAFTQ_CA"], "production")
+    environ |= dict.fromkeys(["RAFTQ_URL", "RAFTQ_OUTBOX"], "http://127.0.0.1:1")
+    environ |= {"RAFTQ_TOKEN": f"rq_{'0' * 12}_{'a' * 43}", "RAFTQ_CA": ""}
     ended = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "no:schemathesis", "-p", "no:cacheprovider", tmp_path],
         cwd=tmp_path,
@@ -129,4 +137,4 @@ def test_the_fixture_needs_no_import_and_gives_each_test_a_clear_server_instead_
         text=True,
         check=False,
     )
-    assert "3 passed" in ended.stdout, ended.stdout + ended.stderr
+    assert "4 passed" in ended.stdout, ended.stdout + ended.stderr
