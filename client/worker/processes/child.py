@@ -29,6 +29,7 @@ import msgspec
 from raftq.client import tracing
 from raftq.client.codec import for_another_process
 from raftq.client.leases import WorkSpec
+from raftq.client.log import Log
 from raftq.client.sync import SyncDelivery
 from raftq.client.sync_base import LoopThread
 from raftq.client.worker import log_fields, per_job_context, signals, unawaited_coroutines
@@ -46,7 +47,7 @@ from raftq.client.worker.processes.messages import (
 )
 from raftq.client.worker.processes.pipe import Pipe
 from raftq.client.worker.processes.worker_import import ChildHandler, WorkerLocation
-from raftq.client.worker.thread_pool import outcome_of, refuse_lazy
+from raftq.client.worker.thread_pool import name_of, outcome_of, refuse_lazy
 
 #: Signal that interrupts a job at its timeout. The OS sends the same signal when a CPU time limit is exceeded.
 TIMEOUT_SIGNAL = signal.SIGXCPU
@@ -71,13 +72,17 @@ def run(connection: Connection, location: WorkerLocation, keys: Collection[Handl
     if sys.stderr is not None and not faulthandler.is_enabled():
         faulthandler.enable()
     worker = _WorkerPipe(connection)
+    program = None
     try:
         program = location.program(keys)
         # forward log records to the worker, unless the program has configured its own logging
         if not logging.root.handlers:
             logging.basicConfig(level=log_level, handlers=[_LogForwarder(worker)])
-        _call_hooks(program.on_start)
+        for hook in _blocking(program.on_start):
+            hook()
     except BaseException as error:
+        if program is not None:  # first, since the worker kills this process when it gets the error
+            _call_stop_hooks(program.on_stop)
         worker.send(RemoteError.of(error))
         return
     worker.send(None)
@@ -85,7 +90,7 @@ def run(connection: Connection, location: WorkerLocation, keys: Collection[Handl
         while (fields := worker.receive()) is not None:
             job = Job.unflatten(fields)
             worker.send(_run_job(program.handlers[job.key], job, worker))
-    _call_hooks(program.on_stop)
+    _call_stop_hooks(program.on_stop)
 
 
 def _detach_from_terminal() -> None:
@@ -115,11 +120,18 @@ def _exit_with_worker() -> None:
     os.killpg(0, signal.SIGKILL)
 
 
-def _call_hooks(hooks: list[Callable[[], Any]]) -> None:
-    """Call the synchronous hooks. Async hooks run only in the worker's event loop."""
-    for hook in hooks:
-        if not inspect.iscoroutinefunction(inspect.unwrap(hook)):
+def _blocking(hooks: list[Callable[[], Any]]) -> list[Callable[[], Any]]:
+    """Return the synchronous hooks. Async hooks run only in the worker's event loop."""
+    return [hook for hook in hooks if not inspect.iscoroutinefunction(inspect.unwrap(hook))]
+
+
+def _call_stop_hooks(hooks: list[Callable[[], Any]]) -> None:
+    """Call all synchronous hooks, even if some of them raise."""
+    for hook in _blocking(hooks):
+        try:
             hook()
+        except Exception:
+            Log("raftq.worker").exception("%s failed", name_of(hook))
 
 
 def _run_job(handlers: Sequence[ChildHandler], job: Job, worker: _WorkerPipe) -> JobResult | None:

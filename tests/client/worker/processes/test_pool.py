@@ -9,6 +9,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -499,3 +500,53 @@ def work() -> None:
     await enqueued(client, None)
     await program.worker.run(signals=False, until_empty=True)
     assert await asyncio.to_thread(Path("seen").read_text) == "True True"
+
+
+LIFESPANS = """
+import asyncio, sqlite3
+
+def note(text: str) -> None:
+    with open(f"events-{os.getpid()}", "a") as file:
+        print(text, file=file)
+
+@worker.lifespan
+def database():
+    connection = sqlite3.connect(":memory:")
+    yield connection
+    connection.close()
+    note("database closed")
+
+@worker.lifespan
+async def process_id():
+    await worker.client.cluster()
+    if Path("broken").exists() and "loop" not in pool:
+        raise ConnectionError("no route")
+    yield os.getpid()
+    await asyncio.sleep(0)
+    note("process_id closed")
+
+@worker.handler("jobs")
+def work(body: str) -> None:
+    note(f"job {database.value.execute('select 1').fetchone()} {process_id.value == os.getpid()}")
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_broken", [False, True])
+async def test_each_process_opens_and_closes_its_own_lifespans(
+    load: Load, client: AsyncClient, tmp_path: Path, capfd: pytest.CaptureFixture[str], is_broken: bool
+) -> None:
+    worker, closed = load(LIFESPANS).worker, ["process_id closed", "database closed"]
+    await client.queue("jobs").enqueue("a")
+    if is_broken:
+        (tmp_path / "broken").touch()
+    with pytest.raises(ConnectionError, match="no route") if is_broken else nullcontext():
+        await worker.run(signals=False, until_empty=True)
+    events = lifespan_events(tmp_path)
+    assert events.pop(f"events-{os.getpid()}") == closed
+    assert list(events.values()) == [["database closed"] if is_broken else ["job (1,) True", *closed]]
+    assert "Traceback" not in capfd.readouterr().err
+
+
+def lifespan_events(folder: Path) -> dict[str, list[str]]:
+    return {file.name: file.read_text().splitlines() for file in folder.glob("events-*")}
