@@ -1,7 +1,8 @@
 """Proposes the single enqueues of concurrent requests as one command, `EnqueueSingles`.
 
 Each request is authorized, admitted, validated and counted by itself, and builds its own `Enqueue`. Only the proposal
-is shared. Commands gather for one iteration of the event loop, so the groups grow with the load, and there is no timer.
+is shared. Concurrent commands gather for one iteration of the event loop. While several similar commands are in flight,
+later ones gather until the next of those has its outcome: the log would not take them much earlier.
 
 Invariant: a request gets a reply of the shared command, or its unknown outcome. In every other case, the shared command
 has had no effect, and the request's own command is proposed. So a refusal always describes the request itself.
@@ -10,6 +11,7 @@ has had no effect, and the request's own command is proposed. So a refusal alway
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Hashable
 from functools import partial
 from typing import Final
@@ -24,15 +26,21 @@ from raftq.replication.replica import Committed, OutcomeUnknown, ReplicaError, T
 _MESSAGE_BYTES_MAX: Final = 4096
 #: Keeps the work of one command far below that of a full log entry.
 _REQUESTS_MAX: Final = 256
+#: A group waits only if this many similar requests are in flight, and at most this long.
+_CROWD: Final = 4
+_WAIT_SECONDS_MAX = 0.005
 
 
 class _Group:
     """Commands that differ only in their message, dedup id and request id."""
 
-    __slots__ = ("bytes", "client", "commands", "futures", "token")
+    __slots__ = ("bytes", "client", "commands", "futures", "key", "timer", "token")
 
-    def __init__(self, client: str, token: Token | None) -> None:
-        self.client, self.token = client, token
+    #: Proposes the group when it has gathered for long enough.
+    timer: asyncio.Handle
+
+    def __init__(self, key: Hashable, client: str, token: Token | None) -> None:
+        self.key, self.client, self.token = key, client, token
         self.commands: list[Enqueue] = []
         self.futures: list[asyncio.Future[Committed]] = []
         self.bytes = 0
@@ -49,11 +57,12 @@ class _Group:
 class EnqueueCoalescer:
     def __init__(self, node: Node) -> None:
         self._node, self._loop = node, asyncio.get_running_loop()
-        #: The groups of this iteration of the event loop.
+        #: By the key of similar commands: the group that is gathering, and the number of requests in proposed groups.
         self._groups: dict[Hashable, _Group] = {}
+        self._in_flight: Counter[Hashable] = Counter()
         #: The outcome of the latest command. If it is pending, the next command is concurrent with that one.
         self._latest: asyncio.Future[Committed] | None = None
-        #: True if the latest groups have shared a command. The clients tend to send their next requests together too.
+        #: True if the latest group had several requests. Their clients tend to send their next requests together too.
         self._is_crowded = False
         #: Number of requests that a shared command has enqueued.
         self.coalesced = 0
@@ -79,12 +88,10 @@ class EnqueueCoalescer:
         if group is None:
             if not self._can_share(command.queue):
                 return self._node.replica.propose(command, client, token)
-            if not self._groups:
-                self._loop.call_soon(self._propose_groups)
-            group = self._groups[key] = _Group(client, token)
+            group = self._open_group(key, client, token)
         elif group.bytes + size > message_format.BLOB_BYTES_MAX or len(group.commands) == _REQUESTS_MAX:
             self._propose_group(group)
-            group = self._groups[key] = _Group(client, token)
+            group = self._open_group(key, client, token)
         self._latest = future = self._loop.create_future()
         group.commands.append(command)
         group.futures.append(future)
@@ -99,19 +106,34 @@ class EnqueueCoalescer:
             return False
         return view.version >= EnqueueSingles.since and view.partitions(queue) is None and bool(view.settings(queue))
 
-    def _propose_groups(self) -> None:
-        groups, self._groups, self._is_crowded = self._groups, {}, False
-        for group in groups.values():
-            self._propose_group(group)
+    def _open_group(self, key: Hashable, client: str, token: Token | None) -> _Group:
+        group = self._groups[key] = _Group(key, client, token)
+        if self._in_flight[key] >= _CROWD:
+            group.timer = self._loop.call_later(_WAIT_SECONDS_MAX, self._propose_group, group)
+        else:
+            group.timer = self._loop.call_soon(self._propose_group, group)
+        return group
 
     def _propose_group(self, group: _Group) -> None:
-        if len(group.commands) == 1:
-            self._propose_each(group)
-        else:
-            self._is_crowded = True
-            self._submit(group.shared_command(), group).add_done_callback(partial(self._on_shared_outcome, group))
+        group.timer.cancel()
+        del self._groups[group.key]
+        self._in_flight[group.key] += len(group.commands)
+        self._is_crowded = len(group.commands) > 1
+        command = group.shared_command() if self._is_crowded else group.commands[0]
+        self._submit(command, group).add_done_callback(partial(self._on_outcome, group))
 
-    def _on_shared_outcome(self, group: _Group, outcome: asyncio.Future[Committed]) -> None:
+    def _on_outcome(self, group: _Group, outcome: asyncio.Future[Committed]) -> None:
+        self._in_flight[group.key] -= len(group.commands)
+        if not self._in_flight[group.key]:
+            del self._in_flight[group.key]
+        if len(group.commands) == 1:
+            _copy_outcome(group.futures[0], outcome)
+        else:
+            self._deliver_shared(group, outcome)
+        if (waiting := self._groups.get(group.key)) is not None:
+            self._propose_group(waiting)
+
+    def _deliver_shared(self, group: _Group, outcome: asyncio.Future[Committed]) -> None:
         error = outcome.exception()
         if error is None and isinstance((shared := outcome.result()).reply, SinglesEnqueued):
             self.coalesced += len(group.futures)
@@ -120,14 +142,11 @@ class EnqueueCoalescer:
                 if not future.done():
                     future.set_result(Committed(index, position, reply, None, wall_ms))
         elif error is None or (isinstance(error, ReplicaError) and not isinstance(error, OutcomeUnknown)):
-            self._propose_each(group)
+            for command, future in zip(group.commands, group.futures, strict=True):
+                self._submit(command, group).add_done_callback(partial(_copy_outcome, future))
         else:
             for future in group.futures:
                 _copy_outcome(future, outcome)
-
-    def _propose_each(self, group: _Group) -> None:
-        for command, future in zip(group.commands, group.futures, strict=True):
-            self._submit(command, group).add_done_callback(partial(_copy_outcome, future))
 
     def _submit(self, command: Enqueue | EnqueueSingles, group: _Group) -> asyncio.Future[Committed]:
         """Propose a command, and report even an immediate error through the future."""

@@ -18,6 +18,7 @@ from raftq.replication.replica import NotLeader, OutcomeUnknown, Overloaded, Qua
 from tests.api.conftest import Client, Connect, Serve
 from tests.api.raw_http_client import GET, Answered, Raw
 from tests.queues.conftest import QUEUE, blob
+from tests.replication.replicas import until
 
 DEFINITIONS = [
     DefineQueue(QUEUE, QueueSettings()),
@@ -199,6 +200,38 @@ async def test_a_request_that_arrives_alone_is_proposed_at_once(serve: Serve) ->
     client.replica.refuse = Overloaded()
     with pytest.raises(Overloaded):
         propose_together(client, 1)
+
+
+async def trickle(client: Client, numbers: range, sender: str = "a") -> list[asyncio.Future[Any]]:
+    """Propose commands in different iterations of the event loop."""
+    futures = []
+    for number in numbers:
+        futures.append(client.node.api.shared.enqueues.propose(single(number), sender, None))
+        for _ in range(3):
+            await asyncio.sleep(0)
+    return futures
+
+
+async def test_only_the_requests_of_a_crowd_wait_for_the_commands_in_flight(
+    serve: Serve, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftq.api.state.enqueue_coalescer._WAIT_SECONDS_MAX", 3600)
+    client = await started(serve)
+    client.replica.gate = asyncio.Event()
+    futures = await trickle(client, range(8)) + await trickle(client, range(8, 9), "another client")
+    assert client.replica.withheld == [*map(single, range(5)), single(8)]
+    client.replica.gate.set()
+    await asyncio.gather(*futures)
+    assert client.replica.applied[-1].request_ids == ["r5", "r6", "r7"]
+
+
+async def test_a_crowd_does_not_wait_for_a_slow_commit(serve: Serve) -> None:
+    client = await started(serve)
+    client.replica.gate = asyncio.Event()
+    futures = await trickle(client, range(6))
+    await until(lambda: single(5) in client.replica.withheld)
+    client.replica.gate.set()
+    await asyncio.gather(*futures)
 
 
 async def test_no_shared_command_is_proposed_while_a_node_may_not_know_it(serve: Serve) -> None:
