@@ -105,6 +105,7 @@ class UnpackedMessage(NamedTuple):
     extension: Extension = Extension()
 
 
+_NO_EXTENSION = Extension()
 _encode = msgspec.msgpack.Encoder().encode
 _decode_extension = msgspec.msgpack.Decoder(Extension).decode
 _decode_fields = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
@@ -116,16 +117,15 @@ def pack_message(
     kind: int = JSON,
     group: bytes = b"",
     attributes: bytes = b"",
-    extension: Extension = Extension(),  # noqa: B008 - it is frozen
+    extension: Extension = _NO_EXTENSION,
 ) -> bytes:
-    if extension != _NO_EXTENSION:
+    if extension is not _NO_EXTENSION and extension != _NO_EXTENSION:
         return _join_fields(kind, group, attributes, _encode(extension), body)
     if not group and not attributes:
         return (PLAIN_JSON if kind == JSON else b"\1\0\0\0") + body
     return _join_fields(kind, group, attributes, b"", body)
 
 
-_NO_EXTENSION = Extension()
 #: Constants with which `plain_prefix` recognizes a message that has only a JSON body and a sender name: the header of
 #: such a message, the byte offset of its extension fields, and the encoded fields that precede the name.
 _SENDER_HEADER = bytes((EXTENDED | JSON, 0, 0, 0))

@@ -23,13 +23,14 @@ from raftq.api.state.admission import LARGE_BYTES
 from raftq.api.state.producer_records import Producer
 from raftq.queues import commands, replies
 from raftq.queues.views.view import View
-from raftq.replication.replica import Committed, NotLeader, ReplicaError
+from raftq.replication.replica import Committed, NotLeader, ReplicaError, Token
 
 Reply = TypeVar("Reply")
 T = TypeVar("T")
 
 #: Default time for which the reply to a `request_id` is cached, which makes retries idempotent.
 REQUEST_SECONDS = 300.0
+_REQUEST_MS = milliseconds(REQUEST_SECONDS)
 
 
 async def propose(
@@ -50,19 +51,16 @@ async def propose(
     if ctx.arrived_at:
         shared.counters.parse_seconds.observe(monotonic() - ctx.arrived_at)
         ctx.arrived_at = 0.0
-    commit: Callable[[], Awaitable[Committed]]
+    commit: Callable[[Any, str, Token | None], Awaitable[Committed]]
     if len(ctx.body) > LARGE_BYTES:
-        commit = partial(_commit_large, ctx, command)
+        commit = partial(_commit_large, ctx)
     else:
         shared.admission.large_commands.small_commands += 1
-        if type(command) is commands.Enqueue:
-            commit = partial(shared.enqueues.propose, command, ctx.client, ctx.token)
-        else:
-            commit = partial(replica.propose, command, ctx.client, ctx.token)
+        commit = shared.enqueues.propose if type(command) is commands.Enqueue else replica.propose
     try:
-        committed = await commit()
+        committed = await commit(command, ctx.client, ctx.token)
     except NotLeader as error:
-        committed = await leader_retries.retry(ctx, commit, error)
+        committed = await leader_retries.retry(ctx, partial(commit, command, ctx.client, ctx.token), error)
     reply = committed.reply
     if isinstance(reply, replies.Refused):
         raise problems.from_refusal(reply.reason, reply.detail, reply.queue or queue)
@@ -134,7 +132,9 @@ def downgrade_command(ctx: RequestContext, command: Any) -> Any:
     return downgrade_command(ctx, command.fallback())
 
 
-async def _commit_large(ctx: RequestContext, command: commands.QueueCommand) -> Committed:
+async def _commit_large(
+    ctx: RequestContext, command: commands.QueueCommand, client: str, token: Token | None
+) -> Committed:
     """Commit a large command when it is its turn: `LargeCommandGate` lets one large command at a time into the log.
 
     A client that times out sends its request again. Under load, the nodes could end up doing nothing but replicate such
@@ -152,10 +152,10 @@ async def _commit_large(ctx: RequestContext, command: commands.QueueCommand) -> 
             if ctx.disconnected:
                 raise ConnectionResetError("the client closed the connection")
             if probe is not None and has_cached_reply():
-                committed = await ctx.node.replica.propose(probe, ctx.client, ctx.token)
+                committed = await ctx.node.replica.propose(probe, client, token)
                 if not isinstance(committed.reply, replies.Refused):
                     return committed
-            return await ctx.node.replica.propose(command, ctx.client, ctx.token)
+            return await ctx.node.replica.propose(command, client, token)
 
 
 def _reply_cache_probe(command: commands.QueueCommand) -> commands.Enqueue | commands.Publish | None:
@@ -187,5 +187,5 @@ def request_key(request_id: str | None, request_seconds: float | None) -> comman
         if request_seconds is not None:
             raise problems.invalid("request_seconds", "says how long a request_id is kept: give one")
         return None
-    keep_seconds = REQUEST_SECONDS if request_seconds is None else request_seconds
-    return commands.RequestKey(identifiers.checked_id("request_id", request_id), milliseconds(keep_seconds))
+    keep_ms = _REQUEST_MS if request_seconds is None else milliseconds(request_seconds)
+    return commands.RequestKey(identifiers.checked_id("request_id", request_id), keep_ms)

@@ -10,8 +10,9 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 from hashlib import sha256
+from itertools import count
 from urllib.parse import urlsplit
-from uuid import UUID
+from uuid import UUID, uuid4
 
 from msgspec import Struct
 
@@ -30,6 +31,8 @@ _HANDLE = re.compile(r"(([0-9]+)\.[^.]*\.[^.]*)\.([0-9]+)\.([0-9]+)(?:\.([0-9]{1
 _MS_BITS, _QUEUE_BITS, _NUMBER_BITS = 48, 32, 42
 #: Maximum length of a queue URL. Limited because `parse_url` and `urlsplit` cache recent URLs.
 _URL_CHARACTERS_MAX = 2048
+#: A request id is a UUID whose first four groups are random for each process, and whose last group is a counter.
+_REQUEST_ID_PREFIX, _request_numbers = str(uuid4())[:24], count()
 
 
 def account_of(namespace: str) -> str:
@@ -97,9 +100,9 @@ def topic_arn(region: str, name: str) -> str:
     return f"arn:aws:sns:{region}:{account_of(identifiers.namespace())}:{name}"
 
 
-def format_uuid(digits: str) -> str:
-    """Return 32 hexadecimal digits in the form of a UUID, several times as fast as `uuid.UUID`."""
-    return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
+def new_request_id() -> str:
+    """Return a unique id for a response, in the form of a UUID."""
+    return _REQUEST_ID_PREFIX + next(_request_numbers).to_bytes(6).hex()
 
 
 def message_id(enqueued_at_ms: int, queue_number: int, number: int) -> str:
@@ -110,7 +113,9 @@ def message_id(enqueued_at_ms: int, queue_number: int, number: int) -> str:
     value = enqueued_at_ms & ((1 << _MS_BITS) - 1)
     rest = (queue_number & ((1 << _QUEUE_BITS) - 1)) << _NUMBER_BITS | (number & ((1 << _NUMBER_BITS) - 1))
     high, low = rest >> 62, rest & ((1 << 62) - 1)
-    return format_uuid(f"{value << 80 | 7 << 76 | high << 64 | 2 << 62 | low:032x}")
+    # This is several times as fast as `uuid.UUID`. The first and the last group have twice and three times four digits.
+    groups = (value << 80 | 7 << 76 | high << 64 | 2 << 62 | low).to_bytes(16).hex("-", 2)
+    return f"{groups[:4]}{groups[5:29]}{groups[30:34]}{groups[35:]}"
 
 
 def seeded_uuid(seed: str) -> str:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from random import getrandbits
 from typing import Final
 from urllib.parse import parse_qsl
 
@@ -113,7 +112,7 @@ class _Protocol:
 
     def __init__(self, ctx: RequestContext, operation: str) -> None:
         self.operation = operation
-        self.request_id = aws_identifiers.format_uuid(f"{getrandbits(128):032x}")
+        self.request_id = aws_identifiers.new_request_id()
         self._headers = ctx.request.headers
 
     def respond(self, result: msgspec.Struct | None) -> Response:

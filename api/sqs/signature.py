@@ -74,11 +74,9 @@ def parse(ctx: RequestContext) -> Signature | None:
     """
     headers = ctx.request.headers
     query = parse_qsl(ctx.target.partition("?")[2], keep_blank_values=True) if "?" in ctx.target else []
-    parameters = dict(query)
-    if "X-Amz-Signature" in parameters:
-        credential, signed, signature = (
-            parameters.get(f"X-Amz-{name}", "") for name in ("Credential", "SignedHeaders", "Signature")
-        )
+    if query and "X-Amz-Signature" in (parameters := dict(query)):
+        credential, signed = parameters.get("X-Amz-Credential", ""), parameters.get("X-Amz-SignedHeaders", "")
+        signature = parameters["X-Amz-Signature"]
         time, expires = parameters.get("X-Amz-Date", ""), parameters.get("X-Amz-Expires", "")
         if not (expires.isascii() and expires.isdecimal() and 0 < int(expires[:9]) <= _EXPIRES_MAX):
             raise _incomplete("X-Amz-Expires")

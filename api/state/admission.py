@@ -112,7 +112,7 @@ class FairRequestBudget(Budget):
         Return the request's weight (the units of the budget that it takes), which must be passed to `end`. Return 0 if
         the request must be refused.
         """
-        size = min(1 + body_bytes // BYTES_PER_WEIGHT, self._max_weight)
+        size = 1 if body_bytes < BYTES_PER_WEIGHT else min(1 + body_bytes // BYTES_PER_WEIGHT, self._max_weight)
         if not self.try_acquire(client, size):
             return 0
         self._consecutive = self._consecutive + 1 if client == self._last_client else 0

@@ -66,6 +66,10 @@ async def build_parts(ctx: RequestContext, payload: PublishRequest) -> list[Enqu
     """
     messages: list[MessageRequest] = [payload] if payload.messages is None else checked_messages(ctx, payload)
     if len(ctx.body) <= value_conversion.STEP_BYTES:
+        if len(messages) == 1:  # the loops of the other paths would take longer than the message
+            field = "" if payload.messages is None else "messages[0]."
+            packed = message_content.pack(messages[0], ctx.content_type, field, ctx.node.limits)
+            return split_into_parts(messages, [packed], sender_name(ctx))
         return split_into_parts(messages, pack_messages(ctx, messages, payload), sender_name(ctx))
     if len(ctx.body) > _STEP_BYTES:
         await asyncio.sleep(0)  # yield first, since decoding the request has already taken a while

@@ -120,7 +120,7 @@ def convert_body(message: MessageRequest, content_type: str, field: str) -> tupl
             data = bytes(message.body)
             if data[0] not in _BIN:  # no JSON text begins with these bytes either
                 text = data if content_type is JSON else large_msgpack.small_to_json(data)
-                is_flat = text.count(b"[") + text.count(b"{") <= DEPTH_MAX
+                is_flat = text[0] not in b"[{" or text.count(b"[") + text.count(b"{") <= DEPTH_MAX
                 return text if is_flat else run_at_once(_checked_depth(text)), message_format.JSON
         return _conversion_result(message.body, _body_steps(message, content_type))
     except UnstorableValue as error:
