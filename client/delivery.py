@@ -369,9 +369,9 @@ class Delivery:
         try:
             await self._settle_on_exit(error, task, cancelling)
         finally:
-            if self._task is None:
+            if self._task is None and not self._settled:
                 self._leases.drop(self)  # a message that could not be settled is redelivered after its lease expires
-                if self._unanswered is not None and not self._settled:
+                if self._unanswered is not None:
                     verb, options = self._unanswered
                     action = Action(self.queue, verb, tuple(item for item in options.items() if item[0] != "result"))
                     self._leases.settle_after_outage(action, self.own_receipt, options.get("result", b""))
