@@ -18,7 +18,7 @@ import pytest
 
 from raftq.client.client import AsyncClient
 from raftq.client.delivery import Delivery
-from raftq.client.worker import handler
+from raftq.client.worker import handler, shared_timer
 from raftq.client.worker.worker import Worker
 from raftq.queues.commands import VERSION_MAX, DefineQueueWithOptions
 from raftq.replication.commands import SetVersion
@@ -142,6 +142,32 @@ def work(body: str) -> None:
         "leaves": "rejected: JobCrashed: the process of the handler ended with exit code 3",
         "is killed": "rejected: JobCrashed: the process of the handler was killed by SIGKILL, perhaps because memory "
         "ran out",
+    }
+
+
+@pytest.mark.long
+async def test_short_jobs_get_their_own_outcomes_between_jobs_that_need_a_thread(
+    client: AsyncClient, load: Load
+) -> None:
+    program = load("""
+@worker.handler("jobs", retries=0, dead_letter_queue="dead")
+def work(body: str) -> None:
+    match body:
+        case "logs": logging.getLogger("app").warning("a record")
+        case "raises": raise ValueError("no")
+        case "leaves a child":
+            if not os.fork():  # the child holds the pipe open
+                time.sleep(1000)
+            os._exit(3)
+        case _: assert body == "short" or len(body) == 250_000
+""")
+    bodies = [body for other in ("logs", "raises", "x" * 250_000, "leaves a child") for body in ("short", other)]
+    await enqueued(client, *bodies, "short")
+    await program.worker.run(signals=False, until_empty=True)
+    assert program.worker.counts.ended == {(QUEUE, "acked"): 7, (QUEUE, "rejected"): 2}
+    assert await reasons(client) == {
+        "raises": "rejected: ValueError: no",
+        "leaves a child": "rejected: JobCrashed: the process of the handler ended with exit code 3",
     }
 
 
@@ -314,7 +340,11 @@ def work(delivery: SyncDelivery) -> None:
 
 
 @pytest.mark.long
-async def test_after_a_second_stop_a_job_ends_with_all_that_it_has_started(client: AsyncClient, load: Load) -> None:
+@pytest.mark.parametrize("short_wait_seconds", [0.0, 1000.0], ids=["a thread waits", "the event loop waits"])
+async def test_after_a_second_stop_a_job_ends_with_all_that_it_has_started(
+    client: AsyncClient, load: Load, monkeypatch: pytest.MonkeyPatch, short_wait_seconds: float
+) -> None:
+    monkeypatch.setattr(shared_timer, "SHORT_WAIT_SECONDS", short_wait_seconds)
     program = load("""
 @worker.handler("jobs")
 def work(body: int) -> None:
