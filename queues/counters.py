@@ -8,9 +8,8 @@ machine version 2 on, the sums of cumulative totals also include deleted queues,
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
-from itertools import count, takewhile
-from operator import add, attrgetter, sub
+from itertools import compress, count, takewhile
+from operator import add, attrgetter, ne, sub
 from struct import Struct
 
 from raftq.queues import keys, records
@@ -81,18 +80,18 @@ class Counters:
             return
         self._record_history(queue.key, before)
         self._in_sums[queue.key] = now
-        self._add(map(sub, now, before))
+        sums = self._cluster.sums = self._cluster.sums.copy()
+        for at in compress(count(), map(ne, now, before)):  # most entries change only a few of the counters
+            sums[at] += now[at] - before[at]
 
     def on_delete(self, queue: QueueRecord) -> None:
         self.on_change(queue)
         gone = self._in_sums.pop(queue.key)
         stays = _TOTALS_OFFSET if self._cluster.version >= COMPACTION_VERSION else None
-        self._add([-value for value in gone[:stays]] + [0] * (0 if stays is None else len(TOTALS)))
+        removed = [*gone[:stays], *[0] * (0 if stays is None else len(TOTALS))]
+        self._cluster.sums = list(map(sub, self._cluster.sums, removed))
         for _, totals in self._buckets:
             self._history_entries -= totals.pop(queue.key, None) is not None
-
-    def _add(self, more: Iterator[int] | list[int]) -> None:
-        self._cluster.sums = list(map(add, self._cluster.sums, more))
 
     def _record_history(self, key: str, before: tuple[int, ...]) -> None:
         number = self._cluster.wall_ms // BUCKET_MS

@@ -124,6 +124,8 @@ class DiskSpace:
 
     def on_report(self, node: str, message: dict[str, Any]) -> None:
         """Record the disk space of `node`. `message` contains the fields from that node's `report`."""
+        if not (self.almost_full or self.near_reserve or message["low"] or "near" in message or "disk" in message):
+            return  # the usual case: every disk has room
         self._update_near_reserve(node, message.get("near"))
         if (disk := message.get("disk")) is not None:
             self._update(node, Disk(*disk))

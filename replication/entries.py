@@ -12,6 +12,9 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 _HEADER = struct.Struct("<QQI")
+#: The header and the size of the only command. An entry with one command is the most common, and has a fast path.
+_SINGLE_HEADER = struct.Struct("<QQII")
+_SINGLE_BYTES = _SINGLE_HEADER.size
 
 
 class Clocks(NamedTuple):
@@ -22,6 +25,8 @@ class Clocks(NamedTuple):
 def encode(clocks: Clocks, commands: Sequence[bytes], prefix: bytes = b"") -> bytes:
     """Encode an entry. `prefix` is prepended, for a log that stores a type byte before each entry."""
     count = len(commands)
+    if count == 1:
+        return prefix + _SINGLE_HEADER.pack(*clocks, 1, len(commands[0])) + commands[0]
     sizes = struct.pack(f"<{count}I", *map(len, commands))
     return b"".join((prefix, _HEADER.pack(clocks.lease_ms, clocks.wall_ms, count), sizes, *commands))
 
@@ -33,6 +38,10 @@ def clocks(entry: bytes, offset: int = 0) -> Clocks:
 
 def decode(entry: bytes, offset: int = 0) -> tuple[Clocks, list[memoryview]]:
     """Return the timestamps and the encoded commands of the entry that starts at `offset`."""
+    if (rest := len(entry) - offset - _SINGLE_BYTES) >= 0:
+        lease_ms, wall_ms, count, size = _SINGLE_HEADER.unpack_from(entry, offset)
+        if count == 1 and size == rest:
+            return Clocks(lease_ms, wall_ms), [memoryview(entry)[offset + _SINGLE_BYTES :]]
     lease_ms, wall_ms, count = _HEADER.unpack_from(entry, offset)
     sizes = struct.unpack_from(f"<{count}I", entry, offset + _HEADER.size)
     view = memoryview(entry)

@@ -76,7 +76,8 @@ class LeaderTasks:
 
     def poll_soon(self, now: float) -> None:
         """Schedule a poll within one tick. Called after entries were applied, because they may have set new timers."""
-        self.next_poll_at = min(self.next_poll_at, now + self._config.tick)
+        if now + self._config.tick < self.next_poll_at:
+            self.next_poll_at = now + self._config.tick
 
     def on_applied(self) -> None:
         """Called when a command that was proposed here is applied. After the last one, poll again at once."""

@@ -14,10 +14,13 @@ leader can overwrite the entry.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import chain
-from typing import Any, NamedTuple
+from typing import Any
+
+import msgspec
 
 from raftq.replication.halts.failures import MachineErrors
 from raftq.replication.raft.proposal_batching import ProposalBatcher
@@ -27,7 +30,7 @@ from raftq.replication.stage_metrics import Stages
 from raftq.replication.state_machine import AppendGuard, NextEntry
 
 
-class LocalProposal(NamedTuple):
+class LocalProposal(msgspec.Struct, frozen=True):
     """A command that was proposed on this node.
 
     The node applies this object, which saves decoding the command again.
@@ -38,7 +41,7 @@ class LocalProposal(NamedTuple):
     future: asyncio.Future[Committed] | None
 
 
-class ForwardedProposal(NamedTuple):
+class ForwardedProposal(msgspec.Struct, frozen=True):
     """A command that a follower forwarded for its client, identified by the follower's id and command number."""
 
     node: str
@@ -57,7 +60,7 @@ TURNS = 8
 LARGE_WAIT_SECONDS_MAX = 0.1
 
 
-class _Proposal(NamedTuple):
+class _Proposal(msgspec.Struct, frozen=True):
     encoded: bytes
     weight: int
     waiter: Waiter
@@ -65,12 +68,9 @@ class _Proposal(NamedTuple):
     append_guard: AppendGuard | None
 
 
-class _ClientQueue:
-    __slots__ = ("bytes", "proposals")
-
-    def __init__(self) -> None:
-        self.proposals: deque[_Proposal] = deque()
-        self.bytes = 0
+class _ClientQueue(msgspec.Struct):
+    proposals: deque[_Proposal]
+    bytes: int = 0
 
 
 class _EntryBuilder:
@@ -97,7 +97,7 @@ class _EntryBuilder:
         #: error.
         self.failed: list[tuple[_Proposal, Exception]] = []
         self.bytes = self.weight = 0
-        self.first_proposed_at = float("inf")
+        self.first_proposed_at = math.inf
         #: True if the next command did not fit into the entry.
         self.full = False
         #: True if the last `take` stopped because the state machine's check (`AppendGuard`) told the client's next
@@ -114,13 +114,14 @@ class _EntryBuilder:
         turn_bytes, turn_weight = self.bytes + bytes_max // TURNS, self.weight + weight_max // TURNS
         proposals, bytes_before = queue.proposals, self.bytes
         while proposals:
-            encoded, command_weight, waiter, proposed_at, append_guard = proposals[0]
-            size, weight = self.bytes + len(encoded), self.weight + command_weight
+            proposal = proposals[0]
+            encoded = proposal.encoded
+            size, weight = self.bytes + len(encoded), self.weight + proposal.weight
             if self.commands and (size > bytes_max or weight > weight_max):
                 self.full = True
                 break
             try:
-                if append_guard is not None and not append_guard(self._next):
+                if proposal.append_guard is not None and not proposal.append_guard(self._next):
                     self.deferred = True
                     break
             except Exception as error:
@@ -128,16 +129,17 @@ class _EntryBuilder:
                 queue.bytes -= len(encoded)
                 continue
             proposals.popleft()
-            self.first_proposed_at = min(self.first_proposed_at, proposed_at)
+            if proposal.proposed_at < self.first_proposed_at:
+                self.first_proposed_at = proposal.proposed_at
             self.commands.append(encoded)
-            self.waiters.append(waiter)
+            self.waiters.append(proposal.waiter)
             self.bytes, self.weight = size, weight
             if not alone and (size >= turn_bytes or weight >= turn_weight):
                 break
         queue.bytes -= self.bytes - bytes_before
 
 
-class _Uncommitted(NamedTuple):
+class _Uncommitted(msgspec.Struct, frozen=True, gc=False):
     entry_index: int
     bytes: int
     first_proposed_at: float
@@ -195,7 +197,7 @@ class Proposals:
         size, config, queue = len(encoded), self._config, self._queues.get(client)
         is_crowded = self._queued_bytes + size > config.waiting_bytes or self._queued >= config.waiting_commands
         if queue is None:
-            queue = self._queues[client] = _ClientQueue()
+            queue = self._queues[client] = _ClientQueue(deque())
         elif is_crowded and not _is_internal(waiter):
             self._check_share(queue, size)
         queue.proposals.append(_Proposal(encoded, weight, waiter, self._clock(), append_guard))
@@ -240,7 +242,7 @@ class Proposals:
         builder = _EntryBuilder(self._config, entry)
         now = self._clock()
         deferred: dict[str, _ClientQueue] = {}
-        while not builder.full and (client := self._next_client()) is not None:
+        while self._queues and not builder.full and (client := self._next_client()) is not None:
             queue = self._queues[client]
             builder.take(queue, alone=len(self._queues) == 1)
             if not queue.proposals:
@@ -261,7 +263,7 @@ class Proposals:
             return []
         self._queued_bytes -= builder.bytes
         self._queued -= len(builder.commands)
-        self._last_entry_commands, self._batching_done = len(builder.commands), self.queued
+        self._last_entry_commands, self._batching_done = len(builder.commands), bool(self._queues)
         self._waiters_by_entry[entry.entry_index, entry.term] = builder.waiters
         self._uncommitted.append(_Uncommitted(entry.entry_index, builder.bytes, builder.first_proposed_at, now))
         self._uncommitted_bytes += builder.bytes

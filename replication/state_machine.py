@@ -79,7 +79,7 @@ class RemoteClient(NamedTuple):
     wall_ms: int
 
 
-class NextEntry(NamedTuple):
+class NextEntry(msgspec.Struct, frozen=True, gc=False):
     """Describes the log entry that the leader is about to append."""
 
     term: int

@@ -133,18 +133,21 @@ class Log(LogReader):
         """
         number = self._number + 1
         data = log_format.encode_record(record, number, self._seed, self._end)
+        size = aligned(len(data))
         assert not self._segments or self._file is not None, "the log is not open"
         assert not self._segments or record.first <= self.last + 1, f"entry {record.first} after {self.last}"
-        if record.first <= self.last or self._end + _size_with_marker(data) > self._size:
+        # A segment keeps ALIGNED bytes for the end marker after its last record.
+        if record.first <= self.last or self._end + size + ALIGNED > self._size:
             record = msgspec.structs.replace(
                 record, named=self.named | record.named, committed=max(self.committed, record.committed)
             )
             data = log_format.encode_record(record, number, self._seed, 0)
-            self._begin_segment(record.first, number, _size_with_marker(data))
+            size = aligned(len(data))
+            self._begin_segment(record.first, number, size + ALIGNED)
         assert self._file is not None
         self._is_synced = False
         _write(self._file, data, self._end)
-        self._advance(StoredRecord(self._end, self._end + aligned(len(data)), number, record))
+        self._advance(StoredRecord(self._end, self._end + size, number, record))
 
     def sync(self) -> None:
         """Return when everything written is on disk."""
@@ -192,13 +195,7 @@ class Log(LogReader):
         return files
 
 
-def _size_with_marker(data: bytes) -> int:
-    """Return the space that a record needs, including the end marker that may follow it."""
-    return aligned(len(data)) + ALIGNED
-
-
 def _write(file: int, data: bytes, offset: int) -> None:
-    rest = memoryview(data)
-    while rest:
-        written = os.pwrite(file, rest, offset)
-        rest, offset = rest[written:], offset + written
+    written = os.pwrite(file, data, offset)
+    while written < len(data):
+        written += os.pwrite(file, memoryview(data)[written:], offset + written)

@@ -73,7 +73,7 @@ class RecordHeader(NamedTuple):
     checksum: int
 
 
-class StoredRecord(NamedTuple):
+class StoredRecord(msgspec.Struct, frozen=True):
     #: Byte offsets in the segment at which this record and the next one start.
     offset: int
     end: int
@@ -117,6 +117,8 @@ def blank_sectors(payload: bytes, offset: int) -> int:
     A sector that the payload shares with the record's header is not counted, because a header is never all zeros.
     """
     edge = -offset % SECTOR
+    if edge >= len(payload):
+        return 0
     first_bytes = payload[edge::SECTOR]
     count, at = 0, first_bytes.find(0)
     while at >= 0:

@@ -104,8 +104,10 @@ class LogReader:
         segment.add_offset(record.first, stored.offset)
         self._begin = stored.offset
         segment.bytes = self._end = stored.end
-        self.named |= record.named
-        self.committed = max(self.committed, record.committed)
+        if record.named:
+            self.named |= record.named
+        if record.committed > self.committed:
+            self.committed = record.committed
         self.last, self._number = record.last, stored.number
 
     def _add_older_segment(self, path: Path, newer: Segment) -> None:

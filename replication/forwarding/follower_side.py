@@ -91,7 +91,7 @@ class Forwarder:
         # The request number starts at a random value, so that a response from before a restart does not match it.
         self._read_request_number, self._read_requested_at = self._next_number, 0.0
         #: (read index from the leader, reads to serve once that index is applied)
-        self._confirmed_reads: list[tuple[int, list[asyncio.Future[Any]]]] = []
+        self.confirmed_reads: list[tuple[int, list[asyncio.Future[Any]]]] = []
 
     @property
     def idle(self) -> bool:
@@ -100,7 +100,7 @@ class Forwarder:
     @property
     def pending_count(self) -> int:
         """Number of commands and reads that wait for the leader."""
-        indexed = sum(len(futures) for _, futures in self._confirmed_reads)
+        indexed = sum(len(futures) for _, futures in self.confirmed_reads)
         return len(self._pending) + len(self._unsent_reads) + len(self._requested_reads) + indexed
 
     def leader(self) -> str | None:
@@ -170,7 +170,9 @@ class Forwarder:
 
         The result maps the position of each command in the entry to the number under which it was forwarded.
         """
-        placed_term, numbers = self._positions.pop(index, (0, {}))
+        if index not in self._positions:
+            return {}
+        placed_term, numbers = self._positions.pop(index)
         if not numbers or placed_term != term:
             return {}
         if (pending := self._pending.get(next(iter(numbers.values())))) is not None:
@@ -215,7 +217,7 @@ class Forwarder:
     def on_read_index(self, message: PeerMessage) -> None:
         """Handle the leader's response to a ReadIndex request."""
         if message["number"] == self._read_request_number and self._requested_reads:
-            self._confirmed_reads.append((message["index"], self._requested_reads))
+            self.confirmed_reads.append((message["index"], self._requested_reads))
             self._requested_reads = []
             if self._unsent_reads:
                 self._batcher.begin(self._last_latency)
@@ -223,8 +225,8 @@ class Forwarder:
     def complete_reads(self, view: Callable[[], Any]) -> None:
         """Complete the reads whose read index this node has applied."""
         applied = self._raft.applied_index
-        while self._confirmed_reads and self._confirmed_reads[0][0] <= applied:
-            for future in self._confirmed_reads.pop(0)[1]:
+        while self.confirmed_reads and self.confirmed_reads[0][0] <= applied:
+            for future in self.confirmed_reads.pop(0)[1]:
                 if not future.done():
                     future.set_result(view())
 
@@ -278,9 +280,9 @@ class Forwarder:
         reads = [
             *self._unsent_reads,
             *self._requested_reads,
-            *(future for _, futures in self._confirmed_reads for future in futures),
+            *(future for _, futures in self.confirmed_reads for future in futures),
         ]
-        self._unsent_reads, self._requested_reads, self._confirmed_reads = [], [], []
+        self._unsent_reads, self._requested_reads, self.confirmed_reads = [], [], []
         for future in reads:
             if not future.done():
                 future.set_exception(NotLeader(self._raft.leader))

@@ -10,6 +10,7 @@ replication loop has all its fields, each of the right type. Nothing is ever unp
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable, Iterator, Sequence
 from typing import Annotated, Any, Final, Literal, NoReturn, NotRequired, TypedDict, TypeVar
 
@@ -253,6 +254,9 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
 }
 
 
+_PREFIX = struct.Struct(">I")
+
+
 class Splitter:
     """Splits the byte stream of one connection into frames."""
 
@@ -278,12 +282,16 @@ class Splitter:
             if len(self._partial) < self._needed:
                 return []
             buffer, self._partial = self._partial, bytearray()
+        elif len(data) >= PREFIX_BYTES:  # fast path: exactly one frame
+            (length,) = _PREFIX.unpack_from(data)
+            if PREFIX_BYTES + length + self.trailer == len(data) and length <= self.limit:
+                return [memoryview(data)[PREFIX_BYTES:]]
         view, size, start = memoryview(buffer), len(buffer), 0
         frames: list[memoryview] = []
         while start < size:
             end = payload = start + PREFIX_BYTES
             if end <= size:
-                length = int.from_bytes(view[start:payload], "big")
+                (length,) = _PREFIX.unpack_from(view, start)
                 if length > self.limit:
                     raise Malformed(f"a frame of more than the {self.limit} bytes allowed is announced")
                 end += length + self.trailer
@@ -305,7 +313,7 @@ def frame(value: object) -> bytearray:
     length = len(data) - PREFIX_BYTES
     if length > FRAME_BYTES_MAX:
         raise TooLarge(f"a message of {length} bytes is over the {FRAME_BYTES_MAX} of a frame")
-    data[:PREFIX_BYTES] = length.to_bytes(PREFIX_BYTES, "big")
+    _PREFIX.pack_into(data, 0, length)
     return data
 
 

@@ -121,7 +121,8 @@ class ClusterClock:
         last seconds counts.
         """
         self._quorum = None
-        self._leader_lease_ms = max(self._leader_lease_ms, lease_ms)
+        if lease_ms > self._leader_lease_ms:
+            self._leader_lease_ms = lease_ms
         now = self._monotonic()
         if wall_ms and now - self._leader_contact[1] >= _COMPARE_INTERVAL:
             since, last = self._leader_contact
@@ -138,38 +139,39 @@ class ClusterClock:
 
     def now(self) -> Clocks | None:
         """Leader: return the timestamps for a new entry, or None until the clocks of a majority are known."""
-        clocks = self._compare()
-        return clocks and Clocks(clocks.lease_ms, max(_half_speed(self._last, clocks.lease_ms), clocks.wall_ms))
+        if not self._knows_quorum():
+            return None
+        lease_ms, wall_ms = self._compare()
+        return Clocks(lease_ms, max(_half_speed(self._last, lease_ms), wall_ms))
 
-    def for_followers(self) -> Clocks:
-        """Leader: return the two timestamps to send to followers.
+    def for_followers(self) -> tuple[int, int]:
+        """Leader: return the timestamps (lease_ms, wall_ms) to send to followers.
 
         `wall_ms` is the median of the nodes' wall clocks. It is 0 while messages are so delayed that a follower would
         mistake the delay for skew. Both timestamps are 0 until the clocks of a majority are known.
         """
-        clocks = self._compare() or Clocks(0, 0)
+        clocks = self._compare() if self._knows_quorum() else (0, 0)
         is_delayed = self._monotonic() - self._delayed_at < _DELAYED_SECONDS
-        return Clocks(clocks.lease_ms, 0) if is_delayed else clocks
+        return (clocks[0], 0) if is_delayed else clocks
 
-    def _compare(self) -> Clocks | None:
+    def _compare(self) -> tuple[int, int]:
         """Leader: return the current time on the clock that measures lease durations, and the median of the wall
         clocks.
 
-        Also update `offset_ms`, by how much this node's wall clock is ahead of that median. Return None until the wall
-        clocks of a majority are known.
+        Also update `offset_ms`, by how much this node's wall clock is ahead of that median. The wall clocks of a
+        majority must be known.
         """
-        if not self._knows_quorum():
-            return None
         monotonic = self._monotonic()
         own = self._wall() * 1000 - monotonic * 1000
         # Of an even number of clocks take the lower median: a clock that is behind only delays timers, but one that is
         # ahead fires them too soon.
-        offsets = sorted([own, *self._follower_offsets.values()])
+        offsets = [own, *self._follower_offsets.values()]
+        offsets.sort()
         median = offsets[(len(offsets) - 1) // 2]
         self.offset_ms = own - median
         self._compared_at = monotonic
         lease_ms = self._led_from_ms + int((monotonic - self._since) * self._ms_per_second)
-        return Clocks(lease_ms, int(monotonic * 1000 + median))
+        return lease_ms, int(monotonic * 1000 + median)
 
     def on_appended(self, clocks: Clocks) -> None:
         """Leader: record that an entry with these timestamps, from `now`, was appended to the log."""

@@ -109,6 +109,8 @@ class Journal:
             return self._log.entries(first, bytes_max, min(count_max, self._tail_first - first))
         start = first - self._tail_first
         entries = self._tail[start : start + count_max]
+        if len(entries) == 1:
+            return entries
         for at, entry in enumerate(entries):
             bytes_max -= len(entry[0])
             if bytes_max < 0:
@@ -151,7 +153,8 @@ class Journal:
         """
         assert self._writing_index is None, _WRITE_IN_PROGRESS
         self._writing_index = self.last_index
-        self.committed = max(self.committed, committed)
+        if committed > self.committed:
+            self.committed = committed
         start = self.durable_index + 1 - self._tail_first
         entries = [(term, command) for command, _, term in self._tail[start:]]
         record = Record(self.durable_index + 1, entries, {}, self.committed)
@@ -164,7 +167,8 @@ class Journal:
         """Called when the record from `take_unstable` is on disk."""
         assert self._writing_index is not None
         self.durable_index, self._writing_index = self._writing_index, None
-        self._trim()
+        if self.first_index > self._tail_first or self.bytes_in_memory > self._tail_bytes:
+            self._trim()
 
     def _reload_tail(self) -> None:
         """Load the last entry from disk into the cache, and all entries that are not known to be committed."""

@@ -276,13 +276,13 @@ def test_a_leader_tells_no_time_while_messages_wait_on_a_full_link() -> None:
     clock.on_elected(Clocks(0, 0), quorum=2)
     clock.on_follower_time("b", wall_ms(hands), hands.monotonic, hands.monotonic)
     assert clock.now() is not None
-    assert clock.for_followers().wall_ms == wall_ms(hands)
+    assert clock.for_followers()[1] == wall_ms(hands)
     sent = hands.monotonic
     hands.pass_(1.5)
     clock.on_follower_time("b", wall_ms(hands, -700), sent, hands.monotonic)
-    assert clock.for_followers().wall_ms == 0
+    assert clock.for_followers()[1] == 0
     hands.pass_(1.1)
-    assert clock.for_followers().wall_ms == clock.median_ms() > 0
+    assert clock.for_followers()[1] == clock.median_ms() > 0
 
 
 def test_followers_get_the_median_even_if_cluster_time_is_ahead() -> None:
