@@ -204,8 +204,7 @@ def parse_timer_key(key: bytes) -> tuple[int, bytes]:
 
 def after(now_ms: int, ms: int) -> int:
     """Return the time `ms` after `now_ms`, clamped so that it is not in the past and fits into a timer key."""
-    later_ms = now_ms + ms if ms > 0 else now_ms
-    return later_ms if later_ms < MS_MAX else MS_MAX
+    return min(now_ms + max(ms, 0), MS_MAX)
 
 
 def earlier(first: bytes | None, second: bytes | None) -> bytes | None:

@@ -17,7 +17,7 @@ from pathlib import Path
 from raftq.bench.connection import BenchmarkError
 from raftq.bench.cost import baseline
 from raftq.bench.cost.cluster import CountedCluster
-from raftq.bench.cost.loads import LOADS, Load
+from raftq.bench.cost.loads import LOADS, PRIMER, Load
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -46,6 +46,7 @@ def count(cluster: CountedCluster, loads: Sequence[Load]) -> baseline.Results:
     with cluster.warm_up():
         for load in loads:
             load.warm_up(cluster)
+    cluster.count(PRIMER.run)
     totals = [cluster.count(load.run) for load in loads]
     idle = cluster.count(lambda _: None)
     return {

@@ -62,9 +62,11 @@ class Enqueues(Load):
 
 class Deliveries(Load):
     def warm_up(self, cluster: CountedCluster) -> None:
-        cluster.send([plain_enqueue("work", 150)] * 32)
         # The job timings measure all of a queue's first leases in a minute, and only a sample of the later ones.
-        for _ in range(16 if self.size == 1 else 1):
+        rounds = 16 if self.size == 1 else 1
+        for _ in range(0, self.messages + rounds * self.connections * self.size, 32 * 150):
+            cluster.send([plain_enqueue("work", 150)] * 32)
+        for _ in range(rounds):
             self.run_round(cluster, 0)
 
     def run_round(self, cluster: CountedCluster, after_ms: int) -> None:
@@ -90,6 +92,8 @@ class Reads(Load):
         cluster.send([plain_request("GET", self.path)], after_ms)
 
 
+#: Runs before the counted loads, because the first count of a cluster includes work that is done only once.
+PRIMER: Final = Enqueues("primer", 1, 1, 8, 1, plain_enqueue)
 LOADS: Final = (
     Enqueues("plain enqueue, 1 connection", 1, 1, 40, 1, plain_enqueue),
     Enqueues("plain enqueue, 32 connections", 32, 1, 6, 5, plain_enqueue),
