@@ -65,7 +65,9 @@ class CountedCluster:
             while not _listens(port):
                 self._check_alive()
                 time.sleep(0.2)
-        self._pause(1400)  # the election, the switch to the newest machine version, and its checkpoint
+        # Wait for the election, the switch to the newest machine version, its checkpoint, and the pause after that.
+        # With less time, the random election timeout would decide into which count each later checkpoint falls.
+        self._pause(2400)
         self._sockets = [socket.create_connection(("127.0.0.1", self._ports[0]))]
         port = int(self.send([plain_request("GET", "/v1/cluster")])[0]["leader"].removeprefix("n"))
         self._sockets.pop().close()
