@@ -19,6 +19,7 @@ from raftq.cli.access.secret_files import replace_secret_file
 from raftq.cli.common.connection import call_cluster, connection_options, print_if_json, print_result
 from raftq.cli.common.option_types import FILE, Duration
 from raftq.cli.common.output import echo
+from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import print_table
 from raftq.client.errors import Refused
 from raftq.node.exit_codes import Exit, Fatal
@@ -37,8 +38,8 @@ _OTHER_FILE = re.compile(rb'^(-----BEGIN |\{"id":|export RAFTQ_|node_id ?=)', re
 _NEXT_COMMAND = {"single": "add", "added": "switch", "switched": "retire"}
 _NEXT_STEP = {
     "single": "all nodes accept only this secret",
-    "added": "all nodes accept the new secret. Next: raftq secret switch {file}",
-    "switched": "all nodes use the new secret. Next: give AWS clients new keys, then raftq secret retire {file}",
+    "added": "all nodes accept the new secret. Next: {command}",
+    "switched": "all nodes use the new secret. Next: give AWS clients new keys, then {command}",
 }
 
 
@@ -150,7 +151,7 @@ def status(file: Path, wait: float) -> None:
                 echo(f"old AWS keys: {_describe(key)}")
     if obstacles := find_obstacles(file, secrets, found):
         raise Fatal(Exit.REFUSED, f"not all nodes have loaded {file}: {'; '.join(obstacles)}")
-    echo(_NEXT_STEP[secrets.stage].format(file=file), err=True)
+    echo(_NEXT_STEP[secrets.stage].format(command=suggest(f"secret {_NEXT_COMMAND[secrets.stage]}", file)), err=True)
 
 
 def read_secrets(file: Path) -> ClusterSecrets:
@@ -169,7 +170,7 @@ def _read_for_step(file: Path, command: str) -> ClusterSecrets:
         raise Fatal(
             Exit.FILE_REFUSED,
             f"{file} was not changed: the steps are add, switch and retire, and its next step is "
-            f"raftq secret {due} {file}",
+            f"{suggest(f'secret {due}', file)}",
         )
     return secrets
 
@@ -188,11 +189,11 @@ def require_idle_aws_keys(file: Path, found: SecretStatus, aws_idle: float) -> N
     if in_use:
         named = "; ".join(map(_describe, in_use[:_TOKENS_NAMED_MAX]))
         if (more := len(in_use) - _TOKENS_NAMED_MAX) > 0:
-            named += f"; and {more:,} more, which raftq secret status lists"
+            named += f"; and {more:,} more, which {suggest('secret status', file)} lists"
         raise Fatal(
             Exit.REFUSED,
             f"{file} was not changed, because AWS clients still use old keys: {named}. "
-            f"Give them new keys with raftq tokens aws, and try again {aws_idle:g} s later (--aws-idle)",
+            f"Give them new keys with {suggest('tokens aws')}, and try again {aws_idle:g} s later (--aws-idle)",
         )
 
 
@@ -263,5 +264,5 @@ def _write_step(file: Path, secrets: ClusterSecrets, done: str) -> None:
     replace_secret_file(file, secrets.encode())
     print_result(
         {"file": str(file), "stage": secrets.stage, "fingerprints": secrets.fingerprints},
-        f"{done}: copy it to every node, then run raftq secret status {file} --wait 5m",
+        f"{done}: copy it to every node, then run {suggest('secret status', file, wait='5m')}",
     )

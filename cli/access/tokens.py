@@ -19,6 +19,7 @@ from raftq.cli.common.connection import (
     print_result,
 )
 from raftq.cli.common.option_types import FILE, DurationOrTime
+from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_utc, print_table
 from raftq.client.models import Grant, Token
 from raftq.node.exit_codes import Exit, Fatal
@@ -170,7 +171,9 @@ def _validate_token_id(token_id: str) -> str:
     The error does not show the value, since it may be a secret token.
     """
     if not re.fullmatch(r"[0-9a-f]{12}", token_id):
-        raise click.UsageError("ID is the id of a token, 12 hex digits, not the token itself: see raftq tokens list")
+        raise click.UsageError(
+            f"ID is the id of a token, 12 hex digits, not the token itself: see {suggest('tokens list')}"
+        )
     return token_id
 
 

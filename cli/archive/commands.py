@@ -19,6 +19,7 @@ from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.option_types import Number, resolve_period
 from raftq.cli.common.output import echo
 from raftq.cli.common.paged_lists import Columns, print_pages
+from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_duration, format_period, format_utc, print_table
 
 if TYPE_CHECKING:
@@ -108,7 +109,7 @@ def list_messages(
     if page.cursor is not None:
         notes.append("there may be more: add --all, or narrow the time with --until")
     if page.mode == "off":
-        notes.append(f"{queue} is not archived: raftq queues set {queue} --archive on")
+        notes.append(f"{queue} is not archived: {suggest('queues set', queue, archive='on')}")
     echo("\n".join(notes + output.completeness_lines(page)), err=True)
 
 

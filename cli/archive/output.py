@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from raftq.cli.common.connection import print_if_json
 from raftq.cli.common.message_output import as_json, one_line, print_body
 from raftq.cli.common.output import echo
+from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_duration, format_utc, format_value, print_table
 from raftq.client.errors import Forbidden, NotFound, RaftqError, Refused
 
@@ -87,7 +88,7 @@ async def warn_if_dead_letters_are_archived(client: AsyncClient, dead_letter_que
     with suppress(RaftqError):  # the dead-letter queue may not exist yet, or the token may have no rights on it
         if (await client.archive_settings(dead_letter_queue)).mode in (mode, "off"):
             return
-    advice = f"raftq queues set {dead_letter_queue} --archive {mode}"
+    advice = suggest("queues set", dead_letter_queue, archive=mode)
     echo(f"warning: the dead-letter queue does not inherit this archive mode: run {advice}", err=True)
 
 

@@ -21,6 +21,7 @@ from raftq.cli.common.name_arguments import queue_argument, queue_option
 from raftq.cli.common.option_types import REST_OF_SECOND, Number, PastTime, Rate, resolve_period_end
 from raftq.cli.common.output import echo
 from raftq.cli.common.progress import progress_bar
+from raftq.cli.common.suggested_commands import complete_commands, suggest
 from raftq.cli.common.table_output import format_duration, format_utc
 from raftq.client.errors import NotFound
 from raftq.node.exit_codes import Exit, Fatal
@@ -185,6 +186,7 @@ def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
         others = ", except those below" if "setting" in result.left_out else ""
         lines.append(f"{result.to or queue} has its old settings{others}")
     lines += [f"subscribed {queue} to the topic {topic}" for topic in result.subscribed]
+    result.next_steps[:] = map(complete_commands, result.next_steps)
     if result.next_steps:
         lines += ["Next steps:", *[f"  {step}" for step in result.next_steps]]
     _report(result, "\n".join(lines))
@@ -192,7 +194,7 @@ def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
 
 def _warn(plan: RunProgress) -> None:
     for warning in plan.warnings:
-        echo(warning, err=True)
+        echo(complete_commands(warning), err=True)
 
 
 def _name_previous_purge(queue: str, purge_id: int) -> None:
@@ -243,4 +245,4 @@ async def _undo_sentence(client: AsyncClient, queue: str) -> str:
         return f"This cannot be undone, because the archive of {queue} is set to {settings.mode}."
     if size > settings.purge_bytes_max:
         return "This cannot be undone, because the queue is too large for the archive or for the free disk space."
-    return f"For {format_duration(settings.keep_seconds)}, raftq queues undelete can undo this."
+    return f"For {format_duration(settings.keep_seconds)}, {suggest('queues undelete', queue)} can undo this."

@@ -5,7 +5,6 @@ from __future__ import annotations
 import fcntl
 import io
 import os
-import shlex
 import shutil
 import stat
 import sys
@@ -33,6 +32,7 @@ from raftq.cli.common.name_arguments import queue_option
 from raftq.cli.common.option_types import FILE_OR_STREAM, FOLDER, Number
 from raftq.cli.common.output import echo, echo_exact
 from raftq.cli.common.progress import with_byte_count
+from raftq.cli.common.suggested_commands import suggest
 from raftq.client.backups import copy_mode, sync_folder
 from raftq.client.body_encoding import encode_json
 from raftq.client.models import BackedUp
@@ -377,5 +377,5 @@ def _restore_local(file: Path, data: Path, nodes: int, port: int) -> None:
     echo(backup_warning(head))
     echo(
         f"{data} is the new cluster {state.cluster_id} of {nodes} nodes, with the data of {head.cluster_id} at entry "
-        f"{head.index:,}. To start it: raftq up --data {shlex.quote(str(data))}"
+        f"{head.index:,}. To start it: {suggest('up', data=data)}"
     )

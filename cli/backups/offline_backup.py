@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator
 from typing import Any
 
@@ -11,6 +10,7 @@ from msgspec.structs import asdict
 from raftq.cli.backups.backup_age import backup_time_ms
 from raftq.cli.common.connection import wants_json
 from raftq.cli.common.output import echo
+from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_utc
 from raftq.client.body_encoding import encode_json
 from raftq.node.offline_backup import OfflineBackup
@@ -64,9 +64,9 @@ def _lines(backup: OfflineBackup, file: str | None, size: int) -> Iterator[str]:
             "None of them was acknowledged, unless a node has passed that entry. If one has, make the backup with "
             "that node's folder and release."
         )
-    path = shlex.quote(file or "FILE")
+    restore = suggest("restore", file or "FILE")
     yield (
-        f"The backup has the state that caused the exception. Restore it with raftq restore {path}, "
+        f"The backup has the state that caused the exception. Restore it with {restore}, "
         "and follow raftq why if the exception returns. If that cluster stays halted, start an empty one, and bring "
         "each queue back with --queue NAME."
     )

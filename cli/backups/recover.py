@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 import sys
 import time
 import uuid
@@ -16,6 +15,7 @@ from raftq import text_files
 from raftq.cli.backups.backup_age import data_age_warning, standby_warning
 from raftq.cli.common.option_types import FOLDER, PATH
 from raftq.cli.common.output import echo
+from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import print_table
 from raftq.node import bootstrap_record, config_file, config_sources, data_folders, recovery
 from raftq.node.cluster_file import ClusterFile, LocalClusterState
@@ -280,7 +280,7 @@ def _compare_folders(folders: tuple[Path, ...]) -> None:
     usable = [summary for summary in summaries if not summary.unusable_reason]
     if usable and len(folders) > 1:
         best = max(usable, key=lambda summary: summary.last_log_position)
-        echo(f"{best.identity.node_id} has the longest log: raftq recover --data {shlex.quote(str(best.folder))}")
+        echo(f"{best.identity.node_id} has the longest log: {suggest('recover', data=best.folder)}")
 
 
 def _print_folders(summaries: list[FolderSummary]) -> None:
@@ -329,8 +329,9 @@ class _LocalCluster:
     def next_steps(self) -> str | None:
         if self._node is None:
             return None
-        folder = shlex.quote(str(self._data.parent))
-        return f"start it: raftq up --data {folder}. Then add other nodes: raftq cluster add NODE --data {folder}"
+        folder = self._data.parent
+        start, add = suggest("up", data=folder), suggest("cluster add", "NODE", data=folder)
+        return f"start it: {start}. Then add other nodes: {add}"
 
     def unlock(self) -> None:
         if self._lock is not None:

@@ -10,6 +10,7 @@ import click
 
 from raftq.cli.common.connection import call_cluster, connection_options, print_if_json
 from raftq.cli.common.output import echo
+from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_duration, print_table
 from raftq.client.models import Cluster, Verification
 from raftq.node.exit_codes import Exit, Fatal
@@ -47,7 +48,7 @@ def verify() -> None:
         if verification.result == "passed":
             echo("the verification passed")
     if verification.result == "failed":
-        raise Fatal(Exit.VERIFY_FAILED, f"the verification failed{_details(verification)}: see raftq why")
+        raise Fatal(Exit.VERIFY_FAILED, f"the verification failed{_details(verification)}: see {suggest('why')}")
     if verification.result != "passed":
         advice = "repeat it when all nodes run the same release and have caught up"
         raise Fatal(Exit.VERIFY_UNFINISHED, f"the verification did not finish{_details(verification)}: {advice}")
@@ -88,4 +89,4 @@ def status_lines(cluster: Cluster) -> Iterator[str]:
         age = format_duration(last.age_seconds)
         yield f"last verification of the data: {result}{_details(last)}, {age} ago{running}"
     for node in cluster.damaged:
-        yield f"{node} has left the cluster, because its data is damaged: see raftq why"
+        yield f"{node} has left the cluster, because its data is damaged: see {suggest('why')}"

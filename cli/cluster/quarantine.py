@@ -7,6 +7,7 @@ import click
 from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.connection import ErrorHints, call_cluster, print_if_json, print_result, queue_options
 from raftq.cli.common.output import echo
+from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_utc, print_table
 from raftq.client.models import Quarantine
 
@@ -36,7 +37,7 @@ def list_quarantines() -> None:
         echo("nothing is quarantined")
         return
     print_table([("kind", "name", "since", "entry", "error", "release", "held"), *map(_row, found)], head=True)
-    echo("To see what to do, run: raftq why")
+    echo(f"To see what to do, run: {suggest('why')}")
 
 
 @quarantine.command()
@@ -57,7 +58,7 @@ def lift(name: str, kind: str) -> None:
     if lifted.holding_queue is not None:
         text += (
             f"\nmessages that arrived meanwhile: {lifted.held_messages:,}. To deliver them, run: "
-            f"raftq move {lifted.holding_queue} --to {name}"
+            f"{suggest('move', lifted.holding_queue, to=name)}"
         )
     print_result(lifted, text)
 

@@ -18,6 +18,7 @@ import click
 from raftq import terminals, text_files, units
 from raftq.cli.common.option_types import FILE
 from raftq.cli.common.output import echo, echo_exact
+from raftq.cli.common.suggested_commands import complete_commands
 from raftq.client.body_encoding import encode_json
 from raftq.client.errors import (
     OLDER_NODE_HINT,
@@ -280,23 +281,25 @@ def _errors_as_fatal(hints: ErrorHints) -> Iterator[None]:
     try:
         yield
     except Busy as error:
-        raise Fatal(Exit.UNAVAILABLE, str(error)) from error
+        raise Fatal(Exit.UNAVAILABLE, complete_commands(str(error))) from error
     except Unavailable as error:
         message = str(error)
         if "is not trusted" not in message:
             message += f": {hints.unavailable}"
         elif "check the CA file" in message:
             message += f": {_CA_HINT}"
-        raise Fatal(Exit.UNAVAILABLE, message) from error
+        raise Fatal(Exit.UNAVAILABLE, complete_commands(message)) from error
     except OutcomeUnknown as error:
-        raise Fatal(Exit.OUTCOME_UNKNOWN, f"{error}: {hints.unknown}") from error
+        raise Fatal(Exit.OUTCOME_UNKNOWN, complete_commands(f"{error}: {hints.unknown}")) from error
     except Unauthorized as error:
         hint = f"set {TOKEN_VARIABLE}, or add --token-file FILE"
         raise Fatal(Exit.REFUSED, f"{error.detail or error.title} ({hint})") from error
     except Refused as error:
-        raise Fatal(Exit.REFUSED, reword(error.detail or error.title, _ROUTE_TO_COMMAND)) from error
+        raise Fatal(Exit.REFUSED, complete_commands(reword(error.detail or error.title, _ROUTE_TO_COMMAND))) from error
     except FileRefused as error:
-        raise Fatal(Exit.FILE_REFUSED, str(error)) from error
+        # Before its colon, the text describes what `raftq read` did, and suggests nothing.
+        problem, colon, advice = str(error).partition(": ")
+        raise Fatal(Exit.FILE_REFUSED, problem + colon + complete_commands(advice)) from error
     except ValueError as error:
         raise Fatal(Exit.USAGE, str(error)) from error
 

@@ -34,7 +34,7 @@ def echo(*parts: str | Styled, err: bool = False, nl: bool = True) -> None:
         else click.style(escape_lines(part.text), bold=part.bold, dim=part.dim, fg=part.color)
         for part in parts
     )
-    click.echo(text, err=err, nl=nl)
+    click.echo(text, err=err, nl=nl)  # noqa: TID251
 
 
 def echo_exact(data: bytes, *, err: bool = False, nl: bool = True) -> None:
@@ -44,4 +44,4 @@ def echo_exact(data: bytes, *, err: bool = False, nl: bool = True) -> None:
     """
     if (sys.stderr if err else sys.stdout).isatty():
         data = _CONTROLS_IN_JSON.sub(lambda found: b"\\u%04x" % found[0][-1], data)
-    click.echo(data, err=err, nl=nl)
+    click.echo(data, err=err, nl=nl)  # noqa: TID251

@@ -8,6 +8,7 @@ from urllib.parse import urlencode
 
 from raftq.cli.common.connection import call_cluster, wants_json
 from raftq.cli.common.output import echo, echo_exact
+from raftq.cli.common.suggested_commands import complete_commands
 from raftq.cli.common.table_output import Table
 from raftq.client.body_encoding import encode_json
 
@@ -35,7 +36,7 @@ def print_list(kind: str, prefix: str, columns: Columns, if_empty: str, **query:
 
     async def run(client: AsyncClient) -> None:
         if not await print_pages(fetch_pages(client, kind, prefix, **query), kind, lambda _: columns):
-            echo(if_empty, err=True)
+            echo(complete_commands(if_empty), err=True)
 
     call_cluster(run)
 

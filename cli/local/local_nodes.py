@@ -7,7 +7,6 @@ When `raftq start` clears the flag, `raftq up` starts the node.
 from __future__ import annotations
 
 import os
-import shlex
 import signal
 from collections.abc import Callable
 from pathlib import Path
@@ -17,6 +16,7 @@ import click
 
 from raftq.cli.common.option_types import FOLDER
 from raftq.cli.common.output import echo
+from raftq.cli.common.suggested_commands import suggest
 from raftq.node import folder_lock
 from raftq.node.cluster_file import ClusterFile, LocalNode
 from raftq.node.exit_codes import Exit, Fatal
@@ -43,11 +43,11 @@ def kill(node_id: str, data: Path) -> None:
         node = state.node(node_id)
         node.kept_down, pid = True, node.pid
     if pid is None:
-        echo(f"{node_id} was already down; to start it: raftq start {node_id} --data {shlex.quote(str(data))}")
+        echo(f"{node_id} was already down; to start it: {suggest('start', node_id, data=data)}")
         return
     os.kill(pid, signal.SIGKILL)
     wait_or_fail(lambda: read_node(file, node_id).pid is None, f"the end of {node_id}")
-    echo(f"killed {node_id} (process {pid}); to start it again: raftq start {node_id} --data {shlex.quote(str(data))}")
+    echo(f"killed {node_id} (process {pid}); to start it again: {suggest('start', node_id, data=data)}")
 
 
 @click.command()
@@ -73,9 +73,7 @@ def require_running_cluster(data: Path) -> ClusterFile:
     if not exists and (data / "data.mdb").exists():
         raise Fatal(Exit.USAGE, f"{data} is the folder of one node: --data takes the folder of raftq up")
     if not exists or not folder_lock.is_locked(data):
-        raise Fatal(
-            Exit.USAGE, f"no cluster is running in {data}: start one with raftq up --data {shlex.quote(str(data))}"
-        )
+        raise Fatal(Exit.USAGE, f"no cluster is running in {data}: start one with {suggest('up', data=data)}")
     return file
 
 

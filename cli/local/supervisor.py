@@ -6,12 +6,12 @@ It does not start a node that is marked `kept_down`, and does not restart a node
 
 from __future__ import annotations
 
-import shlex
 import signal
 import time
 from pathlib import Path
 
 from raftq.cli.common.output import echo
+from raftq.cli.common.suggested_commands import suggest
 from raftq.node import http_probe
 from raftq.node.exit_codes import Exit, meaning, needs_operator
 from raftq.node.local_cluster import LocalCluster, NodeExit
@@ -33,7 +33,7 @@ class Supervisor:
         self._restart = restart
         is_default = cluster.folder == Path("data").absolute()
         #: The --data flag to append to suggested commands. Empty for the default folder.
-        self._data_flag = "" if is_default else f" --data {shlex.quote(str(cluster.folder))}"
+        self._data_option = {} if is_default else {"data": cluster.folder}
         self._watch = LeaderWatch(cluster, leader)
         self._started_at = dict.fromkeys(cluster.running, time.monotonic())
         self._restart_at: dict[str, float] = {}
@@ -64,16 +64,15 @@ class Supervisor:
     def _on_exit(self, exited: NodeExit) -> None:
         uptime_seconds = time.monotonic() - self._started_at.pop(exited.node)
         node = next((node for node in self._cluster.nodes if node.id == exited.node), None)
+        start = suggest("start", exited.node, **self._data_option)
         if node is None or (node.leaves and exited.code == Exit.FENCED):
             self._cluster.keep_down(exited.node)
             print_event(f"{exited.node} {_describe_exit(exited)}")
         elif node.kept_down:
-            print_event(f"{exited.node} was killed; to start it again: raftq start {exited.node}{self._data_flag}")
+            print_event(f"{exited.node} was killed; to start it again: {start}")
         elif not self._restart or needs_operator(exited.code):
             self._cluster.keep_down(exited.node)
-            print_event(
-                f"{exited.node} {_describe_exit(exited)}; to start it again: raftq start {exited.node}{self._data_flag}"
-            )
+            print_event(f"{exited.node} {_describe_exit(exited)}; to start it again: {start}")
         else:
             delay = (
                 RESTART_SECONDS_MIN

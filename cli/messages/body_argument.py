@@ -14,6 +14,7 @@ import msgspec
 
 from raftq import text_files, units
 from raftq.cli.common.output import echo
+from raftq.cli.common.suggested_commands import suggest
 from raftq.client.body_encoding import JsonText
 
 #: Maximum size of standard input: the largest body that a node can be configured to accept.
@@ -119,7 +120,7 @@ def _read_stdin() -> bytes:
         raise click.UsageError("standard input is empty. For an empty body, write ''. For the text -, write -- -")
     if len(data) > _INPUT_BYTES_MAX:
         limit = f"{_INPUT_BYTES_MAX >> 20} MiB"
-        raise click.UsageError(f"standard input has more than {limit}. For one message per line: raftq write")
+        raise click.UsageError(f"standard input has more than {limit}. For one message per line: {suggest('write')}")
     return data
 
 

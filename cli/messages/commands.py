@@ -18,7 +18,9 @@ from raftq.cli.common.confirmation import confirm, yes_option
 from raftq.cli.common.connection import call_cluster, print_if_json, print_json, print_result, queue_options, wants_json
 from raftq.cli.common.name_arguments import queue_argument, queue_option, topic_argument
 from raftq.cli.common.option_types import Duration, DurationOrTime, Number
+from raftq.cli.common.output import Styled, echo
 from raftq.cli.common.paged_lists import Columns, print_pages
+from raftq.cli.common.suggested_commands import complete_commands
 from raftq.cli.common.table_output import format_utc, format_value, print_table
 from raftq.cli.messages import failure_reasons
 from raftq.cli.messages.body_argument import BodyCommand, is_stdin
@@ -35,6 +37,7 @@ from raftq.client.models import Cause, Job, LeasedMessage, Managed, Message, Mes
 from raftq.client.worker.idle_diagnostics import blocking_cause, known_causes
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.requests import WORKER_PAUSE_SECONDS_MAX
+from raftq.terminals import escape_unprintable
 
 if TYPE_CHECKING:
     from raftq.client.archive import ArchivedMessage
@@ -80,7 +83,7 @@ def enqueue(queue: str, request_id: str | None, then: Any, when: Any, **options:
     if print_if_json(enqueued):
         return
     for message in enqueued.messages:
-        click.echo(f"{message.id}  duplicate" if message.duplicate else message.id)
+        echo(f"{message.id}  duplicate" if message.duplicate else message.id)
 
 
 @messages.command()
@@ -111,7 +114,9 @@ def lease(queue: str, most: int, lease: float | None, wait: float) -> None:
             message_output.print_body(f"{message.receipt}  ", message.body)
     if not leased:
         explanation = (
-            "is ready: to wait for one, add --wait 10" if cause is None else f"can be leased: {cause.text} {cause.help}"
+            "is ready: to wait for one, add --wait 10"
+            if cause is None
+            else f"can be leased: {cause.text} {complete_commands(cause.help)}"
         )
         raise Fatal(Exit.NOT_ALL, f"no message of {queue} {explanation}")
 
@@ -200,7 +205,7 @@ def extend(queue: str, receipt: tuple[str, ...], lease: float | None, progress: 
 def _print_results(results: Sequence[Settled]) -> None:
     if not print_if_json({"results": results}):
         for result in results:
-            click.echo(f"{result.receipt}  {'cancelled: stop its work' if result.cancelled else result.status}")
+            echo(f"{result.receipt}  {'cancelled: stop its work' if result.cancelled else result.status}")
     gone = sum(result.status != "done" for result in results)
     if gone:
         line = f"{gone} of {len(results)} receipts are gone: the lease has expired, or the message was settled before"
@@ -221,12 +226,12 @@ def publish(topic: str, request_id: str | None, **options: Any) -> None:
     published = call_cluster(lambda client: client.publish(topic, outgoing, **request_id_kwargs(request_id)))
     if (text := find_numeric_text_attribute(outgoing)) and not any(message.queues for message in published.messages):
         hint = f"{text} is text, which a filter on numbers does not match: send a number with --attribute-json {text}"
-        click.echo(f"raftq: {hint}", err=True)
+        echo(f"raftq: {hint}", err=True)
     if print_if_json(published):
         return
     for message in published.messages:
         duplicates = f", {message.duplicates} already had it" if message.duplicates else ""
-        click.echo(f"queues: {message.queues}{duplicates}")
+        echo(f"queues: {message.queues}{duplicates}")
 
 
 @messages.command()
@@ -247,7 +252,7 @@ def peek(queue: str, state: str, limit: int, text: str | None, reason: str | Non
         if not await print_pages(pages, "messages", _columns, message_output.as_json):
             criteria = [f"is {state}", text and f"has the text {text}", reason and f"failed with {reason}"]
             criteria.append(group and f"is in the group {group}")
-            click.echo(f"no message of {queue} {' and '.join(filter(None, criteria))}", err=True)
+            echo(f"no message of {queue} {' and '.join(filter(None, criteria))}", err=True)
 
     call_cluster(run)
 
@@ -279,7 +284,7 @@ def _columns(first: Sequence[Message]) -> Columns:
     head = "id", "enqueued", "failures", *(["reason"] if has_reasons else []), "body"
 
     def row(message: Message) -> tuple[str, ...]:
-        reason = message_output.escape_unprintable(_failure_reason(message) or "-")
+        reason = _failure_reason(message) or "-"
         first = message.id, format_utc(message.enqueued_at_ms), str(message.failures)
         return *first, *([reason] if has_reasons else []), message_output.one_line(message.body)
 
@@ -381,13 +386,7 @@ def _show_message(queue: str, message_id: str, wait: float) -> None:
             ("reason", dead.reason),
             ("dead-lettered", format_utc(dead.dead_at_ms)),
         ]
-    print_table(
-        [
-            (message_output.escape_unprintable(name), message_output.escape_unprintable(value))
-            for name, value in rows
-            if value != "-"
-        ]
-    )
+    print_table([(name, value) for name, value in rows if value != "-"])
     _print_events(history)
     message_output.print_body("\n", message.body)
 
@@ -402,19 +401,19 @@ async def _fetch_history(client: AsyncClient, message_id: str) -> MessageStory |
 
 def _print_headline(history: MessageStory | None) -> None:
     if history is not None:
-        click.secho(f"{message_output.escape_unprintable(history.text)}\n", bold=True)
+        echo(Styled(escape_unprintable(history.text), bold=True), "\n")
 
 
 def _print_events(history: MessageStory | None) -> None:
     """Print the events of a message history. Lines are never truncated, since the end of an error text matters too."""
     if history is None:
         return
-    click.echo()
+    echo()
     if history.earlier_attempts:
-        click.echo(f"({history.earlier_attempts:,} earlier attempts are not kept)")
+        echo(f"({history.earlier_attempts:,} earlier attempts are not kept)")
     width = max(len(event.queue) for event in history.events)
     for event in history.events:
-        click.echo(f"{format_utc(event.at_ms)}  {event.queue:{width}}  {message_output.escape_unprintable(event.text)}")
+        echo(f"{format_utc(event.at_ms)}  {event.queue:{width}}  {escape_unprintable(event.text)}")
 
 
 def _outcome_json(job: Job) -> dict[str, Any]:
@@ -430,7 +429,7 @@ def _print_outcome(job: Job, history: MessageStory | None) -> None:
     _print_headline(history)
     rows = [("id", job.id), ("state", job.state), ("ended", format_utc(job.ended_at_ms))]
     rows += [("reason", job.reason or "-"), ("failed with", job.nack_reason or "-")]
-    print_table([(name, message_output.escape_unprintable(value)) for name, value in rows if value != "-"])
+    print_table([(name, value) for name, value in rows if value != "-"])
     _print_events(history)
     if job.result is not None:
         message_output.print_body("\n", job.result)
@@ -446,9 +445,7 @@ def cancel(queue: str, message_id: str, yes: bool) -> None:
     confirm(f"Cancel the message {message_id} of {queue}?", yes)
     is_removed = call_cluster(lambda client: client.cancel_message(queue, message_id))
     if not print_if_json({"id": message_id, "state": "dead" if is_removed else "leased"}):
-        click.echo(
-            f"removed {message_id}" if is_removed else f"{message_id} is leased: its worker will be told to stop"
-        )
+        echo(f"removed {message_id}" if is_removed else f"{message_id} is leased: its worker will be told to stop")
 
 
 @messages.command()
@@ -488,7 +485,7 @@ def _delete_matching(queue: str, reason: str | None, group: str | None, yes: boo
     id_pages = call_cluster(find_ids)
     if count := sum(len(ids) for pages in id_pages.values() for ids in pages):
         conditions = [group and f"in the group {group}", reason and f"that failed with {reason}"]
-        described = message_output.escape_unprintable(" ".join(filter(None, conditions)))
+        described = escape_unprintable(" ".join(filter(None, conditions)))
         confirm(f"Delete {archive_output.format_count(count)} of {queue} {described}?", yes)
     changed = call_cluster(lambda client: failure_reasons.delete_or_redrive(client, queue, id_pages, "delete"))
     print_result({"deleted": changed.done, "left": changed.unchanged}, f"deleted {changed.done:,}")
@@ -520,7 +517,7 @@ def redrive(queue: str, message_id: tuple[str, ...], to: str | None) -> None:
 def _print_bulk_results(results: Sequence[Managed]) -> None:
     if not print_if_json({"results": results}):
         for result in results:
-            click.echo(f"{result.id}  {result.status}")
+            echo(f"{result.id}  {result.status}")
     if unchanged := sum(result.status != "done" for result in results):
         explanation = failure_reasons.describe_unchanged(result.status for result in results)
         raise Fatal(Exit.NOT_ALL, f"{unchanged} of {len(results)} messages were not changed: {explanation}")

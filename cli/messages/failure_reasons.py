@@ -11,11 +11,12 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import click
 
-from raftq.cli.common import message_output
 from raftq.cli.common.connection import after_partial_change, call_cluster, print_if_json, queue_options
 from raftq.cli.common.name_arguments import queue_argument
+from raftq.cli.common.output import echo
 from raftq.cli.common.progress import progress_bar
 from raftq.cli.common.table_output import format_utc, print_table
+from raftq.terminals import escape_unprintable
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
@@ -51,16 +52,16 @@ def reasons(queue: str) -> None:
             f"{item.count:,}",
             format_utc(item.first_at_ms),
             format_utc(item.last_at_ms),
-            ('like "{}"' if item.varies else "{}").format(message_output.escape_unprintable(item.reason)),
+            ('like "{}"' if item.varies else "{}").format(escape_unprintable(item.reason)),
         )
         for item in response.reasons
     ]
     if rows:
         print_table([("messages", "first", "last", "reason"), *rows], head=True)
     else:
-        click.echo(f"no message of {queue} has failed with a reason", err=True)
+        echo(f"no message of {queue} has failed with a reason", err=True)
     if response.more:
-        click.echo(f"{queue} has more messages: these are the reasons of the first {response.messages:,}", err=True)
+        echo(f"{queue} has more messages: these are the reasons of the first {response.messages:,}", err=True)
 
 
 class ChangeResult(NamedTuple):

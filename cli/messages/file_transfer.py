@@ -21,6 +21,7 @@ from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.option_types import FILE_OR_STREAM, Duration, Number
 from raftq.cli.common.output import echo
 from raftq.cli.common.progress import progress_bar
+from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.messages import file_checks
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound
@@ -153,8 +154,10 @@ def _check_source(queue: str, file: Path) -> None:
     if file.exists():
         return
     if Path(queue).is_file():
-        raise Fatal(Exit.FILE_REFUSED, f"there is no file {file}. The queue comes first: raftq write {file} {queue}")
-    raise Fatal(Exit.FILE_REFUSED, f"there is no file {file}. To enqueue a text: raftq enqueue {queue} TEXT")
+        raise Fatal(
+            Exit.FILE_REFUSED, f"there is no file {file}. The queue comes first: {suggest('write', file, queue)}"
+        )
+    raise Fatal(Exit.FILE_REFUSED, f"there is no file {file}. To enqueue a text: {suggest('enqueue', queue, 'TEXT')}")
 
 
 async def _stop_on_signal(transfer: Awaitable[T], stop: Callable[[], None]) -> T:

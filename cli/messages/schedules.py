@@ -14,6 +14,7 @@ from raftq.cli.common.connection import ErrorHints, call_cluster, print_if_json,
 from raftq.cli.common.name_arguments import queue_option, schedule_argument, topic_option
 from raftq.cli.common.option_types import Duration, Number
 from raftq.cli.common.paged_lists import Columns, print_list
+from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_utc, format_value, print_table
 from raftq.cli.messages.body_argument import BodyCommand
 from raftq.cli.messages.message_options import new_message, single_message_options
@@ -123,7 +124,7 @@ def run(schedule: str) -> None:
 @queue_options
 def pause(schedule: str) -> None:
     """Pause a schedule. It stays paused even if a program restarts and defines it again."""
-    advice = "Until then, pause it with raftq schedules set --paused"
+    advice = f"Until then, pause it with {suggest('schedules set', paused=True)}"
     paused = call_cluster(lambda client: _require_0_5(client.pause_schedule(schedule), advice), hints=_HINTS)
     print_result(paused, f"{schedule} is paused")
 
@@ -133,7 +134,7 @@ def pause(schedule: str) -> None:
 @queue_options
 def resume(schedule: str) -> None:
     """Resume a paused schedule. Ticks that fell into the pause are skipped."""
-    advice = "Until then, resume it with raftq schedules set"
+    advice = f"Until then, resume it with {suggest('schedules set')}"
     resumed = call_cluster(lambda client: _require_0_5(client.resume_schedule(schedule), advice), hints=_HINTS)
     print_result(resumed, f"{schedule} is not paused; next tick: {_format_next_tick(resumed)}")
 

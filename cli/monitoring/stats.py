@@ -10,6 +10,7 @@ import click
 from raftq.cli.common.connection import call_cluster, print_if_json, queue_options, wants_json
 from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.output import echo
+from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_duration, format_pause, format_value, print_table
 from raftq.client.worker.idle_diagnostics import known_causes
 
@@ -48,7 +49,7 @@ def stats(queue: str | None) -> None:
     for cause in (causes or ())[:_CAUSES_MAX]:
         echo(f"{cause.level}: {cause.text}")
     if causes:
-        echo(f"To see what helps: raftq why {queue or ''}".rstrip())
+        echo(f"To see what helps: {suggest('why', queue) if queue else suggest('why')}")
 
 
 def format_percentiles(percentiles: Mapping[str, float] | None) -> str:

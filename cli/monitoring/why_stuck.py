@@ -4,6 +4,7 @@ remedies.
 
 from __future__ import annotations
 
+import re
 import textwrap
 from collections import Counter
 from collections.abc import Sequence
@@ -14,6 +15,7 @@ import click
 from raftq.cli.common.connection import call_cluster, print_if_json, print_result, queue_options
 from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.output import Styled, echo
+from raftq.cli.common.suggested_commands import complete_commands, suggest
 from raftq.cli.common.table_output import terminal_width
 from raftq.client.errors import NotFound
 from raftq.client.models import Cause, Causes
@@ -31,6 +33,7 @@ SIMILAR_MAX = 5
 #: Timeout per node. Users often run this command because a node hangs, and the other nodes may need 2 s to detect that.
 _ATTEMPT_SECONDS = 3.0
 _INDENT = " " * 7
+_COMMAND = re.compile(r"`raftq [^`]*`")
 _COLORS = {"stuck": "red", "look": "yellow"}
 
 
@@ -71,6 +74,8 @@ def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
         return response, await client.read(f"/v1/queues/{queue}/stats?consistency=stale", dict[str, Any])
 
     response, counts = call_cluster(find, attempt_seconds=_ATTEMPT_SECONDS)
+    for cause in response.causes:
+        cause.help = complete_commands(cause.help)
     if not print_if_json({"causes": response.causes} | ({} if queue is None else {"muted": response.muted})):
         print_causes(response.causes)
         if not response.causes and queue is None:
@@ -79,14 +84,14 @@ def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
             numbers = ", ".join(f"{counts[state]:,} {state}" for state in ("ready", "leased", "delayed"))
             echo(f"{queue}: nothing is stuck. Its messages: {numbers}")
         if response.muted:
-            echo(f"muted: {', '.join(response.muted)}. To list one again: raftq why {queue} --unmute TYPE")
+            echo(f"muted: {', '.join(response.muted)}. To list one again: {suggest('why', queue, unmute='TYPE')}")
     if any(cause.level == "stuck" for cause in response.causes):
         click.get_current_context().exit(Exit.STUCK)
 
 
 def _mute(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
     if queue is None:
-        raise click.UsageError("name the queue: raftq why QUEUE --mute TYPE")
+        raise click.UsageError(f"name the queue: {suggest('why', 'QUEUE', mute='TYPE')}")
 
     async def change(client: AsyncClient) -> list[str]:
         before = await client.muted_causes(queue)
@@ -124,7 +129,8 @@ def print_causes(causes: Sequence[Cause]) -> None:
 
 
 def _indented(text: str) -> str:
-    """Indent the text and wrap it to the terminal's width."""
-    text = escape_unprintable(text)
+    """Indent the text and wrap it to the terminal's width. A command stays on one line, so that it can be copied."""
+    text = _COMMAND.sub(lambda found: found[0].replace(" ", "\0"), escape_unprintable(text))
     width = terminal_width() or len(_INDENT + text)
-    return textwrap.fill(text, width, initial_indent=_INDENT, subsequent_indent=_INDENT, break_on_hyphens=False)
+    lines = textwrap.wrap(text, max(width - len(_INDENT), 1), break_on_hyphens=False, break_long_words=False)
+    return "\n".join(_INDENT + line for line in lines).replace("\0", " ")

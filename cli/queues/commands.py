@@ -25,6 +25,7 @@ from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.option_types import Duration, Number
 from raftq.cli.common.output import echo
 from raftq.cli.common.paged_lists import Columns, print_list
+from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_pause, format_utc, format_value, print_table
 from raftq.cli.monitoring.stats import QUEUE_COLUMNS, queue_counts
 from raftq.cli.queues.queue_setting_options import settings_options, to_api_settings
@@ -176,7 +177,7 @@ def create(queue: str, partitions: int | None, if_missing: bool, archive: Archiv
             created = await client.define_queue(queue, requested, if_missing=True)
             return await _with_archive_mode(client, queue, created, archive)
         if not if_missing:
-            raise Fatal(Exit.REFUSED, f"{queue} already exists: change it with raftq queues set")
+            raise Fatal(Exit.REFUSED, f"{queue} already exists: change it with {suggest('queues set', queue)}")
         return existing
 
     _print_settings(call_cluster(make, hints=_HINTS))

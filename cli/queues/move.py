@@ -17,6 +17,7 @@ from raftq.cli.common.connection import ErrorHints, after_partial_change, call_c
 from raftq.cli.common.interruption import reporting_interruption
 from raftq.cli.common.name_arguments import queue_argument, queue_option
 from raftq.cli.common.progress import progress_bar
+from raftq.cli.common.suggested_commands import suggest
 from raftq.client.errors import Forbidden, NotFound
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.queues.features.quarantine.quarantines import HOLDING_SUFFIX
@@ -73,7 +74,7 @@ def move(queue: str, to: str) -> None:
         raise Fatal(
             Exit.NOT_ALL,
             f"{report.left:,} unreadable messages stay in {queue}, such as {', '.join(report.unreadable)}. "
-            f"Save a backup for a bug report. Then give them up: raftq queues purge {queue}",
+            f"Save a backup for a bug report. Then give them up: {suggest('queues purge', queue)}",
         )
 
 
@@ -89,13 +90,16 @@ async def _move(client: AsyncClient, report: _Report) -> None:
                 first = await client.move_messages(held, to=report.to)
                 report.moved_from_holding_queue, _ = await _finish(client, report, held, first)
             except Forbidden:
-                report.next_steps.append(f"With a token that has admin on {held}: raftq move {held} --to {report.to}")
+                report.next_steps.append(
+                    f"With a token that has admin on {held}: {suggest('move', held, to=report.to)}"
+                )
         queue, to = report.queue, report.to
         report.next_steps += await _next_steps(client, queue, to)
         if step.quarantined and not step.unreadable:
             report.next_steps += [
-                f"Then run this command again for the messages that came meanwhile, and: raftq queues delete {queue}",
-                f"Or keep the old name: raftq quarantine lift {queue}, and then raftq move {to} --to {queue}",
+                "Then run this command again for the messages that came meanwhile, and: "
+                f"{suggest('queues delete', queue)}",
+                f"Or keep the old name: {suggest('quarantine lift', queue)}, and then {suggest('move', to, to=queue)}",
             ]
 
 
@@ -116,7 +120,7 @@ async def _finish(client: AsyncClient, report: _Report, queue: str, step: MoveSt
 async def _next_steps(client: AsyncClient, queue: str, to: str) -> list[str]:
     """Return what still refers to the old name, as far as the token may see it, and what to do about it."""
     source, target = await client.queue_settings(queue), await client.queue_settings(to)
-    steps = [f"{to} is paused: raftq queues resume {to}"] if target["paused"] else []
+    steps = [f"{to} is paused: {suggest('queues resume', to)}"] if target["paused"] else []
     if queue.endswith(HOLDING_SUFFIX):  # no program uses the name of a holding queue
         return steps
     steps.append(f"Start workers on {to}, and send the producers of {queue} there, also in `then`.")
@@ -137,15 +141,16 @@ def _redrive_step(dead: str, queue: str, to: str, partitions: int) -> str:
     if partitions > 1:  # a redrive with --to fills one partition, which would split the groups of the others
         return (
             f"{fact} To get them into the right partitions of {to}, while {queue} exists and is not quarantined: "
-            f"raftq queues redrive {dead}, and then repeat this move."
+            f"{suggest('queues redrive', dead)}, and then repeat this move."
         )
-    return f"{fact} To send all of {dead} to {to}: raftq queues redrive {dead} --to {to}{'.0' if partitions else ''}"
+    redrive = suggest("queues redrive", dead, to=f"{to}.0" if partitions else to)
+    return f"{fact} To send all of {dead} to {to}: {redrive}"
 
 
 async def _dead_letter_steps(client: AsyncClient, names: set[str], queue: str, to: str) -> list[str]:
     senders = [item for item in await client.queues() if item["dead_letter_queue"] in names]
     return [
-        f"{name} sends dead letters to {queue}: raftq queues set {name} --dead-letter-queue {to}"
+        f"{name} sends dead letters to {queue}: {suggest('queues set', name, dead_letter_queue=to)}"
         for name in dict.fromkeys([await _whole_name(client, item["name"]) for item in senders])
     ]
 

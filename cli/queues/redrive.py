@@ -14,7 +14,9 @@ import click
 from raftq.cli.common.connection import ErrorHints, after_partial_change, call_cluster, print_if_json, queue_options
 from raftq.cli.common.name_arguments import queue_argument, queue_option
 from raftq.cli.common.option_types import Number
+from raftq.cli.common.output import echo
 from raftq.cli.common.progress import progress_bar
+from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.messages import failure_reasons
 from raftq.cli.messages.message_options import filter_option
 from raftq.cli.queues import redrive_skip_reasons
@@ -95,15 +97,15 @@ def redrive(
     result = call_cluster(run, hints=ErrorHints(unknown=f"check with raftq queues redrive {queue} --status"))
     if not print_if_json(result):
         rest = f", about {result.left:,} left" if result.state == "running" else ""
-        click.echo(f"{result.state}: {result.moved:,} moved, {result.skipped:,} skipped{rest}")
+        echo(f"{result.state}: {result.moved:,} moved, {result.skipped:,} skipped{rest}")
     if is_reason_unmatched:
         options = "--reason and --filter" if message_filter else "--reason"
-        click.echo(f"no message of {queue} matches {options}. To list the reasons: raftq reasons {queue}", err=True)
+        echo(f"no message of {queue} matches {options}. To list the reasons: {suggest('reasons', queue)}", err=True)
     if result.skipped:
         for line in skip_reasons or [redrive_skip_reasons.possible_reasons(result, result.skipped)]:
-            click.echo(f"skipped: {line}", err=True)
+            echo(f"skipped: {line}", err=True)
     if not_ready:
-        click.echo(f"{not_ready:,} leased or delayed messages stay in {queue}: a redrive moves ready ones", err=True)
+        echo(f"{not_ready:,} leased or delayed messages stay in {queue}: a redrive moves ready ones", err=True)
     if result.state == "failed" and not status and not cancel:
         raise Fatal(Exit.REFUSED, f"the queue {result.to} was deleted: create it, and start the redrive again")
 

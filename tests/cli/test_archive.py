@@ -74,7 +74,7 @@ async def test_a_replay_asks_first_and_a_relative_time_is_the_same_replay(raftq:
     assert (await raftq(*command, "--yes")).out.startswith("replayed 2 messages of mails\nrange: from ")
     assert "add --again" in (await raftq(*command, "--yes")).out
     assert (await raftq("stats", "mails", "--json")).json["ready"] == 2
-    assert "undelete can undo this" in (await raftq("queues", "purge", "mails")).error
+    assert "undelete mails can undo this" in (await raftq("queues", "purge", "mails")).error
     await raftq("queues", "set", "mails", "--archive", "no-bodies")
     assert "cannot be undone" in (await raftq("queues", "delete", "mails")).error
 

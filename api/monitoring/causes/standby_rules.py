@@ -54,8 +54,8 @@ def find_without_leader(status: Status, now_ms: int, handshake_failures: Mapping
         state += f", and does not reach {format_list([f'`{peer.id}`' for peer in voters])}"
     state += ": the voters are down, or the link to them is cut"
     advice = (
-        "Run `raftq why` at the main site. Only if that site is permanently lost, stop the standby and make it a new "
-        f"cluster with `raftq recover`. The runbook is {_FAILOVER_RUNBOOK}"
+        "Run `raftq why --url URL` with a node of the main site. Only if that site is permanently lost, stop the "
+        f"standby and make it a new cluster with `raftq recover`. The runbook is {_FAILOVER_RUNBOOK}"
     )
     if running := [peer.id for peer in voters if peer.id in handshake_failures]:
         failure = describe_handshake_failure(running[0], handshake_failures[running[0]])
