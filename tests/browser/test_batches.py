@@ -29,13 +29,13 @@ def test_the_bar_of_a_batch_grows_and_leads_to_its_dead_letters(page: Any, url: 
     page.goto(url)
     page.get_by_role("link", name="Batches").click()
     bar = page.get_by_role("row").filter(has_text="import-7").get_by_role("img")
-    page.get_by_role("img", name="0 acked, 0 cancelled or lost, 0 dead letters, 4 still open").wait_for()
+    page.get_by_role("img", name="0 acked, 0 cancelled or lost, 0 dead letters, 4 unfinished").wait_for()
     assert bar.locator(".acked").bounding_box()["width"] == 0
     client.enqueue("pictures.dead", [NewMessage(body="of no batch")])
     first, *others = client.lease("pictures", max=3)
     client.nack("pictures", [first.receipt])
     client.ack("pictures", [one.receipt for one in others])
-    page.get_by_role("img", name="2 acked, 0 cancelled or lost, 1 dead letter, 1 still open").wait_for()
+    page.get_by_role("img", name="2 acked, 0 cancelled or lost, 1 dead letter, 1 unfinished").wait_for()
     bar.locator('.acked[style*="50%"]').wait_for()
     bar.locator('.dead[style*="25%"]').wait_for()
     page.get_by_role("link", name="pictures.dead").click()
@@ -44,6 +44,11 @@ def test_the_bar_of_a_batch_grows_and_leads_to_its_dead_letters(page: Any, url: 
     client.ack("pictures", [one.receipt for one in client.lease("pictures")])
     page.get_by_role("link", name="Overview").click()
     page.get_by_role("heading", name="1 batch is stuck").wait_for()
+    client.queue("pictures.dead").purge()
+    page.get_by_role("link", name="Batches").click()
+    row = page.get_by_role("row").filter(has_text="import-7")
+    row.get_by_role("cell", name="done, 1 part lost", exact=True).wait_for()
+    row.get_by_role("cell", name="3 of 4").wait_for()
 
 
 def test_batches_are_found_by_their_state_and_name_and_the_view_has_an_address(
@@ -53,14 +58,14 @@ def test_batches_are_found_by_their_state_and_name_and_the_view_has_an_address(
         batch(page, url, name, "reports", 1, closed=closed)
     client.ack("reports", [one.receipt for one in client.lease("reports", max=3)])
     page.goto(f"{url}/#/batches")
-    page.get_by_label("Beginning of the name").fill("nightly")
+    page.get_by_label("Name starts with").fill("nightly")
     page.get_by_text("2 batches").wait_for()
-    page.get_by_role("button", name="not done").click()
+    page.get_by_role("button", name="running or failed").click()
     page.get_by_text("1 batch", exact=True).wait_for()
     assert page.get_by_role("row").locator("td:first-child a").all_inner_texts() == ["nightly-2"]
     page.reload()
     page.get_by_text("1 batch", exact=True).wait_for()
-    assert page.get_by_label("Beginning of the name").input_value() == "nightly"
+    assert page.get_by_label("Name starts with").input_value() == "nightly"
 
 
 def test_a_message_leads_to_its_batch(page: Any, url: str, client: Client) -> None:
@@ -80,7 +85,7 @@ def test_the_overview_names_a_batch_that_waits_for_dead_letters(page: Any, url: 
     cause = page.get_by_role("listitem").filter(has_text="Waits for dead letters").filter(has_text="import-9")
     cause.get_by_text("import-9 waits for 1 dead letter in films.dead.").wait_for()
     cause.get_by_role("link", name="Show batch").click()
-    page.get_by_text("hangs: dead letters").wait_for()
+    page.get_by_text("stuck: dead letters").wait_for()
     page.get_by_role("row").filter(has_text="dead letter").get_by_role("link", name="films.dead").wait_for()
 
 
@@ -93,7 +98,7 @@ def test_a_batch_names_the_queue_message_and_worker_that_it_waits_for(page: Any,
     row.get_by_text(f"thumbnails {message.id}, leased by {held.worker}, and 1 more").wait_for()
     row.get_by_role("cell", name="waits for 2 parts").wait_for()
     client.pause("thumbnails")
-    row.get_by_role("cell", name="hangs: paused").wait_for()
+    row.get_by_role("cell", name="held up: paused").wait_for()
     row.get_by_role("link", name=message.id).click()
     page.get_by_role("link", name="album").click()
     page.get_by_role("row").filter(has_text=f"leased by {held.worker} for").wait_for()

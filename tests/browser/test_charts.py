@@ -54,7 +54,7 @@ def numbers(page: Any) -> list[str]:
 
 def drawn(page: Any) -> None:
     """Wait until the chart has its last figure, 3, and an axis."""
-    page.get_by_text("in 3").first.wait_for()
+    page.get_by_text("enqueued 3").first.wait_for()
     plot(page).locator(".grid").get_by_text("0", exact=True).wait_for()
 
 
@@ -62,7 +62,7 @@ def test_a_chart_draws_its_line_from_the_first_seconds(page: Any, url: str, clie
     client.enqueue("drawn", [NewMessage(body=1)])
     page.route("**/v1/history?*", lambda route: route.fulfill(status=503, json={}))
     page.goto(url)
-    for title, line in ((SPEED, "in"), ("Waiting", "ready")):
+    for title, line in ((SPEED, "enqueued"), ("Waiting", "ready")):
         plot(page, title).locator(f"path.line.line-{line}[d*='L']").wait_for(state="attached")
 
 
@@ -97,19 +97,19 @@ def test_the_values_of_a_moment_are_shown_by_pointer_and_by_keyboard(page: Any, 
     drawn(page)
     box = plot(page).bounding_box()
     page.mouse.move(box["x"] + box["width"] / 4, box["y"] + 50)
-    for text in ("in 7", "ready 7"):
+    for text in ("enqueued 7", "ready 7"):
         page.get_by_text(text, exact=True).wait_for()
     page.mouse.move(0, 0)
-    page.get_by_text("in 3", exact=True).wait_for()
+    page.get_by_text("enqueued 3", exact=True).wait_for()
     plot(page).focus()
     page.keyboard.press("Home")
-    page.get_by_text("in 7", exact=True).wait_for()
-    assert re.fullmatch(r"\d\d:\d\d(:\d\d)?, in 7, done 7, failed 7", plot(page).get_attribute("aria-valuetext"))
+    page.get_by_text("enqueued 7", exact=True).wait_for()
+    assert re.fullmatch(r"\d\d:\d\d(:\d\d)?, enqueued 7, acked 7, failed 7", plot(page).get_attribute("aria-valuetext"))
     page.keyboard.press("End")
-    page.get_by_text("in 3", exact=True).wait_for()
+    page.get_by_text("enqueued 3", exact=True).wait_for()
     page.keyboard.press("Home")
     page.keyboard.press("Escape")
-    page.get_by_text("in 3", exact=True).wait_for()
+    page.get_by_text("enqueued 3", exact=True).wait_for()
 
 
 def test_a_touch_shows_the_values_of_a_moment(browser: Any, url: str) -> None:
@@ -120,7 +120,7 @@ def test_a_touch_shows_the_values_of_a_moment(browser: Any, url: str) -> None:
     drawn(page)
     # Relative to the chart, which moves when sections above it load.
     plot(page).tap(position={"x": plot(page).bounding_box()["width"] / 4, "y": 50})
-    page.get_by_text("in 7", exact=True).wait_for()
+    page.get_by_text("enqueued 7", exact=True).wait_for()
     context.close()
 
 
@@ -139,7 +139,7 @@ def test_marks_say_what_happened_and_never_cover_each_other(page: Any, url: str)
 def test_a_time_in_which_the_node_was_away_is_a_gap(page: Any, url: str) -> None:
     told(page, lambda ago: None if 600 < ago < 1200 else 5)
     page.goto(url)
-    parts = "document.querySelector('path.line.line-in')?.getAttribute('d').match(/M[^M]*L[^M]*/g)?.length"
+    parts = "document.querySelector('path.line.line-enqueued')?.getAttribute('d').match(/M[^M]*L[^M]*/g)?.length"
     page.wait_for_function(f"() => {parts} === 2")
 
 

@@ -51,7 +51,7 @@ def test_messages_are_found_and_deleted(page: Any, url: str, client: Client) -> 
     see(page, '{"user":"needle"}')
     press(page, "Delete all found")
     assert page.get_by_role("button", name="Delete", exact=True).last.is_disabled(), "it asks for the queue's name"
-    page.get_by_label("Type find to go on").fill("find")
+    page.get_by_label("Type find to confirm").fill("find")
     press(page, "Delete")
     see(page, "None found")
     assert client.stats("find")["ready"] == 100
@@ -145,7 +145,7 @@ def test_all_found_by_an_id_is_that_message_alone(page: Any, url: str, client: C
     page.get_by_label("Search messages").fill(first.id)
     see(page, "1 found")
     press(page, "Delete all found")
-    page.get_by_label("Type ids to go on").fill("ids")
+    page.get_by_label("Type ids to confirm").fill("ids")
     press(page, "Delete")
     see(page, "1 message was deleted.")
     assert [message.body for message in client.peek("ids").messages] == [f"after {first.id}"]
@@ -169,11 +169,11 @@ def test_a_queue_is_paused_purged_and_deleted(page: Any, url: str, client: Clien
     press(page, "Pause")
     page.locator(".heading").get_by_role("button", name="Resume").wait_for()
     choose(page, "Purge")
-    page.get_by_label("Type old to go on").fill("old")
+    page.get_by_label("Type old to confirm").fill("old")
     press(page, "Delete all messages")
     see(page, "1 message was deleted.")
     choose(page, "Delete")
-    page.get_by_label("Type old to go on").fill("old")
+    page.get_by_label("Type old to confirm").fill("old")
     press(page, "Delete the queue")
     see(page, "The deletion at")
     assert "old" not in [queue["name"] for queue in client.queues()]
@@ -330,7 +330,7 @@ def test_all_found_waits_for_the_search_that_the_page_shows(page: Any, url: str,
         page,
         f"All ready messages of {queue} with “needle”." if change == "text" else f"All delayed messages of {queue}.",
     )
-    page.get_by_label(f"Type {queue} to go on").fill(queue)
+    page.get_by_label(f"Type {queue} to confirm").fill(queue)
     press(page, "Delete")
     see(page, "1 message was deleted.")
     left = client.peek(queue).messages + client.peek(queue, state="delayed").messages
@@ -346,7 +346,7 @@ def test_all_found_are_counted_and_later_messages_stay(page: Any, url: str, clie
     press(page, "Delete all found")
     page.get_by_role("heading", name="Delete 600 messages?").wait_for()
     client.enqueue("many", [NewMessage(body="old, but later")])
-    page.get_by_label("Type many to go on").fill("many")
+    page.get_by_label("Type many to confirm").fill("many")
     press(page, "Delete")
     see(page, "600 messages were deleted.")
     assert [message.body for message in client.peek("many").messages] == ["old, but later"]
@@ -503,7 +503,7 @@ def test_the_page_asks_for_a_token_when_its_own_was_revoked(page: Any, tmp_path:
             client.revoke_token(made.id)
         page.get_by_role("heading", name="Sign in").wait_for()
         assert page.url.startswith(url)
-        assert page.get_by_text("does not answer").count() == 0
+        assert page.get_by_text("does not respond").count() == 0
     finally:
         cluster.close(seconds=5)
 
@@ -515,7 +515,7 @@ def test_the_page_goes_on_with_another_node_when_its_own_hangs(page: Any, tmp_pa
         page.goto(cluster.url(leader))
         see(page, "There are no queues yet")
         cluster.signal(leader, signal.SIGSTOP)
-        see(page, re.compile("does not answer. This page goes on with another node"))
+        see(page, re.compile("does not respond. This page has switched to another node"))
         see(page, "There are no queues yet")
         cluster.signal(leader, signal.SIGCONT)
     finally:
@@ -528,7 +528,7 @@ def test_a_wrong_namespace_does_not_send_the_page_to_another_node(page: Any, url
     page.once("dialog", lambda dialog: dialog.accept("my team"))
     page.locator("header summary").click()
     press(page, "Change the namespace")
-    see(page, re.compile("No answer for ([6-9]|[1-9][0-9]) s"))
+    see(page, re.compile("No response for ([6-9]|[1-9][0-9]) s"))
     assert page.url.startswith(url)
 
 
@@ -550,7 +550,7 @@ def test_the_page_goes_on_with_another_node_when_its_own_dies(page: Any, tmp_pat
         page.goto(cluster.url(leader))
         see(page, "The only queue keeps up")
         cluster.kill(leader)
-        see(page, re.compile("does not answer. This page goes on with another node"))
+        see(page, re.compile("does not respond. This page has switched to another node"))
         assert not page.url.startswith(cluster.url(leader))
         see(page, "The only queue keeps up")
     finally:
@@ -571,7 +571,7 @@ def test_a_change_of_node_keeps_the_user_signed_in_and_the_token_secret(page: An
         press(page, "Sign in")
         page.get_by_role("heading", name="Queues").wait_for()
         cluster.kill(leader)
-        see(page, re.compile("does not answer. This page goes on with another node"))
+        see(page, re.compile("does not respond. This page has switched to another node"))
         page.get_by_role("heading", name="Queues").wait_for()
         assert page.url in [f"{cluster.url(node.id)}/#/queues" for node in cluster.nodes if node.id != leader]
         history = page.context.new_cdp_session(page).send("Page.getNavigationHistory")["entries"]

@@ -23,7 +23,7 @@ def test_finished_jobs_appear_without_a_click_and_lead_to_their_timeline(page: A
     client.nack("greetings", [client.lease("greetings")[0].receipt], reason=MARKUP)
     client.ack("greetings", [client.lease("greetings")[0].receipt])
     client.cancel_message("greetings", unwanted.id)
-    page.locator(".timings div", has_text="run median").get_by_text(re.compile(r"\d m?s")).wait_for()
+    page.locator(".timings div", has_text="median run").get_by_text(re.compile(r"\d m?s")).wait_for()
     assert page.get_by_role("slider", name="Waiting").is_visible()
     rows = page.locator(".finished tbody tr")
     rows.nth(1).get_by_text(MARKUP).click()

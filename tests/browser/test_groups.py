@@ -27,7 +27,7 @@ def long_ago(route: Any) -> None:
 def test_the_groups_of_a_queue_show_what_blocks_them(page: Any, url: str, client: Client) -> None:
     client.define_queue("payments", {"max_leased_per_group": 1})
     client.enqueue("payments", [NewMessage(body=at, group="customer-4711") for at in range(3)])
-    client.enqueue("payments", [NewMessage(body="free", group="other")])
+    client.enqueue("payments", [NewMessage(body="free", group="customer-47110")])
     [held] = client.lease("payments", lease_seconds=3600)
     page.route("**/groups?*", long_ago)
     page.goto(f"{url}/#/queues/payments")
@@ -35,12 +35,12 @@ def test_the_groups_of_a_queue_show_what_blocks_them(page: Any, url: str, client
     see(page, held.id)
     first, second = page.get_by_role("row").all()[1:]
     assert first.get_by_role("cell").all_inner_texts()[:5] == ["customer-4711", "2", "2", "1", "0"]
-    assert second.get_by_role("cell").all_inner_texts()[:5] == ["other", "1", "0", "0", "0"]
+    assert second.get_by_role("cell").all_inner_texts()[:5] == ["customer-47110", "1", "0", "0", "0"]
     first.get_by_role("button", name="End lease").click()
     press(page, "End leases")
     see(page, "1 message is ready again.")
     assert client.stats("payments")["leased"] == 0
-    page.get_by_role("link", name="customer-4711").click()
+    page.get_by_role("link", name="customer-4711", exact=True).click()
     see(page, re.compile("^3 found"))
 
 
@@ -98,7 +98,7 @@ def test_the_overview_says_how_the_nodes_are(page: Any, url: str, client: Client
     page.goto(url)
     nodes = page.get_by_role("list", name="Nodes")
     nodes.get_by_text(re.compile(r"leader · \d+ m?s to commit · .+ of .+ free")).wait_for()
-    assert nodes.get_by_text(re.compile(r"follower · \d+ behind · .+ of .+ free")).count() == 2
+    assert nodes.get_by_text(re.compile(r"follower · \d+ entr\w+ behind · .+ of .+ free")).count() == 2
 
 
 def test_a_token_that_only_reads_sees_what_is_stuck_but_mutes_and_ends_nothing(

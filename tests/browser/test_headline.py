@@ -26,9 +26,9 @@ def test_a_full_disk_stands_before_all_that_suffers_from_it(page: Any, url: str,
     page.get_by_role("heading", name=headline).wait_for()
     assert page.locator(".causes .headings").inner_text().split("\n")[-4:] == [
         "Waiting",
-        "For",
+        "Duration",
         "Last hour",
-        "What helps",
+        "Remedy",
     ]
     disk, many = page.locator(".causes li").all()
     assert "disk of" in disk.inner_text()

@@ -84,7 +84,7 @@ def person(desk: Any) -> Person:
         ("exports", "No consumer", r"No consumer has asked for messages of exports since \d\d:\d\d. 5 messages"),
         ("thumbnails", "A worker is silent", r"resizer-2 has leased 1 message of thumbnails since \d\d:\d\d"),
         ("reports", "Paused", r"reports has been paused since \d\d:\d\d. 12 messages wait."),
-        ("webhooks", "A message fails", r'has failed 10 times, last with "500 from partner"'),
+        ("webhooks", "A message keeps failing", r'has failed 10 times, last with "500 from partner"'),
         ("orders", "One message blocks its group", r"customer-4711: worker-3 has leased it since .* 7 messages wait."),
     ],
 )
@@ -184,7 +184,7 @@ def test_what_still_works_when_a_node_dies_and_then_the_leader(person: Person, c
     page, leader = person.page, cluster.wait_ready()
     [follower] = [node.id for node in cluster.nodes if node.id != leader and not page.url.startswith(node.api_url)]
     cluster.kill(follower)
-    see(page, "2 of 3 nodes run: everything works, but no other may fail.")
+    see(page, "2 of 3 nodes run: everything works, but one more failure would stop the cluster.")
     person.cause("exports", "No consumer").get_by_text("Unknown until all nodes answer.").wait_for()
     cluster.kill(leader)
     page.get_by_role("heading", name="The cluster has no leader").wait_for()

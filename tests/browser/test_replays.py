@@ -27,7 +27,7 @@ def test_a_filter_is_replayed_and_a_purge_and_a_deletion_are_undone(page: Any, u
     open_queue(page, url, "letters")
     choose(page, "Purge")
     see(page, "It can be undone for")
-    page.get_by_label("Type letters to go on").fill("letters")
+    page.get_by_label("Type letters to confirm").fill("letters")
     confirm("Purge letters?", "Delete all messages")
     page.get_by_role("button", name="Undo").click()
     confirm("Undo the purge of letters?", "Undo")

@@ -89,7 +89,7 @@ def test_a_search_shows_what_it_has_found_and_stops_and_goes_on(page: Any, url: 
     fulfill(asked[1], 2)
     page.get_by_title('"needle 1"').wait_for()
     assert len(asked) == 2, "a search that was stopped asks no more"
-    page.get_by_role("button", name="Go on").click()
+    page.get_by_role("button", name="Continue").click()
     page.get_by_text("3 messages. Searched all queues").wait_for()
 
 
@@ -126,3 +126,16 @@ def test_a_message_shows_its_progress_and_then_its_result(page: Any, url: str, c
     page.get_by_role("link", name=job).click()
     page.get_by_role("heading", name="Result").wait_for()
     page.get_by_label("Body").filter(has_text="/ada.csv").wait_for()
+
+
+def test_the_search_finds_finished_jobs_or_says_that_it_leaves_them_out(page: Any, url: str, client: Client) -> None:
+    job = client.queue("hooks").enqueue({"order": "ord-1000"})
+    client.ack("hooks", [client.lease("hooks")[0].receipt])
+    page.goto(f"{url}/#/queues/hooks")
+    page.get_by_role("region", name="Finished jobs").wait_for()
+    page.goto(f"{url}/#/search?text=ord-1000")
+    page.get_by_role("row").filter(has_text="finished: acked").get_by_role("link", name=job.id).click()
+    page.get_by_role("heading", name="Timeline").wait_for()
+    page.route("**/v1/archive", lambda route: route.fulfill(json={"enabled": False}))
+    page.goto(f"{url}/#/search?text=ord-1000")
+    page.get_by_text("The search leaves out finished jobs, because the archive is off.").wait_for()

@@ -50,6 +50,8 @@ def test_messages_begin_on_the_first_screen(page: Any, url: str, client: Client,
     row = page.locator(".messages tbody tr").first
     row.wait_for()
     assert is_in_window(row)
+    overflowing = "cells => cells.filter(cell => cell.scrollWidth > cell.clientWidth + 1).map(cell => cell.innerText)"
+    assert page.locator(".figures :is(dl, dl > div)").evaluate_all(overflowing) == []
     page.locator("summary", has_text="Charts").click()
     page.get_by_role("slider", name="Waiting").wait_for()
 

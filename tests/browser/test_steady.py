@@ -125,7 +125,7 @@ def test_the_total_of_a_worker_is_called_a_total(page: Any, url: str, client: Cl
     client.ack("totals", [message.receipt for message in client.lease("totals", max=2)])
     client.lease("totals", lease_seconds=600)
     page.goto(f"{url}/#/queues/totals/workers")
-    page.get_by_role("columnheader", name="Messages taken in all").wait_for()
+    page.get_by_role("columnheader", name="Total deliveries").wait_for()
     leased, _, total = page.get_by_role("region", name="Workers").locator("td.number").all_inner_texts()
     assert (leased, total) == ("1", "3")
     press(page, "End leases")

@@ -44,12 +44,12 @@ def test_silent_workers_stand_first_and_say_since_when(page: Any, url: str) -> N
     page.route("**/v1/consumers", lambda route: route.fulfill(json=answer))
     page.goto(f"{url}/#/workers")
     page.get_by_text("4 workers, 1 silent").wait_for()
-    page.get_by_role("cell", name="may hang: on one job for").wait_for()
+    page.get_by_role("cell", name="slow: on one job for").wait_for()
     names = page.get_by_role("row").locator("strong")
     assert names.all_inner_texts() == ["hung", "slow", "able", "busy"]
     page.set_viewport_size({"width": 390, "height": 800})
     row = page.get_by_role("row").filter(has_text="slow")
-    row.get_by_text("may hang").first.wait_for()
+    row.get_by_text("slow: on one job").first.wait_for()
     row.get_by_role("cell", name="1 leased").wait_for()
 
 

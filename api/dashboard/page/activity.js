@@ -36,14 +36,14 @@ export const actionTitle = (action) => (isCause(action) ? causeTitle({ type: act
 
 /** Describe a past cause of stuck work: until when it lasted, and its text. */
 const describeCause = ({ text, ended_at_ms: ended, times, others }) => {
-  const until = ended ? `until ${clock(ended).slice(0, 5)}` : "still so";
+  const until = ended ? `until ${clock(ended).slice(0, 5)}` : "ongoing";
   return `${until}${times ? `, ${count(times)} times` : ""}${others ? `, with ${count(others)} others` : ""}: ${inLocalTime(text.replaceAll("`", ""))}`;
 };
 
-/** Return the text of the Changes column: an action's new settings, or the description of a cause. */
+/** Return the text of the Details column: an action's new settings, or the description of a cause. */
 const describeChanges = (action) => (isCause(action) ? describeCause(action.changes) : describeSettings(action));
 
-/** Return the content of the Changes column. The messages that an action names are links to their history. */
+/** Return the content of the Details column. The messages that an action names are links to their history. */
 export const changesCell = (action) => {
   const { ids, messages } = action.changes;
   const undo = undoButton(action);
@@ -74,9 +74,9 @@ export const activity = ({ filter: initial }) => {
     [
       { name: "when", label: "When", kind: "time", value: (action) => -action.at_ms, cell: (action) => [h("span", { class: "broad" }, time(action.at_ms)), h("span", { class: "narrow" }, time(action.at_ms).slice(5, 16))] },
       { ...text("by", "Who", (action) => action.by), kind: "short who" },
-      { ...text("did", "Did", actionTitle), kind: "phrase did" },
-      { name: "what", label: "What", kind: "place what", value: nameOf, cell: target },
-      { name: "changes", label: "Changes", kind: "changes", value: describeChanges, cell: changesCell },
+      { ...text("did", "Event", actionTitle), kind: "phrase did" },
+      { name: "what", label: "Subject", kind: "place what", value: nameOf, cell: target },
+      { name: "changes", label: "Details", kind: "changes", value: describeChanges, cell: changesCell },
     ],
     { key: (action) => action.key, sort: initial.sort, descending: initial.order === "down", change: () => saveFilter() },
   );
@@ -86,7 +86,7 @@ export const activity = ({ filter: initial }) => {
     saveFilter();
     draw(true);
   };
-  const filter = h("input", { type: "search", placeholder: "Filter by time, who, what or change", "aria-label": "Filter", value: initial.text, input: search });
+  const filter = h("input", { type: "search", placeholder: "Filter by any column", "aria-label": "Filter", value: initial.text, input: search });
   const timeInput = (name, label) => h("label", {}, `${label} `, h("input", { type: "datetime-local", step: 1, name, value: initial[name], change: () => (saveFilter(), load(true)) }));
   const times = [timeInput("from", "From"), timeInput("to", "To")];
   const [from, until] = times.map((label) => label.querySelector("input"));
@@ -104,7 +104,7 @@ export const activity = ({ filter: initial }) => {
     try {
       const response = await get(`v1/activity?${query}`);
       actions = withKeys(response.actions);
-      render(problem, response.silent_nodes.length > 0 && `${response.silent_nodes.join(", ")} did not answer: actions may be missing.`);
+      render(problem, response.silent_nodes.length > 0 && `${response.silent_nodes.join(", ")} did not respond: actions may be missing.`);
       draw(resort);
     } catch (error) {
       render(problem, error.message);

@@ -61,9 +61,9 @@ export const allWorkers = ({ filter: initial }) => {
       },
       { name: "queue", label: "Queue", kind: "lead", value: (worker) => worker.queue, cell: (worker) => queueLink(worker.queue) },
       { name: "holds", label: "Leased", number: true, kind: "lead", unit: "leased", value: (worker) => worker.holds, cell: (worker) => count(worker.holds) },
-      { name: "since", label: "Since", number: true, value: (worker) => -(worker.holds_since_ms ?? Infinity), cell: (worker) => age(worker.holds_since_ms) },
-      { name: "speed", label: "Speed", number: true, value: (worker) => worker.speed, cell: (worker) => (worker.speed === null ? "–" : rate(worker.speed)) },
-      { name: "asked", label: "Now", kind: "phrase", value: (worker) => -(worker.waiting ? Infinity : worker.asked_at_ms), cell: state },
+      { name: "since", label: "Leased for", number: true, value: (worker) => -(worker.holds_since_ms ?? Infinity), cell: (worker) => age(worker.holds_since_ms) },
+      { name: "speed", label: "Lease rate", number: true, value: (worker) => worker.speed, cell: (worker) => (worker.speed === null ? "–" : rate(worker.speed)) },
+      { name: "asked", label: "Status", kind: "phrase", value: (worker) => -(worker.waiting ? Infinity : worker.asked_at_ms), cell: state },
       {
         name: "actions",
         label: "",
@@ -94,8 +94,8 @@ export const allWorkers = ({ filter: initial }) => {
       workers = consumers;
       const names = new Set(workers.map((worker) => worker.worker));
       const silent = new Set(workers.filter((worker) => worker.silent).map((worker) => worker.worker));
-      render(status, names.size ? `${pluralize(names.size, "worker")}${silent.size ? `, ${count(silent.size)} silent` : ""}` : "No worker has asked for messages in the last ten minutes.");
-      render(problem, nodes.length > 0 && `${nodes.join(", ")} did not answer: workers may be missing. `, !complete && "There are more workers than this list has.");
+      render(status, names.size ? `${pluralize(names.size, "worker")}${silent.size ? `, ${count(silent.size)} silent` : ""}` : "No worker has requested messages in the last ten minutes.");
+      render(problem, nodes.length > 0 && `${nodes.join(", ")} did not respond: workers may be missing. `, !complete && "There are more workers than this list has.");
       update();
     } catch (error) {
       render(problem, error.message);

@@ -47,7 +47,7 @@ export const batchPage = (name) => {
     const batch = await get(path`v1/batches/${name}`);
     pending = isWaiting(batch) ? await pendingParts(batch) : null;
     const { text, level } = batchStatus(batch, pending);
-    const counts = { parts: batch.parts, acked: batch.acked, cancelled: batch.cancelled, lost: batch.lost, "dead letters": batch.dead_letters, open: batch.left - batch.dead_letters };
+    const counts = { parts: batch.parts, acked: batch.acked, cancelled: batch.cancelled, lost: batch.lost, "dead letters": batch.dead_letters, unfinished: batch.left - batch.dead_letters };
     const facts = [
       fact("state", h("span", { class: `level ${level ?? ""}` }, text)),
       Object.entries(counts).map(([label, value]) => fact(label, h("span", { class: value ? null : "zero" }, count(value)))),

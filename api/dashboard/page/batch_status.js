@@ -7,7 +7,7 @@ import { age, count, duration, pluralize } from "./format.js";
 import { get, path } from "./http.js";
 import { urlOf, withFilter } from "./routing.js";
 
-/** A part that has been leased for this long is pointed out, even if the cluster reports no cause. */
+/** The run time of a part is shown from this long on. Only the cluster can tell whether the part is too slow. */
 const LONG_LEASE_MS = 300000;
 /** Types of causes that hold up the messages of one worker, and types that hold up all waiting messages of a queue. */
 const WORKER_CAUSES = new Set(["silent-worker", "long-lease", "blocked-group"]);
@@ -29,7 +29,7 @@ export const deadLetterLinks = (batch) => [
 export const progressBar = (batch) => {
   const gone = batch.cancelled + batch.lost;
   const open = batch.left - batch.dead_letters;
-  const text = `${count(batch.acked)} acked, ${count(gone)} cancelled or lost, ${pluralize(batch.dead_letters, "dead letter")}, ${count(open)} still open`;
+  const text = `${count(batch.acked)} acked, ${count(gone)} cancelled or lost, ${pluralize(batch.dead_letters, "dead letter")}, ${count(open)} unfinished`;
   const part = (kind, number) => {
     const element = h("span", { class: kind });
     element.style.width = `${(100 * number) / (batch.parts || 1)}%`;
@@ -51,11 +51,14 @@ export const causesOfParts = (pending) => (currentCauses() ?? []).filter((cause)
 export const batchStatus = (batch, pending) => {
   if (batch.state === "failed") return { text: "failed: not closed in time", level: "look" };
   if (batch.state === "open") return { text: batch.fails_at_ms ? `open, fails in ${duration((batch.fails_at_ms - Date.now()) / 1000)}` : "open" };
-  if (!isWaiting(batch)) return { text: batch.state };
-  if (batch.dead_letters) return { text: `${batch.dead_letters === batch.left ? "hangs" : "will hang"}: dead letters`, level: batch.dead_letters === batch.left ? "stuck" : "look" };
+  if (!isWaiting(batch)) {
+    const missing = ["lost", "cancelled"].filter((kind) => batch[kind]).map((kind) => `${pluralize(batch[kind], "part")} ${kind}`);
+    return { text: [batch.state, ...missing].join(", "), level: batch.lost ? "look" : undefined };
+  }
+  if (batch.dead_letters) return { text: `${batch.dead_letters === batch.left ? "stuck" : "will get stuck"}: dead letters`, level: batch.dead_letters === batch.left ? "stuck" : "look" };
   const [cause] = causesOfParts(pending);
-  if (cause) return { text: `hangs: ${causeTitle(cause).toLowerCase()}`, level: cause.level };
+  if (cause) return { text: `${cause.level === "stuck" ? "stuck" : "held up"}: ${causeTitle(cause).toLowerCase()}`, level: cause.level };
   const since = Math.min(...(pending?.parts ?? []).map((part) => part.leased_at_ms ?? Infinity));
-  if (Date.now() - since > LONG_LEASE_MS) return { text: `may hang: a part has run for ${age(since)}`, level: "look" };
+  if (Date.now() - since > LONG_LEASE_MS) return { text: `a part has run for ${age(since)}` };
   return { text: `waits for ${pluralize(batch.left, "part")}` };
 };

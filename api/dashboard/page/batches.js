@@ -55,10 +55,10 @@ export const batches = ({ filter: initial }) => {
       { name: "parts", label: "Parts", kind: "lead short", cell: progressBar },
       {
         name: "ended",
-        label: "Ended",
+        label: "Acked",
         kind: "lead short",
-        value: (batch) => (batch.parts - batch.left) / (batch.parts || 1),
-        cell: (batch) => `${count(batch.parts - batch.left)} of ${count(batch.parts)}`,
+        value: (batch) => batch.acked / (batch.parts || 1),
+        cell: (batch) => `${count(batch.acked)} of ${count(batch.parts)}`,
       },
       { name: "letters", label: "Waits for", kind: "third", value: (batch) => -batch.dead_letters, cell: (batch) => waitsFor(batch, pending.get(batch.name)) },
       { name: "state", label: "State", kind: "phrase", value: (batch) => batch.state, cell: (batch) => state(batch, "level") },
@@ -71,8 +71,8 @@ export const batches = ({ filter: initial }) => {
   const choice = h("div", { class: "choice", role: "group", "aria-label": "State" });
   const prefix = h("input", {
     type: "search",
-    placeholder: "Beginning of the name",
-    "aria-label": "Beginning of the name",
+    placeholder: "Name starts with",
+    "aria-label": "Name starts with",
     value: initial.prefix,
     input: debounce(300, () => change()),
   });
@@ -88,7 +88,7 @@ export const batches = ({ filter: initial }) => {
       change();
     };
     const button = (value, text) => h("button", { "data-key": text, "aria-pressed": String(value === isUndone), click: choose(value) }, text);
-    render(choice, button(false, "all"), button(true, "not done"));
+    render(choice, button(false, "all"), button(true, "running or failed"));
   };
   const load = async (resort = false) => {
     clearTimeout(timer);
@@ -100,7 +100,7 @@ export const batches = ({ filter: initial }) => {
       if (requestId !== latestRequest) return;
       [rows, pending] = [page.batches, parts];
       const none = "No batch found. A batch sends a message when all of its parts are done.";
-      render(status, page.cursor ? `The first ${ROWS_MAX}: others are found by their names.` : rows.length ? pluralize(rows.length, "batch", "batches") : none);
+      render(status, page.cursor ? `Showing the first ${ROWS_MAX}. Filter by name to find others.` : rows.length ? pluralize(rows.length, "batch", "batches") : none);
       render(problem);
       table.show(rows, resort);
     } catch (error) {

@@ -20,7 +20,7 @@ const LINGER_MS = 60000;
 const keyOf = (cause) => [cause.type, cause.queue, cause.schedule, cause.batch, cause.node, cause.worker, cause.group, cause.message].join(" ");
 
 /** Cause types that the cluster detects only while all nodes respond, because a worker may be using the unreachable node. */
-const NEED_ALL_NODES = new Set(["no-consumer", "silent-worker", "blocked-group"]);
+const NEED_ALL_NODES = new Set(["no-consumer", "silent-worker", "long-lease", "blocked-group"]);
 
 const isUnknown = (cause) => NEED_ALL_NODES.has(cause.type) && live.nodes.some((node) => !node.reachable && node.role !== "standby");
 
@@ -37,10 +37,10 @@ const headings = () =>
     { class: "headings" },
     h("span"),
     h("span", {}, "Where"),
-    h("span", { class: "why" }, "What is wrong, the worst first"),
-    h("div", { class: "number" }, h("span", {}, "Waiting"), h("span", {}, "For")),
+    h("span", { class: "why" }, "Problem, most serious first"),
+    h("div", { class: "number" }, h("span", {}, "Waiting"), h("span", {}, "Duration")),
     h("span", { class: "sparkline" }, "Last hour"),
-    h("span", { class: "acts" }, "What helps"),
+    h("span", { class: "acts" }, "Remedy"),
   );
 
 /** Return `{element, update}`. With `onQueuePage`, rows show advice instead of the queue's name. */
@@ -59,7 +59,7 @@ export const causeList = ({ onQueuePage = false } = {}) => {
   };
   const moreMenu = (cause) =>
     cause.queue && may("admin", cause.queue) && menu(`More about ${cause.queue}`, "…", secondaryLink(cause), h("button", { click: onMute(cause) }, "Mute"));
-  const endedText = (cause, isMuted) => (isMuted ? "Muted." : isUnknown(cause) ? "Unknown until all nodes answer." : "This has ended.");
+  const endedText = (cause, isMuted) => (isMuted ? "Muted." : isUnknown(cause) ? "Unknown until all nodes respond." : "This has ended.");
   const row = ([key, { cause, ended, isMuted }]) =>
     h(
       "li",

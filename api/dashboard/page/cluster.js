@@ -37,7 +37,7 @@ export const cluster = () => {
       h("td", {}, node.reachable ? (node.id === live.leader ? "leader" : node.voter ? "follower" : node.role) : h("span", { class: "problem" }, "unreachable")),
       h("td", { class: "number" }, node.standby ? standbyLag(node) : info ? count(Math.max(maxApplied - info.applied_index, 0)) : "–"),
       h("td", {}, info?.version ?? node.version ?? "–"),
-      h("td", { class: "why" }, restart ? restart.safe ? "safe" : h("span", { class: "problem" }, `not now: ${restart.reason}`) : "–"),
+      h("td", { class: "why" }, restart ? restart.safe ? "safe" : h("span", { class: "problem" }, `not safe: ${restart.reason}`) : "–"),
       h("td", { class: "number" }, bytes(info?.disk_free_bytes)),
       h("td", { class: "number" }, bytes(info?.disk_used_bytes)),
       h("td", {}, node.peer_address),
@@ -74,7 +74,7 @@ export const cluster = () => {
   const remove = async (node) => {
     await requestDialog({
       title: `Remove ${node}?`,
-      text: "The cluster goes on without it. Its data folder cannot be used again.",
+      text: "The cluster continues without it. Its data folder cannot be used again.",
       button: "Remove the node",
       name: node,
       buildRequest: () => ({ method: "DELETE", path: path`v1/cluster/nodes/${node}` }),

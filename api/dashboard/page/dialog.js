@@ -35,7 +35,7 @@ const curlScript = (requests) => {
  */
 export const requestDialog = ({ title, text = "", fields = [], button, name, buildRequest, send, prepare, autoSubmit }) =>
   new Promise((resolve) => {
-    const typed = name && field(`Type ${name} to go on`, "typed-name", { autocomplete: "off", spellcheck: "false" });
+    const typed = name && field(`Type ${name} to confirm`, "typed-name", { autocomplete: "off", spellcheck: "false" });
     const command = h("code");
     const problem = h("p", { class: "problem", role: "alert" });
     const status = h("p", { role: "status" });
@@ -76,7 +76,7 @@ export const requestDialog = ({ title, text = "", fields = [], button, name, bui
       text && h("p", {}, text),
       fields,
       typed,
-      h("details", { open: true }, h("summary", {}, "The same with curl"), h("pre", { tabindex: "0" }, command)),
+      h("details", { open: true }, h("summary", {}, "This request as a curl command"), h("pre", { tabindex: "0" }, command)),
       h("footer", {}, problem, status, h("div", { class: "buttons" }, h("button", { type: "button", click: () => cancel() }, "Cancel"), submitButton)),
     );
     const cancel = (event) => {

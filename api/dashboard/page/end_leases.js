@@ -7,7 +7,7 @@ import { path } from "./http.js";
 const confirmAndEnd = async (queue, title, body) => {
   const response = await requestDialog({
     title,
-    text: `What is leased of ${queue} is ready again at once. If the worker still runs, its work may be done twice.`,
+    text: `The leased messages of ${queue} become ready again at once. If the worker still runs, its work may be done twice.`,
     button: "End leases",
     buildRequest: () => ({ method: "POST", path: path`v1/queues/${queue}/leases/end`, body }),
   });

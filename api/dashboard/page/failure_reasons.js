@@ -18,7 +18,7 @@ export const reasons = (queue) => {
     if (await runBulkAction(queue, action, targets)) tab.load();
   };
   const button = (action, text, reason) => h("button", { class: action === "delete" ? "danger" : null, click: act(action, reason) }, text);
-  const row = ({ reason, varies, count: number, first_at_ms: first, last_at_ms: last }) =>
+  const row = ({ reason, varies, count: number, first_at_ms: first, last_at_ms: last }, isSample) =>
     h(
       "tr",
       { "data-key": reason },
@@ -26,16 +26,16 @@ export const reasons = (queue) => {
       h("td", { class: "error", title: reason }, varies && h("span", { class: "quiet" }, "like "), h("a", { href: withFilter(urlOf("queues", queue), { reason }) }, reason)),
       h("td", {}, time(first)),
       h("td", {}, time(last)),
-      may("admin", queue) && h("td", {}, button("redrive", `Redrive ${count(number)}`, reason), " ", button("delete", "Delete", reason)),
+      may("admin", queue) && h("td", {}, button("redrive", `Redrive ${isSample ? "all" : count(number)}`, reason), " ", button("delete", "Delete", reason)),
     );
   const tab = polled(async () => {
     const response = await get(path`v1/queues/${queue}/reasons`);
     const rows = stable.stabilize(response.reasons);
     if (!rows.length) return h("p", { class: "quiet" }, "No message here has failed with a reason.");
-    const columns = { Messages: "number", Reason: "", First: "", Last: "", ...(may("admin", queue) && { Actions: "" }) };
+    const columns = { Messages: "number", Reason: "", "First failure": "", "Last failure": "", ...(may("admin", queue) && { Actions: "" }) };
     return [
-      scrollRegion("Reasons", simpleTable(columns, rows.map((item) => disableIfGone(row(item), stable.isGone(item))))),
-      response.more && h("p", { class: "quiet" }, `Of the first ${count(response.messages)} messages. The queue has more.`),
+      scrollRegion("Reasons", simpleTable(columns, rows.map((item) => disableIfGone(row(item, response.more), stable.isGone(item))))),
+      response.more && h("p", { class: "quiet" }, `Only the first ${count(response.messages)} messages are counted. The buttons apply to the whole queue.`),
     ];
   }, POLL_MS);
   return tab;

@@ -6,7 +6,7 @@ import { bodyPreview, clock, count, elapsed, time } from "./format.js";
 import { get, path } from "./http.js";
 import { may } from "./permissions.js";
 
-const COLUMNS = { Finished: "at", Outcome: "outcome", Body: "", Worker: "worker", Waited: "number waited", Ran: "number ran", Tries: "number tries" };
+const COLUMNS = { Finished: "at", Outcome: "outcome", Body: "", Worker: "worker", Waited: "number waited", Ran: "number ran", Attempts: "number tries" };
 /** Maximum number of gaps that are named. */
 const GAPS_MAX = 3;
 

@@ -1,8 +1,9 @@
-// Searches the messages of all queues, page by page: first the queue that most likely has a match, then the first messages of every queue, and
-// finally the rest of the large queues. Only one request runs at a time, so a search never starves the workers.
+// Searches the messages of all queues, page by page: first the queue that most likely has a match, then the first messages of every queue, the
+// rest of the large queues, and finally the finished jobs in the archive. Only one request runs at a time, so a search never starves the workers.
 
 import { get, path } from "./http.js";
 import { live } from "./live_state.js";
+import { isMessageId } from "./message_search.js";
 
 const PAGE_SIZE = 200;
 const RETRY_MS = 1000;
@@ -25,9 +26,10 @@ const getWithRetry = async (url, fields) => {
 
 /**
  * Yield `{messages, searched, rest}` after each request: the matches (each with its `queue`), the number of queues that the request searched, and the
- * queues that are only partly searched so far. A message may be yielded twice.
+ * queues that are only partly searched so far. A message may be yielded twice. The finished jobs of the queues `archived` come last, in steps that have
+ * `inArchive`.
  */
-export async function* searchAllQueues(text, first) {
+export async function* searchAllQueues(text, first, archived) {
   /** Partly searched queue -> cursor at which to continue. */
   const rest = new Map();
   const step = (queue, messages, searched) => ({ messages: messages.map((item) => ({ ...item, queue })), searched, rest: [...rest.keys()] });
@@ -47,4 +49,12 @@ export async function* searchAllQueues(text, first) {
     cursor = page.cursor;
   }
   while (rest.size) for (const queue of [...rest.keys()]) yield await continueQueue(queue);
+  const selection = isMessageId(text) ? { id: text } : { text };
+  for (const queue of archived) {
+    for (let cursor = ""; cursor !== null; ) {
+      const page = await getWithRetry(path`v1/queues/${queue}/archive/messages`, { ...selection, cursor });
+      yield { ...step(queue, page?.messages ?? [], 0), inArchive: queue };
+      cursor = page?.cursor ?? null;
+    }
+  }
 }

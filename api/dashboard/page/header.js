@@ -53,5 +53,5 @@ export const update = () => {
   document.body.classList.toggle("old", !live.connected);
   document.body.classList.toggle("headless", live.connected && !live.leader);
   const state = live.leader ? `live · ${namespace() || "default"}` : `${live.node} has no leader`;
-  render(connection, live.connected ? state : `No answer for ${duration((Date.now() - live.lastHeardAt) / 1000)}: figures of ${time(live.lastHeardAt)}`);
+  render(connection, live.connected ? state : `No response for ${duration((Date.now() - live.lastHeardAt) / 1000)}: showing data from ${time(live.lastHeardAt)}`);
 };

@@ -19,10 +19,10 @@ const POLL_MS = MINUTE;
 const POINTS_MAX = 200;
 const STEPS = [1, 2, 5, 10, 20, 30, 60, 120, 300, 600].map((count) => count * SECOND);
 
-const RATES = ["in", "done", "failed"];
+const RATES = ["enqueued", "acked", "failed"];
 const STATES = ["ready", "leased", "delayed"];
 
-const RATE_COUNTERS = { in: ["enqueued"], done: ["acked"], failed: ["nacked", "expired"] };
+const RATE_COUNTERS = { enqueued: ["enqueued"], acked: ["acked"], failed: ["nacked", "expired"] };
 
 /** Chart points sampled in the browser from the live state, one for each call of `add`. */
 class LiveSamples {
@@ -53,8 +53,8 @@ const toPoints = (history) => {
   const speed = (count) => (count === null ? null : (count * SECOND) / step);
   return ready.map((_, index) => ({
     at: history.until_ms - (ready.length - 1 - index) * step,
-    in: speed(enqueued[index]),
-    done: speed(acked[index]),
+    enqueued: speed(enqueued[index]),
+    acked: speed(acked[index]),
     failed: speed(failed[index]),
     ready: ready[index],
     leased: leased[index],
@@ -116,7 +116,7 @@ const charts = (recent, url, { coversSameQueues = () => true, isPaused = () => f
     ),
   );
   const both = [
-    chart("Messages a second", RATES, { minStep: 0.1, area: "done", controls: ranges, onPoint: point }),
+    chart("Messages a second", RATES, { minStep: 0.1, area: "acked", controls: ranges, onPoint: point }),
     chart("Waiting", STATES, { area: "ready", onPoint: point }),
   ];
 

@@ -13,7 +13,7 @@ export const setNamespace = (name) => sessionStorage.setItem(NAMESPACE, name);
 /** An error response, or a network failure (status 0). `message` tells the user what to do. */
 export class Problem extends Error {
   constructor(status, fields) {
-    super(fields.detail ?? `The node answered ${status}.`);
+    super(fields.detail ?? `The node responded with status ${status}.`);
     this.status = status;
     this.fields = fields;
   }
@@ -40,7 +40,7 @@ export const request = async (method, path, body) => {
   try {
     response = await fetch(path, options);
   } catch {
-    throw new Problem(0, { detail: "The node does not answer. Nothing is known of the request: look before you repeat it." });
+    throw new Problem(0, { detail: "The node does not respond. The request may have had an effect: check before you repeat it." });
   }
   const text = await response.text();
   const json = (response.headers.get("Content-Type") ?? "").includes("json");

@@ -29,7 +29,7 @@ const finishFailover = () => {
   const fields = new URLSearchParams(handover);
   setNamespace(fields.get("namespace") ?? "");
   history.replaceState(null, "", `#${route}`);
-  notice(`${fields.get("from")} does not answer. This page goes on with another node.`);
+  notice(`${fields.get("from")} does not respond. This page has switched to another node.`);
 };
 
 /** Resolve a route to `[base URL, function that creates the view, its parameters]`. */

@@ -10,7 +10,7 @@ const IDS_PER_REQUEST = 500;
 
 /** Action -> its title, its past participle, its extra fields, the message states that it is offered for, and whether it is destructive. */
 export const ACTIONS = {
-  redrive: { title: "Redrive", done: "redriven", fields: () => [field("To another queue", "to", { placeholder: "where each comes from" })] },
+  redrive: { title: "Redrive", done: "redriven", fields: () => [field("To another queue", "to", { placeholder: "their original queues" })] },
   ready: { title: "Make ready", done: "made ready", states: ["delayed"] },
   delete: { title: "Delete", done: "deleted", danger: true },
 };

@@ -47,7 +47,7 @@ export const messageHistoryPage = (id) => {
       render(headline, history.text);
       const isLive = !hasEnded(history);
       const url = withFilter(urlOf("queues", history.queue), { state: "any", message: history.now_id });
-      const other = history.now_id !== id && [isLive ? ", now " : ", at last ", history.now_id];
+      const other = history.now_id !== id && [isLive ? ", now with the id " : ", last with the id ", history.now_id];
       render(about, `Message ${id}`, other, " in ", queueLink(history.queue), isLive && [". ", h("a", { href: url }, "Open it there")]);
       render(eventsSection, events(history));
       eventsSection.hidden = false;

@@ -28,7 +28,7 @@ const change = (queue, { title, text, button, types }) => {
 export const mute = (queue, type) =>
   change(queue, {
     title: `Mute “${causeTitle({ type })}” for ${queue}?`,
-    text: "Choose this if the queue is meant to be so. The page of the queue brings it back.",
+    text: "Choose this if the state is intended. You can unmute it on the page of the queue.",
     button: "Mute",
     types: (muted) => [...muted.filter((other) => other !== type), type],
   });

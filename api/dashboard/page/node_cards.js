@@ -1,7 +1,7 @@
 // The node cards on the overview: each node's role, replication lag, response time and free disk space.
 
 import { h, render } from "./dom.js";
-import { bytes, count, duration } from "./format.js";
+import { bytes, duration, pluralize } from "./format.js";
 import { get, path } from "./http.js";
 import { live } from "./live_state.js";
 import { standbyLag } from "./standby_lag.js";
@@ -53,8 +53,8 @@ export const nodeCards = () => {
     const info = infos.get(node.id);
     const maxApplied = Math.max(...[...infos.values()].map((item) => item?.applied_index ?? 0));
     const isLeader = node.id === live.leader;
-    const role = !node.reachable ? "does not answer" : isLeader ? "leader" : node.voter ? "follower" : node.role;
-    const behind = info && !isLeader && `${count(Math.max(maxApplied - info.applied_index, 0))} behind`;
+    const role = !node.reachable ? "unreachable" : isLeader ? "leader" : node.voter ? "follower" : node.role;
+    const behind = info && !isLeader && `${pluralize(Math.max(maxApplied - info.applied_index, 0), "entry", "entries")} behind`;
     const commit = isLeader && commits.get(node.id) && `${duration(commits.get(node.id))} to commit`;
     const size = info && (info.disk_size_bytes ?? info.disk_used_bytes + info.disk_free_bytes);
     const isSlow = node.reachable && info?.seconds > SLOW_SECONDS;
@@ -64,7 +64,7 @@ export const nodeCards = () => {
       h("strong", {}, node.id),
       h("span", {}, ` ${[role, behind, commit, info && formatFreeSpace(info)].filter(Boolean).join(" · ")}`),
       standbys.has(node.id) && h("span", {}, " · ", standbyLag(standbys.get(node.id))),
-      isSlow && h("span", { class: "slow" }, ` · answers after ${duration(info.seconds)}`),
+      isSlow && h("span", { class: "slow" }, ` · responds in ${duration(info.seconds)}`),
       info && h("progress", { class: disks.get(node.id), max: size, value: size - info.disk_free_bytes, "aria-label": "Disk" }),
     );
   };

@@ -17,8 +17,8 @@ const NUMERIC_SETTINGS = {
   max_bytes: "Maximum size in bytes",
   max_leased: "Messages leased at once, by all workers",
   max_leased_per_group: "Leased messages for each group",
-  rate_limit: "Messages leased in any second, or in the time below",
-  rate_seconds: "Time that this limit counts in (seconds)",
+  rate_limit: "Rate limit: messages leased per period",
+  rate_seconds: "Period of the rate limit (seconds)",
   result_seconds: "Seconds for which results are kept",
 };
 
@@ -78,7 +78,7 @@ const PAUSE_LABEL = "Resume after (minutes)";
 export const togglePause = (name, paused) =>
   requestDialog({
     title: `${paused ? "Resume" : "Pause"} ${name}?`,
-    text: paused ? "Workers get its messages again." : "It goes on taking messages, and workers get none.",
+    text: paused ? "Workers get its messages again." : "The queue still accepts messages, but delivers none.",
     button: paused ? "Resume" : "Pause",
     fields: paused ? [] : [field(PAUSE_LABEL, "minutes", { type: "number", min: 0.1, step: "any", placeholder: "until it is resumed" })],
     buildRequest: ({ minutes }) => ({
@@ -127,7 +127,7 @@ export const redriveAll = (name) =>
     text: "Moves dead letters back to the queues that they come from, in the background.",
     button: "Start",
     fields: [
-      field("To another queue", "to", { placeholder: "where each comes from" }),
+      field("To another queue", "to", { placeholder: "their original queues" }),
       field("Messages a second", "messages_per_second", { type: "number", min: 1, placeholder: "no limit" }),
     ],
     buildRequest: (values) => ({

@@ -72,7 +72,7 @@ export const finished = (queue, initial) => {
   const statusText = () => {
     if (isLoading && !isLive) return `${count(page?.messages.length ?? 0)} found, searching …`;
     if (!page.messages.length) return isFiltered() ? "None found" : isRecording(page) ? "No job has finished." : "";
-    return isLive ? "The latest, as they come" : `${count(page.messages.length)} ${page.cursor ? "shown" : "found"}`;
+    return isLive ? "Newest first, updated live" : `${count(page.messages.length)} ${page.cursor ? "shown" : "found"}`;
   };
   const draw = () => {
     if (!page) return;

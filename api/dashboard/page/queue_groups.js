@@ -17,6 +17,8 @@ const COLUMNS = { Group: "", Ready: "number", Blocked: "number", Leased: "number
 
 export const groups = (queue) => {
   let pages = 1;
+  /** Only a queue that limits its groups blocks them, and counts their delayed messages. Null until the settings have loaded. */
+  let isLimited = null;
   const stable = stableRows(() => tab.element, (group) => group.group);
   const more = async () => {
     pages += 1;
@@ -37,12 +39,14 @@ export const groups = (queue) => {
       "tr",
       { "data-key": group.group },
       h("td", { class: "body", title: group.group }, groupLink(group)),
-      [group.ready, group.blocked, group.leased, group.delayed].map((value) => h("td", { class: value ? "number" : "number zero" }, count(value))),
+      (isLimited ? [group.ready, group.blocked, group.leased, group.delayed] : [group.ready, group.leased]).map((value) => h("td", { class: value ? "number" : "number zero" }, count(value))),
       h("td", {}, firstMessage(group)),
       h("td", { class: "number" }, age(group.leased_at_ms)),
       h("td", {}, group.message && may("admin", queue) && Date.now() - group.leased_at_ms > END_BUTTON_DELAY_MS && h("button", { click: end(group.message) }, "End lease")),
     );
   const tab = polled(async () => {
+    isLimited ??= Boolean((await get(path`v1/queues/${queue}`)).max_leased_per_group);
+    const columns = Object.fromEntries(Object.entries(COLUMNS).filter(([name]) => isLimited || !["Blocked", "Delayed"].includes(name)));
     const byKey = new Map();
     let cursor = "";
     for (let index = 0; index < pages && cursor !== null; index += 1) {
@@ -52,7 +56,7 @@ export const groups = (queue) => {
     }
     const rows = stable.stabilize([...byKey.values()]);
     return [
-      rows.length > 0 && scrollRegion("Groups", simpleTable(COLUMNS, rows.map((group) => disableIfGone(row(group), stable.isGone(group))))),
+      rows.length > 0 && scrollRegion("Groups", simpleTable(columns, rows.map((group) => disableIfGone(row(group), stable.isGone(group))))),
       !rows.length && cursor === null && h("p", { class: "quiet" }, "No message here has a group key."),
       cursor !== null && h("button", { click: more }, "Show more"),
     ];

@@ -19,6 +19,8 @@ export const queues = (params) => {
   let sourcesByDlq = new Map();
   /** Return the number of a queue's dead letters, or 0 if its dead-letter queue is shared: those count only in that queue's own row. */
   const deadLetterCount = ({ dead_letter_queue: dlq }) => (sourcesByDlq.get(dlq)?.length === 1 ? (live.queues.get(dlq)?.ready ?? 0) : 0);
+  const deadLetterCell = (queue) =>
+    sourcesByDlq.get(queue.dead_letter_queue)?.length > 1 ? h("span", { title: `Counted in ${queue.dead_letter_queue}, which several queues share` }, "–") : count(deadLetterCount(queue));
   const note = (queue) => {
     const cause = worst.get(queue.name);
     if (cause) return h("span", { class: `note ${cause.level}`, title: inLocalTime(cause.text) }, causeTitle(cause));
@@ -39,9 +41,9 @@ export const queues = (params) => {
       number("leased", "Leased"),
       number("delayed", "Delayed"),
       { name: "oldest", label: "Oldest", number: true, kind: "lead", unit: "oldest", value: (queue) => -(queue.oldest_ready_ms ?? Infinity), cell: (queue) => age(queue.oldest_ready_ms) },
-      speed("enqueued", "In"),
+      speed("enqueued", "Enqueued"),
       speed("acked", "Acked"),
-      { ...number("dead", "Dead letters", deadLetterCount), kind: "long-label" },
+      { ...number("dead", "Dead letters", deadLetterCount), kind: "long-label", cell: deadLetterCell },
       { name: "hour", label: "Last hour", kind: "line-cell", cell: (queue) => sparklines.cell(queue.name) },
     ],
     { sort: params.filter.sort, descending: params.filter.order === "down", change: () => saveFilter() },

@@ -1,6 +1,7 @@
 // The Messages tab of a queue: a searchable list, a side panel for one message, and bulk actions on the selection or on all matches.
 
 import { debounce, h, render, simpleTable } from "./dom.js";
+import { mayReadArchive } from "./finished_job_list.js";
 import { age, bodyPreview, clock, count } from "./format.js";
 import { onKey } from "./keyboard_shortcuts.js";
 import { live } from "./live_state.js";
@@ -13,8 +14,8 @@ import { storeFilter, urlOf, withFilter } from "./routing.js";
 const PAGE_SIZE = 50;
 const STATES = ["ready", "leased", "delayed", "any"];
 /** Columns that are shown only if some message has a value for them: label -> function that returns the value. */
-const OPTIONAL_COLUMNS = { Group: (message) => message.group, "Last error": lastError, Tries: (message) => message.failures };
-const COLUMNS = { Selected: "check", Id: "id", Body: "", Group: "group", State: "state", "Last error": "error", Tries: "number", Age: "number" };
+const OPTIONAL_COLUMNS = { Group: (message) => message.group, "Last error": lastError, Failures: (message) => message.failures };
+const COLUMNS = { Selected: "check", Id: "id", Body: "", Group: "group", State: "state", "Last error": "error", Failures: "number", Age: "number" };
 
 /** Return the tab. `initial` is the filter from the URL: state, search text, reason, group, batch, and the `message` that is open. */
 export const messages = (queue, initial) => {
@@ -42,6 +43,7 @@ export const messages = (queue, initial) => {
   const table = h("div", { class: "scroll messages", tabindex: "0", role: "region", "aria-label": "Messages" });
   const more = h("button", { hidden: true, click: () => showMore() }, "Show more");
   const refresh = h("button", { click: () => load() }, "Refresh");
+  const finishedHint = h("p", { class: "quiet", hidden: true });
   const panel = h("div", { class: "beside", hidden: true });
 
   const bar = h("div", { class: "bar" }, states, search, conditions, status, refresh, actions);
@@ -137,7 +139,7 @@ export const messages = (queue, initial) => {
       Group: h("td", { class: "group" }, message.group ?? ""),
       State: h("td", { class: "state", title: message.worker }, message.worker ? `${message.worker}, ${age(message.leased_at_ms)}` : message.state),
       "Last error": h("td", { class: "error", title: lastError(message) || null }, lastError(message)),
-      Tries: h("td", { class: message.failures ? "number" : "number zero" }, count(message.failures)),
+      Failures: h("td", { class: message.failures ? "number" : "number zero" }, count(message.failures)),
       Age: h("td", { class: "number" }, age(message.enqueued_at_ms)),
     };
     return h("tr", { "data-key": message.id, "aria-current": message.id === opened ? "true" : null }, Object.keys(columns).map((name) => cells[name]));
@@ -146,6 +148,9 @@ export const messages = (queue, initial) => {
     const columns = Object.fromEntries(Object.entries(COLUMNS).filter(([name]) => !OPTIONAL_COLUMNS[name] || page.messages.some(OPTIONAL_COLUMNS[name])));
     render(table, page.messages.length > 0 && simpleTable(columns, page.messages.map(row(columns))));
     table.hidden = !page.messages.length;
+    const finishedLink = mayReadArchive(queue) && h("a", { href: withFilter(urlOf("queues", queue, "finished"), { text: wanted.text }) }, "Search the archive");
+    render(finishedHint, "This search leaves out finished jobs. ", finishedLink);
+    finishedHint.hidden = !wanted.text;
     more.hidden = !page.cursor || !page.messages.length;
     drawActions();
   };
@@ -185,7 +190,7 @@ export const messages = (queue, initial) => {
   load();
   if (initial.message) open(initial.message);
   return {
-    element: h("div", { class: "with-panel" }, h("div", {}, bar, table, more), panel),
+    element: h("div", { class: "with-panel" }, h("div", {}, bar, table, more, finishedHint), panel),
     load: () => load(),
     update: drawStates,
     navigate(next) {

@@ -24,12 +24,12 @@ let wantsCharts = null;
 /** On a small screen, the charts give way to the messages of a queue that nobody works on, such as a dead-letter queue. */
 const showsCharts = (stats) => wantsCharts ?? (largeScreen.matches || !stats || !stats.ready || stats.totals.acked > 0);
 
-/** Estimate when the queue will be empty, from the rates of the last seconds. */
-const drainTime = (stats) => {
-  const left = stats.ready + stats.leased;
+/** Say when the ready messages will be done, from the rates of the last seconds. */
+const backlogTrend = (stats) => {
+  if (!stats.ready) return "none";
   const speed = rateOf(stats, "acked") - rateOf(stats, "enqueued");
-  if (!left || !rateOf(stats, "acked")) return left ? "–" : "now";
-  return speed > 0 ? `in ${duration(left / speed)}` : "never: it grows";
+  if (speed > 0) return `clears in ${duration((stats.ready + stats.leased) / speed)}`;
+  return speed < 0 ? "growing" : "not shrinking";
 };
 
 /** Describe a paused queue. `pause` is missing if only the queue's definition has paused it. */
@@ -43,17 +43,17 @@ const statFacts = (stats) => [
   fact("ready", count(stats.ready)),
   fact("leased", count(stats.leased)),
   fact("delayed", count(stats.delayed)),
-  fact("oldest", age(stats.oldest_ready_ms)),
+  fact("oldest ready", age(stats.oldest_ready_ms)),
   fact("size", bytes(stats.bytes)),
-  fact("in", rate(rateOf(stats, "enqueued"))),
+  fact("enqueued", rate(rateOf(stats, "enqueued"))),
   fact("acked", rate(rateOf(stats, "acked"))),
-  fact("empty", drainTime(stats)),
   fact("failed", rate(rateOf(stats, "nacked") + rateOf(stats, "expired"))),
+  fact("backlog", backlogTrend(stats)),
 ];
 
 const timingFacts = (kind, percentiles) =>
   Object.entries({ median: "p50", p99: "p99" }).map(([label, field]) =>
-    fact(`${kind} ${label}`, percentiles ? elapsed(percentiles[field] * 1000) : h("span", { class: "zero" }, "–")),
+    fact(`${label} ${kind}`, percentiles ? elapsed(percentiles[field] * 1000) : h("span", { class: "zero" }, "–")),
   );
 
 /** Return the names of the queues whose dead letters go to `name`. */

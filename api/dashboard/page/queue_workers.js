@@ -9,7 +9,7 @@ import { polled, scrollRegion } from "./polling.js";
 import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 import { workerState } from "./worker_state.js";
 
-const COLUMNS = { Worker: "", Now: "", Leased: "number", Since: "number", "Messages taken in all": "number", Actions: "" };
+const COLUMNS = { Worker: "", Status: "", Leased: "number", "Leased for": "number", "Total deliveries": "number", Actions: "" };
 const PRODUCER_COLUMNS = { Program: "", Token: "", Messages: "number" };
 
 const producers = async (queue) => {
@@ -36,7 +36,7 @@ export const workers = (queue) => {
   const tab = polled(async () => {
     const [{ consumers }, producerSection] = await Promise.all([get(path`v1/queues/${queue}/consumers`), producers(queue)]);
     const rows = stable.stabilize(consumers);
-    const none = h("p", { class: "quiet" }, "Nobody has asked for its messages in the last ten minutes.");
+    const none = h("p", { class: "quiet" }, "No worker has requested its messages in the last ten minutes.");
     const table = scrollRegion("Workers", simpleTable(COLUMNS, rows.map((worker) => disableIfGone(row(worker), stable.isGone(worker)))));
     return [rows.length ? table : none, producerSection];
   });

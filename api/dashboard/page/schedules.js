@@ -22,7 +22,7 @@ export const schedules = () => {
   };
   const runNow = (schedule) => ({
     title: `Run ${schedule.name} now?`,
-    text: "Sends its message once more. The next tick stays as it is.",
+    text: "Sends its message once more. The next scheduled run does not change.",
     button: "Run now",
     buildRequest: () => ({ method: "POST", path: path`v1/schedules/${schedule.name}/run` }),
   });

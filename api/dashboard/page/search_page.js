@@ -1,7 +1,9 @@
-// The Search view: finds a text in the whole namespace, in the names of queues and workers and in messages of any state.
+// The Search view: finds a text in the whole namespace, in the names of queues and workers, in messages of any state, and in finished jobs.
 
 import { h, render } from "./dom.js";
-import { age, clock, count } from "./format.js";
+import { mayReadArchive } from "./finished_job_list.js";
+import { outcomeOf } from "./finished_job_panel.js";
+import { age, clock, count, pluralize } from "./format.js";
 import { searchAllQueues } from "./global_search.js";
 import { get } from "./http.js";
 import { queueLink } from "./links.js";
@@ -23,11 +25,28 @@ const contains = (name, text) => name.toLowerCase().includes(text.toLowerCase())
 
 /** Return an excerpt of the message around the text, which may be in the body, the attributes, the group key or an error. */
 const excerpt = (message, text) => {
-  const body = message.encoding === "base64" ? "binary body" : compact(message.body);
-  const others = [message.group && `group ${message.group}`, message.attributes && compact(message.attributes), message.nack_reason, message.dead_letter?.reason];
+  const body = message.has_body === false ? "body not kept" : message.encoding === "base64" ? "binary body" : compact(message.body);
+  const others = [message.group && `group ${message.group}`, message.attributes && compact(message.attributes), message.nack_reason, message.dead_letter?.reason, message.reason];
   const source = [body, ...others].find((part) => part && contains(part, text)) ?? body;
   const from = Math.max(source.toLowerCase().indexOf(text.toLowerCase()) - EXCERPT_LEAD, 0);
   return `${from ? "…" : ""}${source.slice(from, from + EXCERPT_MAX)}`;
+};
+
+/** Return `{queues, note}`: the queues whose finished jobs can be searched, and a sentence that says which finished jobs the search covers. */
+const archiveCoverage = async () => {
+  let archive;
+  try {
+    archive = await get("v1/archive");
+  } catch (error) {
+    // A leader of an older version has no archive.
+    if (error.status !== 404) return { queues: [], note: `The search leaves out finished jobs: ${error.message}` };
+  }
+  if (!archive?.enabled) return { queues: [], note: "The search leaves out finished jobs, because the archive is off." };
+  const denied = [...live.queues.keys()].filter((name) => may("read", name) && !mayReadArchive(name)).length;
+  const note = denied
+    ? `The search leaves out the finished jobs of ${pluralize(denied, "queue")}, because they need a token with the scopes admin and read.`
+    : "The search includes the finished jobs that the archive has kept.";
+  return { queues: archive.queues.map((queue) => queue.name).sort(), note };
 };
 
 const line = (label, links, more) => links.length > 0 && h("p", { class: "matches" }, h("span", { class: "quiet" }, label), links.slice(0, NAMES_MAX), links.length > NAMES_MAX && more);
@@ -37,13 +56,14 @@ export const searchPage = (params) => {
   let first;
   /** The generator of the current search. null once the search has finished. */
   let search = null;
-  /** Incremented when the search is stopped or resumed, so that an outdated loop exits. */
+  /** Incremented when the search is started, stopped or resumed, so that an outdated loop exits. */
   let generation = 0;
   let isRunning = false;
   let needsStart = false;
   let results = new Map();
   let searched = 0;
   const names = h("div");
+  const coverage = h("p", { class: "quiet" });
   const status = h("span", { class: "quiet", role: "status" });
   const button = h("button", { click: () => (isRunning ? stop() : search ? run() : start()) });
   const table = new Table(
@@ -52,12 +72,13 @@ export const searchPage = (params) => {
       { name: "message", label: "Message", kind: "short", value: (message) => message.at, cell: (message) => [h("a", { href: messageUrl(message) }, message.id), h("span", { class: "note narrow" }, message.excerpt)] },
       { name: "queue", label: "Queue", kind: "place lead", value: (message) => message.queue, cell: (message) => queueLink(message.queue) },
       { name: "text", label: "Text", kind: "body", cell: (message) => h("span", { title: message.excerpt }, message.excerpt) },
-      { name: "state", label: "State", kind: "short lead", value: (message) => message.state, cell: (message) => (message.worker ? h("span", { title: message.worker }, message.worker) : message.state) },
+      { name: "state", label: "State", kind: "place lead", value: (message) => message.state, cell: (message) => (message.worker ? h("span", { title: message.worker }, message.worker) : message.state) },
       { name: "age", label: "Age", number: true, value: (message) => -message.enqueued_at_ms, cell: (message) => age(message.enqueued_at_ms) },
     ],
     { key: (message) => `${message.queue} ${message.id}` },
   );
-  const messageUrl = (message) => withFilter(urlOf("queues", message.queue), { state: "any", text, message: message.id });
+  const messageUrl = ({ queue, id, isFinished }) =>
+    isFinished ? withFilter(urlOf("queues", queue, "finished"), { text, job: id }) : withFilter(urlOf("queues", queue), { state: "any", text, message: id });
 
   const showStatus = (progress, action) => {
     const queues = new Set([...results.values()].map((message) => message.queue)).size;
@@ -67,7 +88,7 @@ export const searchPage = (params) => {
   const stop = () => {
     generation += 1;
     isRunning = false;
-    showStatus("Stopped.", "Go on");
+    showStatus("Stopped.", "Continue");
   };
 
   /** Run the search until all queues are searched, the user stops it, or FOUND_MAX more messages are found. */
@@ -91,12 +112,14 @@ export const searchPage = (params) => {
         for (const message of step.messages) {
           const key = `${message.queue} ${message.id}`;
           const { queue, id, state, worker, enqueued_at_ms } = message; // do not keep the body, which may be large
-          results.set(key, { at: results.get(key)?.at ?? results.size, queue, id, state, worker, enqueued_at_ms, excerpt: excerpt(message, text) });
+          const stage = step.inArchive ? { state: `finished: ${outcomeOf(message).label}`, isFinished: true } : { state, worker };
+          results.set(key, { at: results.get(key)?.at ?? results.size, queue, id, ...stage, enqueued_at_ms, excerpt: excerpt(message, text) });
         }
         table.show([...results.values()]);
         if (ownGeneration !== generation) return;
         const all = [...live.queues.keys()].filter((name) => may("read", name)).length;
-        if (searched < all) showStatus(`Searched ${count(searched)} of ${count(all)} queues …`, "Stop");
+        if (step.inArchive) showStatus(`Searching the finished jobs of ${step.inArchive} …`, "Stop");
+        else if (searched < all) showStatus(`Searched ${count(searched)} of ${count(all)} queues …`, "Stop");
         else showStatus(`Searching the rest of ${step.rest.slice(0, 3).join(", ")}${step.rest.length > 3 ? ` and ${step.rest.length - 3} more` : ""} …`, "Stop");
         if (results.size >= enough) stop();
       }
@@ -126,26 +149,30 @@ export const searchPage = (params) => {
     needsStart = false;
     results = new Map();
     searched = 0;
-    search = searchAllQueues(text, live.queues.has(first) && may("read", first) ? first : null);
     table.show([], true);
     render(status, "Searching …");
-    const ownSearch = search;
-    await findNames();
-    if (ownSearch === search) run();
+    generation += 1;
+    const ownGeneration = generation;
+    const [archive] = await Promise.all([archiveCoverage(), findNames()]);
+    if (ownGeneration !== generation) return;
+    render(coverage, archive.note);
+    search = searchAllQueues(text, live.queues.has(first) && may("read", first) ? first : null, archive.queues);
+    run();
   };
 
   const navigate = ({ filter }) => {
     if (filter.text === text) return;
     ({ text = "", first } = filter);
     search = null;
+    generation += 1;
     needsStart = Boolean(text);
     button.hidden = !text;
-    render(status, text ? "Searching …" : "Type what you look for into the field above.");
+    render(status, text ? "Searching …" : "Type a name, an id or any text into the search field above.");
   };
   navigate(params);
   return {
     title: "Search",
-    element: h("div", { class: "full" }, names, h("div", { class: "bar" }, status, button), table.element),
+    element: h("div", { class: "full" }, names, h("div", { class: "bar" }, status, button), coverage, table.element),
     navigate,
     update: () => needsStart && live.complete && start(),
     close() {

@@ -15,18 +15,19 @@ const quorumText = (causes) => {
   const needed = Math.floor(voters.length / 2) + 1;
   if (run === voters.length) return false;
   const nodes = `${run} of ${voters.length} nodes ${run === 1 ? "runs" : "run"}`;
-  if (run >= needed && !live.leader) return `${nodes}, and elect a leader. `;
+  if (run >= needed && !live.leader) return `${nodes}, and are electing a leader. `;
   if (run < needed) return `${nodes}. Nothing is enqueued, leased or acked until ${needed} run. You can still look at queues and messages. `;
   if (causes.some((cause) => cause.type === "halted")) return `${nodes}. `;
-  return `${nodes}: everything works, ${run > needed ? `and ${run - needed} more may fail` : "but no other may fail"}. `;
+  return `${nodes}: everything works, ${run > needed ? `and would survive ${pluralize(run - needed, "more failure")}` : "but one more failure would stop the cluster"}. `;
 };
 
 /** The subjects that a cause can have, in order of precedence for the headline, with singular and plural texts. */
 const SUBJECTS = [
   ["queue", "queue is stuck", "queues are stuck"],
-  ["node", "node needs you", "nodes need you"],
-  ["schedule", "schedule needs you", "schedules need you"],
+  ["node", "node needs attention", "nodes need attention"],
+  ["schedule", "schedule is failing", "schedules are failing"],
   ["batch", "batch is stuck", "batches are stuck"],
+  ["topic", "topic is stuck", "topics are stuck"],
 ];
 
 const headline = (stuck, healthy) => {
@@ -35,6 +36,7 @@ const headline = (stuck, healthy) => {
     const names = new Set(stuck.map((cause) => cause[kind]).filter(Boolean));
     if (names.size) return pluralize(names.size, singular, plural);
   }
+  if (stuck.length) return "The cluster needs attention";
   if (!healthy) return "No queue keeps up";
   if (healthy < live.queues.size) return `${count(healthy)} of ${pluralize(live.queues.size, "queue keeps up", "queues keep up")}`;
   return healthy === 1 ? "The only queue keeps up" : `All ${count(healthy)} queues keep up`;
@@ -51,8 +53,7 @@ export const statusHeadline = (causes) => {
   const sum = (value) => queues.reduce((total, queue) => total + value(queue), 0);
   const oldest = Math.min(...others.map((item) => item.oldest_ready_ms ?? Infinity));
   const stuck = causes.filter((item) => item.level === "stuck");
-  const subject = (item) => item.queue ?? item.schedule ?? item.batch ?? item.node;
-  const warnings = new Set(causes.map(subject)).size - new Set(stuck.map(subject)).size;
+  const warnings = causes.length - stuck.length;
   // An idle queue still keeps up if it has had deliveries: its workers may run periodically, and the cluster reports a cause if they are late.
   const healthy = others.length - idle.filter((item) => !item.totals.delivered).length;
   const waiting = idle.reduce((total, item) => total + item.ready, 0);
@@ -64,10 +65,10 @@ export const statusHeadline = (causes) => {
       "p",
       { class: "quiet" },
       quorumText(causes),
-      warnings > 0 && `${pluralize(warnings, "deserves", "deserve")} a look. `,
-      waiting > 0 && [`${pluralize(waiting, "message waits", "messages wait")} in `, where, " for a worker. "],
-      `${speed("enqueued")} in, ${speed("acked")} done, ${compactCount(sum((item) => item.leased))} leased`,
-      oldest < Infinity && `, oldest ${age(oldest)}${others.length < queues.length ? " in the other queues" : ""}`,
+      warnings > 0 && `${pluralize(warnings, "warning")}. `,
+      waiting > 0 && [`${pluralize(waiting, "message waits", "messages wait")} in `, where, ", where nothing is being processed. "],
+      `${speed("enqueued")} enqueued, ${speed("acked")} acked, ${compactCount(sum((item) => item.leased))} leased`,
+      oldest < Infinity && `, longest wait ${age(oldest)}${others.length < queues.length ? " in the other queues" : ""}`,
       ".",
     ),
   ];

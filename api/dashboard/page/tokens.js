@@ -24,7 +24,7 @@ export const tokens = () => {
       list,
       rows.length
         ? simpleTable(columns, rows.map((token) => disableIfGone(row(token), stable.isGone(token))))
-        : h("p", { class: "quiet" }, "There are no tokens: nodes answer everyone who reaches them."),
+        : h("p", { class: "quiet" }, "There are no tokens: anyone who reaches a node has full access."),
     );
   };
   const revoke = async (token) => {
@@ -44,7 +44,7 @@ export const tokens = () => {
       fields: [
         field("Name", "name", { required: true }),
         field("Scope", "scope", { options: ["read", "produce", "consume", "admin"].map((name) => [name, name]) }),
-        field("Names", "names", { value: "*", required: true }, "A queue, topic or schedule, or a beginning of names with * at the end"),
+        field("Names", "names", { value: "*", required: true }, "A queue, topic or schedule, or a prefix that ends with *"),
         field("Namespace", "namespace", { value: "default", required: true }, "* for all"),
       ],
       buildRequest: (values) => ({

@@ -13,8 +13,8 @@ export const mayHang = (worker, queue) =>
 
 /** A worker with free slots keeps requesting messages while one of its handlers hangs, so its leases matter more than its requests. */
 export const workerState = (worker, queue) => {
-  if (worker.silent) return h("span", { class: "level stuck" }, `silent, asked ${age(worker.asked_at_ms)} ago`);
-  if (mayHang(worker, queue)) return h("span", { class: "level look" }, `may hang: on one job for ${age(worker.holds_since_ms)}`);
+  if (worker.silent) return h("span", { class: "level stuck" }, `silent, last request ${age(worker.asked_at_ms)} ago`);
+  if (mayHang(worker, queue)) return h("span", { class: "level look" }, `slow: on one job for ${age(worker.holds_since_ms)}`);
   if (worker.holds) return `on a job for ${age(worker.holds_since_ms)}`;
-  return worker.waiting ? "waits for a message" : `asked ${age(worker.asked_at_ms)} ago`;
+  return worker.waiting ? "waiting for messages" : `last request ${age(worker.asked_at_ms)} ago`;
 };
