@@ -95,8 +95,8 @@ def test_the_values_of_a_moment_are_shown_by_pointer_and_by_keyboard(page: Any, 
     told(page, lambda ago: 7 if ago > 1800 else 3)
     page.goto(url)
     drawn(page)
-    box = plot(page).bounding_box()
-    page.mouse.move(box["x"] + box["width"] / 4, box["y"] + 50)
+    # Relative to the chart, which moves when sections above it load.
+    plot(page).hover(position={"x": plot(page).bounding_box()["width"] / 4, "y": 50})
     for text in ("enqueued 7", "ready 7"):
         page.get_by_text(text, exact=True).wait_for()
     page.mouse.move(0, 0)
