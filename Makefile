@@ -1,7 +1,7 @@
 # Development tasks. `make help` lists the common targets; CONTRIBUTING.md names the others.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench cost lint format types contracts check hostile fuzz lock audit release publish stream client stalls docker-test drill filecopy compared deadletters underfire power rolling upgrades openapi pairs simulate swarm teeth chaos soak chaos-teeth ci-cluster ci-slow docs site test-site clean
+.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench cost lint format types contracts check hostile fuzz lock audit release publish stream client stalls docker-test drill filecopy compared deadletters underfire power rolling upgrades openapi pairs simulate swarm teeth chaos soak chaos-teeth ci-cluster ci-slow ci-extended docs site test-site clean
 
 # raftq and its tests start many processes: with cached bytecode, each starts in half the time.
 unexport PYTHONDONTWRITEBYTECODE
@@ -71,9 +71,13 @@ ci-cluster: $(DEVELOP)
 test-long: $(DEVELOP)
 	.venv/bin/pytest $(BY_GROUP) -m long
 
-# ci-cluster and test-long in one run, in which no worker is idle until the end.
+# ci-cluster and test-long, in the two parts that `.ci/run` and `.ci/run extended` run. tests/conftest.py divides them.
+SLOW := (long or (cluster and not bench))
 ci-slow: $(DEVELOP)
-	.venv/bin/pytest $(BY_GROUP) -m "long or (cluster and not bench)"
+	.venv/bin/pytest $(BY_GROUP) -m "$(SLOW) and not extended"
+
+ci-extended: $(DEVELOP)
+	.venv/bin/pytest $(BY_GROUP) -m "$(SLOW) and extended"
 
 # The tests of the API and the node, with the lowest versions of its dependencies that pyproject.toml allows.
 test-lowest: $(LOWEST)/.installed
@@ -84,9 +88,9 @@ test-lowest: $(LOWEST)/.installed
 test-django: $(DJANGO)/.installed
 	$(DJANGO)/bin/pytest tests/django
 
-# Test the dashboard in Chromium, against a real cluster.
+# Test the dashboard in Chromium, against a real cluster. ONLY=stories selects tests by name.
 test-browser: $(INSTALLED)-browser
-	.venv/bin/pytest -m browser tests/browser
+	.venv/bin/pytest -m browser tests/browser $(if $(ONLY),-k '$(ONLY)')
 
 # Take screenshots of the dashboard into docs/pictures; needs chromium.
 screenshots: $(INSTALLED)-browser

@@ -68,6 +68,26 @@ _LONG = (
     "storage/test_log.py",
     "storage/test_snapshot.py",
 )
+#: The slow tests of these files and folders run in `.ci/run extended`. They test tools, examples, packaging and
+#: defences. The tests of durability, replication, upgrades and combined features run for every change.
+_EXTENDED = (
+    "api/test_event_loop_blocking.py",
+    "bench/",
+    "chaos/test_",
+    "cli/test_setup_deploy.py",
+    "cluster/test_applications.py",
+    "cluster/test_celery.py",
+    "cluster/test_examples.py",
+    "cluster/test_features.py",
+    "cluster/test_flood.py",
+    "cluster/test_fuzz.py",
+    "cluster/test_http_workers.py",
+    "cluster/test_openapi.py",
+    "cluster/test_shop.py",
+    "cluster/test_sqs.py::test_other_sdks_and_protocols",
+    "hostile/",
+    "release/",
+)
 #: These files take minutes. They start first, so that no process of a parallel run is left alone with one at the end.
 _SLOWEST = (
     "cluster/test_openapi.py",
@@ -108,3 +128,5 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.xdist_group("docker"))
         if path.as_posix() in _LONG or f"{path.as_posix()}::{item.name.partition('[')[0]}" in _LONG:
             item.add_marker(pytest.mark.long)
+        if f"{path.as_posix()}::{item.name}".startswith(_EXTENDED):
+            item.add_marker(pytest.mark.extended)
