@@ -48,8 +48,9 @@ class Pipe:
 
     def receive(self) -> Any:
         """Wait for the next message and return it."""
-        self.wait(None)
-        end = self._message_end()
+        while len(self._received) < (end := self._message_end()):
+            if not self.read_some():
+                self._poll(select.POLLIN, None)
         data = self._received[_LENGTH.size : end]
         del self._received[:end]
         return pickle.loads(data)  # noqa: S301 - from our own process
@@ -62,15 +63,16 @@ class Pipe:
             self.read_some()
         return True
 
-    def read_some(self) -> None:
-        """Add the bytes that have arrived to the buffer."""
+    def read_some(self) -> bool:
+        """Add the bytes that have arrived to the buffer, and return whether there were any."""
         try:
             data = os.read(self.fd, _READ_BYTES)
         except BlockingIOError:
-            return
+            return False
         if not data:
             raise EOFError
         self._received += data
+        return True
 
     @property
     def has_data(self) -> bool:
