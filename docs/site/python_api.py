@@ -70,7 +70,8 @@ def _is_plain(owner: type) -> bool:
 def _last_overload(owner: type, name: str) -> Any:
     """Return the last overload of a protocol's method. It has the docstring, which the class itself does not keep."""
     method: Any = SimpleNamespace(__module__=owner.__module__, __qualname__=f"{owner.__qualname__}.{name}")
-    return next(reversed(typing.get_overloads(method)), None)
+    last = next(reversed(typing.get_overloads(method)), None)
+    return last if last is not None and last.__doc__ else None  # otherwise the implementation has the docstring
 
 
 def data_types(listed: list[Any]) -> list[type]:
