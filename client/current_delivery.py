@@ -1,4 +1,4 @@
-"""A context variable with the delivery whose handler is running in the current task or thread."""
+"""Context variables that say which handler call is running in the current task or thread."""
 
 from __future__ import annotations
 
@@ -7,3 +7,5 @@ from contextvars import ContextVar
 from raftq.client.delivery import Delivery
 
 current_delivery: ContextVar[Delivery | None] = ContextVar("raftq_delivery", default=None)
+#: True during the call of a bulk handler. Such a call has many messages, so `current_delivery` is None.
+in_bulk_call: ContextVar[bool] = ContextVar("raftq_in_bulk_call", default=False)
