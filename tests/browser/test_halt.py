@@ -30,4 +30,4 @@ def test_the_overview_names_the_next_command_and_does_not_say_that_everything_wo
     text = page.evaluate(RENDER, cause | {"headline": "The cluster has halted"})
     assert "2 of 3 nodes run" in text
     assert "everything works" not in text
-    assert "Run raftq cluster void." in text
+    assert f"Run raftq cluster void --url {url}." in text

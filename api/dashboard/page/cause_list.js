@@ -3,6 +3,7 @@
 import { alwaysShowsAdvice, causeTitle, remedyButton, secondaryLink } from "./cause_types.js";
 import { h, render } from "./dom.js";
 import { age, count, inLocalTime } from "./format.js";
+import { completeCommands } from "./http.js";
 import { queueLink } from "./links.js";
 import { live } from "./live_state.js";
 import { menu } from "./menu.js";
@@ -71,7 +72,7 @@ export const causeList = ({ onQueuePage = false } = {}) => {
         { class: "why" },
         causeTitle(cause),
         h("small", {}, ended ? endedText(cause, isMuted) : formatSentence(cause.text)),
-        (onQueuePage || alwaysShowsAdvice(cause)) && !ended && h("small", {}, formatSentence(cause.help)),
+        (onQueuePage || alwaysShowsAdvice(cause)) && !ended && h("small", {}, formatSentence(completeCommands(cause.help))),
       ),
       h("div", { class: "number" }, h("span", { class: cause.waiting ? null : "zero" }, cause.waiting !== undefined && count(cause.waiting)), h("small", {}, cause.since_ms && age(cause.since_ms))),
       !onQueuePage && (cause.queue ? sparklines.cell(cause.queue) : h("span")),

@@ -10,10 +10,31 @@ export const setToken = (text) => (text ? sessionStorage.setItem(TOKEN, text) : 
 export const namespace = () => sessionStorage.getItem(NAMESPACE) ?? "";
 export const setNamespace = (name) => sessionStorage.setItem(NAMESPACE, name);
 
+const quoted = (text) => `'${text.replaceAll("'", "'\\''")}'`;
+const shellWord = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : quoted(text));
+
+/** A quoted word, which is users' text, or the start of a command that acts on a namespace or on the whole cluster. */
+const QUOTED_OR_COMMAND = new RegExp(
+  [
+    `(?<=[\\s\`])'[^']*'(?:"'"'[^']*')*`,
+    "(?<inNamespace>raftq (?:why|move|restore|(?:queues|messages|leases|topics|schedules|batches|quarantine) [a-z]+))(?! --url)\\b",
+    "(?<inCluster>raftq (?:tokens [a-z]+|cluster(?: (?:add|remove|replace|promote|demote|verify|void))?))\\b",
+  ].join("|"),
+  "g",
+);
+
+/** Add this page's namespace and cluster to each `raftq` command in a node's advice, as the command line does. */
+export const completeCommands = (advice) => {
+  const { origin, pathname } = new URL(".", document.baseURI);
+  const url = ` --url ${shellWord(origin + pathname.slice(0, -1))}`;
+  const space = namespace() && ` --namespace ${shellWord(namespace())}`;
+  return advice.replace(QUOTED_OR_COMMAND, (found, inNamespace, inCluster) => found + (inNamespace ? space + url : inCluster ? url : ""));
+};
+
 /** An error response, or a network failure (status 0). `message` tells the user what to do. */
 export class Problem extends Error {
   constructor(status, fields) {
-    super(fields.detail ?? `The node responded with status ${status}.`);
+    super(completeCommands(fields.detail ?? `The node responded with status ${status}.`));
     this.status = status;
     this.fields = fields;
   }
@@ -78,7 +99,6 @@ export const path = (texts, ...values) =>
 
 /** Return the curl command that sends the same request. */
 export const curl = (method, target, body) => {
-  const quoted = (text) => `'${text.replaceAll("'", "'\\''")}'`;
   const parts = ["curl -L", method === "GET" ? "" : `-X ${method}`];
   if (token()) parts.push('-H "Authorization: Bearer $RAFTQ_TOKEN"');
   if (namespace()) parts.push(`-H ${quoted(`Raftq-Namespace: ${namespace()}`)}`);

@@ -4,7 +4,7 @@ import { field, notice, requestDialog } from "./dialog.js";
 import { h, render } from "./dom.js";
 import { mayReadArchive } from "./finished_job_list.js";
 import { count, duration, pluralize, time } from "./format.js";
-import { get, namespace, path, request } from "./http.js";
+import { completeCommands, get, namespace, path, request } from "./http.js";
 import { may } from "./permissions.js";
 import { isPermanent } from "./polling.js";
 
@@ -70,7 +70,7 @@ const warnings = (plan) =>
     plan.enqueued > 0 && `An earlier run has enqueued ${count(plan.enqueued)}, and this one continues it.`,
     plan.hasGap && "The archive has a gap, so some messages may be missing.",
     plan.skipped > 0 && `${pluralize(plan.skipped, "other message")} cannot be enqueued.`,
-    ...(plan.warnings ?? []),
+    ...(plan.warnings ?? []).map(completeCommands),
   ]
     .filter(Boolean)
     .map((text) => h("p", { class: "level look" }, text));
