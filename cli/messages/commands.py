@@ -169,11 +169,14 @@ def nack(queue: str, receipt: tuple[str, ...], delay: float | None, reason: str 
     help="Deliver the messages again only after this duration, or at this time (UTC).",
 )
 @click.option("--pause", type=Duration(0.001, WORKER_PAUSE_SECONDS_MAX), help="Also pause the queue for this time.")
+@click.option("--reason", help="Why the work failed, if it did. Statistics then count a nack, but no retry is used.")
 @queue_options
-def release(queue: str, receipt: tuple[str, ...], delay: float | None, pause: float | None) -> None:
+def release(queue: str, receipt: tuple[str, ...], delay: float | None, pause: float | None, reason: str | None) -> None:
     """Return leased messages to the queue without counting a failure."""
     _print_results(
-        call_cluster(lambda client: client.release(queue, receipt, delay_seconds=delay, pause_seconds=pause))
+        call_cluster(
+            lambda client: client.release(queue, receipt, delay_seconds=delay, pause_seconds=pause, reason=reason)
+        )
     )
 
 

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from raftq.node.exit_codes import Exit
-from raftq.queues.commands import CancelMessage, CancelMessageBy, ReleaseLater
+from raftq.queues.commands import CancelMessage, CancelMessageBy, ReleaseLater, ReleaseWithReason
 from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
 
@@ -150,6 +150,15 @@ async def test_a_message_is_released_with_a_delay(raftq: Raftq) -> None:
     assert (await raftq("messages", "release", "jobs", leased["receipt"], "--delay", "1m")).code == 0
     [delayed] = (await raftq("messages", "peek", "jobs", "--state", "delayed", "--json")).json["messages"]
     assert (delayed["due_ms"], delayed["failures"]) == (raftq.node.replica.clock_ms + 60_000, 0)
+
+
+async def test_a_release_with_a_reason_counts_as_a_nack_but_uses_no_retry(raftq: Raftq) -> None:
+    raftq.node.replica.apply(SetVersion(ReleaseWithReason.since))
+    await raftq("enqueue", "jobs", "a")
+    [leased] = (await raftq("lease", "jobs", "--json")).json["messages"]
+    assert (await raftq("messages", "release", "jobs", leased["receipt"], "--reason", "503")).code == 0
+    [ready] = (await raftq("messages", "peek", "jobs", "--json")).json["messages"]
+    assert (ready["failures"], raftq.node.replica.stale().sums()["nacked"]) == (0, 1)
 
 
 async def test_a_lease_is_extended(raftq: Raftq) -> None:
