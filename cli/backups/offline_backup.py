@@ -9,7 +9,7 @@ from msgspec.structs import asdict
 
 from raftq.cli.backups.backup_age import backup_time_ms
 from raftq.cli.common.connection import wants_json
-from raftq.cli.common.output import echo
+from raftq.cli.common.output import echo, echo_exact
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_utc
 from raftq.client.body_encoding import encode_json
@@ -21,8 +21,10 @@ def print_report(backup: OfflineBackup, file: str | None, size: int) -> None:
     """Print the result. `file` is None if the backup went to standard output, and the result then goes to stderr."""
     for warning in backup.warnings:
         echo(f"raftq: {warning}", err=True)
-    text = encode_json(_as_json(backup, size)) if wants_json() else "\n".join(_lines(backup, file, size))
-    echo(text, err=file is None)
+    if wants_json():
+        echo_exact(encode_json(_as_json(backup, size)), err=file is None)
+    else:
+        echo("\n".join(_lines(backup, file, size)), err=file is None)
 
 
 def _as_json(backup: OfflineBackup, size: int) -> dict[str, Any]:
