@@ -1,0 +1,45 @@
+"""The parts of `make cost` that need no valgrind."""
+
+import json
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from raftq.bench.connection import BenchmarkError
+from raftq.bench.cost import baseline
+from raftq.bench.cost.cluster import CountedCluster
+from raftq.bench.cost.loads import LOADS
+
+
+def counts(leader: float, follower: float) -> dict[str, dict[str, float]]:
+    return {"leader": {"total": leader}, "follower": {"total": follower}}
+
+
+def test_a_load_has_grown_if_one_role_needs_over_five_percent_more() -> None:
+    before = {"same": counts(100, 50), "grown": counts(100, 50)}
+    now = {"same": counts(104, 40), "grown": counts(80, 53), "new": counts(900, 900)}
+    assert baseline.grown_loads(now, before) == ["grown"]
+
+
+def test_counts_of_another_python_are_not_compared(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    path, results = tmp_path / "baseline.json", {"load": counts(100, 50)}
+    baseline.write(path, results)
+    assert baseline.read(path) == results
+    path.write_text(json.dumps({"python": "2.7", "loads": results}))
+    assert baseline.read(path) == {}
+    assert "SAVE=1" in capsys.readouterr().err
+
+
+def test_the_baseline_has_every_load() -> None:
+    saved = json.loads(baseline.INSTRUCTIONS.read_text())["loads"]
+    assert {name: tuple(roles) for name, roles in saved.items()} == {load.name: load.roles for load in LOADS}
+
+
+@pytest.mark.skipif(not Path("/proc/self/schedstat").exists(), reason="make cost runs only on Linux")
+@pytest.mark.parametrize(("program", "named"), [("cc", "a C compiler"), ("valgrind", "valgrind")])
+def test_a_missing_tool_is_named(program: str, named: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shutil, "which", lambda name: None if name == program else sys.executable)
+    with pytest.raises(BenchmarkError, match=f"needs {named},"):
+        CountedCluster(tmp_path, 0, by_function=False)
