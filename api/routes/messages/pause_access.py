@@ -6,7 +6,7 @@ its own messages. It is not refused, because the messages would then stay leased
 
 from __future__ import annotations
 
-from typing import TypeVar
+from typing import Any, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -27,7 +27,8 @@ def restrict(ctx: RequestContext, queue: str, payload: P) -> P:
     ):
         return payload
     delay_seconds = max(payload.delay_seconds or 0, min(payload.pause_seconds, WORKER_PAUSE_SECONDS_MAX))
-    return replace(payload, delay_seconds=delay_seconds, pause_seconds=None)
+    delayed: Any = replace(payload, delay_seconds=delay_seconds, pause_seconds=None)
+    return cast("P", delayed)
 
 
 def _may_pause(ctx: RequestContext, queue: str) -> bool:
