@@ -134,11 +134,17 @@ async def identify(ctx: RequestContext, signature: Signature | None) -> TokenRec
     return token
 
 
-def _check_time(ctx: RequestContext, signature: Signature) -> None:
+@lru_cache(64)  # `strptime` is slow, and all requests of one second have the same text
+def _parse_time(text: str) -> float:
+    """Return the seconds since 1970 of an `X-Amz-Date`. Raises SqsError."""
     try:
-        signed = datetime.strptime(signature.time, _TIME_FORMAT).replace(tzinfo=UTC).timestamp()
+        return datetime.strptime(text, _TIME_FORMAT).replace(tzinfo=UTC).timestamp()
     except ValueError:
         raise _incomplete("X-Amz-Date") from None
+
+
+def _check_time(ctx: RequestContext, signature: Signature) -> None:
+    signed = _parse_time(signature.time)
     replica = ctx.node.replica
     age = (replica.wall_ms() - replica.ahead_ms()) / 1000 - signed
     if not -_SKEW_SECONDS <= age <= signature.expires_seconds:
