@@ -6,7 +6,7 @@ supports a command.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from time import monotonic
@@ -51,14 +51,14 @@ async def propose(
     if ctx.arrived_at:
         shared.counters.parse_seconds.observe(monotonic() - ctx.arrived_at)
         ctx.arrived_at = 0.0
-    commit: Callable[[Any, str, Token | None], Awaitable[Committed]]
+    commit: Any  # has the signature of `Replica.propose`, for this type of command
     if len(ctx.body) > LARGE_BYTES:
         commit = partial(_commit_large, ctx)
     else:
         shared.admission.large_commands.small_commands += 1
         commit = shared.enqueues.propose if type(command) is commands.Enqueue else replica.propose
     try:
-        committed = await commit(command, ctx.client, ctx.token)
+        committed: Committed = await commit(command, ctx.client, ctx.token)
     except NotLeader as error:
         committed = await leader_retries.retry(ctx, partial(commit, command, ctx.client, ctx.token), error)
     reply = committed.reply

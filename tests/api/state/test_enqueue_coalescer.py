@@ -75,19 +75,17 @@ def sqs_request(queue: str, message: dict[str, Any], request_id: str | None) -> 
 
 
 def random_requests(random: Random, prefix: str, *, has_tokens: bool) -> dict[str, bytes]:
-    """Return similar requests, by the unique body of their message."""
-    queues = random.choices(NAMES, k=2)
-    rates = {name: random.choice([0, 0, 0.2, 1]) for name in FIELDS} | {"replace_key": 0.05, "expires_seconds": 0.05}
-    id_count, sqs_rate = random.choice([12, 10**9]), 0 if has_tokens else random.choice([0, 0.5, 1])
+    """Return requests by the unique body of their message. They differ in few ways, so that many share a command."""
+    queues, varying = random.choices(NAMES, k=2), random.sample([*FIELDS], 2)
+    id_count, sqs_rate = random.choice([30, 10**9, 10**9]), 0 if has_tokens else random.choice([0, 0, 0.5, 1])
     requests = {}
     for number in range(16):
-        body, queue = f"<{prefix}-{number}>", random.choice([queues[0], *queues])
-        message = {name: random.choice(FIELDS[name]) for name, rate in rates.items() if random.random() < rate}
-        message["body"] = body
+        body, queue = f"<{prefix}-{number}>", random.choice([queues[0]] * 6 + queues)
+        message = {name: random.choice(FIELDS[name]) for name in varying if random.random() < 0.5} | {"body": body}
         request_id = random.choice([None, *[f"r{random.randrange(id_count)}"] * 4])
-        headers = {"Raftq-Worker": f"w{number % 2}", "Raftq-Namespace": random.choice(["default"] * 5 + ["other"])}
+        headers = {"Raftq-Worker": f"w{number % 2}", "Raftq-Namespace": random.choice(["default"] * 9 + ["other"])}
         if has_tokens:
-            headers["Authorization"] = f"Bearer {token_format.text(TOKENS[random.choice(['web', *TOKENS])][0])}"
+            headers["Authorization"] = f"Bearer {token_format.text(TOKENS[random.choice(['web', 'web', *TOKENS])][0])}"
         if random.random() < sqs_rate:
             requests[body] = sqs_request(queue, message, request_id)
         else:
@@ -154,13 +152,15 @@ async def test_concurrent_requests_act_as_if_they_came_one_after_another(
     together.node.tokens_required = alone.node.tokens_required = has_tokens
     connections, connection = await accepted_connections(together, connect, 16), await connect(alone)
     order = record_order(together)
-    for burst in range(8):
-        requests = random_requests(random, str(burst), has_tokens=has_tokens)
+    for burst in range(9):
+        if burst % 3 != 2:  # every third burst retries the one before
+            requests = random_requests(random, str(burst), has_tokens=has_tokens)
         order.clear()
         responses = dict(zip(requests, await send_together(connections, [*requests.values()]), strict=True))
         for body in [*order, *(body for body in requests if body not in order)]:
             assert content(responses[body]) == content(await connection.ask(requests[body])), requests[body]
-        seconds = random.choice([0, 3])
+        assert together.replica.stale().sums() == alone.replica.stale().sums()
+        seconds = random.choice([0, 3, 3])
         for client in (together, alone):
             client.replica.later(seconds)
     assert effects(together) == effects(alone)
