@@ -360,7 +360,14 @@ class Operations(SettleOperations):
             raise ValueError(f"{'group' if group == '' else 'batch'} must not be empty: give None for all messages")
         accepts = json.dumps(dict(filter)) if filter else None
         query = {"state": state, "limit": limit, "cursor": cursor, "text": text, "filter": accepts, "reason": reason}
-        return await self._get(_queue(queue, "/messages"), Page, consistency, group=group, batch=batch, **query)
+        try:
+            return await self._get(_queue(queue, "/messages"), Page, consistency, group=group, batch=batch, **query)
+        except Refused as error:
+            name, is_unknown, _ = error.detail.removeprefix("query.").partition(": is not a query parameter")
+            if not is_unknown or name not in ("group", "batch"):
+                raise
+            detail = f"The node is older than 0.6.0, and cannot filter by {name}: upgrade the cluster."
+            raise Refused(error.status, error.fields | {"detail": detail}) from None
 
     async def reasons(self, queue: str, *, consistency: Consistency = "linearizable") -> Reasons:
         """Count the failure reasons of the first 10,000 messages of a queue, usually a dead-letter queue.

@@ -141,10 +141,13 @@ def groups(queue: str) -> None:
     if wants_json():
         print_json({"groups": queue_groups})
     elif queue_groups:
+        # Only a queue that limits its groups blocks them, and counts their delayed messages.
+        is_limited = call_cluster(lambda client: client.queue_settings(queue)).get("max_leased_per_group")
+        counts = ("ready", "blocked", "leased", "delayed") if is_limited else ("ready", "leased")
         rows = [
             (
-                item.group,
-                *(f"{count:,}" for count in (item.ready, item.blocked, item.leased, item.delayed)),
+                item.group or "(no key)",
+                *(f"{getattr(item, name):,}" for name in counts),
                 "" if item.oldest_ready_ms is None else format_utc(item.oldest_ready_ms),
                 item.message or "",
                 item.worker or "",
@@ -152,7 +155,6 @@ def groups(queue: str) -> None:
             )
             for item in queue_groups
         ]
-        counts = ("ready", "blocked", "leased", "delayed")
         print_table([("group", *counts, "waits since", "first", "worker", "since"), *rows], head=True)
     else:
         echo(f"no message of {queue} has a group key", err=True)

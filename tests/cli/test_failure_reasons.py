@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from raftq.api.request.context import RequestContext
 from raftq.cli.messages import failure_reasons
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Unavailable
@@ -183,3 +184,23 @@ async def test_deleting_a_group_leaves_groups_with_similar_keys(raftq: Raftq, se
     for queue in ("crm.0", "crm.1") if settings else ("crm",):
         left += (await raftq("messages", "peek", queue, "--json")).json["messages"]
     assert sorted(message["group"] for message in left) == ["customer-107"] * 2 + ["customer-12"] * 2
+
+
+async def test_a_node_without_the_group_filter_deletes_nothing(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
+    parse = RequestContext.parse_query
+    monkeypatch.setattr(RequestContext, "parse_query", lambda ctx, names, schema: parse(ctx, names - {"group"}, schema))
+    ended = await raftq("messages", "delete", "dead", "--group=a", "--yes")
+    assert ended.code == Exit.REFUSED
+    assert "cannot filter by group: upgrade the cluster" in ended.error
+    assert len(await ready(raftq, "dead")) == 4
+
+
+async def test_the_groups_of_a_fair_queue_show_only_what_is_counted(raftq: Raftq) -> None:
+    raftq.node.replica.apply(SetVersion(VERSION_MAX))
+    await raftq("queues", "create", "crm", "--fair=yes")
+    await raftq("enqueue", "crm", "a", "b", "c", "--group=acme")
+    await raftq("lease", "crm")
+    code, out, error = await raftq("queues", "groups", "crm")
+    assert (code, error) == (0, "")
+    lines = out.splitlines()
+    assert [line.split()[:3] for line in lines] == [["group", "ready", "leased"], ["acme", "2", "1"]]
