@@ -8,7 +8,7 @@ import sys
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from datetime import datetime
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Literal, Unpack
 
@@ -17,6 +17,7 @@ import msgspec
 from raftq.client import environment
 from raftq.client.batches import Batch
 from raftq.client.body_encoding import encode, prepare_messages
+from raftq.client.chunked_enqueue import enqueue_in_chunks
 from raftq.client.codec import Codec, PayloadCodec
 from raftq.client.consumer import Consumer
 from raftq.client.dropped_message_warnings import warn_of_own_duplicate
@@ -405,11 +406,18 @@ class Queue:
         return enqueued
 
     async def enqueue_many(
-        self, messages: Sequence[NewMessage], *, request_id: RequestId = FRESH, request_seconds: float | None = None
+        self,
+        messages: Sequence[NewMessage],
+        *,
+        atomic: bool = True,
+        request_id: RequestId = FRESH,
+        request_seconds: float | None = None,
     ) -> Enqueued:
         """Enqueue all `messages` atomically, in this order. By default, nodes accept up to 1,000 per request.
 
         Args:
+            atomic: If False, any number of messages is sent, in as many requests as they need. If a request fails,
+                the earlier ones stay stored, and the error lists their messages in its attribute `enqueued`.
             request_id: Your own idempotency key, which makes it safe to repeat the call after OutcomeUnknown, or
                 from another program.
             request_seconds: How long the node remembers the response for that key. The default is the node's
@@ -419,7 +427,10 @@ class Queue:
 
             await queue.enqueue_many([NewMessage(body=number) for number in range(100)])
         """
-        return await self.client.enqueue(self.name, messages, request_id=request_id, request_seconds=request_seconds)
+        send = partial(self.client.enqueue, self.name, request_seconds=request_seconds)
+        if atomic:
+            return await send(messages, request_id=request_id)
+        return await enqueue_in_chunks(send, messages, request_id, self.client._batching)
 
     def consume(
         self, *, prefetch: int | None = None, lease_seconds: float = 30.0, groups: Sequence[str] | None = None

@@ -116,6 +116,16 @@ class Consumer:
         """Called by a worker to take the next message, if that needs no waiting."""
         return self._prefetcher.next_prefetched()
 
+    async def next_of_many(self, count: int) -> Delivery:
+        """Called by a worker that collects a list. Like `anext`, but a lease request asks for `count` messages."""
+        self._prefetcher.request_size_min = count
+        return await anext(self)
+
+    @property
+    def max_leased(self) -> int | None:
+        """The queue's `max_leased`, as of the last lease response. Only the worker reads this."""
+        return self._prefetcher.max_leased
+
     def suspend_prefetch(self) -> None:
         """Release the prefetched messages except the next one, and lease only for waiting tasks until
         `resume_prefetch`.
@@ -196,6 +206,9 @@ class _Prefetcher:
         self._prefetch_target, self._is_rate_limited = 0, False
         #: True while prefetching is switched off by `Consumer.suspend_prefetch`.
         self.is_suspended = False
+        #: See `Consumer.next_of_many` and `Consumer.max_leased`.
+        self.request_size_min = 1
+        self.max_leased: int | None = None
         #: Number of messages that tasks have taken; that number at the last rate measurement; and the time of that
         #: measurement.
         self._taken, self._measured, self._measured_at = 0, 0, 0.0
@@ -315,7 +328,7 @@ class _Prefetcher:
                 if self._prefetch is None and not (self._is_rate_limited or self.is_suspended):
                     self._adapt_prefetch()
                 if (free := self._free_capacity()) > 0:
-                    await self._fetch(min(free, MESSAGES_MAX))
+                    await self._fetch(min(max(free, self.request_size_min), MESSAGES_MAX))
                     self._fetch_if_needed()
         except Exception as error:
             self._ready.put_nowait(error)
@@ -360,7 +373,7 @@ class _Prefetcher:
         has_surplus = False
         if messages:
             has_surplus = self._prefetch_target > 0 and messages[0].max_leased is not None
-            self._is_rate_limited = messages[0].rate_limited
+            self._is_rate_limited, self.max_leased = messages[0].rate_limited, messages[0].max_leased
             if self._is_rate_limited or self.is_suspended:
                 self._prefetch_target = 0
             elif self._prefetch is not None:

@@ -1368,11 +1368,18 @@ class SyncQueue(SyncObject[Queue]):
         )
 
     def enqueue_many(
-        self, messages: Sequence[NewMessage], *, request_id: RequestId = FRESH, request_seconds: float | None = None
+        self,
+        messages: Sequence[NewMessage],
+        *,
+        atomic: bool = True,
+        request_id: RequestId = FRESH,
+        request_seconds: float | None = None,
     ) -> Enqueued:
         """Enqueue all `messages` atomically, in this order. By default, nodes accept up to 1,000 per request.
 
         Args:
+            atomic: If False, any number of messages is sent, in as many requests as they need. If a request fails,
+                the earlier ones stay stored, and the error lists their messages in its attribute `enqueued`.
             request_id: Your own idempotency key, which makes it safe to repeat the call after OutcomeUnknown, or
                 from another program.
             request_seconds: How long the node remembers the response for that key. The default is the node's
@@ -1383,7 +1390,7 @@ class SyncQueue(SyncObject[Queue]):
             queue.enqueue_many([NewMessage(body=number) for number in range(100)])
         """
         return self._loop.run(
-            self._wrapped.enqueue_many(messages, request_id=request_id, request_seconds=request_seconds)
+            self._wrapped.enqueue_many(messages, atomic=atomic, request_id=request_id, request_seconds=request_seconds)
         )
 
     def consume(
@@ -1651,6 +1658,15 @@ class SyncConsumer(SyncObject[Consumer]):
     def next_prefetched(self) -> SyncDelivery | None:
         """Called by a worker to take the next message, if that needs no waiting."""
         return self._wrapped.next_prefetched()
+
+    def next_of_many(self, count: int) -> SyncDelivery:
+        """Called by a worker that collects a list. Like `anext`, but a lease request asks for `count` messages."""
+        return SyncDelivery(self._loop.run(self._wrapped.next_of_many(count)), self._loop)
+
+    @property
+    def max_leased(self) -> int | None:
+        """The queue's `max_leased`, as of the last lease response. Only the worker reads this."""
+        return self._wrapped.max_leased
 
     def close(self) -> None:
         """End the iteration and release the prefetched messages.

@@ -71,6 +71,10 @@ class BulkOptions(TypedDict, total=False):
     eta: datetime | None
 
 
+class EnqueueManyOptions(BulkOptions, total=False):
+    atomic: bool
+
+
 class Options(BulkOptions, total=False):
     """The arguments of `Queue.enqueue`, without the body."""
 
@@ -239,49 +243,49 @@ class HandlerFunction(Protocol[P, R_co]):
 
     @overload
     def enqueue_many(
-        self: _NoArgs[_AsyncResult], bodies: _Bodies[None], **options: Unpack[BulkOptions]
+        self: _NoArgs[_AsyncResult], bodies: _Bodies[None], **options: Unpack[EnqueueManyOptions]
     ) -> _EnqueueManyCoroutine: ...
     @overload
     def enqueue_many(
-        self: _OneArg[Delivery, _AsyncResult], bodies: Iterable[Any], **options: Unpack[BulkOptions]
+        self: _OneArg[Delivery, _AsyncResult], bodies: Iterable[Any], **options: Unpack[EnqueueManyOptions]
     ) -> _EnqueueManyCoroutine: ...
     @overload
     def enqueue_many(
-        self: _TwoArgs[Delivery, B, _AsyncResult], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+        self: _TwoArgs[Delivery, B, _AsyncResult], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> _EnqueueManyCoroutine: ...
     @overload
     def enqueue_many(
-        self: _TwoArgs[B, Delivery, _AsyncResult], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+        self: _TwoArgs[B, Delivery, _AsyncResult], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> _EnqueueManyCoroutine: ...
     @overload
     def enqueue_many(
-        self: _OneArg[B, _AsyncResult], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+        self: _OneArg[B, _AsyncResult], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> _EnqueueManyCoroutine: ...
     @overload
     def enqueue_many(
-        self: _NoArgs[Any], bodies: _Bodies[None], **options: Unpack[BulkOptions]
+        self: _NoArgs[Any], bodies: _Bodies[None], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]: ...
     @overload
     def enqueue_many(
-        self: _OneArg[_AnyDelivery, Any], bodies: Iterable[Any], **options: Unpack[BulkOptions]
+        self: _OneArg[_AnyDelivery, Any], bodies: Iterable[Any], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]: ...
     @overload
     def enqueue_many(
-        self: _TwoArgs[_AnyDelivery, B, Any], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+        self: _TwoArgs[_AnyDelivery, B, Any], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]: ...
     @overload
     def enqueue_many(
-        self: _TwoArgs[B, _AnyDelivery, Any], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+        self: _TwoArgs[B, _AnyDelivery, Any], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]: ...
     @overload
     def enqueue_many(
-        self: _OneArg[B, Any], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+        self: _OneArg[B, Any], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]:
         """Atomically enqueue one message per body, in one request. Await it like `enqueue`.
 
         Args:
-            bodies: By default, nodes accept up to 1,000. To give a message its own options, pass
-                `message(body, ...)` instead of its body.
+            bodies: By default, nodes accept up to 1,000. For any number, pass `atomic=False`, as for
+                `Queue.enqueue_many`. To give a message its own options, pass `message(body, ...)` instead of its body.
             **options: Options of `Queue.enqueue` for all messages, except `dedup_id`, `dedup_until` and
                 `replace_key`.
         """
@@ -289,23 +293,23 @@ class HandlerFunction(Protocol[P, R_co]):
 
     @overload
     async def aenqueue_many(
-        self: _NoArgs[Any], bodies: _Bodies[None], **options: Unpack[BulkOptions]
+        self: _NoArgs[Any], bodies: _Bodies[None], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]: ...
     @overload
     async def aenqueue_many(
-        self: _OneArg[_AnyDelivery, Any], bodies: Iterable[Any], **options: Unpack[BulkOptions]
+        self: _OneArg[_AnyDelivery, Any], bodies: Iterable[Any], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]: ...
     @overload
     async def aenqueue_many(
-        self: _TwoArgs[_AnyDelivery, B, Any], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+        self: _TwoArgs[_AnyDelivery, B, Any], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]: ...
     @overload
     async def aenqueue_many(
-        self: _TwoArgs[B, _AnyDelivery, Any], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+        self: _TwoArgs[B, _AnyDelivery, Any], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]: ...
     @overload
     async def aenqueue_many(
-        self: _OneArg[B, Any], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+        self: _OneArg[B, Any], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]:
         """Like `enqueue_many`, with the same `bodies` and `options`, for async code. Await it whether or not the
         handler is async.
@@ -357,8 +361,8 @@ class EnqueueTarget(NamedTuple):
             raise TypeError(f"{self.name}.enqueue_many() takes a list of bodies, not {kind}: for one, call enqueue()")
         for option in options.keys() & Options.__annotations__.keys() - BulkOptions.__annotations__.keys():
             raise TypeError(f"each message needs its own {option}: pass {self.name}.message(body, {option}=...)")
-        self._check_options("enqueue_many", options, BulkOptions)
-        messages = []
+        self._check_options("enqueue_many", options, EnqueueManyOptions)
+        atomic, messages = options.pop("atomic", True), []
         for body in bodies:
             if isinstance(body, NextMessage):
                 messages.append(_with_options(body, options))
@@ -366,7 +370,7 @@ class EnqueueTarget(NamedTuple):
                 raise TypeError(f"{self.name}.enqueue_many() takes no NewMessage: pass {self.name}.message(body, ...)")
             else:
                 messages.append(self.message(body, **options))
-        return (lambda client: client.enqueue(self.queue, messages)) if messages else None
+        return (lambda client: client.queue(self.queue).enqueue_many(messages, atomic=atomic)) if messages else None
 
     def message(self, /, *bodies: Any, **options: Any) -> NextMessage:
         """Return a message to be sent later. Raises the same errors as `prepare_enqueue`."""

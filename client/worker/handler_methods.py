@@ -11,19 +11,20 @@ from types import NoneType
 from typing import Any, Self
 
 from raftq.client.client import Queue
-from raftq.client.worker.handler_function import BulkOptions, EnqueueTarget, NextOptions, Options
+from raftq.client.worker.handler_function import EnqueueManyOptions, EnqueueTarget, NextOptions, Options
 
 _ENQUEUE = "Enqueue a message for {name} into the queue {queue}. When this returns, a majority of the nodes has it."
 _ENQUEUE_MANY = (
-    "Enqueue a message for {name} for each body, in one request: all or none. By default, nodes accept up to 1,000.\n\n"
+    "Enqueue a message for {name} for each body, in one request: all or none. By default, nodes accept up to 1,000. "
+    "With atomic=False, any number is sent in several requests.\n\n"
     "The options apply to all. Instead of a body, pass {name}.message(body, ...) to add or override options."
 )
 #: Method name -> its docstring template, the TypedDict of its options, and its return type.
 _METHODS: dict[str, tuple[str, type, str]] = {
     "enqueue": (_ENQUEUE, Options, "EnqueuedMessage"),
     "aenqueue": (f"{_ENQUEUE} Await the call.", Options, "EnqueuedMessage"),
-    "enqueue_many": (_ENQUEUE_MANY, BulkOptions, "list[EnqueuedMessage]"),
-    "aenqueue_many": (f"{_ENQUEUE_MANY} Await the call.", BulkOptions, "list[EnqueuedMessage]"),
+    "enqueue_many": (_ENQUEUE_MANY, EnqueueManyOptions, "list[EnqueuedMessage]"),
+    "aenqueue_many": (f"{_ENQUEUE_MANY} Await the call.", EnqueueManyOptions, "list[EnqueuedMessage]"),
     "message": (
         "Return a message for {name} without sending it: for `then`, a schedule, a transaction or `enqueue_many`.",
         NextOptions,
@@ -79,7 +80,8 @@ def _options() -> list[Parameter]:
         for parameter in signature(Queue.enqueue).parameters.values()
         if parameter.kind is parameter.KEYWORD_ONLY
     ]
-    return [*of_queues, Parameter("when", Parameter.KEYWORD_ONLY, default=None, annotation="When | None")]
+    atomic = signature(Queue.enqueue_many).parameters["atomic"]
+    return [*of_queues, atomic, Parameter("when", Parameter.KEYWORD_ONLY, default=None, annotation="When | None")]
 
 
 def _body(target: EnqueueTarget, method: str) -> list[Parameter]:

@@ -57,7 +57,7 @@ class Parameters:
         self.body: BodyConverter | None = None
         taken: set[str] = set()
         _refuse_method_without_object(function)
-        for parameter in _signature(function).parameters.values():
+        for parameter in signature_of(function).parameters.values():
             if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
                 continue
             if parameter.kind is parameter.KEYWORD_ONLY and parameter.default is not parameter.empty:
@@ -65,7 +65,7 @@ class Parameters:
             kind, getter = _classify_parameter(function, parameter, names, taken)
             if parameter.kind is parameter.KEYWORD_ONLY or kind in taken:
                 if parameter.default is parameter.empty:
-                    call = f"{name_of(function)}({', '.join(_signature(function).parameters)})"
+                    call = f"{name_of(function)}({', '.join(signature_of(function).parameters)})"
                     raise TypeError(f"{call} cannot be a handler: nothing fills {parameter.name!r}. {_RULE}")
                 break
             if kind == "delivery" and parameter.annotation is parameter.empty:
@@ -75,7 +75,7 @@ class Parameters:
             if isinstance(getter, BodyConverter):
                 self.body = getter
         if not self._getters:
-            kinds = {parameter.kind for parameter in _signature(function).parameters.values()}
+            kinds = {parameter.kind for parameter in signature_of(function).parameters.values()}
             if kinds <= {inspect.Parameter.KEYWORD_ONLY}:
                 self.body = BodyConverter(NoneType)
             else:
@@ -94,12 +94,12 @@ def result_converter(function: Callable[..., Any], names: Mapping[str, Any]) -> 
 
     Raises TypeError if no result can be converted into that type.
     """
-    kind = _signature(function).return_annotation
+    kind = signature_of(function).return_annotation
     if kind in (inspect.Signature.empty, Any, None, "None"):
         return lambda value: value
     parameter = inspect.Parameter("result", inspect.Parameter.POSITIONAL_ONLY, annotation=kind)
     try:
-        return result_reader(_resolve_annotation(function, parameter, dict(names)))
+        return result_reader(resolve_annotation(function, parameter, dict(names)))
     except TypeError as error:
         raise TypeError(f"the result of {name_of(function)} cannot be kept: {error}") from error
 
@@ -127,7 +127,7 @@ def _refuse_method_without_object(function: Callable[..., Any]) -> None:
     """Raises TypeError for a method that is decorated inside its class body, since its `self` would receive the
     delivery.
     """
-    first = next(iter(_signature(function).parameters), None)
+    first = next(iter(signature_of(function).parameters), None)
     scope = getattr(function, "__qualname__", "").rpartition(".")[0]
     if first == "self" and scope and not scope.endswith("<locals>"):
         name = name_of(function)
@@ -137,7 +137,7 @@ def _refuse_method_without_object(function: Callable[..., Any]) -> None:
         )
 
 
-def _signature(function: Callable[..., Any]) -> inspect.Signature:
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
     """Return the function's signature, even if its annotations use names that are not imported."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format
@@ -202,7 +202,7 @@ def _classify_annotated(
 
     Raises TypeError if the type fits neither role.
     """
-    kind = _resolve_annotation(function, parameter, dict(names))
+    kind = resolve_annotation(function, parameter, dict(names))
     offered = {kind, *typing.get_args(kind)}
     if SyncDelivery in offered:
         if inspect.iscoroutinefunction(function):
@@ -220,7 +220,7 @@ def _delivery(delivery: HandlerDelivery) -> Delivery:
     return delivery
 
 
-def _resolve_annotation(function: Callable[..., Any], parameter: inspect.Parameter, names: dict[str, Any]) -> Any:
+def resolve_annotation(function: Callable[..., Any], parameter: inspect.Parameter, names: dict[str, Any]) -> Any:
     """Evaluate the parameter's annotation, which may be a string, and return the type."""
 
     def bare() -> None: ...
@@ -231,7 +231,7 @@ def _resolve_annotation(function: Callable[..., Any], parameter: inspect.Paramet
         return typing.get_type_hints(bare, known, include_extras=True)["parameter"]
     except NameError as error:
         if error.name in RAFTQ_TYPES and error.name not in names:
-            return _resolve_annotation(function, parameter, {**names, error.name: RAFTQ_TYPES[error.name]})
+            return resolve_annotation(function, parameter, {**names, error.name: RAFTQ_TYPES[error.name]})
         raise TypeError(
             f"{name_of(function)}: {parameter.name!r} is annotated with {parameter.annotation}, but {error.name} is "
             "not defined at run time: import it outside of `if TYPE_CHECKING:`"

@@ -15,6 +15,7 @@ import sys
 import threading
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, nullcontext
+from functools import partial
 from typing import Any, ParamSpec, TypeVar, cast, overload
 
 from raftq.client import environment
@@ -31,11 +32,12 @@ from raftq.client.validation import (
     queue_name,
 )
 from raftq.client.worker import metrics, unawaited_coroutines
+from raftq.client.worker.bulk.function_types import BulkDecorator
+from raftq.client.worker.bulk.handler import BulkHandler, check_bulk_options, refuse_middlewares
 from raftq.client.worker.handler import Handler, Middleware, Retries
 from raftq.client.worker.handler_function import HandlerFunction
 from raftq.client.worker.lifespan import Lifespan, Lifespans
 from raftq.client.worker.metrics import DeliveryCounts
-from raftq.client.worker.parameters import result_converter
 from raftq.client.worker.processes.messages import HandlerKey
 from raftq.client.worker.processes.worker_import import ChildProgram, WorkerLocation, refuse_in_child
 from raftq.client.worker.run_loop import Limits, QueueBinding, WorkerRun
@@ -195,6 +197,106 @@ class Worker:
             async def resize(name: str, delivery: Delivery) -> None:
                 print(name, "attempt", delivery.failures + 1)
         """
+        return self._decorator(
+            self._handler_type,
+            queue,
+            concurrency=concurrency,
+            retries=retries,
+            backoff_seconds=backoff_seconds,
+            dead_letter_queue=dead_letter_queue,
+            timeout_seconds=timeout_seconds,
+            prefetch=prefetch,
+            lease_seconds=lease_seconds,
+            groups=groups,
+            process=process,
+            result_seconds=result_seconds,
+            kind=kind,
+            circuit_breaker_seconds=circuit_breaker_seconds,
+        )
+
+    def bulk_handler(
+        self,
+        queue: str,
+        *,
+        size: int,
+        wait_seconds: float = 0.0,
+        concurrency: int = 1,
+        retries: int | None = None,
+        backoff_seconds: float | None = None,
+        dead_letter_queue: str | None = None,
+        timeout_seconds: float | None = None,
+        lease_seconds: float = 30.0,
+        groups: Sequence[str] | None = None,
+        process: bool | None = None,
+        result_seconds: float | None = None,
+        circuit_breaker_seconds: float | None = None,
+        middleware: bool = True,
+    ) -> BulkDecorator:
+        """Call the decorated function with lists of the queue's messages. Producers still enqueue single messages.
+
+        The function takes a list of bodies, and optionally a `list[Delivery]` in the same order. It returns None, or
+        a list with a result or an exception for each message. If it raises, it is called again with parts of the
+        list, and only a message that fails alone uses up a retry. So a call should be atomic or idempotent.
+
+        Args:
+            size: The most messages in one call, from 1 to 1,000.
+            wait_seconds: How long the first message of a list waits for the list to fill. By default, a call gets the
+                messages that are ready.
+            concurrency: Number of calls at once.
+            timeout_seconds: As for `handler`, but for one call.
+            retries, backoff_seconds, dead_letter_queue, lease_seconds, groups: As for `handler`.
+            process, result_seconds, circuit_breaker_seconds: As for `handler`.
+            middleware: A middleware takes one delivery, so it cannot wrap this function. A worker with middlewares
+                starts only if this is False.
+
+        Raises:
+            TypeError: The function cannot be a bulk handler, or an option has the wrong type.
+            ValueError: An option is invalid, or the messages already have another handler.
+
+        Example::
+
+            @worker.bulk_handler("clicks", size=500, retries=3, dead_letter_queue="dead")
+            def store(pages: list[str]) -> None:
+                print(len(pages), "rows in one insert")
+        """
+        check_bulk_options(size, wait_seconds)
+        decorator = self._decorator(
+            partial(BulkHandler, size=size, wait_seconds=wait_seconds, middleware=middleware),
+            queue,
+            concurrency=concurrency,
+            retries=retries,
+            backoff_seconds=backoff_seconds,
+            dead_letter_queue=dead_letter_queue,
+            timeout_seconds=timeout_seconds,
+            prefetch=0,
+            lease_seconds=lease_seconds,
+            groups=groups,
+            process=process,
+            result_seconds=result_seconds,
+            kind=None,
+            circuit_breaker_seconds=circuit_breaker_seconds,
+        )
+        return cast("BulkDecorator", decorator)
+
+    def _decorator(
+        self,
+        create_handler: Callable[..., Handler],
+        queue: str,
+        *,
+        concurrency: int | None,
+        retries: int | None,
+        backoff_seconds: float | None,
+        dead_letter_queue: str | None,
+        timeout_seconds: float | None,
+        prefetch: int | None,
+        lease_seconds: float,
+        groups: Sequence[str] | None,
+        process: bool | None,
+        result_seconds: float | None,
+        kind: str | None,
+        circuit_breaker_seconds: float | None,
+    ) -> Callable[[Callable[P, R]], HandlerFunction[P, R]]:
+        """Validate the options of a handler, and return the decorator that registers it."""
         if callable(queue):
             raise TypeError(f'name the queue: write @worker.handler("emails") above {name_of(queue)}')
         name = queue_name(queue)
@@ -219,16 +321,15 @@ class Worker:
         def register(function: Callable[P, R]) -> HandlerFunction[P, R]:
             names = sys._getframe(1).f_locals
             attempts = Retries(retries, backoff_seconds, circuit_breaker_seconds)
-            handler = self._handler_type(
-                function, attempts, timeout_seconds, None if dead == name else dead, names, kind
-            )
+            handler = create_handler(function, attempts, timeout_seconds, dead, names, kind)
             handler.result_seconds, handler.process = result_seconds, process
             if process and handler.is_async:
                 raise TypeError(f"{handler.name} is async, so it cannot run in a process: write `def`")
             binding = self._add_binding(QueueBinding(name, [handler], concurrency, options))
-            read = None if result_seconds is None else result_converter(function, names)
+            read = None if result_seconds is None else handler.result_converter(names)
             sent = lambda: handler.kind if handler.has_own_kind or len(binding.handlers) > 1 else None  # noqa: E731
-            self._client.add_methods(function, name, read, handler.parameters.body, self._middlewares, sent)
+            middlewares = () if isinstance(handler, BulkHandler) else self._middlewares
+            self._client.add_methods(function, name, read, handler.parameters.body, middlewares, sent)
             return cast("HandlerFunction[P, R]", function)
 
         return register
@@ -253,6 +354,11 @@ class Worker:
                 self._bindings[index] = new._replace(handlers=binding.handlers)
                 return self._bindings[index]
             kinds, names = {other.kind for other in remaining}, ", ".join(other.name for other in remaining)
+            if any(isinstance(each, BulkHandler) for each in (handler, *remaining)):
+                raise ValueError(
+                    f"{new.queue} already has the handler {names}, and a bulk handler cannot share its messages: give "
+                    f"{handler.name} another queue"
+                )
             if groups != others or None in {*kinds, handler.kind} or handler.kind in kinds:
                 raise ValueError(
                     f"{new.queue} already has the handler {names}, which would share the messages. Give {handler.name} "
@@ -410,6 +516,8 @@ class Worker:
         """
         refuse_in_child()
         bindings = self._select_bindings(queues)
+        if self._middlewares:
+            refuse_middlewares(handler for binding in bindings for handler in binding.handlers)
         limits = Limits(self.concurrency, self.total_concurrency, self.processes if processes else 0)
         self._run = run = WorkerRun(bindings, self.counts, limits, self.grace_seconds)
         with self._signals(signals), unawaited_coroutines.detection_enabled():

@@ -28,11 +28,13 @@ import msgspec
 
 from raftq.client import tracing
 from raftq.client.codec import for_another_process
+from raftq.client.current_delivery import bulk_call
 from raftq.client.leases import WorkSpec
 from raftq.client.log import Log
 from raftq.client.sync import SyncDelivery
 from raftq.client.sync_base import LoopThread
 from raftq.client.worker import log_fields, per_job_context, signals, unawaited_coroutines
+from raftq.client.worker.bulk.handler import BulkHandler
 from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.kind_routing import select_handler
 from raftq.client.worker.processes.messages import (
@@ -135,9 +137,13 @@ def _call_stop_hooks(hooks: list[Callable[[], Any]]) -> None:
 
 
 def _run_job(handlers: Sequence[ChildHandler], job: Job, worker: _WorkerPipe) -> JobResult | None:
-    delivery = RemoteDelivery(job.delivery, worker)
-    value, error = outcome_of(functools.partial(copy_context().run, _call_handler, handlers, job, delivery, worker))
-    delivery.end()
+    if isinstance(job.delivery, list):
+        deliveries = [RemoteDelivery(each, worker, position) for position, each in enumerate(job.delivery)]
+    else:
+        deliveries = [RemoteDelivery(job.delivery, worker)]
+    value, error = outcome_of(functools.partial(copy_context().run, _call_handler, handlers, job, deliveries, worker))
+    for delivery in deliveries:
+        delivery.end()
     with suppress(OSError, ValueError):  # standard output may be closed, or have no reader
         print(end="", flush=True)  # flush after each job, so that the lines of several processes do not interleave
     if error is not None:
@@ -175,22 +181,28 @@ def _job_timeout(work: WorkSpec, worker: _WorkerPipe) -> Iterator[None]:
         done.set()
 
 
-def _call_handler(handlers: Sequence[ChildHandler], job: Job, delivery: RemoteDelivery, worker: _WorkerPipe) -> Any:
-    log_context, handler = log_fields.delivery_context(delivery), select_handler(job.key[0], handlers, delivery)
+def _call_handler(
+    handlers: Sequence[ChildHandler], job: Job, deliveries: list[RemoteDelivery], worker: _WorkerPipe
+) -> Any:
+    delivery = deliveries[0]
+    handler = select_handler(job.key[0], handlers, delivery)
+    bulk_handler = handler if isinstance(handler, BulkHandler) else None
     with (
-        log_context,
+        bulk_call() if bulk_handler else log_fields.delivery_context(delivery),
         tracing.continue_trace(job.trace),
         per_job_context.error_scope(),
         per_job_context.app_context(),
         unawaited_coroutines.raise_if_unawaited(),
         _job_timeout(job.work, worker),
     ):
-        value = handler.call(delivery)
+        value = bulk_handler.call_directly(deliveries) if bulk_handler else handler.call(delivery)
         while isinstance(value, Future):
             value = value.result()
         if inspect.iscoroutine(value):
             raise TypeError(f"{handler.name} returned a coroutine: async functions do not run in a process")
         refuse_lazy(handler.name, value)
+        if bulk_handler:
+            return bulk_handler.pickled_outcomes(value, deliveries)
         return value if handler.result_seconds is not None or delivery.needs_result else None
 
 
@@ -241,8 +253,9 @@ class RemoteDelivery(HandlerDelivery):
     Each method call is sent through the pipe, and blocks until the worker has run it.
     """
 
-    def __init__(self, attributes: Mapping[str, Any], worker: _WorkerPipe) -> None:
+    def __init__(self, attributes: Mapping[str, Any], worker: _WorkerPipe, position: int = 0) -> None:
         self.__dict__.update(attributes)
+        self._position = position
         self._lost, self.place, self._settling, self.was_called = None, None, False, False
         #: The pipe to the worker. None once the handler has returned.
         self._worker: _WorkerPipe | None = worker
@@ -262,7 +275,7 @@ class RemoteDelivery(HandlerDelivery):
         if worker is not None:
             with worker.lock:
                 if self._worker is not None:
-                    worker.send(DeliveryCall(method.__name__, arguments, options))
+                    worker.send(DeliveryCall(method.__name__, arguments, options, self._position))
                     response: DeliveryResult = worker.receive()
                     self._settling = response.settling
                     if response.failure is not None:

@@ -22,8 +22,8 @@ class Job(NamedTuple):
     """Sent to a child process: run a handler with this delivery."""
 
     key: HandlerKey
-    #: The public Python attributes of the `Delivery` object.
-    delivery: Mapping[str, Any]
+    #: The public Python attributes of the `Delivery` object. For a bulk handler, a list with those of each delivery.
+    delivery: Mapping[str, Any] | list[Mapping[str, Any]]
     #: The job's trace context, in the form of message attributes.
     trace: Mapping[str, str]
     work: WorkSpec
@@ -47,6 +47,8 @@ class DeliveryCall(NamedTuple):
     method: str
     arguments: tuple[Any, ...]
     options: dict[str, Any]
+    #: For a bulk handler, the position of the delivery in its list.
+    position: int = 0
 
 
 class DeliveryResult(NamedTuple):

@@ -84,6 +84,10 @@ class ProcessPool:
     def has(self, handler: Any) -> bool:
         return handler in self._keys
 
+    @property
+    def has_free(self) -> bool:
+        return bool(self._free)
+
     async def start(self) -> None:
         """Start all processes. Raises the exception with which the program failed in a child, or NotStarted."""
         await asyncio.gather(*[self._start_one() for _ in range(self._count)])
@@ -97,12 +101,12 @@ class ProcessPool:
                 _log.warning("cannot start a process for handlers, retrying: %s", error)
                 await asyncio.sleep(PAUSE_SECONDS)
 
-    async def call(self, handler: Any, delivery: HandlerDelivery, work: WorkSpec) -> Any:
+    async def call(self, handler: Any, delivery: HandlerDelivery | list[HandlerDelivery], work: WorkSpec) -> Any:
         """Run the handler in a free process and return its result.
 
         Raises the handler's exception, or JobCrashed. Cancelling this call kills the process.
         """
-        attributes = {name: value for name, value in vars(delivery).items() if name[0] != "_" and name != "place"}
+        attributes = list(map(_attributes, delivery)) if isinstance(delivery, list) else _attributes(delivery)
         unsent: bytes | memoryview = encode(
             Job(self._keys[handler], attributes, tracing.outgoing_attributes(), work).flatten()
         )
@@ -265,18 +269,19 @@ class _Process:
         except OSError:  # `work` gets the error again
             return job
 
-    def work(self, unsent: bytes | memoryview, delivery: HandlerDelivery) -> Any:
+    def work(self, unsent: bytes | memoryview, delivery: HandlerDelivery | list[HandlerDelivery]) -> Any:
         """Send the rest of an encoded job to the process, and return the handler's result.
 
         Raises the handler's exception, or JobCrashed.
         """
-        self._is_ready = False
+        self._is_ready, deliveries = False, delivery if isinstance(delivery, list) else [delivery]
         if unsent:
             self._send(unsent)
         while isinstance(message := self._receive(), DeliveryCall):
-            self._send(encode(_call_delivery_method(message, delivery)))
+            self._send(encode(_call_delivery_method(message, deliveries[message.position])))
         self._is_ready = True
-        delivery.finish()
+        for each in deliveries:
+            each.finish()
         result: JobResult | None = message
         if result is None:
             return None
@@ -332,6 +337,10 @@ class _Process:
                 _log_if_record(self._pipe.receive())
         self._process.join(max(until - monotonic(), 0.0))
         self.kill()
+
+
+def _attributes(delivery: HandlerDelivery) -> Mapping[str, Any]:
+    return {name: value for name, value in vars(delivery).items() if name[0] != "_" and name != "place"}
 
 
 def _log_if_record(message: Any) -> bool:

@@ -1,0 +1,205 @@
+"""`BulkHandler`: makes one call of a function with a list of messages, in a task, a thread or a child process.
+
+It inherits from `Handler` how each message is settled, and how a suspected poison message runs alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any, NamedTuple
+
+from raftq.client import tracing
+from raftq.client.client import AsyncClient
+from raftq.client.current_delivery import bulk_call
+from raftq.client.delivery import Delivery
+from raftq.client.errors import LeaseLost
+from raftq.client.leases import WorkSpec
+from raftq.client.settings import QueueState
+from raftq.client.validation import check_count, check_seconds
+from raftq.client.worker import per_job_context, queue_setup, unawaited_coroutines
+from raftq.client.worker.bulk.signature import MARK, BulkParameters, entry_converter, outcomes_of
+from raftq.client.worker.circuit_breaker import CircuitBreaker
+from raftq.client.worker.delivery import HandlerDelivery
+from raftq.client.worker.handler import Handler, HandlerContext, Retries
+from raftq.client.worker.per_job_context import NO_CONTEXT
+from raftq.client.worker.processes.messages import JobResult, RemoteError, safe_pickle, safe_unpickle
+from raftq.client.worker.thread_pool import CLEAN_UP_SECONDS, Escaped, Outcome, cancel_and_wait, wait
+
+#: The most messages of one call, which is also the limit of one lease request.
+SIZE_MAX = 1000
+#: The longest interval between two checks of whether a running call has lost all its leases.
+LEASE_CHECK_SECONDS = 0.1
+
+
+class CallResult(NamedTuple):
+    #: If the function has returned, the outcome of each message.
+    outcomes: Sequence[Outcome] = ()
+    error: BaseException | None = None
+    #: True if the call has timed out and could not be stopped. Splitting it would run its messages twice at once.
+    is_abandoned: bool = False
+
+
+class BulkHandler(Handler):
+    parameters: BulkParameters
+    _parameters_type = BulkParameters
+
+    def __init__(
+        self, function: Callable[..., Any], *arguments: Any, size: int, wait_seconds: float, middleware: bool
+    ) -> None:
+        super().__init__(function, *arguments)
+        self.size, self.wait_seconds = size, wait_seconds
+        #: True if the program expects the worker's middlewares around this handler, which they cannot wrap.
+        self.expects_middleware = middleware
+        # Without a kind, the handler is the only one of its queue. It still takes messages that name its body's type.
+        self.kind, self.member_kinds = None, self.member_kinds.union(filter(None, [self.kind]))
+        #: Number of earlier failures -> retry delay. The nacks of a call share their jitter, and so their request.
+        self._delays: dict[int, float] = {}
+        self._settings_request: asyncio.Future[QueueState] | None = None
+        with suppress(AttributeError):  # attributes cannot be set on bound methods
+            setattr(function, MARK, True)
+
+    def result_converter(self, names: Mapping[str, Any]) -> Callable[[Any], Any]:
+        return entry_converter(self._function, names)
+
+    def call_directly(self, deliveries: Sequence[HandlerDelivery]) -> Any:
+        """Call the function in the current thread. Used in handler processes and by the `Recorder`."""
+        return self._function(*self.parameters.lists(deliveries))
+
+    def outcomes(self, value: Any, deliveries: Sequence[Delivery]) -> list[Outcome]:
+        keeps_results = self.result_seconds is not None
+        return outcomes_of(self.name, value, [keeps_results or delivery.needs_result for delivery in deliveries])
+
+    def pickled_outcomes(self, value: Any, deliveries: Sequence[Delivery]) -> list[JobResult] | None:
+        """Called in a handler process. Each outcome is pickled separately, so that a bad one harms no other."""
+        if value is None:
+            return None
+        return [
+            JobResult(safe_pickle(result)) if error is None else JobResult(failure=RemoteError.of(error))
+            for result, error in self.outcomes(value, deliveries)
+        ]
+
+    async def attempt(self, deliveries: Sequence[Delivery], context: HandlerContext) -> CallResult:
+        """Call the function in its own task, until it ends, times out or has lost all its leases.
+
+        Raises CancelledError if the worker stops.
+        """
+        loop, in_process = asyncio.get_running_loop(), context.processes is not None and context.processes.has(self)
+        wrapped = [self._wrap(delivery, context) for delivery in deliveries]
+        results: list[CallResult] = []  # a task that the function has cancelled from within has no result
+
+        async def call() -> None:
+            try:
+                results.append(CallResult(await self._call_with_list(wrapped, context)))
+            except BaseException as error:
+                results.append(CallResult(error=error.__cause__ if isinstance(error, Escaped) else error))
+
+        task = loop.create_task(call(), name=self.name)
+        until = loop.time() + (self.work.timeout_seconds or math.inf) + (CLEAN_UP_SECONDS if in_process else 0.0)
+        check_seconds = min(LEASE_CHECK_SECONDS, deliveries[0].lease_seconds / 20)
+        try:
+            while not task.done() and loop.time() < until and not all(delivery.lost for delivery in deliveries):
+                await wait(task, min(check_seconds, until - loop.time()))
+        finally:
+            is_stopped = not task.done()
+            await cancel_and_wait(task, self.name, always=in_process)
+        self._delays.clear()
+        self._finish(wrapped)
+        if any(delivery.was_called for delivery in wrapped):
+            await asyncio.sleep(0)  # a task that the function has started may be about to settle a message
+        for delivery in wrapped:
+            delivery.intercept_nack(None)
+        result = results[0] if results else CallResult(error=asyncio.CancelledError())
+        if not is_stopped or not isinstance(result.error, asyncio.CancelledError):
+            return result
+        if loop.time() < until:
+            return CallResult(error=LeaseLost("the work was cancelled"))
+        timeout_error = self.work.timeout_error()
+        timeout_error.__cause__ = result.error
+        return CallResult(error=timeout_error, is_abandoned=not (task.done() and (in_process or self.is_async)))
+
+    def _wrap(self, delivery: Delivery, context: HandlerContext) -> HandlerDelivery:
+        wrapped = HandlerDelivery(delivery, context.loop)
+        is_last = self.retries.maximum is not None and delivery.failures >= self.retries.maximum
+        if is_last or delivery.failures + 1 >= queue_setup.FAILURES_MAX:
+            wrapped.intercept_nack(partial(self._on_late_nack, delivery, context, is_last))
+        return wrapped
+
+    def _finish(self, deliveries: Sequence[HandlerDelivery]) -> None:
+        if self.work.timeout_seconds is not None:
+            for delivery in deliveries:
+                delivery.finish()
+
+    async def _call_with_list(self, deliveries: list[HandlerDelivery], context: HandlerContext) -> list[Outcome]:
+        def in_thread(call: Callable[[], Any]) -> Any:
+            with NO_CONTEXT if self.is_async else per_job_context.app_context():
+                value = call()
+            if not self.is_async:
+                self._finish(deliveries)  # the event loop may be blocked, and see the result much later
+            return value
+
+        with call_context(deliveries), per_job_context.app_context() if self.is_async else NO_CONTEXT:
+            if context.processes is None or not context.processes.has(self):
+                value = await context.threads.call(self._function, *self.parameters.lists(deliveries), scope=in_thread)
+                return self.outcomes(value, deliveries)
+            if (pickled := await context.processes.call(self, deliveries, self.work)) is None:
+                return self.outcomes(None, deliveries)
+            return [
+                Outcome(error=failure.error()) if failure else Outcome(safe_unpickle(data)) for data, failure in pickled
+            ]
+
+    async def _attempt(self, delivery: Delivery, context: HandlerContext, retries: Retries, work: WorkSpec) -> Outcome:  # noqa: ARG002
+        delivery.take(work)
+        result = await self.attempt([delivery], context)
+        return result.outcomes[0] if result.outcomes else Outcome(error=result.error)
+
+    def _retry_delay_seconds(self, retries: Retries, failures: int) -> float:
+        return self._delays.setdefault(failures, retries.delay_seconds(failures))
+
+    async def _read_settings(self, queue: str, client: AsyncClient) -> QueueState:
+        """Messages that fail together share one request."""
+        if self._settings_request is None or self._settings_request.done():
+            self._settings_request = asyncio.ensure_future(client.queue_settings(queue))
+        return await asyncio.shield(self._settings_request)
+
+
+def check_bulk_options(size: int, wait_seconds: float) -> None:
+    check_count("size", size, 1)
+    if not size or size > SIZE_MAX:
+        raise ValueError(f"size must be from 1 to {SIZE_MAX:,}, not {size}")
+    check_seconds(wait_seconds=wait_seconds)
+
+
+def refuse_middlewares(handlers: Iterable[Handler]) -> None:
+    """Raises ValueError for a bulk handler that would silently bypass the middlewares of its worker."""
+    for handler in handlers:
+        if isinstance(handler, BulkHandler) and handler.expects_middleware:
+            raise ValueError(
+                f"a middleware takes one delivery, so it cannot wrap the bulk handler {handler.name}: to run it "
+                "without middlewares, pass middleware=False to bulk_handler"
+            )
+
+
+@contextmanager
+def call_context(deliveries: Sequence[Delivery]) -> Iterator[None]:
+    """Run the block as one call of a bulk handler, in a span that links the traces of the messages."""
+    trace = tracing.bulk_consumer_span(deliveries[0].queue, [delivery.attributes for delivery in deliveries])
+    with bulk_call(), trace, unawaited_coroutines.raise_if_unawaited():
+        yield
+
+
+def record_outcomes(
+    breaker: CircuitBreaker | None, deliveries: Sequence[Delivery], outcomes: Sequence[Outcome]
+) -> list[bool]:
+    """Report the outcomes of a call to the breaker. Return for each message whether its failure is part of an outage.
+
+    If any message has succeeded, the dependency works, so the failures of the others do not count for the breaker.
+    """
+    has_success = any(outcome.error is None for outcome in outcomes)
+    return [
+        breaker is not None and (error is None or not has_success) and breaker.after_job(delivery, error)
+        for delivery, (_, error) in zip(deliveries, outcomes, strict=True)
+    ]

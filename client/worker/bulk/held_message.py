@@ -1,0 +1,62 @@
+"""`HeldMessage`: a message of a list, from its lease until its settlement."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+from collections.abc import Awaitable, Callable
+
+from raftq.client.delivery import Delivery
+from raftq.client.errors import LeaseLost, RaftqError
+from raftq.client.log import Log
+from raftq.client.worker import log_fields
+from raftq.client.worker.metrics import DeliveryCounts
+
+#: Settles a message, and returns the outcome for the metrics.
+Settlement = Callable[[], Awaitable[str]]
+
+_log = Log("raftq.worker")
+
+
+class HeldMessage:
+    """Each message has a task that waits for `settle`, so that the settlements of a list share their requests.
+
+    Cancelling that task releases the message.
+    """
+
+    def __init__(self, delivery: Delivery, counts: DeliveryCounts, loop: asyncio.AbstractEventLoop) -> None:
+        self.delivery, self.failures, self.nack_reason = delivery, delivery.failures, delivery.nack_reason
+        body = delivery.body
+        self._pickled_body = None if isinstance(body, str | bytes) else pickle.dumps(body)
+        self.body_bytes = len(self._pickled_body or body)
+        self._settlement: asyncio.Future[Settlement] = loop.create_future()
+        self.task = loop.create_task(self._hold(counts))
+
+    def is_open(self) -> bool:
+        """Return whether the message still needs a call."""
+        return not (self._settlement.done() or self.delivery.settling or self.delivery.lost)
+
+    def restore_body(self) -> None:
+        """Undo what an earlier call or a validator has changed in the body, which could make a good message fail."""
+        if self._pickled_body is not None:
+            self.delivery.body = pickle.loads(self._pickled_body)  # noqa: S301 - pickled by this object
+
+    def settle(self, settlement: Settlement) -> None:
+        """Start the settlement, unless the message has one or its lease is lost."""
+        if not self._settlement.done():
+            self._settlement.set_result(settlement)
+
+    async def _hold(self, counts: DeliveryCounts) -> None:
+        delivery = self.delivery
+        with log_fields.delivery_context(delivery), counts.delivery(delivery.queue) as count:
+            try:
+                async with delivery:
+                    settlement = await self._settlement
+                    if not delivery.lost:
+                        count.outcome = await settlement()
+            except LeaseLost as error:
+                count.outcome = "lost"
+                _log.warning("%s", error)
+            except RaftqError as error:
+                count.outcome = "unknown"
+                _log.warning("message %s of %s may come again: %s", delivery.id, delivery.queue, error)

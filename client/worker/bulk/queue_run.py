@@ -1,0 +1,306 @@
+"""`BulkQueueRun`: collects the messages of one queue into lists, and calls a bulk handler with them."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from random import Random
+from typing import Any, NamedTuple
+
+from raftq.client.consumer import Consumer
+from raftq.client.delivery import Delivery
+from raftq.client.errors import RaftqError
+from raftq.client.leases import WorkSpec
+from raftq.client.log import Log, RateLimitedLog
+from raftq.client.pauses import requested_pause_seconds
+from raftq.client.worker import circuit_breaker, kind_routing, per_job_context
+from raftq.client.worker.bulk.handler import BulkHandler, record_outcomes
+from raftq.client.worker.bulk.held_message import HeldMessage
+from raftq.client.worker.bulk.splitting import OUTAGE_RELEASE_SECONDS, Splitter, may_have_crashed
+from raftq.client.worker.circuit_breaker import START_INTERVAL_SECONDS, CircuitBreaker
+from raftq.client.worker.concurrency_limit import ConcurrencyLimit
+from raftq.client.worker.failure_log import one_line
+from raftq.client.worker.handler import Handler, HandlerContext
+from raftq.client.worker.metrics import DeliveryCounts
+from raftq.client.worker.thread_pool import Outcome
+
+#: A list is full when its bodies have this size.
+BODY_BYTES_MAX = 8 * 1024 * 1024
+#: Number of lists that may wait for the responses to their acks while the handler works on further lists.
+SETTLING_LISTS_MAX = 2
+#: Minimum interval between two warnings that a list is split. Messages that fail alone are logged by `FailureLog`.
+SPLIT_LOG_INTERVAL_SECONDS = 10.0
+
+_log = Log("raftq.worker")
+
+
+class RunServices(NamedTuple):
+    """The parts of the worker's main loop that the queue of a bulk handler uses."""
+
+    context: HandlerContext
+    counts: DeliveryCounts
+    #: The limit that the handler shares with other handlers.
+    limit: ConcurrencyLimit
+    #: Cleared while a suspected poison message runs in isolation.
+    not_isolating: asyncio.Event
+    #: Sets the queue up again if this message shows that the queue was created again.
+    check_settings: Callable[[Delivery], Awaitable[None]]
+    #: Handles one message as for an ordinary handler. The second argument is `on_work_done` of `Handler.handle`.
+    handle: Callable[[Delivery, Callable[[], Awaitable[None]]], Awaitable[str]]
+
+
+class BulkQueueRun:
+    """handlers: the list with the queue's only handler, which a notebook may replace while the worker runs."""
+
+    def __init__(self, queue: str, handlers: Sequence[Handler], concurrency: int, services: RunServices) -> None:
+        assert isinstance(handlers[0], BulkHandler)
+        self._queue, self._handlers, self._handler = queue, handlers, handlers[0]
+        self._services, self._context = services, services.context
+        self._calls = ConcurrencyLimit(concurrency)
+        self._lists_max = concurrency + SETTLING_LISTS_MAX
+        #: One task for each list, and one for each message.
+        self._lists: set[asyncio.Task[None]] = set()
+        self._messages: set[asyncio.Task[None]] = set()
+        #: True from a message that may have crashed a worker until a message without failures.
+        self._leases_singly = False
+        self._has_checked_groups, self._split_logged_at = False, -math.inf
+        self._random, self._limited_log = Random(), RateLimitedLog(_log)  # noqa: S311 - not a secret
+
+    async def __aenter__(self) -> BulkQueueRun:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """Let the lists finish. When cancelled, stop the calls before their messages are released."""
+        try:
+            if kind is not asyncio.CancelledError:
+                await _wait_for(self._lists | self._messages)
+        finally:
+            try:
+                await _cancel(self._lists)
+            finally:
+                await _cancel(self._messages)
+
+    async def consume(self, consumer: Consumer) -> None:
+        """Work on lists until the consumer is closed. Raises the errors of iterating over the consumer."""
+        consumer.serve(WorkSpec(self._handler.name))  # the timeout starts with a call, not with the wait
+        is_open = True
+        while is_open:
+            while len(self._lists) >= self._lists_max:
+                await asyncio.wait(self._lists, return_when=asyncio.FIRST_COMPLETED)
+            await self._calls.acquire()
+            messages: list[HeldMessage] = []
+            try:
+                is_open = await self._collect(consumer, messages)
+            except RaftqError:
+                self._release(messages)
+                self._calls.release()
+                raise
+            if suspect := next((each for each in messages if may_have_crashed(each) and each.is_open()), None):
+                if not self._leases_singly or len(messages) > 1:
+                    self._leases_singly, is_open = True, False
+                    await consumer.close()  # a lease request for many messages may be in flight
+                self._release([message for message in messages if message is not suspect])
+                await self._run_suspect(suspect)
+            else:
+                self._leases_singly &= all(message.failures for message in messages)
+                _track(asyncio.create_task(self._run_list(messages, consumer)), self._lists)
+
+    async def _collect(self, consumer: Consumer, messages: list[HeldMessage]) -> bool:
+        """Add messages to the list until it is full or its wait is over. Return False if the consumer is closed."""
+        # Wait until a call could start. Holding the slot while the list fills would block the other handlers.
+        await self._services.limit.acquire()
+        self._services.limit.release()
+        if isinstance(self._handlers[0], BulkHandler):
+            self._handler = self._handlers[0]
+        loop, size = asyncio.get_running_loop(), 1 if self._leases_singly else self._handler.size
+        if (breaker := self._open_breaker()) is not None:
+            consumer.suspend_prefetch()
+            await asyncio.sleep(max(breaker.next_start_at - loop.time(), 0.0))
+            breaker.next_start_at = loop.time() + START_INTERVAL_SECONDS
+            size = 1 if self._open_breaker() else size
+        until, body_bytes = None, 0
+        while len(messages) < min(size, consumer.max_leased or math.inf) and body_bytes < BODY_BYTES_MAX:
+            if (delivery := consumer.next_prefetched()) is None:
+                if until is not None and loop.time() >= until:
+                    break
+                try:
+                    async with asyncio.timeout_at(until):
+                        delivery = await consumer.next_of_many(size - len(messages))
+                except TimeoutError:
+                    break
+                except StopAsyncIteration:
+                    return False
+            message = HeldMessage(delivery, self._services.counts, loop)
+            _track(message.task, self._messages)
+            await self._services.check_settings(delivery)
+            if self._accepts(message):
+                messages.append(message)
+                body_bytes += message.body_bytes
+                if may_have_crashed(message):
+                    break
+                if until is None:
+                    until = loop.time() + self._handler.wait_seconds
+                    await self._warn_of_waiting_groups()
+        return True
+
+    def _accepts(self, message: HeldMessage) -> bool:
+        """Return whether the handler can take the message. If not, settle the message alone."""
+        handler, delivery = self._handler, message.delivery
+        try:
+            kind_routing.select_handler(self._queue, [handler], delivery)
+            handler.parameters.body(delivery)
+        except kind_routing.UnknownKind:
+            message.settle(partial(self._services.handle, delivery, _do_nothing))
+        except Exception as error:  # Rejected, or an error of the program's own validators
+            message.settle(partial(handler.fail, delivery, error, self._context))
+        else:
+            return True
+        return False
+
+    async def _warn_of_waiting_groups(self) -> None:
+        if self._handler.wait_seconds and not self._has_checked_groups:
+            self._has_checked_groups = True
+            with suppress(RaftqError):
+                if (await self._context.client.queue_settings(self._queue)).get("max_leased_per_group") == 1:
+                    _log.warning(
+                        "%s has wait_seconds=%g, and %s has max_leased_per_group=1. Unless there are enough groups to "
+                        "fill a list, each group advances by one message per wait: set wait_seconds=0",
+                        self._handler.name,
+                        self._handler.wait_seconds,
+                        self._queue,
+                    )
+
+    async def _run_suspect(self, message: HeldMessage) -> None:
+        """Run a message that may crash the worker, once the worker has no other message of the queue."""
+        self._calls.release()
+        await _wait_for(self._lists | self._messages - {message.task})
+        await self._services.limit.acquire(has_message=True)
+        try:
+            if self._may_call():
+                message.restore_body()
+                message.settle(partial(self._services.handle, message.delivery, _do_nothing))
+            self._release([message])
+            await _wait_for({message.task})
+            await self._replace_process()
+        finally:
+            self._services.limit.release()
+
+    async def _run_list(self, messages: list[HeldMessage], consumer: Consumer) -> None:
+        try:
+            await self._services.limit.acquire(has_message=True)
+            try:
+                with per_job_context.error_scope():
+                    is_paused = await self._call_until_settled(messages)
+            finally:
+                self._services.limit.release()
+            if is_paused:  # collect no further list before the queue is paused
+                await _wait_for({message.task for message in messages})
+                consumer.release_prefetched()
+        finally:
+            self._calls.release()
+        await _wait_for({message.task for message in messages})
+
+    async def _call_until_settled(self, messages: list[HeldMessage]) -> bool:
+        """Start a settlement for each message. Return whether the handler has paused the queue."""
+        splitter, is_paused = Splitter(messages, HeldMessage.is_open, self._random), False
+        while self._may_call() and (call := splitter.next_call()):
+            if self._handler.work.timeout_seconds is not None:
+                # If the call blocks this process, the leases of the waiting messages must end at its timeout too.
+                for message in (*call, *splitter.remaining()):
+                    message.delivery.take(self._handler.work)
+            is_paused = await self._call(call, splitter)
+            await self._replace_process()
+            if is_paused:
+                break
+            if self._open_breaker() is not None:
+                self._release(splitter.remaining(), OUTAGE_RELEASE_SECONDS)
+        if self._may_call() and not is_paused and (remaining := splitter.remaining()):
+            self._limited_log.warning(
+                f"{self._handler.name} fails with every message, so an outage is likely. The other messages of its "
+                f"list return to {self._queue} without using up a retry"
+            )
+            self._release(remaining, OUTAGE_RELEASE_SECONDS)
+        self._release(messages)
+        return is_paused
+
+    async def _call(self, call: list[HeldMessage], splitter: Splitter[HeldMessage]) -> bool:
+        """Make one call, and settle the messages that need no other. Return whether it has paused the queue."""
+        handler, context, breaker = self._handler, self._context, self._breaker()
+        deliveries = [message.delivery for message in call]
+        for message in call:
+            message.restore_body()
+            if breaker is not None:
+                breaker.before_job(message.delivery)
+        outcomes, error, is_abandoned = await handler.attempt(deliveries, context)
+        if error is None:
+            splitter.on_return(has_success=any(outcome.error is None for outcome in outcomes))
+        elif splitter.on_raise(call) or is_abandoned or requested_pause_seconds(error):
+            outcomes = [Outcome(error=error)] * len(call)
+            breaker = breaker if len(call) == 1 else None
+        else:
+            if (now := asyncio.get_running_loop().time()) >= self._split_logged_at + SPLIT_LOG_INTERVAL_SECONDS:
+                self._split_logged_at = now
+                _log.warning(
+                    "%s failed with %d messages, which are split: %s", handler.name, len(call), one_line(error)
+                )
+            return False
+        for message, outcome, is_outage in zip(
+            call, outcomes, record_outcomes(breaker, deliveries, outcomes), strict=True
+        ):
+            message.settle(partial(handler.settle, message.delivery, outcome, context, _do_nothing, is_outage))
+        return any(error is not None and requested_pause_seconds(error) for _, error in outcomes)
+
+    def _may_call(self) -> bool:
+        processes = self._context.processes
+        # A worker that is stopping does not replace a process that has crashed.
+        lacks_process = processes is not None and processes.has(self._handler) and not processes.has_free
+        return self._services.not_isolating.is_set() and not lacks_process
+
+    async def _replace_process(self) -> None:
+        if self._context.processes is not None and self._context.processes.has(self._handler):
+            await self._context.processes.refill()
+
+    def _breaker(self) -> CircuitBreaker | None:
+        if not (seconds := self._handler.retries.circuit_breaker_seconds):
+            return None
+        breaker = self._context.breakers.get(self._handler, self._queue, self._handler.name, seconds)
+        breaker.paces_queue = True
+        return breaker
+
+    def _open_breaker(self) -> CircuitBreaker | None:
+        breaker = self._breaker()
+        return breaker if breaker is not None and breaker.state() == "open" else None
+
+    def _release(self, messages: Sequence[HeldMessage], delay_seconds: float | None = None) -> None:
+        """Release the messages that have no settlement yet."""
+        for message in messages:
+            message.settle(partial(_release, message.delivery, delay_seconds))
+
+
+async def _release(delivery: Delivery, delay_seconds: float | None) -> str:
+    if delivery.settling:
+        return "settled"
+    await circuit_breaker.release(delivery, delay_seconds)
+    return "released"
+
+
+async def _do_nothing() -> None: ...
+
+
+def _track(task: asyncio.Task[None], tasks: set[asyncio.Task[None]]) -> None:
+    tasks.add(task)
+    task.add_done_callback(tasks.discard)
+
+
+async def _wait_for(tasks: set[asyncio.Task[Any]]) -> None:
+    if tasks:
+        await asyncio.wait(tasks)
+
+
+async def _cancel(tasks: set[asyncio.Task[None]]) -> None:
+    for task in tasks:
+        task.cancel()
+    await _wait_for(tasks)

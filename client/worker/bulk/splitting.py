@@ -1,0 +1,88 @@
+"""The rules that find the bad messages of a list, so that only a message that fails alone uses up a retry.
+
+This module performs no I/O. The worker and the `Recorder` make the calls, and settle the messages.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from random import Random
+from typing import Generic, Protocol, TypeVar
+
+#: After this many failed calls in a row, random single messages test whether any call can succeed. Further halving
+#: would need two calls for each message to find an outage.
+FAILURES_TO_PROBE = 3
+#: After this many failed calls in a row, the remaining messages are released for OUTAGE_RELEASE_SECONDS.
+FAILURES_FOR_OUTAGE = 8
+OUTAGE_RELEASE_SECONDS = 1.0
+
+
+class Attempted(Protocol):
+    @property
+    def failures(self) -> int: ...
+
+    @property
+    def nack_reason(self) -> str | None: ...
+
+
+M = TypeVar("M", bound=Attempted)
+
+
+def may_have_crashed(message: Attempted) -> bool:
+    """Return whether the message's last failure may be the crash of a worker. An expired lease leaves no reason."""
+    return message.failures > 0 and message.nack_reason is None
+
+
+class Splitter(Generic[M]):
+    """Plans the calls for one list. Report each result of `next_call` with `on_return` or `on_raise`.
+
+    is_open: returns False for a message that needs no further call, because it is settled or its lease is lost.
+    """
+
+    def __init__(self, messages: Sequence[M], is_open: Callable[[M], bool], random: Random) -> None:
+        self._is_open, self._random = is_open, random
+        # Messages with earlier failures run alone. They run last, so that an outage is found before it can use up
+        # another of their retries.
+        self._calls = deque([[message for message in messages if not message.failures]])
+        self._calls += ([message] for message in messages if message.failures)
+        self._failures_in_a_row = 0
+
+    def next_call(self) -> list[M]:
+        """Return the messages of the next call. If there are none, release `remaining`."""
+        if self._failures_in_a_row >= FAILURES_FOR_OUTAGE:
+            return []
+        if self._failures_in_a_row >= FAILURES_TO_PROBE:
+            return self._probe()
+        while self._calls:
+            if call := self._open(self._calls.popleft()):
+                return call
+        return []
+
+    def on_return(self, *, has_success: bool) -> None:
+        """The caller settles all messages of the call. has_success: at least one of them has succeeded."""
+        self._failures_in_a_row = 0 if has_success else self._failures_in_a_row + 1
+
+    def on_raise(self, call: Sequence[M]) -> bool:
+        """Return True if the call had one message, whose failure the caller must count. Otherwise split the call."""
+        self._failures_in_a_row += 1
+        if len(call) == 1:
+            return True
+        left = self._open(call)
+        middle = len(left) // 2
+        self._calls.extendleft([left[middle:], left[:middle]])
+        return False
+
+    def remaining(self) -> list[M]:
+        """Return the messages that still wait for a call."""
+        return self._open(message for call in self._calls for message in call)
+
+    def _probe(self) -> list[M]:
+        if not (remaining := self.remaining()):
+            return []
+        chosen = self._random.choice([message for message in remaining if not message.failures] or remaining)
+        self._calls = deque([message for message in call if message is not chosen] for call in self._calls)
+        return [chosen]
+
+    def _open(self, messages: Iterable[M]) -> list[M]:
+        return list(filter(self._is_open, messages))

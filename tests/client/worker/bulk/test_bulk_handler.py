@@ -1,0 +1,366 @@
+"""Bulk handlers in a real worker. Most tests run in virtual time, with a queue in memory."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+from raftq import AsyncClient, Delivery, JobFailed, NewMessage, PauseQueue, Worker
+from raftq.client.current_delivery import current_delivery, in_bulk_call
+from raftq.client.worker.bulk import queue_run
+from raftq.queues.commands import VERSION_MAX
+from raftq.replication.commands import SetVersion
+from tests.client.fake_nodes import Node
+from tests.client.test_consumer import until
+from tests.client.worker import virtual_time
+from tests.client.worker.processes.test_pool import Load, load  # noqa: F401 - a fixture
+from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.client.worker.virtual_time import MemoryClient, now
+
+
+@dataclass
+class Event:
+    name: str
+
+
+class Memory(MemoryClient):
+    """Also stores the reasons of nacks, and counts the requests that settle messages or read settings."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.requests: list[str] = []
+        self.reasons: dict[int, str] = {}
+
+    def _lease(self, number: int) -> Any:
+        message = super()._lease(number)
+        message.nack_reason = self.reasons.get(number)
+        return message
+
+    async def _settle(self, queue: str, verb: str, receipts: Any, options: Any = None, **_: Any) -> Any:
+        self.requests.append(verb)
+        if verb == "nack":
+            self.reasons |= dict.fromkeys(map(int, receipts), options["reason"])
+        return await super()._settle(queue, verb, receipts, options)
+
+    async def queue_settings(self, queue: str, *_: Any, **__: Any) -> Any:
+        self.requests.append("settings")
+        await asyncio.sleep(virtual_time.LATENCY_SECONDS)
+        return await super().queue_settings(queue)
+
+    def bodies(self, state: str) -> list[Any]:
+        return [message.body for message in self.having(state)]
+
+
+def in_virtual_time(test: Callable[[Memory, Worker], Coroutine[Any, Any, None]]) -> Callable[[], None]:
+    async def run() -> None:
+        async with Memory() as client:
+            await test(client, Worker(client))
+
+    return lambda: virtual_time.run(run())
+
+
+async def drain(worker: Worker) -> None:
+    await worker.run(signals=False, until_empty=True)
+
+
+@in_virtual_time
+async def test_one_failure_does_not_fail_the_list(memory: Memory, worker: Worker) -> None:
+    """MassTransit/MassTransit#3373, apache/pulsar#5891"""
+
+    @worker.bulk_handler(QUEUE, size=50, retries=0)
+    async def store(rows: list[dict[str, int]]) -> None:
+        if 17 in [row.pop("number") for row in rows]:  # a repeated call must get the bodies unchanged
+            raise ValueError("bad row")
+
+    memory.add(*[{"number": number} for number in range(100)])
+    await drain(worker)
+    assert [index for index, each in enumerate(memory.messages) if each.state != "acked"] == [17]
+    assert worker.counts.ended == {(QUEUE, "acked"): 99, (QUEUE, "rejected"): 1}
+
+
+@in_virtual_time
+async def test_a_retry_does_not_rebuild_the_failing_list(memory: Memory, worker: Worker) -> None:
+    """confluentinc/parallel-consumer#887, langwatch/langwatch#6555"""
+    calls = []
+
+    @worker.bulk_handler(QUEUE, size=4, wait_seconds=5, retries=1)
+    async def store(numbers: list[int]) -> None:
+        calls.append(numbers)
+        if numbers == [0]:
+            memory.add(len(memory.messages), len(memory.messages) + 1)
+        if 0 in numbers:
+            raise ValueError("bad row")
+
+    memory.add(0, 1)
+    await drain(worker)
+    assert calls == [[0, 1], [0], [1], [2, 3], [0], [4, 5]]
+    assert memory.bodies("dead") == [0]
+
+
+@in_virtual_time
+async def test_leases_are_extended_while_the_list_fills(memory: Memory, worker: Worker) -> None:
+    """elixir-broadway/broadway_cloud_pub_sub#64"""
+    calls = []
+
+    @worker.bulk_handler(QUEUE, size=10, wait_seconds=20, lease_seconds=2, timeout_seconds=1)
+    async def store(numbers: list[int]) -> None:
+        calls.append((numbers, round(now())))
+
+    memory.add(1)
+    asyncio.get_running_loop().call_later(15, memory.add, 2)
+    await drain(worker)
+    assert calls == [([1, 2], 20)]
+    assert [(each.state, each.deliveries) for each in memory.messages] == [("acked", 1)] * 2
+
+
+@in_virtual_time
+async def test_prefetching_does_not_cap_the_list(memory: Memory, worker: Worker) -> None:
+    """clokep/celery-batches#17"""
+    sizes = []
+
+    @worker.bulk_handler(QUEUE, size=300)
+    async def store(numbers: list[int]) -> None:
+        sizes.append(len(numbers))
+        for number in range(400 if len(sizes) == 1 else 0):
+            await asyncio.sleep(0.01)
+            memory.add(number)
+
+    memory.add(1, 2)
+    await drain(worker)
+    assert sizes == [2, 300, 100]
+
+
+async def test_two_handlers_do_not_shrink_each_others_lists(client: AsyncClient) -> None:
+    """clokep/celery-batches#73"""
+    worker, sizes = Worker(client, total_concurrency=1), list[int]()
+    for queue in "a", "b":
+        await client.enqueue(queue, [NewMessage(body=number) for number in range(40)])
+
+        @worker.bulk_handler(queue, size=20, wait_seconds=600)
+        def store(numbers: list[int]) -> None:
+            sizes.append(len(numbers))
+
+    await drain(worker)
+    assert sizes == [20] * 4
+
+
+@in_virtual_time
+async def test_shutdown_ends_the_wait_and_releases_after_the_grace_period(memory: Memory, worker: Worker) -> None:
+    """clokep/celery-batches#93"""
+
+    @worker.bulk_handler(QUEUE, size=10, wait_seconds=600)
+    async def store(_numbers: list[int], deliveries: list[Delivery]) -> None:
+        await deliveries[1].ack()
+        await asyncio.sleep(600)
+
+    memory.add(0, 1, 2)
+    async with at_work(worker):
+        await asyncio.sleep(1)
+    assert round(now()) == 1 + worker.grace_seconds
+    await virtual_time.until(lambda: memory.bodies("ready") == [0, 2])
+    assert (memory.bodies("acked"), [each.failures for each in memory.messages]) == ([1], [0] * 3)
+
+
+@in_virtual_time
+async def test_a_list_ends_at_its_size_in_bytes(memory: Memory, worker: Worker) -> None:
+    sizes = []
+
+    @worker.bulk_handler(QUEUE, size=10)
+    async def store(texts: list[str]) -> None:
+        sizes.append((len(texts), in_bulk_call.get(), current_delivery.get()))
+
+    memory.add(*["x" * (queue_run.BODY_BYTES_MAX // 3 + 1)] * 4)
+    await drain(worker)
+    assert sizes == [(3, True, None), (1, True, None)]
+
+
+@in_virtual_time
+async def test_messages_that_fail_together_share_their_requests(memory: Memory, worker: Worker) -> None:
+    @worker.bulk_handler(QUEUE, size=50, retries=1)
+    async def store(numbers: list[int]) -> list[Exception]:
+        return [ValueError("down")] * len(numbers)
+
+    memory.add(*range(50))
+    async with at_work(worker):
+        await virtual_time.until(lambda: len(memory.having("delayed")) == 50)
+        assert memory.requests == ["settings", "nack"]
+
+
+@in_virtual_time
+async def test_a_list_of_the_wrong_length_rejects_all_messages(memory: Memory, worker: Worker) -> None:
+    @worker.bulk_handler(QUEUE, size=3, retries=5)
+    async def store(numbers: list[int]) -> Any:
+        return [1] if 0 in numbers else "ignored"
+
+    memory.add(*range(6))
+    await drain(worker)
+    assert (memory.bodies("dead"), memory.bodies("acked")) == ([0, 1, 2], [3, 4, 5])
+
+
+@in_virtual_time
+async def test_an_outage_with_a_breaker_makes_no_dead_letters(memory: Memory, worker: Worker) -> None:
+    failed = []
+
+    @worker.bulk_handler(QUEUE, size=100, retries=2, circuit_breaker_seconds=60)
+    async def store(numbers: list[int]) -> None:
+        if now() < 6:
+            failed.append(len(numbers))
+            raise ConnectionError
+
+    memory.add(*range(200))
+    await drain(worker)
+    assert len(memory.having("acked")) == 200
+    assert failed[:3] == [100, 50, 25]
+    assert set(failed[3:]) == {1}
+    assert len(failed) <= 8 + 6 * 10
+
+
+@in_virtual_time
+async def test_a_message_that_may_have_crashed_a_worker_is_leased_alone(memory: Memory, worker: Worker) -> None:
+    calls = []
+
+    @worker.bulk_handler(QUEUE, size=10, concurrency=3, retries=2)
+    async def store(numbers: list[int]) -> None:
+        calls.append((numbers, memory.bodies("leased") if numbers[0] < 2 else None))
+
+    memory.add(*range(6))
+    memory.messages[0].failures = memory.messages[1].failures = 1
+    await drain(worker)
+    assert calls == [([0], [0]), ([1], [1]), ([2], None), ([3, 4, 5], None)]
+
+
+@in_virtual_time
+async def test_a_timeout_of_an_async_call_is_split(memory: Memory, worker: Worker) -> None:
+    @worker.bulk_handler(QUEUE, size=4, retries=0, timeout_seconds=1)
+    async def store(numbers: list[int]) -> None:
+        await asyncio.sleep(600 * (2 in numbers))
+
+    memory.add(*range(4))
+    await drain(worker)
+    assert (memory.bodies("dead"), memory.bodies("acked")) == ([2], [0, 1, 3])
+
+
+async def test_a_timeout_in_a_thread_fails_each_message(client: AsyncClient) -> None:
+    worker, done = Worker(client), threading.Event()
+
+    @worker.bulk_handler(QUEUE, size=3, retries=0, dead_letter_queue="dead", timeout_seconds=0.01)
+    def store(numbers: list[int]) -> None:
+        if len(numbers) == 3:
+            done.wait()
+
+    await enqueued(client, 1, 2, 3)
+    await drain(worker)
+    done.set()
+    assert worker.counts.ended == {(QUEUE, "rejected"): 3}
+
+
+async def test_only_the_loss_of_all_leases_interrupts_a_call(node: Node, client: AsyncClient) -> None:
+    node.replica.apply(SetVersion(VERSION_MAX))
+    worker, held, cancelled = Worker(client), list[Delivery](), asyncio.Event()
+
+    @worker.bulk_handler(QUEUE, size=2)
+    async def store(_numbers: list[int], deliveries: list[Delivery]) -> None:
+        held.extend(deliveries)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            cancelled.set()
+
+    await enqueued(client, 1, 2)
+    async with at_work(worker):
+        await until(lambda: held)
+        held[0].lose("it was cancelled")
+        await until(lambda: worker.counts.ended[QUEUE, "lost"])
+        assert not cancelled.is_set()
+        held[1].lose("it was cancelled")
+        await cancelled.wait()
+
+
+async def test_a_list_starts_at_max_leased_and_pausing_releases_it(node: Node, client: AsyncClient) -> None:
+    node.replica.apply(SetVersion(VERSION_MAX))
+    worker = Worker(client)
+    await client.define_queue(QUEUE, {"max_leased": 3})
+
+    @worker.bulk_handler(QUEUE, size=10, wait_seconds=600, retries=0, dead_letter_queue="dead")
+    async def store(_numbers: list[int]) -> None:
+        raise PauseQueue(600)
+
+    await enqueued(client, *range(5))
+    async with at_work(worker):
+        await until(lambda: worker.counts.ended[QUEUE, "paused"] == 3)
+    assert (await client.queue_settings(QUEUE))["pause"]
+    assert (await client.stats(QUEUE))["ready"] == 5
+
+
+@pytest.mark.parametrize(
+    ("prefix", "process"), [("async ", False), ("", False), pytest.param("", True, marks=pytest.mark.long)]
+)
+async def test_each_message_gets_its_own_result_or_failure(
+    node: Node,
+    client: AsyncClient,
+    load: Load,  # noqa: F811 - the imported fixture
+    prefix: str,
+    process: bool,
+) -> None:
+    node.replica.apply(SetVersion(VERSION_MAX))
+    program = load(f"""
+import os
+from raftq import Delivery
+
+@worker.bulk_handler("jobs", size=9, retries=0, dead_letter_queue="dead", result_seconds=60, process={process})
+{prefix}def pair(numbers: list[int], deliveries: list[Delivery]) -> list[tuple[int, int] | Exception]:
+    if 4 in numbers:
+        os._exit(1) if {process} else 1 / 0
+    if 3 in numbers:
+        {"await " if prefix else ""}deliveries[numbers.index(3)].ack(result=[0, 0])
+    return [ValueError("odd one") if number == 1 else (number, number) for number in numbers]
+""")
+    program.worker.urls, program.worker.processes = client, 1 if process else None
+    sent = await client.enqueue(QUEUE, [NewMessage(body=body) for body in (4, 0, "no number", 1, 2, 3)])
+    ids = [message.id for message in sent.messages]
+    await drain(program.worker)
+    assert await program.pair.aresults([ids[1], *ids[4:]]) == [(0, 0), (2, 2), (0, 0)]
+    for index, reason in (0, "exit code 1|division"), (2, "does not fit"), (3, "odd one"):
+        with pytest.raises(JobFailed, match=reason):
+            await program.pair.aresult(ids[index])
+
+
+async def test_a_worker_with_middleware_needs_the_consent_of_a_bulk_handler(client: AsyncClient) -> None:
+    worker = Worker(client)
+    worker.middleware(lambda _delivery, proceed: proceed())
+
+    @worker.bulk_handler("a", size=2)
+    def store(_events: list[Event]) -> None: ...
+
+    @worker.bulk_handler("b", size=2, middleware=False)
+    def other(_events: list[Event]) -> None: ...
+
+    with pytest.raises(ValueError, match=r"bulk handler store.*middleware=False"):
+        await drain(worker)
+    with pytest.raises(TypeError, match="other takes Event"):
+        await other.aenqueue(7)
+    await other.aenqueue(Event("click"))
+    await worker.run(signals=False, until_empty=True, queues=["b"])
+    assert worker.counts.ended == {("b", "acked"): 1}
+
+
+def test_what_cannot_be_a_bulk_handler_is_refused() -> None:
+    def single(_event: Event) -> None: ...
+    def one_delivery(_events: list[Event], _delivery: Delivery) -> None: ...
+    def store(_events: list[Event]) -> None: ...
+
+    worker = Worker()
+    for function in single, one_delivery, lambda: None, lambda _events: None:
+        with pytest.raises(TypeError, match="A bulk handler takes the bodies"):
+            worker.bulk_handler(QUEUE, size=2)(function)
+    for size in 0, 1001:
+        with pytest.raises(ValueError, match="size must be"):
+            worker.bulk_handler(QUEUE, size=size)
+    worker.bulk_handler(QUEUE, size=2)(store)
+    with pytest.raises(ValueError, match="a bulk handler cannot share"):
+        worker.handler(QUEUE)(single)

@@ -1,0 +1,68 @@
+"""The splitting rules, without a worker."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from random import Random
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftq.client.worker.bulk.splitting import FAILURES_FOR_OUTAGE, Splitter
+
+
+@dataclass(eq=False)
+class Message:
+    is_bad: bool = False
+    failures: int = 0
+    nack_reason: str | None = None
+    #: How often the message was settled in the current list.
+    settlements: int = 0
+    is_acked: bool = False
+
+
+def work(messages: list[Message], random: Random, *, acks_early: bool = False) -> list[list[Message]]:
+    """Settle one list, and return its calls. acks_early: a failing call first acks its first message, if it is good."""
+    for message in messages:
+        message.settlements = 0
+    splitter, calls = Splitter(messages, lambda message: not message.settlements, random), []
+    while call := splitter.next_call():
+        calls.append(call)
+        has_failed = any(message.is_bad for message in call)
+        for message in call[: acks_early and not call[0].is_bad] if has_failed else call:
+            message.settlements, message.is_acked = message.settlements + 1, True
+        assert len(call) == 1 or not any(message.failures for message in call)
+        if not has_failed:
+            splitter.on_return(has_success=True)
+        elif splitter.on_raise(call):
+            call[0].settlements, call[0].failures = call[0].settlements + 1, call[0].failures + 1
+    for message in splitter.remaining():
+        message.settlements += 1
+    return calls
+
+
+@given(st.lists(st.booleans(), max_size=60), st.integers(1, 60), st.integers(0, 3), st.booleans(), st.integers())
+def test_good_messages_never_fail_and_each_is_settled_once(
+    are_bad: list[bool], size: int, retries: int, acks_early: bool, seed: int
+) -> None:
+    messages, random = [Message(is_bad) for is_bad in are_bad], Random(seed)
+    while leased := [each for each in messages if not each.is_acked and each.failures <= retries][:size]:
+        progress = sum(each.failures + each.is_acked for each in leased)
+        work(leased, random, acks_early=acks_early)
+        assert [each.settlements for each in leased] == [1] * len(leased)
+        assert sum(each.failures + each.is_acked for each in leased) > progress
+    expected = [(False, retries + 1) if is_bad else (True, 0) for is_bad in are_bad]
+    assert [(each.is_acked, each.failures) for each in messages] == expected
+
+
+def test_halves_are_called_in_order() -> None:
+    messages = [Message(is_bad=number == 2) for number in range(4)]
+    calls = [[messages.index(each) for each in call] for call in work(messages, Random(1))]
+    assert calls == [[0, 1, 2, 3], [0, 1], [2, 3], [2], [3]]
+
+
+def test_an_outage_costs_eight_calls_and_spares_messages_that_have_failed_before() -> None:
+    messages = [Message(is_bad=True, failures=number % 2) for number in range(1000)]
+    calls = work(messages, Random(1))
+    assert [len(call) for call in calls] == [500, 250, 125] + [1] * (FAILURES_FOR_OUTAGE - 3)
+    assert max(each.failures for each in messages) == 1
