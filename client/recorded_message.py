@@ -17,6 +17,7 @@ from raftq.client.leases import Leases
 from raftq.client.models import Attribute, LeasedMessage, Transacted
 from raftq.client.recipients import check_namespaces, named_namespaces
 from raftq.client.transactions import to_api_operation
+from raftq.client.worker.bulk.signature import MARK, BulkParameters
 from raftq.client.worker.delivery import HandlerDelivery, WorkerLoop
 from raftq.client.worker.parameters import Parameters
 from raftq.requests import MessageFields, When
@@ -48,7 +49,7 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
 
     def run(self, handler: Callable[..., T], *, progress: Any = None, results: Sequence[Any] | None = None) -> T:
         """Call a handler with the message, in this thread and without middlewares, and return its result. For an
-        async handler, await the result. The handler's errors propagate.
+        async handler, await the result. The handler's errors propagate. A bulk handler gets a list of one.
 
         Args:
             handler: The function to call.
@@ -62,7 +63,8 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
         delivery = self.delivery(
             RecordedLease(results, self.namespace), attributes=self.attributes | ended, progress=progress
         )
-        return handler(*Parameters(handler, sys._getframe(1).f_locals).arguments(delivery))
+        parameters = BulkParameters if getattr(handler, MARK, False) is True else Parameters
+        return handler(*parameters(handler, sys._getframe(1).f_locals).arguments(delivery))
 
     def delivery(self, leases: RecordedLease, progress: Any = None, **fields: Any) -> HandlerDelivery:
         """Build a delivery of this message. `fields` override the `LeasedMessage` fields of a first delivery."""

@@ -10,9 +10,12 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import copy_context
-from typing import Any, cast
+from copy import deepcopy
+from functools import partial
+from random import Random
+from typing import Any, NamedTuple, cast
 
 import msgspec
 
@@ -23,6 +26,8 @@ from raftq.client.recorded_message import RecordedLease, RecordedMessage
 from raftq.client.settings import Backoff
 from raftq.client.simulated_cluster import Job, SimulatedCluster
 from raftq.client.worker import queue_setup, unawaited_coroutines
+from raftq.client.worker.bulk.handler import BulkHandler, call_context, record_outcomes
+from raftq.client.worker.bulk.splitting import OUTAGE_RELEASE_SECONDS, Splitter
 from raftq.client.worker.circuit_breaker import CircuitBreaker, CircuitBreakers, release_seconds
 from raftq.client.worker.delivery import CompletedAwaitable, HandlerDelivery, Rejected
 from raftq.client.worker.failure_log import one_line
@@ -51,6 +56,20 @@ class _Lease(RecordedLease):
         return "done"
 
 
+class _LeasedJob(NamedTuple):
+    job: Job
+    lease: _Lease
+    delivery: HandlerDelivery
+
+    @property
+    def failures(self) -> int:
+        return self.delivery.failures
+
+    @property
+    def nack_reason(self) -> str | None:
+        return self.delivery.nack_reason
+
+
 class SimulatedWorker:
     def __init__(
         self,
@@ -68,6 +87,7 @@ class SimulatedWorker:
         #: Message id -> number of handler runs that led to this message, each caused by the previous one, during the
         #: current `Recorder.work` call. Used to detect endless loops.
         self._depths: dict[str, int] = {}
+        self._random = Random(0)  # noqa: S311 - seeded, so that each run of a test splits its lists in the same way
 
     def run(self, seconds: float | None) -> Awaitable[None]:
         """Run the simulation. Inside an event loop, run only up to the first async handler or lifespan, and return a
@@ -126,7 +146,10 @@ class SimulatedWorker:
                     next_due = min(next_due, due_seconds)
                 else:
                     has_worked = True
-                    yield from self._handle(job, handlers)
+                    if isinstance(handlers[0], BulkHandler):
+                        yield from self._handle_list(message.queue or "", handlers[0])
+                    else:
+                        yield from self._handle(job, handlers)
             after_batches = jobs.complete_batches()
             self._messages += after_batches
             for message in after_batches:
@@ -147,11 +170,10 @@ class SimulatedWorker:
                 return cast("list[Handler]", handlers)
         return []
 
-    def _handle(self, job: Job, handlers: list[Handler]) -> Steps:
-        message, recorded_before = job.message, len(self._messages)
-        depth = self._depths.get(message.id, 0)
-        if depth >= DEPTH_MAX:
-            raise RuntimeError(_endless_job_message(job, handlers[0]))
+    def _lease(self, job: Job, handler: Handler) -> _LeasedJob:
+        message = job.message
+        if self._depths.get(message.id, 0) >= DEPTH_MAX:
+            raise RuntimeError(_endless_job_message(job, handler))
         job.deliveries += 1
         lease = _Lease(job.batch_results, message.namespace or self._namespace)
         delivery = message.delivery(
@@ -161,57 +183,145 @@ class SimulatedWorker:
             **{name: getattr(job, name) for name in ("deliveries", "failures", "nack_reason", "progress")},
             dead_letter=job.dead_letter,
         )
-        handler, breaker, is_outage = handlers[0], None, False
+        return _LeasedJob(job, lease, delivery)
+
+    def _handle(self, job: Job, handlers: list[Handler]) -> Steps:
+        leased, recorded_before = self._lease(job, handlers[0]), len(self._messages)
+        handler, breaker, delivery = handlers[0], None, leased.delivery
         try:
             handler = select_handler(delivery.queue, handlers, delivery)
+        except Rejected as error:
+            outcome = Outcome(error=error)
+        else:
             if (breaker := self._breaker(delivery.queue, handler)) is not None:
                 breaker.before_job(delivery)
-            if handler.is_async:
-                result, error = yield self._call_async(handler, delivery)
-            else:
-                result, error = copy_context().run(_call, handler, delivery), None
-                if has_type(result, Awaitable) and not has_type(result, CompletedAwaitable):
-                    result, error = yield _outcome(result)
-            if error is not None:
-                raise error
-            refuse_lazy(handler.name, result)
+            trace = tracing.consumer_span(delivery.queue, delivery.id, delivery.attributes)
+            outcome = yield from self._call(handler, partial(handler.call, delivery), trace)
+        [is_outage] = self._record_outcomes(breaker, [leased], [outcome])
+        self._conclude(handler, [(leased, outcome, is_outage)], recorded_before)
+
+    def _handle_list(self, queue: str, handler: BulkHandler) -> Steps:
+        """Call a bulk handler with the messages that are due. Only `follow_failures` splits a call that raises."""
+        breaker = self._breaker(queue, handler)
+        size = 1 if breaker is not None and breaker.state() == "open" else handler.size
+        accepted: list[_LeasedJob] = []
+        for message in self._messages:
+            job = self._jobs.pending(message) if handler in self._handlers_of(message) else None
+            if job is not None and job.due_seconds <= self._jobs.now_seconds and len(accepted) < size:
+                accepted.append(self._lease(job, handler))
+        for leased in accepted:
+            try:
+                select_handler(queue, [handler], leased.delivery)
+                handler.parameters.body(leased.delivery)
+            except Exception as error:
+                self._conclude(handler, [(leased, Outcome(error=error), False)], len(self._messages))
+        splitter = Splitter(accepted, lambda each: each.lease.settlement is None, self._random)
+        while call := splitter.next_call():
+            yield from self._call_with_list(handler, call, splitter, breaker)
+            if self._jobs.paused_until_seconds[queue] > self._jobs.now_seconds:
+                return
+            if breaker is not None and breaker.state() == "open":
+                break
+        for leased in splitter.remaining():
+            leased.job.due_seconds = self._jobs.now_seconds + OUTAGE_RELEASE_SECONDS
+
+    def _call_with_list(
+        self,
+        handler: BulkHandler,
+        call: list[_LeasedJob],
+        splitter: Splitter[_LeasedJob],
+        breaker: CircuitBreaker | None,
+    ) -> Steps:
+        deliveries, recorded_before = [leased.delivery for leased in call], len(self._messages)
+        for job, _, delivery in call:
+            delivery.body = deepcopy(job.message.body)  # an earlier call may have changed it
             if breaker is not None:
-                breaker.after_job(delivery, None)
-            if lease.settlement is None:
-                lease.settlement = "ack", {"result": _stored_result(handler, delivery, lease, result)}
-        except Exception as failure:
-            is_outage = self._follow_failures and breaker is not None and breaker.after_job(delivery, failure)
-            if seconds := requested_pause_seconds(failure):
+                breaker.before_job(delivery)
+        value, error = yield from self._call(
+            handler, partial(handler.call_directly, deliveries), call_context(deliveries)
+        )
+        if error is None:
+            outcomes = handler.outcomes(value, deliveries)
+            splitter.on_return(has_success=any(outcome.error is None for outcome in outcomes))
+        else:
+            breaker = breaker if len(call) == 1 else None
+            if not splitter.on_raise(call) and self._follow_failures and not requested_pause_seconds(error):
+                call = [leased for leased in call if leased.lease.settlement is not None]  # settled by the handler
+            outcomes = [Outcome(error=error)] * len(call)
+        are_outages = self._record_outcomes(breaker, call, outcomes)
+        self._conclude(handler, list(zip(call, outcomes, are_outages, strict=True)), recorded_before)
+
+    def _record_outcomes(
+        self, breaker: CircuitBreaker | None, call: Sequence[_LeasedJob], outcomes: Sequence[Outcome]
+    ) -> list[bool]:
+        is_used = self._follow_failures or all(outcome.error is None for outcome in outcomes)
+        return record_outcomes(breaker if is_used else None, [leased.delivery for leased in call], outcomes)
+
+    def _conclude(
+        self, handler: Handler, results: Sequence[tuple[_LeasedJob, Outcome, bool]], recorded_before: int
+    ) -> None:
+        """Settle the messages of a call. Without `follow_failures`, raise the first failure.
+
+        results: each message, its outcome, and whether the circuit breaker protects it.
+        recorded_before: the number of recorded messages before the call.
+        """
+        failures, deepest = list[BaseException](), 0
+        for (job, lease, delivery), (result, failure), is_outage in results:
+            if failure is None and lease.settlement is None:
+                try:
+                    lease.settlement = "ack", {"result": _stored_result(handler, delivery, lease, result)}
+                except Rejected as error:
+                    failure = error
+            if failure is not None and (seconds := requested_pause_seconds(failure)):
                 lease.settlement = lease.settlement or ("release", {"delay_seconds": None, "pause_seconds": seconds})
-            elif is_outage:
-                lease.settlement = "release", {"delay_seconds": release_seconds(delivery)}
-            elif lease.settlement is None:
-                self._fail(job, handler, failure)
-            if not (self._follow_failures or seconds):
-                raise
-        finally:
+            elif failure is not None:
+                failures.append(failure)
+                if is_outage:
+                    lease.settlement = "release", {"delay_seconds": release_seconds(delivery)}
+                elif lease.settlement is None:
+                    self._fail(job, handler, failure)
             job.progress = job.progress if lease.progress is None else lease.progress
             if lease.settlement is not None:
                 self._settle(job, handler, *lease.settlement)
-        for caused in (message, *self._messages[recorded_before:]):
-            self._depths[caused.id] = depth + 1
-        # A release by the circuit breaker does not count towards the limit that detects endless loops. The breaker
-        # expires, so such releases cannot go on forever.
-        if is_outage:
-            self._depths[message.id] = depth
+            lease.settlement = lease.settlement or ("nack", {})
+            # A release by the circuit breaker does not count towards the limit that detects endless loops. The breaker
+            # expires, so such releases cannot go on forever.
+            depth = self._depths.get(job.message.id, 0)
+            self._depths[job.message.id], deepest = depth + (not is_outage), max(deepest, depth)
+        if failures and not self._follow_failures:
+            raise failures[0]
+        for caused in self._messages[recorded_before:]:
+            self._depths[caused.id] = deepest + 1
 
     def _breaker(self, queue: str, handler: Handler) -> CircuitBreaker | None:
         seconds = handler.retries.circuit_breaker_seconds
         return self._breakers.get(handler, queue, handler.name, seconds) if seconds else None
 
-    async def _call_async(self, handler: Handler, delivery: HandlerDelivery) -> Outcome:
-        async def call() -> Any:
-            async with self._worker._client.opened():
-                with _worker_context(delivery):
-                    return await handler.call(delivery)
+    def _call(
+        self, handler: Handler, function: Callable[[], Any], context: AbstractContextManager[None]
+    ) -> Generator[Coroutine[Any, Any, Outcome], Outcome, Outcome]:
+        """Make the call `function` of a handler within `context`, with its own context variables."""
 
-        # run in a new task, so that the handler gets its own context variables
-        return await _outcome(asyncio.create_task(call()))
+        def call() -> Any:
+            with _worker_context(context):
+                return function()
+
+        async def call_async() -> Any:
+            async with self._worker._client.opened():
+                with _worker_context(context):
+                    return await function()
+
+        async def in_a_task() -> Outcome:
+            return await _outcome(asyncio.create_task(call_async()))
+
+        try:
+            outcome = (yield in_a_task()) if handler.is_async else Outcome(copy_context().run(call))
+            if has_type(outcome.value, Awaitable) and not has_type(outcome.value, CompletedAwaitable):
+                outcome = yield _outcome(outcome.value)
+            refuse_lazy(handler.name, outcome.value)
+        except Exception as error:
+            return Outcome(error=error)
+        return outcome
 
     def _settle(self, job: Job, handler: Handler, verb: str, options: Mapping[str, Any]) -> None:
         if verb == "ack":
@@ -225,7 +335,7 @@ class SimulatedWorker:
         else:
             self._messages += self._jobs.give_up(job, _rejected(options["reason"]), self._dead_queue(job, handler))
 
-    def _fail(self, job: Job, handler: Handler, error: Exception) -> None:
+    def _fail(self, job: Job, handler: Handler, error: BaseException) -> None:
         reason, dead_queue = one_line(error), self._dead_queue(job, handler)
         if not self._follow_failures:
             job.failures, job.nack_reason = job.failures + 1, reason
@@ -267,15 +377,9 @@ class SimulatedWorker:
 _DEFAULT_BACKOFF = Backoff(initial_seconds=DEFAULT_BACKOFF_SECONDS, factor=2, max_seconds=DEFAULT_BACKOFF_SECONDS_MAX)
 
 
-def _call(handler: Handler, delivery: HandlerDelivery) -> Any:
-    with _worker_context(delivery):
-        return handler.call(delivery)
-
-
 @contextmanager
-def _worker_context(delivery: Delivery) -> Iterator[None]:
-    trace = tracing.consumer_span(delivery.queue, delivery.id, delivery.attributes)
-    with trace, unawaited_coroutines.detection_enabled(), unawaited_coroutines.raise_if_unawaited():
+def _worker_context(context: AbstractContextManager[None]) -> Iterator[None]:
+    with unawaited_coroutines.detection_enabled(), context, unawaited_coroutines.raise_if_unawaited():
         yield
 
 

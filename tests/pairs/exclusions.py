@@ -56,6 +56,8 @@ INEXPRESSIBLE = [
     "send=SQS|SNS, queue=SQS FIFO, group=none",
     "send=SQS, queue=SQS FIFO, option=delay",
     "send=SQS|SNS, body=largest, option=attributes",
+    # A bulk handler has no `kind`.
+    "handler=bulk, kinds=two",
     # An SQS consumer has no codec, and cannot pause its queue.
     "handler=SQS consumer, codec=both|handler only",
     "handler=SQS consumer, failure=pause",
@@ -65,7 +67,7 @@ INEXPRESSIBLE = [
     f"{_TASKS}, kinds=two",
     f"{_TASKS}, codec=both|handler only",
     f"{_TASKS}, access=sender elsewhere",
-    f"{_TASKS}, handler=Recorder|SQS consumer",
+    f"{_TASKS}, handler=bulk|Recorder|SQS consumer",
     "send=Django task, codec=sender only",
     # The recorder replaces the cluster, so there are no queue settings, no keys and no commands of an operator.
     "handler=Recorder, send=concurrent requests|stream|command|topic|schedule|SQS|SNS",

@@ -105,12 +105,13 @@ ACCESS = {
     "narrow token": Access(None, None, token="shop", is_narrow=True),
     "sender elsewhere": Access("office", "shop"),
 }
-#: The values are arguments of `Worker.handler`.
+#: The values are arguments of `Worker.handler`, or with `size` of `Worker.bulk_handler`.
 HANDLER: dict[str, dict[str, Any]] = {
     "thread": {},
     "async": {},
     "process": {"process": True, "concurrency": 1},
     "guarded": {"timeout_seconds": NEVER_SECONDS, "circuit_breaker_seconds": NEVER_SECONDS},
+    "bulk": {"size": 4},
     "Recorder": {},
     "SQS consumer": {},
 }
@@ -181,6 +182,17 @@ class Program:
         async def async_job(body, delivery: Delivery) -> str:
             return job(body, delivery)
 
+        def bulk_job(bodies, deliveries: list[SyncDelivery]) -> list[str | Exception]:
+            def entry(body: Any, delivery: SyncDelivery) -> str | Exception:
+                try:
+                    return job(body, delivery)
+                except Exception as error:
+                    return error
+
+            if (self.folder / "mode").read_text() == "reject":
+                raise Rejected(SECRET)  # so the list is split
+            return list(map(entry, bodies, deliveries))
+
         def other(body: Visit) -> None:
             self._record("job", {"body": "a call of the wrong handler"})
 
@@ -195,7 +207,11 @@ class Program:
         options = {"dead_letter_queue": self.dead, "backoff_seconds": 0.01, "concurrency": 2}
         options |= HANDLER[self.rows["handler"]]
         function, kind = async_job if self.rows["handler"] == "async" else job, KINDS[self.rows["kinds"]]
-        self.job = self.worker.handler(self.queue, **options, **kind)(function)
+        if "size" in options:
+            bulk_job.__annotations__["bodies"] = list[self.body_type]
+            self.job = self.worker.bulk_handler(self.queue, **options)(bulk_job)
+        else:
+            self.job = self.worker.handler(self.queue, **options, **kind)(function)
         if kind:
             self.worker.handler(self.queue, **options)(other)
         self.first = self.sender.handler(self.first_queue, concurrency=1)(first)

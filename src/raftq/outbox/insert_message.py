@@ -15,9 +15,12 @@ from typing import Any, Protocol, Unpack, overload
 from msgspec import UNSET
 
 from raftq.client.recipients import named_namespaces
+from raftq.client.worker.bulk.function_types import BulkTarget
 from raftq.client.worker.handler_function import HandlerFunction, Options
 from raftq.outbox import message_json, row_ids, sqlalchemy_sessions
 from raftq.outbox.schema import TABLE_MISSING_TEXT, insert_statement, is_table_missing
+
+_Target = HandlerFunction[..., Any] | BulkTarget[Any] | str
 
 
 class _Async(Protocol):
@@ -26,12 +29,10 @@ class _Async(Protocol):
 
 @overload
 def enqueue(  # type: ignore[overload-overlap] # the first one that fits counts
-    connection: _Async, to: HandlerFunction[..., Any] | str, body: Any = ..., **options: Unpack[Options]
+    connection: _Async, to: _Target, body: Any = ..., **options: Unpack[Options]
 ) -> Coroutine[Any, Any, None]: ...
 @overload
-def enqueue(
-    connection: object, to: HandlerFunction[..., Any] | str, body: Any = ..., **options: Unpack[Options]
-) -> None: ...
+def enqueue(connection: object, to: _Target, body: Any = ..., **options: Unpack[Options]) -> None: ...
 def enqueue(connection: Any, to: Any, body: Any = UNSET, **options: Any) -> Any:
     """Store a message as a row of the connection's transaction. It is sent if, and only if, the transaction
     commits.

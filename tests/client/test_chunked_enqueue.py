@@ -1,0 +1,33 @@
+"""`enqueue_many(atomic=False)`."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftq import AsyncClient, NewMessage, Refused, Worker
+from raftq.testing import Recorder
+
+
+def test_a_handler_enqueues_any_number_of_messages_in_order() -> None:
+    @Worker().handler("jobs")
+    def job(_number: int) -> None: ...
+
+    with Recorder() as recorder:
+        sent = job.enqueue_many(range(1001), atomic=False, priority=3)
+    assert [(each.id, each.body) for each in recorder.messages] == [(each.id, n) for n, each in enumerate(sent)]
+    assert len(sent) == 1001
+
+
+async def test_a_repeated_call_with_a_request_id_adds_nothing(client: AsyncClient) -> None:
+    queue, messages = client.queue("jobs"), [NewMessage(body=number) for number in range(1001)]
+    first = await queue.enqueue_many(messages, atomic=False, request_id="import-7")
+    assert (await queue.enqueue_many(messages, atomic=False, request_id="import-7")).messages == first.messages
+    assert (await queue.stats())["ready"] == 1001
+
+
+async def test_an_error_lists_the_messages_before_the_refused_one(client: AsyncClient) -> None:
+    queue = client.queue("jobs")
+    messages = [NewMessage(body=number, group="x" * (5000 if number == 5 else 1)) for number in range(8)]
+    with pytest.raises(Refused, match="The first 5 of 8 messages were enqueued") as raised:
+        await queue.enqueue_many(messages, atomic=False)
+    assert len(raised.value.enqueued) == (await queue.stats())["ready"] == 5

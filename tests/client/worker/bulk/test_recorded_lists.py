@@ -1,0 +1,51 @@
+"""Bulk handlers under the `Recorder`."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftq import PauseQueue, Worker
+from raftq.testing import Recorder
+
+
+def test_due_messages_are_passed_in_lists_and_chains_get_their_results() -> None:
+    worker, calls, doubled = Worker(), [], []
+
+    @worker.bulk_handler("numbers", size=3)
+    async def double(numbers: list[int]) -> list[int]:
+        calls.append(numbers)
+        if len(calls) == 1:
+            raise PauseQueue(5)
+        return [2 * number for number in numbers]
+
+    @worker.handler("doubled")
+    def after(number: int) -> None:
+        doubled.append(number)
+
+    with Recorder() as recorder:
+        double.enqueue(9, delay_seconds=60)
+        double.enqueue_many(range(4), then=after.with_result())
+        recorder.work(worker)
+    assert (calls, doubled) == ([[0, 1, 2], [0, 1, 2], [3], [9]], [0, 2, 4, 6])
+
+
+def test_only_follow_failures_splits_a_list() -> None:
+    worker, stored = Worker(), list[int]()
+
+    @worker.bulk_handler("numbers", size=50, retries=0, dead_letter_queue="dead")
+    def store(numbers: list[int]) -> None:
+        if 7 in numbers:
+            raise ValueError(f"bad row among {len(numbers)}")
+        stored.extend(numbers)
+
+    with Recorder() as recorder:
+        store.enqueue_many(range(50))
+        with pytest.raises(ValueError, match="among 50"):
+            recorder.work(worker)
+        recorder.messages[3].run(store)
+        assert stored.pop() == 3
+    with Recorder() as recorder:
+        store.enqueue_many(range(50))
+        recorder.work(worker, follow_failures=True)
+    assert sorted(stored) == [number for number in range(50) if number != 7]
+    assert [message.body for message in recorder.messages if message.queue == "dead"] == [7]
