@@ -72,6 +72,8 @@ class BulkOptions(TypedDict, total=False):
 
 
 class EnqueueManyOptions(BulkOptions, total=False):
+    """The options of `enqueue_many`. With `atomic=False`, it takes any number of messages."""
+
     atomic: bool
 
 
