@@ -18,6 +18,7 @@ from raftq.queues.enqueue import Enqueue, Enqueued
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.records import QueueKey
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 
@@ -35,6 +36,7 @@ class EnqueueSingles(QueueCommand, tag=110):
     #: `RequestKey.keep_ms` of all requests that have an id.
     keep_ms: int
 
+    @override
     def needs_disk_space(self) -> bool:
         return True
 

@@ -110,7 +110,7 @@ def _conversion_result(raw: msgspec.Raw, steps: Steps[tuple[bytes, int]]) -> tup
 
 def convert_body(message: MessageRequest, content_type: str, field: str) -> tuple[bytes, int]:
     """Return the message body in its stored form, and its kind (JSON or binary). Raises Problem 422."""
-    size, is_raw = len(message.body), type(message.body) is not _ConvertedValue
+    size, is_raw = len(message.body), not isinstance(message.body, _ConvertedValue)
     # Empty bytes mean that the body is missing, unless it was already converted: a binary body may be empty.
     if is_raw and not size:
         raise problems.invalid(f"{field}body", "is missing: give any JSON value, also null")
