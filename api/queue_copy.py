@@ -53,7 +53,7 @@ LEFT_OUT: Final = {
     "lease": "leases (their messages are ready)",
     "attempts": "deliveries, failures, nack reasons and stories of messages that were tried",
     "retry_delay": "retry delays of messages that block their group (they are ready, to keep its order)",
-    "progress": "progress of messages",
+    "progress": "progress and checkpoints of messages (these jobs repeat the work that they had finished)",
     "origin": "origins of dead letters (to redrive them, name a target)",
     "chain": "chains of dead letters (an ack of the copy would count as a success of the failed step)",
     "sender": "senders of messages",

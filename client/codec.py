@@ -146,7 +146,7 @@ class PayloadCodec:
         return response
 
     def decode_error(self, value: Any) -> str | None:
-        """Return why a received value could not be decoded, or None if it is not encoded."""
+        """Return why `decode` has left a received value encoded, or None if it is not encoded."""
         if not is_encoded(value):
             return None
         if not self.is_used:
@@ -155,7 +155,7 @@ class PayloadCodec:
             self._decode_value(value)
         except Exception as error:
             return f"the codec raised {one_line(error)}"
-        return None
+        return "the codec has failed temporarily"
 
     def _encode_value(self, value: Any) -> bytes:
         """Serialize a value and pass it through the codec.

@@ -387,7 +387,10 @@ class _Prefetcher:
                 leases.release(deliveries)
                 return
         for delivery in deliveries:
-            if (decode_error := leases.coding.decode_error(delivery.body)) is None:
+            decode_error = leases.coding.decode_error(delivery.body)
+            if decode_error is None and delivery.progress is not None:  # it may contain job checkpoints
+                decode_error = leases.coding.decode_error(delivery.progress)
+            if decode_error is None:
                 self._ready.put_nowait(delivery)
             else:
                 self._release_undecodable(delivery, decode_error)

@@ -12,12 +12,13 @@ import msgspec
 from raftq.client.errors import LeaseLost, OutcomeUnknown, RaftqError, Refused, Unavailable, one_line
 from raftq.client.lease_guard.guard import GuardSlot
 from raftq.client.leases import Leases, WorkSpec
-from raftq.client.models import Attribute, DeadLetter, LeasedMessage, Parts, Transacted
+from raftq.client.models import Attribute, DeadLetter, LeasedMessage, Parts, Transacted, split_progress
 from raftq.client.pauses import PauseLength, pause_length_seconds, requested_pause_seconds
+from raftq.client.progress_record import ProgressRecord
 from raftq.client.settlements import Action, Verb
 from raftq.client.transactions import Operation
 from raftq.client.validation import check_list, check_seconds
-from raftq.requests import PROGRESS_BYTES_MAX, REASON_BYTES_MAX
+from raftq.requests import REASON_BYTES_MAX
 
 #: How long a worker's ack waits for further acks, so that they share a request.
 LINGER_SECONDS = 0.01
@@ -79,6 +80,8 @@ class Delivery:
     _is_open = False
     #: Hook that a worker sets to turn a nack into a reject when the message has no retries left.
     _nack_interceptor: Callable[[str | None], Awaitable[bool]] | None = None
+    #: The reported progress and the job checkpoints. None while the message has neither.
+    _record: ProgressRecord | None = None
 
     def __init__(self, message: LeasedMessage, leases: Leases, queue: str, lease_seconds: float, until: float) -> None:
         self.queue = queue
@@ -87,6 +90,8 @@ class Delivery:
         self.deliveries, self.failures = message.deliveries, message.failures
         self.enqueued_at_ms, self.dead_letter = message.enqueued_at_ms, message.dead_letter
         self.nack_reason, self.progress, self.fence = message.nack_reason, message.progress, message.fence
+        if self.progress is not None:
+            self._record, self.progress = ProgressRecord(leases, self.progress), split_progress(self.progress)[1]
         self.batch, self.needs_result = message.batch, message.needs_result
         #: The receipt, for the client's own use. When the program reads the public `receipt`, it may settle the message
         #: elsewhere, so that disables the warning about an unsettled message. Reading this attribute does not.
@@ -259,8 +264,8 @@ class Delivery:
         """Report the job's progress, and extend the lease. Raises the same errors as `ack`.
 
         Args:
-            progress: A JSON value of up to 1 KiB. The client's `job` method shows it, and the next attempt gets it
-                as `progress`.
+            progress: A JSON value, which shares 16 KiB with the job's checkpoints. The client's `job` method shows it,
+                and the next attempt gets it as `progress`.
 
         Raises:
             LeaseLost: The message was cancelled, or the lease has expired.
@@ -269,9 +274,26 @@ class Delivery:
 
             await delivery.report({"rows": 500})
         """
-        await self._leases.extend([self], self._leases.coding.encode_limited(progress, PROGRESS_BYTES_MAX))
+        await self._progress_record().report(self, progress)
         if self._lost is not None:
             raise LeaseLost(self._lost)
+
+    async def _load_checkpoint(self, name: str) -> bytes | None:
+        self._check_held()
+        return self._progress_record().result_of(name)
+
+    async def _save_checkpoint(self, name: str, result: bytes) -> None:
+        await self._progress_record().save(self, name, result)
+
+    def _progress_record(self) -> ProgressRecord:
+        if self._record is None:
+            self._record = ProgressRecord(self._leases)
+        return self._record
+
+    def _check_held(self) -> None:
+        """Raises LeaseLost if the lease is lost, or the message is settled."""
+        if self._lost is not None or self._settling:
+            raise LeaseLost(self._lost or f"message {self.id} of {self.queue} is settled, so it can save no checkpoint")
 
     async def transact(self, operations: Sequence[Operation], *, result: Any = None) -> Transacted:
         """Ack the message and apply further operations in one atomic transaction. Raises the same errors as `ack`.

@@ -30,6 +30,10 @@ OLDER_NODE_HINT = (r"^max_leased: there is no such field.*", "max_leased needs r
 IN_PYTHON = (
     OLDER_NODE_HINT,
     (r"^seconds: there is no such field$", "a pause with `seconds` needs raftq 0.5.0: upgrade every node"),
+    (
+        r"^(progress has [\d,]+ bytes as JSON, and may have 1,024).*",
+        r"\1: larger progress and checkpoints need raftq 0.6.0. Finish the upgrade of every node",
+    ),
     (r"PUT /v1/queues/([\w.-]*\w)", r'client.queue("\1").define()'),
     (r"PUT /v1/topics/([\w.-]*\w)", r'client.define_topic("\1")'),
     (r"PUT /v1/schedules/([\w.-]*\w)", r'client.define_schedule("\1", ...)'),

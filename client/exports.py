@@ -46,6 +46,7 @@ from raftq.client.settings import Backoff, QueueSettings, Schedule
 from raftq.client.stats import Stats
 from raftq.client.sync import Client, SyncBatch, SyncDelivery, SyncQueue
 from raftq.client.transactions import Ack, Enqueue, Nack, Reject, Release
+from raftq.client.worker.checkpoints import acheckpoint, checkpoint
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.lifespan import Lifespan
 from raftq.client.worker.log_fields import LogFields
@@ -106,4 +107,6 @@ __all__ = [
     "Unauthorized",
     "Unavailable",
     "Worker",
+    "acheckpoint",
+    "checkpoint",
 ]

@@ -12,6 +12,7 @@ import math
 import os
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from time import monotonic
 from typing import Any, NamedTuple, Protocol
 from weakref import WeakSet
@@ -121,6 +122,8 @@ class Leases:
         #: Number of lease requests in flight that `guard_request` has registered with the lease-extending helper
         #: process.
         self._pending_requests = 0
+        #: The progress reports that have no response yet.
+        self._reports: dict[LeaseHolder, asyncio.Future[str]] = {}
 
     def hold(self, deliveries: Sequence[LeaseHolder]) -> None:
         """Extend the leases of these deliveries from now on, until `drop`."""
@@ -275,12 +278,20 @@ class Leases:
 
         Raises RaftqError if no node responds.
         """
+        # A report is sent even if its caller is cancelled, and must not overwrite a later report.
+        if progress is not None and (earlier := [self._reports[one] for one in deliveries if one in self._reports]):
+            await asyncio.wait(earlier)
         sent = asyncio.get_running_loop().time()
         report = () if progress is None else (("progress", progress),)
         futures, failures = [], []
         for holder in deliveries:
             action = Action(holder.queue, "extend", (("lease_seconds", holder.lease_seconds), *report))
             futures.append(self._settlements.settle(action, holder.own_receipt))
+        if progress is not None:
+            for holder, future in zip(deliveries, futures, strict=True):
+                self._reports[holder] = future
+                future.add_done_callback(partial(self._reports.pop, holder))
+            await asyncio.wait(futures)  # unlike a plain `await`, a cancelled wait leaves the futures pending
         for delivery, future in zip(deliveries, futures, strict=True):
             try:
                 status = await future

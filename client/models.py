@@ -17,6 +17,8 @@ from raftq.client.validation import batch_name, check_eta, check_seconds, check_
 from raftq.requests import MessageFields, When
 
 Attribute = str | int | float | bool
+#: Marks a progress value that contains job checkpoints. See `client/progress_record.py`.
+CHECKPOINTS_KEY = "raftq_checkpoints"
 
 if TYPE_CHECKING:
 
@@ -208,7 +210,8 @@ class LeasedMessage(Message, kw_only=True):
     fence: int
     #: Estimated wall time at which the lease expires.
     deadline_ms: int = 0
-    #: The last progress that an earlier attempt reported, or None.
+    #: The last progress that an earlier attempt reported, or None. If the job has checkpoints, this is
+    #: `{"raftq_checkpoints": ..., "progress": ...}`, and an `extend` with another progress erases them.
     progress: Any = None
     #: True if the queue has a rate limit or `max_leased`: do not lease more messages than you can start at once.
     rate_limited: bool = False
@@ -265,6 +268,8 @@ class Job(Message, kw_only=True):
     reason: str | None = None
     #: The last progress that the worker reported.
     progress: Any = None
+    #: The names of the checkpoints that the job has passed, in the order in which they were saved.
+    checkpoints: list[str] = []
     #: True if the message was cancelled while leased, so its worker should stop.
     cancelled: bool = False
     #: The batch that the message is a part of. None if there is none, or once the message has completed.
@@ -275,6 +280,21 @@ class Job(Message, kw_only=True):
     def has_ended(self) -> bool:
         """Whether the message has completed: it is acked or dead."""
         return self.state in ("acked", "dead")
+
+
+def split_progress(stored: Any) -> tuple[dict[str, Any], Any]:
+    """Return the job checkpoints and the reported progress in a message's stored progress value."""
+    if isinstance(stored, dict) and isinstance(checkpoints := stored.get(CHECKPOINTS_KEY), dict):
+        return checkpoints, stored.get("progress")
+    return {}, stored
+
+
+def with_checkpoints(job: Job) -> Job:
+    """Return the job of a decoded response, with the job checkpoints moved out of its `progress`."""
+    checkpoints, progress = split_progress(job.progress)
+    if progress is job.progress:
+        return job
+    return msgspec.structs.replace(job, checkpoints=list(checkpoints), progress=progress)
 
 
 class StoryEvent(Model, kw_only=True):

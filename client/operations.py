@@ -68,6 +68,7 @@ from raftq.client.models import (
     Token,
     Transacted,
     VerificationStarted,
+    with_checkpoints,
 )
 from raftq.client.pauses import PauseLength, pause_length_seconds
 from raftq.client.request_retries import ApiRequest, RequestSender
@@ -401,12 +402,13 @@ class Operations(SettleOperations):
             print(job.state, job.result)
         """
         try:
-            return await wait_for_completion(self._exchange, _message(queue, message_id), Job, wait_seconds)
+            job = await wait_for_completion(self._exchange, _message(queue, message_id), Job, wait_seconds)
         except Refused as error:
             if wait_seconds or error.fields.get("field") != "query.wait":
                 raise
             # The leader is too old to know the `wait` parameter. No waiting was requested, so retry without it.
-            return await self._get(_message(queue, message_id), Job, "linearizable")
+            job = await self._get(_message(queue, message_id), Job, "linearizable")
+        return with_checkpoints(job)
 
     async def story(self, message_id: str) -> MessageStory:
         """Return the history of a message: its sender, its attempts, when it was dead-lettered or redriven, and its
@@ -429,7 +431,8 @@ class Operations(SettleOperations):
             NotFound: The queue does not exist.
         """
         check_list("ids", ids, "[message.id]")
-        return await wait_for_jobs(self._exchange, _queue(queue, "/jobs"), ids, wait_seconds)
+        jobs = await wait_for_jobs(self._exchange, _queue(queue, "/jobs"), ids, wait_seconds)
+        return [with_checkpoints(job) for job in jobs]
 
     async def cancel_message(self, queue: str, message_id: str) -> bool:
         """Cancel a message, so that it is not delivered again.

@@ -15,6 +15,7 @@ import msgspec
 
 from raftq.client.models import Settled
 from raftq.client.request_coalescing import Coalescer, Coalescers, PendingCall, fail_calls
+from raftq.requests import REQUEST_PROGRESS_BYTES_MAX
 
 RECEIPTS_MAX = 1000
 #: Maximum total size of the job results in one ack request.
@@ -69,9 +70,16 @@ class Settlements:
         self._coalescers.cancel()
 
 
+def _receipts_max(action: Action) -> int:
+    if action.verb != "extend" or (progress := dict(action.options).get("progress")) is None:
+        return RECEIPTS_MAX
+    json_bytes = len(msgspec.json.encode(msgspec.msgpack.decode(progress)))
+    return min(RECEIPTS_MAX, REQUEST_PROGRESS_BYTES_MAX // json_bytes)
+
+
 class _ActionCoalescer(Coalescer[_Call]):
     def __init__(self, settle: Settle, action: Action) -> None:
-        super().__init__(RECEIPTS_MAX, action.linger_seconds)
+        super().__init__(_receipts_max(action), action.linger_seconds)
         self._settle, self._action = settle, action
 
     def next_calls(self) -> list[_Call]:

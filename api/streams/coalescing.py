@@ -11,6 +11,7 @@ from itertools import islice
 from operator import attrgetter
 from typing import Any, get_args
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from raftq.api.http import identifiers
@@ -60,6 +61,8 @@ def key_and_size(operation: Operation | InvalidOperation) -> tuple[Hashable | No
             receipts = operation.receipts
             if operation.request_id is not None or operation.request_seconds is not None or not receipts:
                 return None, 0, 0
+            if isinstance(operation, frames.Extend) and operation.progress is not UNSET:
+                return None, 0, 0  # together, the operations could exceed REQUEST_PROGRESS_BYTES_MAX
             results = operation.results if isinstance(operation, frames.Ack) else None
             if results is not None and len(results) != len(receipts):
                 return None, 0, 0

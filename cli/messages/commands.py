@@ -371,7 +371,7 @@ def _show_message(queue: str, message_id: str, wait: float) -> None:
     if message is None:
         _print_outcome(job, history)
         return
-    extra = {"progress": job.progress, "cancelled": job.cancelled, "story": history}
+    extra = {"progress": job.progress, "cancelled": job.cancelled, "story": history} | _checkpoints_json(job)
     if print_if_json(message_output.as_json(message) | extra):
         return
     _print_headline(history)
@@ -381,6 +381,7 @@ def _show_message(queue: str, message_id: str, wait: float) -> None:
     rows += [("enqueued", format_utc(message.enqueued_at_ms)), ("due", format_utc(message.due_ms))]
     rows += [("leased by", message.worker or "-"), ("leased", format_utc(message.leased_at_ms))]
     rows += [("progress", "-" if job.progress is None else message_output.one_line(job.progress))]
+    rows += [_checkpoints_row(job)]
     rows += [("cancelled", "its worker will stop")] if job.cancelled else []
     rows += [(f"attribute {name}", format_value(value)) for name, value in message.attributes.items()]
     if (dead := message.dead_letter) is not None:
@@ -425,13 +426,21 @@ def _outcome_json(job: Job) -> dict[str, Any]:
     return common | ({"result": job.result} if job.state == "acked" else dead)
 
 
+def _checkpoints_json(job: Job) -> dict[str, list[str]]:
+    return {"checkpoints": job.checkpoints} if job.checkpoints else {}
+
+
+def _checkpoints_row(job: Job) -> tuple[str, str]:
+    return "checkpoints", ", ".join(job.checkpoints) or "-"
+
+
 def _print_outcome(job: Job, history: MessageStory | None) -> None:
     if wants_json():
-        print_json(_outcome_json(job) | {"story": history})
+        print_json(_outcome_json(job) | {"story": history} | _checkpoints_json(job))
         return
     _print_headline(history)
     rows = [("id", job.id), ("state", job.state), ("ended", format_utc(job.ended_at_ms))]
-    rows += [("reason", job.reason or "-"), ("failed with", job.nack_reason or "-")]
+    rows += [("reason", job.reason or "-"), ("failed with", job.nack_reason or "-"), _checkpoints_row(job)]
     print_table([(name, value) for name, value in rows if value != "-"])
     _print_events(history)
     if job.result is not None:

@@ -108,13 +108,26 @@ class HandlerDelivery(Delivery):
     It shares its attributes with the delivery that it wraps.
     """
 
-    __slots__ = ("_loop", "_wrapped", "was_called")
+    __slots__ = ("_wrapped", "was_called")
 
     def __init__(self, wrapped: Delivery, loop: WorkerLoop) -> None:
         self.__dict__ = wrapped.__dict__
-        self._wrapped, self._loop = wrapped, loop
+        self._wrapped, self._loop = wrapped, loop  # `_loop` is shared with `wrapped`, for `of`
         #: True once the handler has called a method that settles the message or extends its lease.
         self.was_called = False
+
+    @staticmethod
+    def of(delivery: Delivery | None) -> HandlerDelivery | None:
+        """Return the delivery in the form in which its handler has it. Return None if no handler has got it."""
+        if delivery is None or isinstance(delivery, HandlerDelivery):
+            return delivery
+        loop = vars(delivery).get("_loop")
+        return None if loop is None else HandlerDelivery(delivery, loop)
+
+    @property
+    def is_in_event_loop(self) -> bool:
+        """Whether the caller must await the methods. A child process has no event loop of the worker."""
+        return "_loop" in vars(self) and self._loop.is_current_thread
 
     def __del__(self) -> None:
         """Do nothing: the wrapped delivery already warns if the message was not settled."""

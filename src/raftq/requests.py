@@ -30,7 +30,9 @@ ID_BYTES_MAX = 128
 REASON_BYTES_MAX = 1024
 #: Maximum size of the result of a message, and of its progress, as JSON text.
 RESULT_BYTES_MAX = 64 * 1024
-PROGRESS_BYTES_MAX = 1024
+PROGRESS_BYTES_MAX = 16 * 1024
+#: Maximum size of the progress times the number of receipts in one request, since each message stores its own copy.
+REQUEST_PROGRESS_BYTES_MAX = 1024 * 1024
 #: Prefix of every value that a client's codec has encoded.
 CODEC_MARK = "raftq-codec:"
 #: Message attributes that carry the trace context, named after the W3C headers.

@@ -15,7 +15,7 @@ from raftq.client import errors, exports
 
 def test_exactly_the_public_names_exist() -> None:
     assert raftq.__all__ == exports.__all__  # type: ignore[attr-defined]
-    there = {name for name in vars(exports) if name[0].isupper()}
+    there = {name for name in vars(exports) if name[0] != "_" and name != "annotations"}
     assert there == set(exports.__all__)
     assert [getattr(raftq, name) for name in exports.__all__] == [getattr(exports, name) for name in exports.__all__]
 

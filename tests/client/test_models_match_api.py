@@ -128,7 +128,7 @@ def test_the_client_and_the_api_have_the_same_fields(ours: Any, theirs: Any, dif
 
 def test_a_job_has_what_only_the_status_of_a_message_has() -> None:
     """Its other fields are those of `Message`."""
-    assert fields(models.Job) ^ fields(shown.MessageStatus) <= fields(models.Message) | {"deadline_ms"}
+    assert fields(models.Job) ^ fields(shown.MessageStatus) <= fields(models.Message) | {"deadline_ms", "checkpoints"}
 
 
 def test_a_message_can_be_enqueued_with_every_field() -> None:

@@ -51,6 +51,24 @@ export const parse = (text) =>
 /** Return the entries of a RawJson object, with each number as its source text. */
 export const membersOf = ({ text }) => Object.entries(JSON.parse(text, (_, value, context) => (typeof value === "number" ? (context?.source ?? value) : value)) ?? {});
 
+/** Return the members of a RawJson object as a Map of RawJson values, in their order. It is empty for any other value. */
+export const rawMembersOf = ({ text }) => {
+  const tokens = tokenize(text);
+  const members = new Map();
+  let depth = 0;
+  let start = 1;
+  if (tokens[0] !== "{") return members;
+  tokens.forEach((token, index) => {
+    if (token === "{" || token === "[") depth += 1;
+    if (token === "}" || token === "]") depth -= 1;
+    if (index > start && (depth === 0 || (depth === 1 && token === ","))) {
+      members.set(JSON.parse(tokens[start]), new RawJson(tokens.slice(start + 2, index).join("")));
+      start = index + 1;
+    }
+  });
+  return members;
+};
+
 /** Parse a response that contains messages. User-supplied values become `RawJson`. */
 export const parseMessages = (text) => {
   let output = "";

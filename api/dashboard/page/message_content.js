@@ -3,7 +3,7 @@
 import { fact, h } from "./dom.js";
 import { bodyBytes, bytes, hex } from "./format.js";
 import { batchUrl } from "./links.js";
-import { compact, indented, membersOf } from "./lossless_json.js";
+import { compact, indented, membersOf, rawMembersOf } from "./lossless_json.js";
 
 const body = (message) => {
   const data = bodyBytes(message);
@@ -23,9 +23,18 @@ const body = (message) => {
   return [h("div", { class: "choice", role: "group", "aria-label": "Show as" }, tabs), output];
 };
 
+/** Split a stored progress value into the reported progress and the names of the job checkpoints. See `client/progress_record.py`. */
+const progressFacts = (stored) => {
+  const members = rawMembersOf(stored);
+  const checkpoints = members.get("raftq_checkpoints");
+  if (!checkpoints?.text.startsWith("{")) return { progress: compact(stored) };
+  const reported = members.get("progress")?.text;
+  return { progress: reported === "null" ? null : reported, checkpoints: [...rawMembersOf(checkpoints).keys()].join(", ") || null };
+};
+
 /** Return the elements that show a message's body and fields. */
 export const messageContent = (message) => {
-  const facts = { state: message.state, priority: message.priority, group: message.group, size: bytes(bodyBytes(message).length), progress: message.progress && compact(message.progress) };
+  const facts = { state: message.state, priority: message.priority, group: message.group, size: bytes(bodyBytes(message).length), ...(message.progress && progressFacts(message.progress)) };
   if (message.cancelled) facts.cancelled = "its worker will stop";
   return [
     message.state === "acked" && h("h2", {}, "Result"),

@@ -124,7 +124,7 @@ async def _status(ctx: RequestContext, key: str, position: MessagePosition) -> M
             break
         moved = await _find_moved(ctx, end)
         if end.state != "moved":
-            return await _completed_status(ctx, message_id, end, None if moved is None else moved[1])
+            return await _completed_status(ctx, message_id, end, moved)
         if moved is not None:
             return await _live_status(ctx, message_id, *moved)
     raise problems.unknown_message()
@@ -157,18 +157,22 @@ async def _live_status(
 
 
 async def _completed_status(
-    ctx: RequestContext, message_id: str, end: MessageOutcome, dead_letter: PeekedMessage | None
+    ctx: RequestContext, message_id: str, end: MessageOutcome, moved: tuple[MessagePosition, PeekedMessage] | None
 ) -> MessageStatus:
-    """Return the status of an acked or dead message. `dead_letter` is its dead letter, if that still exists."""
+    """Return the status of an acked or dead message. `moved` is its dead letter, if that still exists."""
     if end.state == "acked":
         is_lost = end.result == commands.NO_ROOM
         result = message_content.response_value(b"" if is_lost else end.result, ctx.response_type)
         reason = RESULT_DROPPED_REASON if is_lost else UNSET
         return MessageStatus(id=message_id, state="acked", ended_at_ms=end.ended_ms, result=result, reason=reason)
     content = {}
-    if dead_letter is not None:
+    if moved is not None:
+        position, dead_letter = moved
+        job = ctx.node.replica.stale().job(position)
         body = await large_json.BodyConverter(ctx.response_type).convert(dead_letter.data)
         content = message_content.content_fields(dead_letter.data, ctx.response_type, body)
+        if job is not None and job.progress:
+            content["progress"] = message_content.response_value(job.progress, ctx.response_type)
     return MessageStatus(
         id=message_id, state="dead", ended_at_ms=end.ended_ms, reason=end.reason, nack_reason=end.nack_reason, **content
     )

@@ -25,6 +25,7 @@ from raftq.replication.replica import Committed, DiskReserve, OutcomeUnknown
 from raftq.requests import (
     PROGRESS_BYTES_MAX,
     REASON_BYTES_MAX,
+    REQUEST_PROGRESS_BYTES_MAX,
     RESULT_BYTES_MAX,
     WORKER_PAUSE_SECONDS_MAX,
     NackOperation,
@@ -149,6 +150,11 @@ def extend_factory(
     progress = b""
     if payload.progress is not UNSET:
         progress = value_conversion.convert_value(payload.progress, content_type, "progress", PROGRESS_BYTES_MAX)
+        # Releases up to 0.5.0 accept 1 KiB for any number of receipts.
+        if len(progress) > 1024 and len(payload.receipts) > (maximum := REQUEST_PROGRESS_BYTES_MAX // len(progress)):
+            raise problems.too_large(
+                "receipts", f"A request with {len(progress):,} bytes of progress takes at most {maximum:,} receipts."
+            )
     return partial(commands.ExtendAndReport, queue, lease_ms=lease_ms, request=request, progress=progress)
 
 

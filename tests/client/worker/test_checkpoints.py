@@ -1,0 +1,321 @@
+"""Job checkpoints: a later attempt gets the saved results instead of repeating the calls."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+import uuid
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Any
+
+import pytest
+
+from raftq import (
+    AsyncClient,
+    Delivery,
+    LeaseLost,
+    NewMessage,
+    OutcomeUnknown,
+    Refused,
+    Rejected,
+    SyncDelivery,
+    Unavailable,
+    Worker,
+    acheckpoint,
+    checkpoint,
+)
+from raftq.api.routes.messages import settlements
+from raftq.client import progress_record
+from raftq.client.current_delivery import in_bulk_call
+from raftq.client.models import Job
+from raftq.queues.commands import VERSION_MAX
+from raftq.replication.commands import SetVersion
+from tests.client.fake_nodes import Node
+
+QUEUE, DEAD = "orders", "dead"
+
+
+@dataclass
+class Charge:
+    id: uuid.UUID
+    amount: Decimal
+
+
+@pytest.fixture
+async def client(node: Node, client: AsyncClient) -> AsyncClient:
+    node.replica.apply(SetVersion(VERSION_MAX))
+    await client.queue(DEAD).define()
+    await client.queue(QUEUE).define(result_seconds=60, dead_letter_queue=DEAD, max_failures=10)
+    return client
+
+
+async def work(client: AsyncClient, handler: Callable[..., Any]) -> Job:
+    """Run one job to its end, and return its outcome."""
+    message, worker = await client.queue(QUEUE).enqueue(None), Worker(client)
+    worker.handler(QUEUE, backoff_seconds=0, result_seconds=60)(handler)
+    await worker.run(signals=False, until_empty=True)
+    return await client.job(QUEUE, message.id)
+
+
+def intercept_saves(client: AsyncClient, before: Callable[[Any], Awaitable[None]]) -> None:
+    """Await `before` ahead of each request that has a progress value."""
+    send = client._send
+
+    async def intercepted(queue: str, verb: str, fields: dict[str, Any], request: Any) -> Any:
+        if "progress" in fields:
+            await before(fields)
+        return await send(queue, verb, fields, request)
+
+    client._send = intercepted
+
+
+async def test_a_retry_gets_the_saved_results_with_their_types_and_repeats_no_call(client: AsyncClient) -> None:
+    calls, seen = [], []
+
+    def charge(amount: str, *, name: str) -> Charge:
+        calls.append(name)
+        return Charge(uuid.uuid4(), Decimal(amount))
+
+    def fulfil(delivery: SyncDelivery) -> None:
+        results = checkpoint("key", uuid.uuid4), checkpoint("now", time.time), checkpoint("none", calls.append, "none")
+        seen.append((*results, checkpoint("charge", charge, "1.10", name="charge")))
+        if delivery.failures < 2:
+            raise ConnectionError
+
+    assert (await work(client, fulfil)).state == "acked"
+    assert calls == ["none", "charge"]
+    assert seen == [seen[0]] * 3
+    assert [type(result) for result in seen[0]] == [str, float, type(None), Charge]
+
+
+async def test_concurrent_checkpoints_are_found_by_name_in_any_order(client: AsyncClient) -> None:
+    """dbos-inc/dbos-transact-py#688"""
+    calls = []
+
+    async def square(number: int) -> int:
+        calls.append(number)
+        return number * number
+
+    async def job(delivery: Delivery) -> list[int]:
+        numbers = range(5, -1, -1) if delivery.failures else range(5)
+        results = await asyncio.gather(*(acheckpoint(f"square-{number}", square, number) for number in numbers))
+        if not delivery.failures:
+            raise ConnectionError
+        return results
+
+    assert (await work(client, job)).result == [25, 16, 9, 4, 1, 0]
+    assert calls == [0, 1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize("is_concurrent", [False, True])
+async def test_a_name_that_is_used_twice_rejects_the_job(client: AsyncClient, is_concurrent: bool) -> None:
+    """riverqueue/river#1281, inngest/inngest-js#1019"""
+    calls = []
+
+    async def job() -> None:
+        first, second = (acheckpoint("page", calls.append, number) for number in range(2))
+        if is_concurrent:
+            await asyncio.gather(first, second)
+        await first
+        await second
+
+    reason = (await work(client, job)).reason
+    assert "'page' is used twice" in reason
+    assert 'f"page-{number}"' in reason
+    assert calls == [0]
+
+
+async def test_an_exception_is_not_saved_and_frees_the_name(client: AsyncClient) -> None:
+    def job() -> int:
+        with pytest.raises(ValueError, match="invalid literal"):
+            checkpoint("number", int, "one")
+        return checkpoint("number", int, "1")
+
+    assert (await work(client, job)).result == 1
+
+
+async def test_changing_a_result_does_not_change_what_is_saved(client: AsyncClient) -> None:
+    """upstash/workflow-js#206"""
+    original, seen = [1], []
+
+    def job(delivery: SyncDelivery) -> None:
+        result = checkpoint("list", lambda: original)
+        seen.append(list(result))
+        result.append(2)
+        original.append(3)
+        checkpoint("next", int)
+        if not delivery.failures:
+            raise ConnectionError
+
+    await work(client, job)
+    assert seen == [[1], [1]]
+
+
+@pytest.mark.parametrize("result", ["x" * 9000, object(), float("nan")], ids=["too large", "object", "NaN"])
+async def test_a_result_that_cannot_be_saved_rejects_the_job_at_once(client: AsyncClient, result: Any) -> None:
+    """inngest/inngest#4212, inngest/inngest-kt#113"""
+    calls = []
+
+    def job() -> None:
+        checkpoint("first", lambda: calls.append(1) or "x" * 9000)
+        checkpoint("second", lambda: calls.append(2) or result)
+        calls.append(3)
+
+    dead = await work(client, job)
+    assert "checkpoint 'second' cannot be saved" in dead.reason
+    assert (calls, dead.checkpoints) == ([1, 2], ["first"])
+
+
+async def test_a_result_that_does_not_fit_its_annotation_is_saved_and_rejects_the_job(client: AsyncClient) -> None:
+    def charge() -> Charge:
+        return "ch_1"
+
+    dead = await work(client, lambda: checkpoint("charge", charge))
+    assert "checkpoint 'charge' does not fit" in dead.reason
+    assert dead.checkpoints == ["charge"]
+
+
+async def test_an_unusable_annotation_is_found_before_the_function_is_called(client: AsyncClient) -> None:
+    def connect() -> asyncio.Lock:
+        pytest.fail("it was called")
+
+    assert "checkpoint 'lock'" in (await work(client, lambda: checkpoint("lock", connect))).reason
+
+
+async def test_reports_and_checkpoints_keep_each_other_through_a_dead_letter_and_a_redrive(client: AsyncClient) -> None:
+    seen = []
+
+    async def job(delivery: Delivery) -> None:
+        seen.append((delivery.progress, await acheckpoint("one", uuid.uuid4)))
+        if len(seen) == 1:
+            await asyncio.gather(delivery.report({"rows": 5}), acheckpoint("two", int))
+            raise Rejected
+
+    dead = await work(client, job)
+    assert (dead.progress, dead.checkpoints) == ({"rows": 5}, ["one", "two"])
+    [letter] = (await client.peek(DEAD)).messages
+    assert [found.checkpoints for found in await client.jobs(DEAD, [letter.id])] == [["one", "two"]]
+    await client.redrive_messages(DEAD, [letter.id])
+    await work(client, job)
+    assert seen[1] == ({"rows": 5}, seen[0][1])
+    assert seen[2][1] != seen[0][1]  # another message
+
+
+@pytest.mark.parametrize("progress", [{"rows": 5}, {"raftq_checkpoints": {"a": 1}}])
+async def test_a_job_without_checkpoints_gets_its_progress_back(client: AsyncClient, progress: Any) -> None:
+    message = await client.queue(QUEUE).enqueue(None)
+    delivery = await anext(client.queue(QUEUE).consume())
+    await delivery.report(progress)
+    found = await client.job(QUEUE, message.id)
+    assert (found.progress, found.checkpoints) == (progress, [])
+
+
+async def test_a_save_is_retried_while_the_lease_is_held(client: AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(progress_record, "REPEAT_PAUSE_SECONDS", 0)
+    errors = [Unavailable(), OutcomeUnknown(), Refused(507, {})]
+
+    async def fail(_fields: Any) -> None:
+        if errors:
+            raise errors.pop()
+
+    async def job(delivery: Delivery) -> list[Any]:
+        await acheckpoint("one", int)
+        return [delivery.deliveries, (await client.job(QUEUE, delivery.id)).checkpoints]
+
+    intercept_saves(client, fail)
+    assert (await work(client, job)).result == [1, ["one"]]
+
+
+async def test_a_cancelled_save_does_not_overwrite_a_later_one(client: AsyncClient) -> None:
+    is_sent, may_arrive = asyncio.Event(), asyncio.Event()
+    saves = []
+
+    async def delay_first(fields: Any) -> None:
+        saves.append(fields)
+        if len(saves) == 1:
+            is_sent.set()
+            await may_arrive.wait()
+
+    async def job(delivery: Delivery) -> list[Any]:
+        first = asyncio.create_task(acheckpoint("first", int))
+        await is_sent.wait()
+        first.cancel()
+        second = asyncio.create_task(acheckpoint("second", int))
+        await delivery.extend()  # a round trip, during which the second save could be sent
+        in_flight = len(saves)
+        may_arrive.set()
+        await second
+        return [in_flight, (await client.job(QUEUE, delivery.id)).checkpoints]
+
+    intercept_saves(client, delay_first)
+    assert (await work(client, job)).result == [1, ["first", "second"]]
+
+
+async def test_a_worker_that_has_lost_the_lease_saves_nothing_and_calls_nothing_more(client: AsyncClient) -> None:
+    seen = []
+
+    async def job(delivery: Delivery) -> None:
+        if delivery.deliveries > 1:
+            seen.append((await client.job(QUEUE, delivery.id)).checkpoints)
+            return
+
+        async def lose_lease() -> None:
+            await client.release(QUEUE, [delivery.receipt])
+
+        for name, function in ("first", lose_lease), ("next", lambda: seen.append("called")):
+            with pytest.raises(LeaseLost):
+                await acheckpoint(name, function)
+            seen.append(name)
+
+    await work(client, job)
+    assert sorted(map(str, seen)) == ["[]", "first", "next"]
+
+
+async def test_an_old_leader_that_refuses_the_size_names_the_upgrade(
+    client: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(settlements, "PROGRESS_BYTES_MAX", 1024)
+
+    async def job(delivery: Delivery) -> list[str]:
+        with pytest.raises(Refused, match="Finish the upgrade"):
+            await acheckpoint("large", str, "x" * 2000)
+        await acheckpoint("small", int)
+        return (await client.job(QUEUE, delivery.id)).checkpoints
+
+    assert (await work(client, job)).result == ["small"]
+
+
+async def test_equal_large_reports_are_split_into_requests_that_a_node_takes(client: AsyncClient) -> None:
+    await client.queue(QUEUE).enqueue_many([NewMessage(body=number) for number in range(70)])
+    consumer, progress = client.queue(QUEUE).consume(prefetch=70), "\n" * 8000
+    deliveries = [await anext(consumer) for _ in range(70)]
+    with pytest.raises(Refused, match="at most 65 receipts"):
+        await client.extend(QUEUE, [delivery.receipt for delivery in deliveries], progress=progress)
+    await asyncio.gather(*(delivery.report(progress) for delivery in deliveries))
+    assert (await client.job(QUEUE, deliveries[-1].id)).progress == progress
+
+
+async def test_outside_of_a_job_the_function_is_only_called() -> None:
+    value = object()
+    assert [checkpoint("same", lambda: value) for _ in range(2)] == [value, value]
+    assert await acheckpoint("same", asyncio.sleep, 0, value) is value
+
+
+async def test_a_wrong_call_says_what_to_write(client: AsyncClient) -> None:
+    async def job() -> None:
+        with pytest.raises(TypeError, match="await acheckpoint"):
+            checkpoint("name", pytest.fail)
+
+    assert (await work(client, job)).state == "acked"
+    with pytest.raises(TypeError, match="await acheckpoint"):
+        checkpoint("name", job)
+    with pytest.raises(TypeError, match="without calling it"):
+        checkpoint("name", 5)
+    with pytest.raises(TypeError, match="needs a name"):
+        checkpoint(int, "5")
+    token = in_bulk_call.set(True)
+    with pytest.raises(TypeError, match="bulk handler"):
+        checkpoint("name", int)
+    in_bulk_call.reset(token)
