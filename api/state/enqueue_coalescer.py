@@ -28,19 +28,23 @@ _MESSAGE_BYTES_MAX: Final = 4096
 _REQUESTS_MAX: Final = 256
 #: A group waits only if this many similar requests are in flight, and at most this long.
 _CROWD: Final = 4
-_WAIT_SECONDS_MAX = 0.005
+_WAIT_SECONDS_MAX = 0.01
+#: It takes this many iterations of the event loop to write a response, read the next request, and handle it.
+_IDLE_ITERATIONS: Final = 3
 
 
 class _Group:
     """Commands that differ only in their message, dedup id and request id."""
 
-    __slots__ = ("bytes", "client", "commands", "futures", "key", "timer", "token")
+    __slots__ = ("bytes", "client", "commands", "deadline", "futures", "key", "timer", "token")
 
     #: Proposes the group when it has gathered for long enough.
     timer: asyncio.Handle
 
-    def __init__(self, key: Hashable, client: str, token: Token | None) -> None:
+    def __init__(self, key: Hashable, client: str, token: Token | None, deadline: float) -> None:
         self.key, self.client, self.token = key, client, token
+        #: Event loop time after which the group waits for nothing.
+        self.deadline = deadline
         self.commands: list[Enqueue] = []
         self.futures: list[asyncio.Future[Committed]] = []
         self.bytes = 0
@@ -107,7 +111,7 @@ class EnqueueCoalescer:
         return view.version >= EnqueueSingles.since and view.partitions(queue) is None and bool(view.settings(queue))
 
     def _open_group(self, key: Hashable, client: str, token: Token | None) -> _Group:
-        group = self._groups[key] = _Group(key, client, token)
+        group = self._groups[key] = _Group(key, client, token, self._loop.time() + _WAIT_SECONDS_MAX)
         if self._in_flight[key] >= _CROWD:
             group.timer = self._loop.call_later(_WAIT_SECONDS_MAX, self._propose_group, group)
         else:
@@ -131,7 +135,16 @@ class EnqueueCoalescer:
         else:
             self._deliver_shared(group, outcome)
         if (waiting := self._groups.get(group.key)) is not None:
-            self._propose_group(waiting)
+            waiting.timer.cancel()
+            self._gather(waiting, 0, 0)
+
+    def _gather(self, group: _Group, seen: int, idle_iterations: int) -> None:
+        """Propose the group once it stops growing. The clients that just got their responses may be about to join."""
+        idle_iterations = idle_iterations + 1 if len(group.commands) == seen else 0
+        if idle_iterations < _IDLE_ITERATIONS and self._loop.time() < group.deadline:
+            group.timer = self._loop.call_soon(self._gather, group, len(group.commands), idle_iterations)
+        else:
+            self._propose_group(group)
 
     def _deliver_shared(self, group: _Group, outcome: asyncio.Future[Committed]) -> None:
         error = outcome.exception()
