@@ -93,7 +93,9 @@ class Recorder:
         """
         self.messages += self._convert_messages(msgspec.msgpack.decode(encode([message])), namespace, queue=queue)
 
-    def work(self, worker: Worker, *, follow_failures: bool = False, seconds: float | None = None) -> Awaitable[None]:
+    def work(
+        self, worker: Worker, *, follow_failures: bool = False, seconds: float | None = None, interrupt: bool = False
+    ) -> Awaitable[None]:
         """Call the worker's handlers in this thread with all recorded messages, including those that handlers
         enqueue and the follow-up messages of jobs and batches. In an async test, await the call. Messages without a
         handler, or for another namespace, are left alone. The worker's lifespans are open during the call.
@@ -109,12 +111,16 @@ class Recorder:
                 release failed messages, but do not slow their handlers down.
             seconds: How much simulated time passes. Messages that are due later wait for the next call. By default,
                 it is as much as all delays need. The call never really sleeps.
+            interrupt: Restart a handler after each new checkpoint, as if its worker had crashed. Side effects
+                outside of checkpoints then happen several times. This uses up no retry.
 
         Raises:
             RuntimeError: A job never finishes.
         """
         check_seconds(seconds=seconds)
-        simulated = SimulatedWorker(worker, self._jobs, self.messages, self._breakers, follow_failures=follow_failures)
+        simulated = SimulatedWorker(
+            worker, self._jobs, self.messages, self._breakers, follow_failures=follow_failures, interrupt=interrupt
+        )
         return simulated.run(seconds)
 
     def __enter__(self) -> Recorder:

@@ -19,8 +19,10 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from raftq.client import tracing
+from raftq.client import simulated_checkpoints, tracing
 from raftq.client.delivery import Delivery
+from raftq.client.errors import LeaseLost
+from raftq.client.models import Transacted
 from raftq.client.pauses import requested_pause_seconds
 from raftq.client.recorded_message import RecordedLease, RecordedMessage
 from raftq.client.settings import Backoff
@@ -56,6 +58,26 @@ class _Lease(RecordedLease):
         return "done"
 
 
+class _InterruptingLease(_Lease):
+    """A fake lease that ends the attempt after a new job checkpoint, and releases the message."""
+
+    is_interrupted = False
+
+    async def extend(self, deliveries: Sequence[Delivery], progress: bytes | None = None) -> None:
+        if self.is_interrupted:
+            return
+        before = self.progress
+        await super().extend(deliveries, progress)
+        if simulated_checkpoints.is_interruption_due(deliveries[0], before, self.progress):
+            self.is_interrupted, self.settlement = True, ("release", {"delay_seconds": None})
+            raise simulated_checkpoints.interrupt(deliveries[0])
+
+    async def transact(self, operations: Sequence[Any]) -> Transacted:
+        if self.is_interrupted:
+            raise LeaseLost("the attempt was interrupted")
+        return await super().transact(operations)
+
+
 class _LeasedJob(NamedTuple):
     job: Job
     lease: _Lease
@@ -79,11 +101,13 @@ class SimulatedWorker:
         breakers: CircuitBreakers,
         *,
         follow_failures: bool,
+        interrupt: bool,
     ) -> None:
         self._worker, self._jobs, self._messages = worker, jobs, messages
         self._handlers = worker.child_program(()).handlers
         self._namespace = worker._client.namespace
         self._breakers, self._follow_failures = breakers, follow_failures
+        self._lease_type = _InterruptingLease if interrupt else _Lease
         #: Message id -> number of handler runs that led to this message, each caused by the previous one, during the
         #: current `Recorder.work` call. Used to detect endless loops.
         self._depths: dict[str, int] = {}
@@ -175,7 +199,8 @@ class SimulatedWorker:
         if self._depths.get(message.id, 0) >= DEPTH_MAX:
             raise RuntimeError(_endless_job_message(job, handler))
         job.deliveries += 1
-        lease = _Lease(job.batch_results, message.namespace or self._namespace)
+        lease = self._lease_type(job.batch_results, message.namespace or self._namespace)
+        lease.progress = job.progress
         delivery = message.delivery(
             lease,
             attributes=message.attributes | job.attributes,
@@ -196,7 +221,11 @@ class SimulatedWorker:
             if (breaker := self._breaker(delivery.queue, handler)) is not None:
                 breaker.before_job(delivery)
             trace = tracing.consumer_span(delivery.queue, delivery.id, delivery.attributes)
-            outcome = yield from self._call(handler, partial(handler.call, delivery), trace)
+            call = partial(simulated_checkpoints.call_as_job, handler.call, delivery)
+            outcome = yield from self._call(handler, call, trace)
+        if delivery.lost:  # interrupted, which is neither a success nor a failure
+            self._conclude(handler, [(leased, Outcome(), False)], recorded_before)
+            return
         [is_outage] = self._record_outcomes(breaker, [leased], [outcome])
         self._conclude(handler, [(leased, outcome, is_outage)], recorded_before)
 
@@ -280,7 +309,7 @@ class SimulatedWorker:
                     lease.settlement = "release", {"delay_seconds": release_seconds(delivery)}
                 elif lease.settlement is None:
                     self._fail(job, handler, failure)
-            job.progress = job.progress if lease.progress is None else lease.progress
+            job.progress = lease.progress
             if lease.settlement is not None:
                 self._settle(job, handler, *lease.settlement)
             lease.settlement = lease.settlement or ("nack", {})

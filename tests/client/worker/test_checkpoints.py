@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 import time
 import uuid
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from decimal import Decimal
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -27,7 +30,7 @@ from raftq import (
     checkpoint,
 )
 from raftq.api.routes.messages import settlements
-from raftq.client import progress_record
+from raftq.client import consumer, progress_record
 from raftq.client.current_delivery import in_bulk_call
 from raftq.client.models import Job
 from raftq.queues.commands import VERSION_MAX
@@ -319,3 +322,70 @@ async def test_a_wrong_call_says_what_to_write(client: AsyncClient) -> None:
     with pytest.raises(TypeError, match="bulk handler"):
         checkpoint("name", int)
     in_bulk_call.reset(token)
+
+
+class Reversing:
+    """A codec whose `decode` fails `failures` times."""
+
+    failures = 0
+
+    def encode(self, data: bytes) -> bytes:
+        return data[::-1]
+
+    def decode(self, data: bytes) -> bytes:
+        if self.failures:
+            self.failures -= 1
+            raise ConnectionError
+        return data[::-1]
+
+
+@pytest.mark.parametrize("failures", [1, 2])
+async def test_checkpoints_are_encoded_and_a_job_never_starts_without_them(
+    node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch, failures: int
+) -> None:
+    monkeypatch.setattr(consumer, "UNDECODABLE_DELAY_SECONDS", 0)
+    codec, seen, worker_codec = Reversing(), [], Reversing()
+    worker, message = Worker(node.url, codec=worker_codec), await client.queue(QUEUE).enqueue(None)
+
+    @worker.handler(QUEUE)
+    async def job(delivery: Delivery) -> None:
+        seen.append((await acheckpoint("key", uuid.uuid4), delivery.failures))
+        if len(seen) == 1:
+            async with AsyncClient(node.url, codec=codec) as reader:
+                stored.extend([await each.job(QUEUE, message.id) for each in (client, reader)])
+            worker_codec.failures = failures
+            await delivery.release()
+
+    stored: list[Job] = []
+    await worker.run(signals=False, until_empty=True)
+    assert seen == [(seen[0][0], 0)] * 2
+    assert stored[0].progress.startswith("raftq-codec:")
+    assert (stored[1].checkpoints, stored[1].progress) == (["key"], None)
+
+
+TYPED = """
+from raftq import acheckpoint, checkpoint
+
+def charge(order: int, *, key: str) -> float: return 1.0
+async def summarize(text: str) -> str: return text
+
+async def job() -> None:
+    checkpoint("charge", charge, 1, key="k").is_integer()
+    (await acheckpoint("summary", summarize, "text")).upper()
+    (await acheckpoint("charge", charge, 1, key="k")).is_integer()
+    checkpoint("charge", charge, "1", key="k")  # wrong
+    checkpoint("charge", charge, 1)  # wrong
+    checkpoint("charge", charge, 1, key="k").upper()  # wrong
+    await acheckpoint("summary", summarize, 1)  # wrong
+    (await acheckpoint("summary", summarize, "text")).is_integer()  # wrong
+"""
+
+
+@pytest.mark.long
+def test_type_checkers_know_the_arguments_and_the_result_of_a_checkpoint(tmp_path: Path) -> None:
+    program = tmp_path / "program.py"
+    program.write_text(TYPED)
+    command = [sys.executable, "-m", "mypy", "--strict", "--no-error-summary", str(program)]
+    said = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[3]).stdout
+    wrong = [number for number, line in enumerate(TYPED.splitlines(), 1) if "# wrong" in line]
+    assert sorted({int(line.split(":")[1]) for line in said.splitlines() if ": error:" in line}) == wrong, said
