@@ -1655,10 +1655,6 @@ class SyncConsumer(SyncObject[Consumer]):
         except StopAsyncIteration:
             raise StopIteration from None
 
-    def next_prefetched(self) -> SyncDelivery | None:
-        """Called by a worker to take the next message, if that needs no waiting."""
-        return self._wrapped.next_prefetched()
-
     def next_of_many(self, count: int) -> SyncDelivery:
         """Called by a worker that collects a list. Like `anext`, but a lease request asks for `count` messages."""
         return SyncDelivery(self._loop.run(self._wrapped.next_of_many(count)), self._loop)

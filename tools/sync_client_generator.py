@@ -48,6 +48,7 @@ INTERNAL = (
     "producer",
     "leases",
     "serve",
+    "next_prefetched",
     "suspend_prefetch",
     "resume_prefetch",
     "release_prefetched",
