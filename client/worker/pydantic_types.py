@@ -12,6 +12,7 @@ import typing
 from base64 import b64decode
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from decimal import Decimal
 from types import NoneType, UnionType
 from typing import Any
 
@@ -24,10 +25,12 @@ _HOOKS = ("__pydantic_fields__", "__pydantic_config__", "__get_pydantic_core_sch
 
 
 def has_rules(kind: Any) -> bool:
-    """Return whether the type contains anything that only pydantic applies."""
-    return any(
+    """Return whether the type contains anything that only pydantic 2 applies."""
+    found = list(parts(kind))
+    # pydantic 2 cannot read a dataclass of `pydantic.v1`, but msgspec can.
+    return not any(hasattr(part, "__pydantic_model__") for part in found) and any(
         type(part).__module__.partition(".")[0] in _PACKAGES or any(hasattr(part, hook) for hook in _HOOKS)
-        for part in parts(kind)
+        for part in found
     )
 
 
@@ -48,10 +51,11 @@ def parts(kind: Any) -> Iterator[Any]:
             yield from (value for base in part.__mro__ for value in vars(base).values() if not callable(value))
 
 
-def with_bytes(kind: Any, value: Any) -> Any:
-    """Return the JSON value with its base64 text decoded wherever the type declares bytes.
+def decoded(kind: Any, value: Any) -> Any:
+    """Return the JSON value with the texts decoded that pydantic would read differently than msgspec wrote them.
 
-    raftq writes bytes outside of pydantic models as base64, and pydantic would take that text for the bytes themselves.
+    Outside of pydantic models, raftq writes bytes as base64, and pydantic would take that text for the bytes
+    themselves. It writes a Decimal as text, which pydantic would convert to the float of `float | Decimal`.
     """
     origin, arguments = typing.get_origin(kind) or kind, typing.get_args(kind)
     if kind is bytes and isinstance(value, str):
@@ -59,31 +63,44 @@ def with_bytes(kind: Any, value: Any) -> Any:
             return b64decode(value, validate=True)
     elif origin in (typing.Annotated, typing.Required, typing.NotRequired, typing.Final):
         # With `Base64Bytes` and the like, pydantic decodes the text itself.
-        return value if any(hasattr(item, "encoder") for item in arguments[1:]) else with_bytes(arguments[0], value)
+        return value if any(hasattr(item, "encoder") for item in arguments[1:]) else decoded(arguments[0], value)
     elif origin in (typing.Union, UnionType):
         members = [member for member in arguments if member is not NoneType]
         if isinstance(value, str) and str in members:
             return value
-        return next((new for member in members if (new := with_bytes(member, value)) != value), value)
+        if isinstance(value, str) and Decimal in members and (int in members or float in members):
+            with suppress(msgspec.ValidationError):
+                return msgspec.convert(value, Decimal)
+        return next((new for member in members if (new := decoded(member, value)) != value), value)
     elif (aliased := _aliased(origin)) is not None:
-        return with_bytes(aliased, value)
+        return decoded(aliased, value)
     elif isinstance(origin, type) and isinstance(value, dict | list):
-        return _items_with_bytes(origin, arguments, value)
+        return _decoded_items(origin, arguments, value)
     return value
 
 
-def _items_with_bytes(origin: type, arguments: tuple[Any, ...], value: dict[Any, Any] | list[Any]) -> Any:
-    fields = _field_types(origin)
+def _decoded_items(origin: type, arguments: tuple[Any, ...], value: dict[Any, Any] | list[Any]) -> Any:
+    variables = dict(zip(getattr(origin, "__parameters__", ()), arguments, strict=False))
+    fields = {name: _substituted(kind, variables) for name, kind in _field_types(origin).items()}
     if isinstance(value, dict):
         if fields:
-            return {name: with_bytes(fields.get(name), item) for name, item in value.items()}
+            return {name: decoded(fields.get(name), item) for name, item in value.items()}
         if issubclass(origin, Mapping) and len(arguments) == 2:
-            return {with_bytes(arguments[0], key): with_bytes(arguments[1], item) for key, item in value.items()}
+            return {decoded(arguments[0], key): decoded(arguments[1], item) for key, item in value.items()}
         return value
     kinds = list(fields.values() or arguments)
     if not issubclass(origin, tuple) or ... in kinds:
         kinds = kinds[:1] * len(value)
-    return [*map(with_bytes, kinds, value), *value[len(kinds) :]]
+    return [*map(decoded, kinds, value), *value[len(kinds) :]]
+
+
+def _substituted(kind: Any, variables: dict[Any, Any]) -> Any:
+    """Return the type of a generic class's field, with the class's type variables replaced by their arguments."""
+    if isinstance(kind, typing.TypeVar):
+        return variables.get(kind, kind)
+    if variables and typing.get_origin(kind) is not None and (own := getattr(kind, "__parameters__", ())):
+        return kind[tuple(variables.get(variable, variable) for variable in own)]
+    return kind
 
 
 def _aliased(kind: Any) -> Any:

@@ -9,6 +9,7 @@ import sys
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from decimal import Decimal
 from typing import Any
 
 import msgspec
@@ -57,12 +58,13 @@ def _with_pydantic_rules(kind: Any, convert: Callable[[Any], Any]) -> Callable[[
     """Return msgspec's converter `convert`, or pydantic's if the type contains rules that msgspec would skip."""
     if "pydantic" not in sys.modules or not pydantic_types.has_rules(kind):
         return convert
-    validate = _pydantic_reader(kind)
+    try:
+        validate, why = _pydantic_reader(kind), "in a Struct, use msgspec.Meta"
+    except Exception as error:  # of many classes. The handler must still start, since msgspec can convert its type.
+        validate, why = None, " ".join(str(error).partition("\n\n")[0].split())
     if validate is None:
-        _log.warning(
-            f"pydantic cannot validate {getattr(kind, '__name__', kind)}, so its constraints and validators are "
-            "ignored: in a Struct, use msgspec.Meta"
-        )
+        name = getattr(kind, "__name__", kind)
+        _log.warning(f"pydantic cannot validate {name}, so its constraints and validators are ignored: {why}")
         return convert
     if not any(isinstance(part, msgspec.Meta) for part in pydantic_types.parts(kind)):
         return validate
@@ -85,12 +87,13 @@ def _pydantic_reader(kind: Any) -> Callable[[Any], Any] | None:
         adapter = pydantic.TypeAdapter(kind)
     except pydantic.errors.PydanticSchemaGenerationError:
         return None
-    has_bytes = any(part is bytes for part in pydantic_types.parts(kind))
+    needs_decoding = any(part is bytes or part is Decimal for part in pydantic_types.parts(kind))
     options = {"by_name": True} if "by_name" in inspect.signature(adapter.validate_python).parameters else {}
 
     def read(body: Any) -> Any:
+        decoded = pydantic_types.decoded(kind, body) if needs_decoding else body
         try:
-            return adapter.validate_python(pydantic_types.with_bytes(kind, body) if has_bytes else body, **options)
+            return adapter.validate_python(decoded, **options)
         except ValueError as error:
             # A strict pydantic model accepts the JSON form of a date, tuple or enum only when it parses JSON text
             # itself. So after a type error, encode the body as JSON and validate that text.
@@ -98,6 +101,8 @@ def _pydantic_reader(kind: Any) -> Callable[[Any], Any] | None:
             if isinstance(body, bytes) or not any(_WRONG_TYPE.fullmatch(detail["type"]) for detail in errors):
                 raise
             with suppress(ValueError):
+                if decoded != body:  # in JSON text, pydantic would take the base64 for the bytes themselves
+                    return adapter.validate_python(decoded, strict=False, **options)
                 return adapter.validate_json(msgspec.json.encode(body), **options)
             raise
 

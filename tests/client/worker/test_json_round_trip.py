@@ -3,11 +3,12 @@
 import asyncio
 import enum
 import os
+import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from decimal import Decimal
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, Generic, NamedTuple, TypeVar
 from unittest.mock import Mock
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -283,6 +284,52 @@ def test_the_constraints_of_msgspec_apply_next_to_those_of_pydantic() -> None:
 def test_a_pydantic_constraint_in_a_struct_is_reported_as_ignored(caplog: pytest.LogCaptureFixture) -> None:
     assert BodyConverter(msgspec.defstruct("Order", [("cents", pydantic.PositiveInt)])).fits({"cents": 1})
     assert "pydantic cannot validate Order" in caplog.text
+
+
+T = TypeVar("T")
+
+
+@dataclass
+class Envelope(Generic[T]):
+    version: pydantic.PositiveInt
+    content: T
+    copies: list[T]
+
+
+@pydantic.dataclasses.dataclass(config=ConfigDict(strict=True))
+class StrictUpload:
+    day: date
+    data: bytes
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Envelope[bytes], Envelope(1, b"\xff", [b"\xfe"])),
+        (Envelope[float | Decimal], Envelope(1, Decimal("1.10"), [1.5])),
+        (StrictUpload, StrictUpload(date(2026, 1, 2), b"\xff")),
+    ],
+)
+def test_bytes_and_decimals_arrive_unchanged_next_to_pydantic_rules(kind: Any, value: Any) -> None:
+    body = msgspec.json.decode(msgspec.json.encode(value))
+    assert repr(BodyConverter(kind)(Mock(body=body))) == repr(value)
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 14), reason="pydantic 1 does not support this Python")
+def test_a_dataclass_of_pydantic_1_is_converted() -> None:
+    from pydantic.v1 import dataclasses
+
+    @dataclasses.dataclass
+    class Order:
+        cents: int
+
+    assert BodyConverter(Order)(Mock(body={"cents": 1})) == Order(1)
+
+
+def test_a_type_that_pydantic_refuses_is_still_converted_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    assert BodyConverter(Annotated[str, Field(pattern="(?!a)b")])(Mock(body="b")) == "b"  # it has no look-ahead
+    assert "pydantic cannot validate" in caplog.text
+    assert "look-ahead" in caplog.text
 
 
 async def test_a_model_is_written_with_field_names_and_also_read_with_aliases(client: AsyncClient) -> None:
