@@ -287,19 +287,20 @@ class Waiters:
         # Names of the wait queues (lists of long polls) for which the number of ready messages must be read from the
         # tables. Each is read once, however many of its partitions changed.
         to_count: dict[str, None] = {}
-        prefixes: dict[str, None] = {}
+        limits: dict[str, _SharedLimit | None] = {"": None}
         for effect in effects:
-            if effect.queue in self._wait_queues:
-                self._wake(effect.queue, effect.ready)
             # The queue may be a partition, whose waiters wait under the name of the partitioned queue.
-            name = effect.queue.rpartition(".")[0]
-            prefixes[name] = None
+            if (name := effect.queue.rpartition(".")[0]) not in limits:
+                limits[name] = self._shared_limit(name)
+            limit = limits[name]
+            if effect.queue in self._wait_queues and (limit is None or effect.queue not in limit.names):
+                self._wake(effect.queue, effect.ready)
             for wait_queue in (name, effect.queue + _WHOLE_GROUPS, name + _WHOLE_GROUPS):
                 if wait_queue in self._wait_queues:
                     to_count[wait_queue] = None
-        for name in prefixes:
+        for limit in limits.values():
             # When a lease ends, all partitions under its limit have room again, but only one has an effect.
-            if name and (limit := self._shared_limit(name)) is not None:
+            if limit is not None:
                 if self._node.leads():
                     self._take_turns(limit.names, limit.free)
                 for wait_queue in limit.names:

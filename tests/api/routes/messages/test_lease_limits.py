@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,6 +13,7 @@ from raftq.api.http.identifiers import parse_receipts
 from raftq.api.state import long_poll_waiters
 from raftq.queues.commands import VERSION_MAX, Ack, PurgeQueue
 from raftq.queues.features.queue_options import OPTIONS
+from raftq.queues.replies import QueueReady
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 from tests.api.routes.messages.test_leases import LEASE, until
@@ -162,3 +164,17 @@ async def test_a_long_poll_on_a_partition_gets_the_last_free_lease_if_nobody_els
         task = asyncio.create_task(poll)
         await until(task.done)
         await leader("POST", "/v1/queues/jobs/ack", {"receipts": [task.result().json["messages"][0]["receipt"]]})
+
+
+async def test_an_entry_that_changes_all_partitions_reads_each_of_them_once(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client.replica.apply(SetVersion(VERSION_MAX))
+    await client("PUT", "/v1/queues/jobs", {"max_leased": 100, "partitions": 8})
+    waiters, polls = client.node.api.shared.waiters, [_poll(client, f"jobs.{number}") for number in range(8)]
+    await until(lambda: waiters.waiting() == 8)
+    monkeypatch.setattr(waiters, "_ready", ready := Mock(wraps=waiters._ready))
+    waiters.on_effects([QueueReady(f"default/jobs.{number}", 0) for number in range(8)])
+    assert ready.call_count == 8
+    for poll in polls:
+        poll.cancel()
