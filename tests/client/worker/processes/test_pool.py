@@ -580,3 +580,39 @@ async def test_each_process_opens_and_closes_its_own_lifespans(
 
 def lifespan_events(folder: Path) -> dict[str, list[str]]:
     return {file.name: file.read_text().splitlines() for file in folder.glob("events-*")}
+
+
+FAILING_LIFESPAN = """
+import asyncio
+
+@worker.lifespan
+async def token():
+    async def refresh() -> None:
+        await expired.wait()
+        raise ConnectionError("no token")
+
+    expired, loop = asyncio.Event(), asyncio.get_running_loop()
+    async with asyncio.TaskGroup() as group:
+        task = group.create_task(refresh())
+        yield lambda: loop.call_soon_threadsafe(expired.set)
+        task.cancel()
+
+@worker.handler("jobs", retries=0, dead_letter_queue="dead")
+def work(body: str) -> None:
+    Path(f"events-{os.getpid()}").write_text(body)
+    if body == "first":
+        token.value()
+        wait_for("never")
+"""
+
+
+@pytest.mark.long
+async def test_a_process_whose_open_lifespan_fails_fails_its_job_and_is_replaced(
+    load: Load, client: AsyncClient, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    worker = load(FAILING_LIFESPAN).worker
+    await enqueued(client, "first", "second")
+    await worker.run(signals=False, until_empty=True)
+    assert sorted(lifespan_events(tmp_path).values()) == [["first"], ["second"]]
+    assert await reasons(client) == {"first": "rejected: JobCrashed: the process of the handler ended with exit code 1"}
+    assert "ConnectionError: no token" in capfd.readouterr().err
