@@ -58,13 +58,16 @@ INEXPRESSIBLE = [
     "send=SQS|SNS, body=largest, option=attributes",
     # A bulk handler has no `kind`.
     "handler=bulk, kinds=two",
-    # An SQS consumer has no codec, and cannot pause its queue.
+    # An SQS consumer has no codec and no worker, and can neither pause its queue nor give a reason.
     "handler=SQS consumer, codec=both|handler only",
-    "handler=SQS consumer, failure=pause",
+    "handler=SQS consumer, failure=pause|release with a reason",
+    "handler=SQS consumer, lifespan=*",
     # A Django task has only a priority and `run_after`. One backend sends and runs it, without a codec.
     f"{_TASKS}, option=attributes|delay|expiry|dedup id|unique job|replace key|follow-up|batch part|JSON text",
     f"{_TASKS}, group=two",
     f"{_TASKS}, kinds=two",
+    f"{_TASKS}, failure=release with a reason",
+    f"{_TASKS}, lifespan=*",
     f"{_TASKS}, codec=both|handler only",
     f"{_TASKS}, access=sender elsewhere",
     f"{_TASKS}, handler=bulk|Recorder|SQS consumer",

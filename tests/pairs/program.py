@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
 from decimal import Decimal
 from functools import cache
@@ -44,6 +45,10 @@ def invoice_type() -> Any:
     import pydantic
 
     return pydantic.create_model("Invoice", note=(str, pydantic.Field(alias="Note")), lines=(dict[int, Decimal], ...))
+
+
+class ServiceDown(Exception):
+    """Makes `job` release its message with a reason."""
 
 
 class Cipher:
@@ -118,6 +123,18 @@ HANDLER: dict[str, dict[str, Any]] = {
 KINDS: dict[str, dict[str, Any]] = {"one": {}, "two": {"kind": "job"}}
 
 
+def _plain_lifespan() -> Iterator[int]:
+    yield os.getpid()
+
+
+async def _async_lifespan() -> AsyncIterator[int]:
+    yield os.getpid()
+
+
+#: The worker's lifespan, whose value `job` reads.
+LIFESPAN: dict[str, Any] = {"none": None, "plain": _plain_lifespan, "async": _async_lifespan}
+
+
 def fingerprint(body: Any) -> str:
     """Return a short text that differs for bodies with different values or types."""
     text = repr(body)
@@ -147,7 +164,7 @@ class Program:
         return BODY[self.rows["body"]].build(number, self.body_bytes)
 
     def set_mode(self, mode: str) -> None:
-        """Make `job` succeed, reject all messages, or `fail` or `pause` at the first attempt of each message."""
+        """Make `job` succeed, reject all messages, or `fail`, `pause` or `release` each first attempt."""
         (self.folder / "mode").write_text(mode)
 
     def attempt(self, body: Any, **metadata: Any) -> None:
@@ -158,7 +175,7 @@ class Program:
             raise Rejected(SECRET)
         if mode != "succeed" and not tried.exists():
             tried.touch()
-            raise PauseQueue(0.02) if mode == "pause" else ValueError(SECRET)
+            raise {"pause": PauseQueue(0.02), "release": ServiceDown(SECRET), "fail": ValueError(SECRET)}[mode]
         self._record("job", {"body": fingerprint(body), **metadata})
 
     def calls(self, handler: str) -> list[Any]:
@@ -175,12 +192,26 @@ class Program:
         return {"urls": self.url, "token": self.token, "namespace": namespace, "codec": Cipher() if has_codec else None}
 
     def _register_handlers(self) -> None:
-        def job(body, delivery: SyncDelivery) -> str:
+        opens = LIFESPAN[self.rows["lifespan"]]
+        lifespan = opens and self.worker.lifespan(opens)
+
+        def attempt(body: Any, delivery: Delivery | SyncDelivery) -> None:
+            assert lifespan is None or lifespan.value == os.getpid()
             self.attempt(body, attributes=dict(delivery.attributes), group=delivery.group, priority=delivery.priority)
+
+        def job(body, delivery: SyncDelivery) -> str:
+            try:
+                attempt(body, delivery)
+            except ServiceDown as error:
+                delivery.release(delay_seconds=0.01, reason=str(error))
             return SECRET
 
         async def async_job(body, delivery: Delivery) -> str:
-            return job(body, delivery)
+            try:
+                attempt(body, delivery)
+            except ServiceDown as error:
+                await delivery.release(delay_seconds=0.01, reason=str(error))
+            return SECRET
 
         def bulk_job(bodies, deliveries: list[SyncDelivery]) -> list[str | Exception]:
             def entry(body: Any, delivery: SyncDelivery) -> str | Exception:
