@@ -171,3 +171,31 @@ async def test_a_function_that_does_not_yield_is_refused_with_advice(client: Asy
     worker.lifespan(lambda: 1)
     with pytest.raises(TypeError, match="write `yield` instead of `return`"):
         await worker.run(signals=False)
+
+
+@pytest.mark.parametrize("stops", [1, 2])
+async def test_only_a_second_signal_ends_a_lifespan_that_hangs_while_it_closes(
+    client: AsyncClient, monkeypatch: pytest.MonkeyPatch, stops: int
+) -> None:
+    monkeypatch.setattr("raftq.client.worker.run_loop.CLEAN_UP_SECONDS", 0)
+    worker, events, is_closing, may_close = Worker(client), list[str](), asyncio.Event(), asyncio.Event()
+    program(worker, events)
+
+    @worker.lifespan
+    async def pool() -> AsyncIterator[None]:
+        yield
+        is_closing.set()
+        await may_close.wait()
+
+    run = asyncio.create_task(worker.run(signals=False, until_empty=True))
+    await is_closing.wait()
+    for _ in range(stops):
+        worker.stop()
+    if stops == 1:
+        await client.cluster()  # let the event loop run
+        may_close.set()
+        await run
+    else:
+        with pytest.raises(TimeoutError, match="pool did not finish"):
+            await run
+    assert events == [*OPENED, *CLOSED]
