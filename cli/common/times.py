@@ -9,6 +9,7 @@ import re
 import time as system_time
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from typing import Final, NamedTuple
+from zoneinfo import ZoneInfo, available_timezones
 
 _DAYS_FROM_TODAY: Final = {"yesterday": -1, "today": 0, "tomorrow": 1}
 _MONTHS: Final = (
@@ -59,6 +60,8 @@ _CLOCK: Final = (
 _FORMS: Final = (*(rf"{day}(?:(?:,? |,? at |[t_:]){_CLOCK})?" for day in _DATES), _CLOCK)
 #: The basic format of ISO 8601, such as 20261224T180000Z.
 _BASIC: Final = re.compile(r"^(\d{4})(\d\d)(\d\d)t(\d\d)(\d\d)(\d\d)")
+#: A time before a zone such as Europe/Berlin, as systemd and schedules take it.
+_REGION: Final = re.compile(r"(?P<time>.+) (?P<region>[a-z]+(?:/[a-z_-]+)+)")
 #: A Unix time as `date` and journalctl take it. With 13 digits, it is in milliseconds, as in raftq's JSON.
 _UNIX: Final = re.compile(r"@(?:(?P<ms>\d{13})|(?P<seconds>\d{9,10})(?:\.(?P<fraction>\d+))?)", re.ASCII)
 
@@ -82,6 +85,8 @@ def parse_time(text: str, now: datetime, *, is_future: bool = False) -> ParsedTi
         ms = int(unix["ms"] or unix["seconds"] + _milliseconds(unix["fraction"]))
         at = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=ms)
         return ParsedTime(at, has_date=True, has_zone=True, names_second=not (unix["ms"] or unix["fraction"]))
+    if in_region := _REGION.fullmatch(plain):
+        return _in_region(text, in_region["time"], in_region["region"], now, is_future)
     plain = _BASIC.sub(r"\1-\2-\3t\4:\5:\6", plain)
     found = next((match for form in _FORMS if (match := re.fullmatch(form, plain, re.ASCII))), None)
     if found is None:
@@ -100,6 +105,26 @@ def parse_time(text: str, now: datetime, *, is_future: bool = False) -> ParsedTi
         has_zone="zone" in fields or "sign" in fields,
         names_second="second" in fields and "fraction" not in fields,
     )
+
+
+def _in_region(text: str, local_time: str, region: str, now: datetime, is_future: bool) -> ParsedTime | None:
+    """Parse the local time of a region. Its offset depends on the date, and is not unique when the clocks change."""
+    name = next((name for name in available_timezones() if name.lower() == region), None)
+    if name is None:
+        raise ValueError(f"{text!r} is not a time: its zone is unknown")
+    zone = ZoneInfo(name)
+    parsed = parse_time(local_time, now.astimezone(zone).replace(tzinfo=UTC), is_future=is_future)
+    if parsed is None or parsed.has_zone:
+        return None
+    if not parsed.has_date:
+        raise ValueError(f"{text!r} needs a date, on which the offset of {name} depends: begin with one, or `today`")
+    at = parsed.at.replace(tzinfo=zone)
+    if at.utcoffset() != at.replace(fold=1).utcoffset():
+        raise ValueError(f"{text!r} is skipped or repeated when the clocks change: write its offset, such as +01:00")
+    try:
+        return parsed._replace(at=at.astimezone(UTC), has_zone=True)
+    except OverflowError as error:
+        raise ValueError(f"{text!r} is not a time: {error}") from error
 
 
 def refuse_time_like_number(text: str) -> None:
