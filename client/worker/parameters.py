@@ -11,9 +11,9 @@ import inspect
 import re
 import sys
 import typing
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import FunctionType, NoneType
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
@@ -211,9 +211,14 @@ def _classify_annotated(
     if Delivery in offered:
         return kind, ("delivery", _delivery)
     try:
-        return kind, ("body", BodyConverter(kind))
+        return kind, ("body", BodyConverter(kind, _constraints(parameter.default)))
     except TypeError as error:
         raise TypeError(f"{name_of(function)} cannot be a handler: {parameter.name!r}: {error}") from error
+
+
+def _constraints(default: Any) -> list[Any]:
+    """Return the constraints of a parameter that is declared as in `cents: int = pydantic.Field(gt=0)`."""
+    return getattr(default, "metadata", []) if type(default).__module__ == "pydantic.fields" else []
 
 
 def _delivery(delivery: HandlerDelivery) -> Delivery:
@@ -254,11 +259,18 @@ class BodyConverter:
 
     Text that does not match is also tried as JSON, since curl and the command line send JSON as text. Raises TypeError
     if no body can be converted into the type.
+
+    constraints: pydantic's constraints of the body, in addition to those in its type.
     """
 
-    def __init__(self, kind: Any) -> None:
+    def __init__(self, kind: Any, constraints: Sequence[Any] = ()) -> None:
         self.kind = kind
         self._read, self._read_result = reader(kind), result_reader(kind)
+        if constraints and kind is bytes:  # within `Annotated`, text would be decoded as base64
+            read, check = self._read, reader(Annotated[kind, *constraints])
+            self._read = lambda body: check(read(body))
+        elif constraints:
+            self._read = reader(Annotated[kind, *constraints])
 
     def __call__(self, delivery: Delivery) -> Any:
         is_result = self.kind is bytes and delivery.parts is not None and RESULT_MARK in delivery.attributes

@@ -275,3 +275,13 @@ def no_body(lock: Parameters) -> None: ...
 def test_a_parameter_that_nothing_can_fill_is_refused(function: Callable[..., Any], says: str) -> None:
     with pytest.raises(TypeError, match=says):
         Parameters(function, {})
+
+
+def test_a_field_as_the_default_of_the_body_parameter_is_validated() -> None:
+    def pay(cents: int = pydantic.Field(gt=0)) -> None: ...
+    def store(data: bytes = pydantic.Field(max_length=3)) -> None: ...
+
+    for function, valid, invalid in ((pay, 1, -500), (store, "abc", "abcd")):
+        body = Parameters(function, {}).body
+        assert body is not None
+        assert (body.fits(valid), body.fits(invalid)) == (True, False)
