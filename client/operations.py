@@ -91,7 +91,7 @@ from raftq.client.transactions import (
     unsupported_field,
     without_field,
 )
-from raftq.client.validation import check_fields, check_list, check_seconds, queue_name
+from raftq.client.validation import check_fields, check_list, check_message_id, check_seconds, queue_name
 
 T = TypeVar("T")
 
@@ -358,7 +358,7 @@ class Operations(SettleOperations):
         if reason == "":
             raise ValueError("reason must not be empty: give one that `reasons` returns")
         if "" in (group, batch):
-            raise ValueError(f"{'group' if group == '' else 'batch'} must not be empty: give None for all messages")
+            raise ValueError(f"{'group' if group == '' else 'batch'} must not be empty: name one, or leave it out")
         accepts = json.dumps(dict(filter)) if filter else None
         query = {"state": state, "limit": limit, "cursor": cursor, "text": text, "filter": accepts, "reason": reason}
         try:
@@ -431,6 +431,9 @@ class Operations(SettleOperations):
             NotFound: The queue does not exist.
         """
         check_list("ids", ids, "[message.id]")
+        ids = list(ids)
+        for message_id in ids:
+            check_message_id(message_id)
         jobs = await wait_for_jobs(self._exchange, _queue(queue, "/jobs"), ids, wait_seconds)
         return [with_checkpoints(job) for job in jobs]
 
@@ -1205,6 +1208,7 @@ def _queue(queue: str, rest: str = "") -> str:
 
 
 def _message(queue: str, message_id: str) -> str:
+    check_message_id(message_id)
     return _queue(queue, f"/messages/{quote(message_id, safe='')}")
 
 

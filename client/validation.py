@@ -128,6 +128,12 @@ def check_list(name: str, value: Any, example: str) -> None:
         raise TypeError(f"{name} must be a list: write {example}, not {str(value)[:60]!r}")
 
 
+def check_message_id(value: Any) -> None:
+    """Raises TypeError for anything but text, such as the object that `enqueue` returns."""
+    if not isinstance(value, str | bytes):
+        raise TypeError(f"the id of a message must be a string: write message.id, not {repr(value)[:60]}")
+
+
 def check_attempts(retries: int | None, timeout_seconds: float | None) -> None:
     """Validate a handler's `retries` and `timeout_seconds`. Raises TypeError or ValueError."""
     check_count("retries", retries, 0)

@@ -8,7 +8,7 @@ from decimal import Decimal
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.models import NewMessage
+from raftq.client.models import EnqueuedMessage, NewMessage
 from raftq.client.producer import Batching
 from raftq.client.request_retries import Patience
 from raftq.client.settings import Backoff, QueueSettings, Schedule
@@ -101,6 +101,13 @@ async def test_a_single_item_instead_of_a_list_is_refused(client):
         (client.ack("jobs", "1.1.1"), r"receipts must be a list: write \[message.receipt\]"),
     ):
         with pytest.raises(TypeError, match=instead):
+            await use
+
+
+async def test_a_message_instead_of_its_id_is_refused(client):
+    message = EnqueuedMessage(id="1-0-1", duplicate=False)
+    for use in (client.job("jobs", message), client.jobs("jobs", [message]), client.cancel_message("jobs", message)):
+        with pytest.raises(TypeError, match=r"write message\.id, not EnqueuedMessage"):
             await use
 
 
