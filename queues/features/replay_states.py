@@ -85,7 +85,7 @@ class ReplayReads(Reads):
         stored = CopyReads(state).stored_messages(sources[0], record.next_number if record else 0, 0)
         found: list[bool] = []
         size = 0
-        for _, copy in islice(stored, queue_moves.STEP_MESSAGES_MAX):
+        for _, copy in islice(stored, queue_moves.step_messages_max(state.cluster.version)):
             if copy is not None:
                 found.append(copy.replace_key is not None and self.has_replacement(target, copy.replace_key))
                 size += len(copy.message.data)
