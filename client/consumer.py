@@ -34,6 +34,10 @@ LATE_FRACTION = 0.5
 #: PREFETCH_SECONDS of messages at that rate.
 RATE_WINDOW_SECONDS = 0.05
 PREFETCH_SECONDS = 0.1
+#: If lease requests are slow, the buffer lasts for this many of them instead, but at most for PREFETCH_SECONDS_MAX. A
+#: buffer that runs empty during each request lowers the measured rate, and would shrink until nothing is prefetched.
+PREFETCH_REQUESTS = 3
+PREFETCH_SECONDS_MAX = 1.0
 #: If no task takes a message for this long, the prefetched messages are released to the queue.
 IDLE_SECONDS = 2.0
 #: Redelivery delay of a message that the client's codec cannot decode.
@@ -212,6 +216,9 @@ class _Prefetcher:
         #: Number of messages that tasks have taken; that number at the last rate measurement; and the time of that
         #: measurement.
         self._taken, self._measured, self._measured_at = 0, 0, 0.0
+        #: The durations of the last two lease requests. A request that got fewer messages than it asked for counts as
+        #: 0, since it may have waited for them. Only the shorter duration is used, so a single delay has no effect.
+        self._request_seconds = 0.0, 0.0
         #: True while a call of `_release_idle` is scheduled.
         self._idle_timer_set = False
         #: Buffer of prefetched messages. After the iteration has ended, it holds an end marker: None after a normal
@@ -307,14 +314,16 @@ class _Prefetcher:
                 self._task = asyncio.create_task(self._run())
 
     def _adapt_prefetch(self) -> None:
-        """Set the prefetch size to the number of messages that the tasks consume in PREFETCH_SECONDS.
+        """Set the prefetch size to the number of messages that the tasks consume in PREFETCH_SECONDS, or during
+        PREFETCH_REQUESTS lease requests if that is longer.
 
         With short jobs that is many messages. With long jobs it is none, which leaves the messages in the queue for
         other workers.
         """
         now = asyncio.get_running_loop().time()
         if now - self._measured_at > RATE_WINDOW_SECONDS:
-            self._prefetch_target = int((self._taken - self._measured) * PREFETCH_SECONDS / (now - self._measured_at))
+            seconds = max(PREFETCH_SECONDS, min(PREFETCH_REQUESTS * min(self._request_seconds), PREFETCH_SECONDS_MAX))
+            self._prefetch_target = int((self._taken - self._measured) * seconds / (now - self._measured_at))
             self._measured, self._measured_at = self._taken, now
 
     def _free_capacity(self) -> int:
@@ -354,6 +363,8 @@ class _Prefetcher:
                     _log.warning(f"cannot lease messages of {self._queue}, retrying: {error}")
                     await asyncio.sleep(pause_seconds)
                     pause_seconds = min(pause_seconds * 2, PAUSE_SECONDS_MAX)
+        seconds = asyncio.get_running_loop().time() - request.sent_at if len(messages) == count else 0.0
+        self._request_seconds = self._request_seconds[1], seconds
         await self._buffer(request, messages)
         self._request = None
 
