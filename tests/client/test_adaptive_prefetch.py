@@ -1,4 +1,4 @@
-"""How many messages a consumer prefetches by itself, with near and with distant nodes. The tests run in virtual time."""
+"""How many messages a consumer prefetches by itself, with near and with distant nodes, in virtual time."""
 
 from __future__ import annotations
 
