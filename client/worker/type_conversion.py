@@ -16,6 +16,7 @@ import msgspec
 
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.worker import pydantic_types
+from raftq.client.worker.computed_fields import ignoring_computed_fields
 
 #: Types that a body can have without conversion.
 BODY_TYPES = (dict, list, str, int, float, bool, bytes, type(None))
@@ -100,13 +101,16 @@ def _pydantic_reader(kind: Any) -> Callable[[Any], Any] | None:
             errors: list[Any] = getattr(error, "errors", list)()
             if isinstance(body, bytes) or not any(_WRONG_TYPE.fullmatch(detail["type"]) for detail in errors):
                 raise
-            with suppress(ValueError):
+            try:
                 if decoded != body:  # in JSON text, pydantic would take the base64 for the bytes themselves
                     return adapter.validate_python(decoded, strict=False, **options)
                 return adapter.validate_json(msgspec.json.encode(body), **options)
+            except ValueError as second:
+                if 0 < len(getattr(second, "errors", list)()) < len(errors):  # it does not blame the valid fields
+                    raise second from None
             raise
 
-    return read
+    return ignoring_computed_fields(read, adapter)
 
 
 def _bytes_of_result(result: Any) -> bytes:

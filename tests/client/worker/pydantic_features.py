@@ -177,6 +177,13 @@ class Box(BaseModel):
         return self.side % 100
 
 
+class ClosedBox(Box, extra="forbid", strict=True): ...
+
+
+class Shelf(BaseModel, extra="forbid"):
+    boxes: list[ClosedBox | int]
+
+
 class Open(BaseModel, extra="allow"):
     size: int
 
@@ -204,6 +211,9 @@ MODELS = {
     "recursive": Feature(Tree, _one_of({"size": 1, "children": [{"size": 2}]}), {"size": 1, "children": [{"size": 0}]}),
     "generic": Feature(Page[pydantic.PositiveInt], _fields(items=st.lists(POSITIVE)), {"items": [0]}),
     "alias path and computed_field": Feature(Box, _fields(s=POSITIVE), {"sides": []}),
+    "computed_field without extra": Feature(
+        Shelf, _fields(boxes=st.lists(_fields(s=POSITIVE), max_size=2)), {"boxes": [{"s": 1, "volume": 1, "other": 1}]}
+    ),
     "extra": Feature(Open, _fields(size=POSITIVE, other=WORDS), {"other": ""}),
     "RootModel": Feature(Tags, st.lists(POSITIVE), [0]),
     "NamedTuple": Feature(Point, st.tuples(POSITIVE, DATA), [0, ""]),

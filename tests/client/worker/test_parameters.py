@@ -285,3 +285,9 @@ def test_a_field_as_the_default_of_the_body_parameter_is_validated() -> None:
         body = Parameters(function, {}).body
         assert body is not None
         assert (body.fits(valid), body.fits(invalid)) == (True, False)
+
+
+def test_the_error_of_a_strict_model_does_not_blame_its_valid_fields() -> None:
+    kind = pydantic.create_model("Visit", __config__={"strict": True}, at=(datetime, ...), guests=(int, ...))
+    reason = BodyConverter(kind).mismatch({"at": "2026-12-24T18:00:00Z", "guests": "many"})
+    assert reason == "guests: Input should be a valid integer"
