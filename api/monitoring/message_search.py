@@ -41,6 +41,9 @@ STATES = ("ready", "delayed", "leased", "any")
 _MESSAGES_PER_QUEUE_MAX = 1000
 #: A page ends after reading this many records, even if it has no matches: for one queue, and for a whole namespace.
 _QUEUE_PAGE_RECORDS_MAX, _NAMESPACE_PAGE_RECORDS_MAX = 200 * RECORDS_PER_STEP, 50 * RECORDS_PER_STEP
+#: Searching this many bytes for a text counts as reading one record. Otherwise a page of large messages would take
+#: longer than a client waits for it.
+_TEXT_BYTES_PER_RECORD = 2048
 
 _State = MessageState | Literal["any"]
 
@@ -223,6 +226,8 @@ class _Page:
         for message in scanned:
             if self.matches_all or (yield from self._matcher.matches(number, message)):
                 hits.append(_Hit(number, message))  # noqa: PERF401 - a comprehension cannot yield
+        if self._matcher.has_text:
+            self.charge(sum([len(message.data) for message in scanned]) // _TEXT_BYTES_PER_RECORD)
         size = sum(map(_size, hits))
         self._ctx.hold_response_bytes(size)
         self._messages_left -= len(hits)
@@ -309,6 +314,7 @@ class _Matcher:
             identifiers.checked_id(f"query.{name}", ctx.query[name]) if name in ctx.query else None
             for name in ("group", "batch")
         )
+        self.has_text = bool(text)
         self.matches_all = self._filter.matches_all and not (text or reason or self._group or self._batch)
 
     def _batch_of(self, queue_number: int, peeked: PeekedMessage) -> str:

@@ -102,6 +102,16 @@ async def test_a_page_ends_after_some_records_and_loses_nothing(
     assert await everything(client, "4711") == [(f"queue-{at:02}", "for 4711") for at in range(70)]
 
 
+async def test_a_page_of_large_messages_ends_after_some_bytes(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(search_module, "_QUEUE_PAGE_RECORDS_MAX", 100)
+    for body in ("x" * 300_000, "for 4711"):
+        await client.enqueue(body)
+    first = (await client("GET", "/v1/queues/jobs/messages", params={"text": "4711"})).json
+    assert first["messages"] == []
+    second = await client("GET", "/v1/queues/jobs/messages", params={"text": "4711", "cursor": first["cursor"]})
+    assert [message["body"] for message in second.json["messages"]] == ["for 4711"]
+
+
 @pytest.mark.parametrize("text", ["Sträuße", "STRäUßE", "r"])
 async def test_a_text_is_found_anywhere_in_a_message_that_takes_several_steps(
     client: Client, monkeypatch: pytest.MonkeyPatch, text: str
