@@ -146,3 +146,20 @@ async def test_a_batch_has_no_trace_next_to_older_nodes_or_without_room(
             await batch.create()
     await batch.close()
     assert "traceparent" not in await attributes_after(client)
+
+
+async def test_a_bulk_call_has_one_span_that_links_its_messages(
+    client: AsyncClient, exporter: InMemorySpanExporter
+) -> None:
+    worker, traces = Worker(client), []
+
+    @worker.bulk_handler("jobs", size=5)
+    async def store(_numbers: list[int]) -> None: ...
+
+    for number in range(2):
+        with web_request() as request:
+            traces.append(request.trace_id)
+            await store.enqueue(number)
+    await worker.run(signals=False, until_empty=True)
+    [span] = [span for span in exporter.get_finished_spans() if span.name == "process jobs"]
+    assert [link.context.trace_id for link in span.links] == traces

@@ -66,6 +66,8 @@ class BulkQueueRun:
         self._messages: set[asyncio.Task[None]] = set()
         #: True from a message that may have crashed a worker until a message without failures.
         self._leases_singly = False
+        #: Number of lists that have ended in an assumed outage.
+        self._outages = 0
         self._has_checked_groups, self._split_logged_at = False, -math.inf
         self._random, self._limited_log = Random(), RateLimitedLog(_log)  # noqa: S311 - not a secret
 
@@ -193,19 +195,25 @@ class BulkQueueRun:
             await self._services.limit.acquire(has_message=True)
             try:
                 with per_job_context.error_scope():
-                    is_paused = await self._call_until_settled(messages)
+                    idle_seconds = await self._call_until_settled(messages)
             finally:
                 self._services.limit.release()
-            if is_paused:  # collect no further list before the queue is paused
+            if idle_seconds is not None:
                 await _wait_for({message.task for message in messages})
                 consumer.release_prefetched()
+                await asyncio.sleep(idle_seconds)
         finally:
+            self._release(messages)
             self._calls.release()
         await _wait_for({message.task for message in messages})
 
-    async def _call_until_settled(self, messages: list[HeldMessage]) -> bool:
-        """Start a settlement for each message. Return whether the handler has paused the queue."""
+    async def _call_until_settled(self, messages: list[HeldMessage]) -> float | None:
+        """Start a settlement for each message.
+
+        Return how long after these settlements the next list may be collected, or None if it need not wait for them.
+        """
         splitter, is_paused = Splitter(messages, HeldMessage.is_open, self._random), False
+        idle_seconds = None
         while self._may_call() and (call := splitter.next_call()):
             if self._handler.work.timeout_seconds is not None:
                 # If the call blocks this process, the leases of the waiting messages must end at its timeout too.
@@ -223,8 +231,14 @@ class BulkQueueRun:
                 f"list return to {self._queue} without using up a retry"
             )
             self._release(remaining, OUTAGE_RELEASE_SECONDS)
+            # Wait for the released messages. Otherwise the failed ones would return first, and use up their retries.
+            # But look behind every other full list, in case it was only a long run of bad messages.
+            self._outages += 1
+            looks_behind = len(messages) == self._handler.size and self._outages % 2
+            if not looks_behind and not all(message.failures for message in remaining):
+                idle_seconds = OUTAGE_RELEASE_SECONDS
         self._release(messages)
-        return is_paused
+        return 0.0 if is_paused else idle_seconds
 
     async def _call(self, call: list[HeldMessage], splitter: Splitter[HeldMessage]) -> bool:
         """Make one call, and settle the messages that need no other. Return whether it has paused the queue."""

@@ -206,18 +206,56 @@ async def test_a_list_of_the_wrong_length_rejects_all_messages(memory: Memory, w
 async def test_an_outage_with_a_breaker_makes_no_dead_letters(memory: Memory, worker: Worker) -> None:
     failed = []
 
-    @worker.bulk_handler(QUEUE, size=100, retries=2, circuit_breaker_seconds=60)
+    @worker.bulk_handler(QUEUE, size=40, retries=2, circuit_breaker_seconds=60)
     async def store(numbers: list[int]) -> None:
         if now() < 6:
             failed.append(len(numbers))
             raise ConnectionError
 
-    memory.add(*range(200))
+    memory.add(*range(80))
     await drain(worker)
-    assert len(memory.having("acked")) == 200
-    assert failed[:3] == [100, 50, 25]
+    assert len(memory.having("acked")) == 80
+    assert failed[:3] == [40, 20, 10]
     assert set(failed[3:]) == {1}
     assert len(failed) <= 8 + 6 * 10
+
+
+@in_virtual_time
+async def test_a_short_outage_makes_no_dead_letters_even_without_a_breaker(memory: Memory, worker: Worker) -> None:
+    @worker.bulk_handler(QUEUE, size=500, retries=1)
+    async def store(_numbers: list[int]) -> None:
+        if now() < 6:
+            raise ConnectionError
+
+    memory.add(*range(40))
+    await drain(worker)
+    assert len(memory.having("acked")) == 40
+
+
+@in_virtual_time
+async def test_a_full_list_of_bad_messages_does_not_block_the_next_list(memory: Memory, worker: Worker) -> None:
+    @worker.bulk_handler(QUEUE, size=40, retries=0)
+    async def store(numbers: list[int]) -> None:
+        if min(numbers) < 40:
+            raise ValueError("bad row")
+
+    memory.add(*range(50))
+    await drain(worker)
+    assert [each.ended_at < 1 for each in memory.having("acked")] == [True] * 10
+
+
+async def test_a_wait_on_an_ordered_queue_is_warned_of(client: AsyncClient, caplog: pytest.LogCaptureFixture) -> None:
+    worker, calls = Worker(client), []
+    await client.define_queue(QUEUE, {"max_leased_per_group": 1})
+
+    @worker.bulk_handler(QUEUE, size=2, wait_seconds=600)
+    async def store(texts: list[str]) -> None:
+        calls.append(sorted(texts))
+
+    await client.enqueue(QUEUE, [NewMessage(body=text, group=text[0]) for text in ("a1", "a2", "b1", "b2")])
+    await drain(worker)
+    assert calls == [["a1", "b1"], ["a2", "b2"]]
+    assert caplog.text.count("set wait_seconds=0") == 1
 
 
 @in_virtual_time

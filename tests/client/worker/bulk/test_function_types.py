@@ -1,0 +1,60 @@
+"""What type checkers know about a bulk handler."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+TYPED = """
+from dataclasses import dataclass
+from typing import assert_type
+
+from raftq import Delivery, Worker, outbox
+
+worker = Worker()
+
+@dataclass
+class Event:
+    name: str
+
+@worker.bulk_handler("events", size=500)
+def store(events: list[Event], deliveries: list[Delivery]) -> None: ...
+
+@worker.bulk_handler("texts", size=64, wait_seconds=0.2, result_seconds=60)
+async def embed(texts: list[str]) -> list[list[float]]:
+    return []
+
+@worker.bulk_handler("counts", size=64, result_seconds=60)
+def count(texts: list[str]) -> list[int | ValueError]:
+    return []
+
+@worker.bulk_handler("single", size=2)  # wrong
+def single(event: Event) -> None: ...
+
+async def main() -> None:
+    store.enqueue(Event("click"), delay_seconds=1)
+    store.enqueue_many([Event("click"), store.message(Event("view"))], atomic=False)
+    outbox.enqueue(object(), store, Event("click"))
+    sent = await embed.aenqueue("hello", then=count.with_result())
+    assert_type(await embed.result(sent.id), list[float])
+    assert_type(count.results([sent.id]), list[int])
+    await embed(["hello"])
+    store.enqueue("click")  # wrong
+    store.enqueue([Event("click")])  # wrong
+    await embed.enqueue(7)  # wrong
+    await embed.aenqueue_many([7])  # wrong
+    store([Event("click")])  # wrong
+"""
+
+
+@pytest.mark.long
+def test_type_checkers_know_the_body_and_the_result_of_one_message(tmp_path: Path) -> None:
+    program = tmp_path / "program.py"
+    program.write_text(TYPED)
+    command = [sys.executable, "-m", "mypy", "--strict", "--no-error-summary", str(program)]
+    said = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[4]).stdout
+    wrong = [number for number, line in enumerate(TYPED.splitlines(), 1) if "# wrong" in line]
+    assert sorted({int(line.split(":")[1]) for line in said.splitlines() if ": error:" in line}) == wrong, said
