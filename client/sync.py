@@ -1835,8 +1835,8 @@ class SyncDelivery(SyncObject[Delivery]):
         """Report the job's progress, and extend the lease. Raises the same errors as `ack`.
 
         Args:
-            progress: A JSON value of up to 1 KiB. The client's `job` method shows it, and the next attempt gets it
-                as `progress`.
+            progress: A JSON value, which shares 16 KiB with the job's checkpoints. The client's `job` method shows it,
+                and the next attempt gets it as `progress`.
 
         Raises:
             LeaseLost: The message was cancelled, or the lease has expired.

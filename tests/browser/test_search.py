@@ -117,6 +117,11 @@ def test_a_message_shows_its_progress_and_then_its_result(page: Any, url: str, c
     client.extend("exported", [leased.receipt], progress={"percent": 50})
     page.goto(f"{url}/#/queues/exported?message={job}")
     page.get_by_text('{"percent":50}').wait_for()
+    record = {"raftq_checkpoints": {"key": {"a": [1, ","]}, "2": None}, "progress": {"percent": 60}}
+    client.extend("exported", [leased.receipt], progress=record)
+    page.reload()
+    page.get_by_text("key, 2", exact=True).wait_for()
+    page.get_by_text('{"percent":60}', exact=True).wait_for()
     page.get_by_role("button", name="Cancel the message").click()
     page.get_by_role("dialog").get_by_role("button", name="Cancel the message").click()
     page.get_by_role("dialog").wait_for(state="hidden")

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from raftq.node.exit_codes import Exit
-from raftq.queues.commands import CancelMessage, CancelMessageBy, ReleaseLater, ReleaseWithReason
+from raftq.queues.commands import VERSION_MAX, CancelMessage, CancelMessageBy, ReleaseLater, ReleaseWithReason
 from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
 
@@ -207,6 +207,22 @@ async def test_a_worker_in_a_shell_reports_progress_learns_of_a_cancellation_and
     assert (refused.code, """write a text as '"done"'""" in refused.error) == (Exit.USAGE, True)
     await raftq("ack", "jobs", "1.1.0", "--result", '{"pages": 3}')
     assert (await raftq("messages", "show", "jobs", "1-0-1", "--json")).json["result"] == {"pages": 3}
+
+
+async def test_show_lists_the_checkpoints_of_a_waiting_and_of_a_dead_job(raftq: Raftq) -> None:
+    raftq.node.replica.apply(SetVersion(VERSION_MAX))
+    await raftq("queues", "create", "jobs", "--result-seconds", "1h", "--dead-letter-queue", "dead")
+    await raftq("enqueue", "jobs", "a")
+    message = (await raftq("messages", "peek", "jobs", "--json")).json["messages"][0]["id"]
+    record = '{"raftq_checkpoints": {"key": "k", "charge": null}, "progress": 50}'
+    for verb in "release", "reject":
+        receipt = (await raftq("lease", "jobs", "--json")).json["messages"][0]["receipt"]
+        await raftq("messages", "extend", "jobs", receipt, "--progress", record)
+        await raftq("messages", verb, "jobs", receipt)
+        shown = (await raftq("messages", "show", "jobs", message)).out
+        assert "checkpoints key, charge" in " ".join(shown.split())
+        assert "raftq_checkpoints" not in shown
+        assert (await raftq("messages", "show", "jobs", message, "--json")).json["checkpoints"] == ["key", "charge"]
 
 
 async def test_show_has_a_line_for_each_of_several_messages(raftq: Raftq) -> None:

@@ -17,9 +17,9 @@ program: Program | None = None
 
 @task(takes_context=True)
 def job(context, body):
-    program.attempt(body, priority=context.task_result.task.priority)
+    program.attempt(body, program.key(), priority=context.task_result.task.priority)
 
 
 @task(takes_context=True)
 async def async_job(context, body):
-    job.func(context, body)
+    program.attempt(body, await program.async_key(), priority=context.task_result.task.priority)

@@ -58,6 +58,8 @@ INEXPRESSIBLE = [
     "send=SQS|SNS, body=largest, option=attributes",
     # A bulk handler has no `kind`.
     "handler=bulk, kinds=two",
+    # A checkpoint belongs to a worker's job with one message.
+    "handler=bulk|SQS consumer, checkpoint=one",
     # An SQS consumer has no codec and no worker, and can neither pause its queue nor give a reason.
     "handler=SQS consumer, codec=both|handler only",
     "handler=SQS consumer, failure=pause|release with a reason",

@@ -17,7 +17,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from raftq import AsyncClient, Delivery, PauseQueue, Rejected, SyncDelivery, Worker
+from raftq import AsyncClient, Delivery, PauseQueue, Rejected, SyncDelivery, Worker, acheckpoint, checkpoint
 from raftq.client.worker.processes.worker_import import WorkerLocation
 
 #: Part of bodies, results and failure reasons. With a codec, the cluster must never store it.
@@ -123,6 +123,10 @@ HANDLER: dict[str, dict[str, Any]] = {
 KINDS: dict[str, dict[str, Any]] = {"one": {}, "two": {"kind": "job"}}
 
 
+def _new_key() -> uuid.UUID:
+    return uuid.uuid4()
+
+
 def _plain_lifespan() -> Iterator[int]:
     yield os.getpid()
 
@@ -133,6 +137,8 @@ async def _async_lifespan() -> AsyncIterator[int]:
 
 #: The worker's lifespan, whose value `job` reads.
 LIFESPAN: dict[str, Any] = {"none": None, "plain": _plain_lifespan, "async": _async_lifespan}
+#: Whether `job` begins with a checkpoint.
+CHECKPOINT = {"none": False, "one": True}
 
 
 def fingerprint(body: Any) -> str:
@@ -167,14 +173,23 @@ class Program:
         """Make `job` succeed, reject all messages, or `fail`, `pause` or `release` each first attempt."""
         (self.folder / "mode").write_text(mode)
 
-    def attempt(self, body: Any, **metadata: Any) -> None:
-        """Do the work of `job`: raise what the mode says, or record the call."""
+    def key(self) -> uuid.UUID | None:
+        return checkpoint("key", _new_key) if CHECKPOINT[self.rows["checkpoint"]] else None
+
+    async def async_key(self) -> uuid.UUID | None:
+        return await acheckpoint("key", _new_key) if CHECKPOINT[self.rows["checkpoint"]] else None
+
+    def attempt(self, body: Any, key: uuid.UUID | None = None, **metadata: Any) -> None:
+        """Do the work of `job`: raise what the mode says, or record the call. key: the result of its checkpoint."""
         mode = (self.folder / "mode").read_text()
         tried = self.folder / f"tried-{hashlib.sha256(fingerprint(body).encode()).hexdigest()}"
         if mode == "reject":
+            tried.write_text(repr(key))
             raise Rejected(SECRET)
-        if mode != "succeed" and not tried.exists():
-            tried.touch()
+        if tried.exists():
+            metadata["kept_key"] = tried.read_text() == repr(key)
+        elif mode != "succeed":
+            tried.write_text(repr(key))
             raise {"pause": PauseQueue(0.02), "release": ServiceDown(SECRET), "fail": ValueError(SECRET)}[mode]
         self._record("job", {"body": fingerprint(body), **metadata})
 
@@ -195,20 +210,22 @@ class Program:
         opens = LIFESPAN[self.rows["lifespan"]]
         lifespan = opens and self.worker.lifespan(opens)
 
-        def attempt(body: Any, delivery: Delivery | SyncDelivery) -> None:
+        def attempt(body: Any, delivery: Delivery | SyncDelivery, key: uuid.UUID | None) -> None:
             assert lifespan is None or lifespan.value == os.getpid()
-            self.attempt(body, attributes=dict(delivery.attributes), group=delivery.group, priority=delivery.priority)
+            self.attempt(
+                body, key, attributes=dict(delivery.attributes), group=delivery.group, priority=delivery.priority
+            )
 
         def job(body, delivery: SyncDelivery) -> str:
             try:
-                attempt(body, delivery)
+                attempt(body, delivery, self.key())
             except ServiceDown as error:
                 delivery.release(delay_seconds=0.01, reason=str(error))
             return SECRET
 
         async def async_job(body, delivery: Delivery) -> str:
             try:
-                attempt(body, delivery)
+                attempt(body, delivery, await self.async_key())
             except ServiceDown as error:
                 await delivery.release(delay_seconds=0.01, reason=str(error))
             return SECRET

@@ -39,6 +39,7 @@ def check_delivery(scenario: Scenario) -> None:
     _check_messages(scenario, handled)
     for n, call in calls:
         _check_metadata(scenario, n, call)
+        _check_checkpoint(scenario, call)
     follow_ups = {"follow-up": len(handled), "batch part": 1}.get(scenario.rows["option"], 0)
     expect("follow-up messages", scenario.calls("after"), [SECRET] * follow_ups)
     if scenario.options(0).keys() & {"delay_seconds", "eta"}:
@@ -71,6 +72,14 @@ def _check_metadata(scenario: Scenario, number: int, call: dict[str, Any]) -> No
             assert len(names) <= SQS_ATTRIBUTES_MAX, f"too many attributes: {names}"
     for field in call.keys() & {"group", "priority"}:
         expect(field, call[field], sent[field])
+
+
+def _check_checkpoint(scenario: Scenario, call: dict[str, Any]) -> None:
+    """A job that has failed before gets its saved result, unless an undo, a replay or a restore has copied it."""
+    rows = scenario.rows
+    is_copy = rows["failure"] == "event hits dead letters" and rows["event"] not in ("none", "move and back")
+    if rows["checkpoint"] != "none" and "kept_key" in call:
+        expect("the checkpoint was kept", call["kept_key"], not is_copy)
 
 
 def _check_group_order(scenario: Scenario, handled: list[int]) -> None:

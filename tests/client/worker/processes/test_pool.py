@@ -106,6 +106,32 @@ def work(body: str, delivery: SyncDelivery) -> None:
     assert stored == [b'raftq-codec:"cba"', "abc"]
 
 
+@pytest.mark.long
+async def test_a_checkpoint_survives_the_crash_of_its_process(
+    node: Node, client: AsyncClient, load: Load, tmp_path: Path
+) -> None:
+    node.replica.apply(SetVersion(VERSION_MAX))
+    program = load("""
+import asyncio
+from raftq import acheckpoint, checkpoint
+
+def note(text: str) -> int:
+    with open("calls", "a") as file:
+        file.write(text + " ")
+    return os.getpid()
+
+@worker.handler("jobs", process=True, backoff_seconds=0)
+def work(body: str) -> None:
+    pids = {checkpoint("first", note, "first"), asyncio.run(acheckpoint("second", note, "second"))}
+    if pids == {os.getpid()}:
+        os._exit(1)
+    note("end")
+""")
+    await enqueued(client, "abc")
+    await program.worker.run(signals=False, until_empty=True)
+    assert (tmp_path / "calls").read_text() == "first second end "
+
+
 async def test_a_test_may_keep_handlers_in_its_own_process(client: AsyncClient, load: Load) -> None:
     program = load("""
 done = []
