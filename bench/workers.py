@@ -105,7 +105,7 @@ def build_result(results: Mapping[str, Sequence[WorkerResult]], jobs: int) -> Be
         return [ours.per_second / theirs.per_second for ours, theirs in zip(results[name], results[other], strict=True)]
 
     head = ("worker", "throughput / Celery's", "throughput / Dramatiq's", "jobs per second", "worker's CPU ms per job")
-    rows = [
+    rows: list[tuple[str | float | None, ...]] = [
         (name, with_range(ratios(name, CELERY)), with_range(ratios(name, DRAMATIQ)), *medians(measured))
         for name, measured in results.items()
     ]

@@ -21,7 +21,6 @@ _ESCAPE_DEPTH_MAX: Final = 2
 _CHARACTER_BYTES_MAX: Final = len(r"\\ud83d\\ude00")
 #: Room for the indentation within a match.
 _INDENTATION_BYTES: Final = 1024
-_NORMAL_FORMS: Final = ("NFC", "NFD")
 _PUNCTUATION: Final = ":,[]{}"
 _SHORT_ESCAPES: Final = {'\\"': '"', "\\/": "/", "\\n": "\n", "\\r": "\r", "\\t": "\t", "\\b": "\b", "\\f": "\f"}
 #: The command line prints a control character in this form.
@@ -35,7 +34,8 @@ class TextSearch:
         typed = {text.decode(errors="replace") for text in texts}
         typed |= {_unescape(_HEX_ESCAPE.sub(r"\\u00", text)) for text in typed}
         # Only the search text is normalized, because normalizing a crafted body takes quadratic time.
-        self._texts = {_fold(normalize(form, text)) for text in typed for form in _NORMAL_FORMS} | {*map(_fold, typed)}
+        forms = {form for text in typed for form in (text, normalize("NFC", text), normalize("NFD", text))}
+        self._texts = {_fold(form) for form in forms}
         self._compact_texts = {_compact(text) for text in self._texts if not set(text).isdisjoint(_PUNCTUATION)}
         self._overlap = max(map(len, self._texts), default=0) * _CHARACTER_BYTES_MAX + _INDENTATION_BYTES
 

@@ -61,6 +61,7 @@ NOT_RUN = {
     "README.md: pip install 'raftq[server] @ g": "tests/release",
     "README.md: docker build -t raftq URL#main": "tests/docker/test_trial.py",
     "CONTRIBUTING.md: make check                   #": "this test suite",
+    "CONTRIBUTING.md: make cost ONLY='client enqueue": "takes minutes, and needs valgrind",
     "docs/client.md: raftq worker tasks:worker": "tests/cli/test_worker.py",
     "docs/client.md: raftq worker tasks:worker --he": "needs a fixed port. See tests/client/worker/test_worker.py",
     "docs/machines.md: sudo python3 -m venv /opt/raft": "the image is built like this: tests/docker",
