@@ -14,6 +14,7 @@ import logging
 import os
 import signal
 import sys
+import tempfile
 import threading
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import Future
@@ -22,7 +23,7 @@ from contextvars import copy_context
 from multiprocessing import parent_process
 from multiprocessing.connection import Connection, wait
 from types import TracebackType
-from typing import Any
+from typing import IO, Any
 
 import msgspec
 
@@ -47,7 +48,7 @@ from raftq.client.worker.processes.messages import (
     RemoteError,
     safe_pickle,
 )
-from raftq.client.worker.processes.pipe import Pipe
+from raftq.client.worker.processes.pipe import Pipe, encode
 from raftq.client.worker.processes.worker_import import ChildHandler, WorkerLocation
 from raftq.client.worker.thread_pool import name_of, outcome_of, refuse_lazy
 
@@ -233,15 +234,31 @@ class _PipeLock:
 
 
 class _WorkerPipe:
-    """The pipe to the worker process, shared by all threads of this process."""
+    """The pipe to the worker process, shared by all threads and forks of this process."""
 
     def __init__(self, connection: Connection) -> None:
         self._pipe = Pipe(connection)
         self.lock = _PipeLock()
+        #: From the first fork on, each sender locks this file, so that large messages do not interleave.
+        self._lock_file: IO[bytes] | None = None
+        os.register_at_fork(before=self._create_lock_file)
+
+    def _create_lock_file(self) -> None:
+        if self._lock_file is None:
+            with suppress(OSError):  # no folder is writable
+                self._lock_file = tempfile.TemporaryFile()  # noqa: SIM115 - open until the process exits
 
     def send(self, message: Any) -> None:
         with self.lock:
-            self._pipe.send(message)
+            if (lock_file := self._lock_file) is None:
+                self._pipe.send(message)
+                return
+            data = encode(message)  # before locking, since pickling may send a log record
+            fcntl.lockf(lock_file, fcntl.LOCK_EX)
+            try:
+                self._pipe.write_all(data)
+            finally:
+                fcntl.lockf(lock_file, fcntl.LOCK_UN)
 
     def receive(self) -> Any:
         return self._pipe.receive()
