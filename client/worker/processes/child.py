@@ -23,7 +23,7 @@ from contextvars import copy_context
 from multiprocessing import parent_process
 from multiprocessing.connection import Connection, wait
 from types import TracebackType
-from typing import IO, Any
+from typing import IO, Any, cast
 
 import msgspec
 
@@ -35,7 +35,6 @@ from raftq.client.log import Log
 from raftq.client.sync import SyncDelivery
 from raftq.client.sync_base import LoopThread
 from raftq.client.worker import log_fields, per_job_context, signals, unawaited_coroutines
-from raftq.client.worker.bulk.handler import BulkHandler
 from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.kind_routing import select_handler
 from raftq.client.worker.processes.messages import (
@@ -49,7 +48,7 @@ from raftq.client.worker.processes.messages import (
     safe_pickle,
 )
 from raftq.client.worker.processes.pipe import Pipe, encode
-from raftq.client.worker.processes.worker_import import ChildHandler, WorkerLocation
+from raftq.client.worker.processes.worker_import import ChildBulkHandler, ChildHandler, WorkerLocation
 from raftq.client.worker.thread_pool import name_of, outcome_of, refuse_lazy
 
 #: Signal that interrupts a job at its timeout. The OS sends the same signal when a CPU time limit is exceeded.
@@ -187,7 +186,7 @@ def _call_handler(
 ) -> Any:
     delivery = deliveries[0]
     handler = select_handler(job.key[0], handlers, delivery)
-    bulk_handler = handler if isinstance(handler, BulkHandler) else None
+    bulk_handler = cast("ChildBulkHandler", handler) if isinstance(job.delivery, list) else None
     with (
         bulk_call() if bulk_handler else log_fields.delivery_context(delivery),
         tracing.continue_trace(job.trace),

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, Protocol
 
 from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.kind_routing import KindHandler
-from raftq.client.worker.processes.messages import HandlerKey
+from raftq.client.worker.processes.messages import HandlerKey, JobResult
 
 #: The `multiprocessing` name of all handler processes.
 NAME = "raftq-handlers"
@@ -22,6 +22,14 @@ class ChildHandler(KindHandler, Protocol):
     result_seconds: float | None
 
     def call(self, delivery: HandlerDelivery) -> Any: ...
+
+
+class ChildBulkHandler(ChildHandler, Protocol):
+    """The handler of a job that has a list of deliveries."""
+
+    def call_directly(self, deliveries: Sequence[HandlerDelivery]) -> Any: ...
+
+    def pickled_outcomes(self, value: Any, deliveries: Sequence[HandlerDelivery]) -> list[JobResult] | None: ...
 
 
 class ChildProgram(NamedTuple):
