@@ -20,6 +20,7 @@ from msgspec import structs
 
 from raftq.client import body_encoding
 from raftq.client.errors import one_line
+from raftq.client.models import CHECKPOINTS_KEY
 from raftq.client.recipients import Verbatim, addressed, recipient_of, recipients
 from raftq.requests import CODEC_MARK, REASON_BYTES_MAX, RESULT_BYTES_MAX
 
@@ -117,6 +118,13 @@ class PayloadCodec:
         if (size := len(text) + 2) > bytes_max:
             raise ValueError(f"it has {size:,} bytes after it was encoded, and may have {bytes_max:,}")
         return msgspec.msgpack.encode(text)
+
+    def encode_checkpoints(self, record: Any, bytes_max: int) -> bytes:
+        """Like `encode_limited`, for a progress value with job checkpoints. See `encoded_checkpoints`."""
+        if not self.is_used:
+            return self.encode_limited(record, bytes_max)
+        data = self.encode_limited(record, bytes_max - len(f'{{"{CHECKPOINTS_KEY}":}}'))
+        return msgspec.msgpack.encode({CHECKPOINTS_KEY: msgspec.Raw(data)})
 
     def encode_result(self, value: Any, *, is_needed: bool) -> bytes:
         """Like `encode_limited`, for a job result.
@@ -230,7 +238,7 @@ class PayloadCodec:
         """
         if isinstance(value, msgspec.Raw):
             value = msgspec.msgpack.decode(value)
-            if is_encoded(value):
+            if is_encoded(value) or encoded_checkpoints(value):
                 return value
         return None if value is None else self._encode_as_text(value)
 
@@ -274,6 +282,8 @@ class PayloadCodec:
                     setattr(response, name, new)
 
     def _decode_field(self, name: str, field: Any) -> Any:
+        if name == "progress" and (encoded := encoded_checkpoints(field)):
+            return field if (record := self._try_decode(encoded)) is encoded else record
         if name in ("body", "result", "progress"):
             return self._try_decode(field)
         if name == "results" and not isinstance(field[0], msgspec.Struct):
@@ -320,6 +330,16 @@ def is_encoded(value: Any) -> bool:
         and not isinstance(value, body_encoding.DecodedText)
         and _ENCODED_TEXT.fullmatch(value) is not None
     )
+
+
+def encoded_checkpoints(progress: Any) -> str | None:
+    """Return the encoded text in a progress value with job checkpoints, or None for any other value.
+
+    Such a value is stored as `{"raftq_checkpoints": encoded}`. So a worker that cannot decode it still knows that the
+    job must not start, whereas a job can start without its reported progress.
+    """
+    encoded = progress.get(CHECKPOINTS_KEY) if isinstance(progress, dict) else None
+    return encoded if isinstance(encoded, str) and is_encoded(encoded) else None
 
 
 def _body(body: Any, encoding: str | None) -> Any:

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, NoReturn, Protocol
 
+from raftq.client.codec import encoded_checkpoints
 from raftq.client.delivery import Delivery
 from raftq.client.errors import OutcomeUnknown, RaftqError, Unavailable
 from raftq.client.leases import CLOSE_SECONDS, Leases, WorkSpec
@@ -399,8 +400,8 @@ class _Prefetcher:
                 return
         for delivery in deliveries:
             decode_error = leases.coding.decode_error(delivery.body)
-            if decode_error is None and delivery.progress is not None:  # it may contain job checkpoints
-                decode_error = leases.coding.decode_error(delivery.progress)
+            if decode_error is None and delivery.progress is not None:
+                decode_error = leases.coding.decode_error(encoded_checkpoints(delivery.progress))
             if decode_error is None:
                 self._ready.put_nowait(delivery)
             else:

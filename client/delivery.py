@@ -280,7 +280,7 @@ class Delivery:
 
     async def _load_checkpoint(self, name: str) -> bytes | None:
         self._check_held()
-        return self._progress_record().result_of(name)
+        return await self._progress_record().result_of(self, name)
 
     async def _save_checkpoint(self, name: str, result: bytes) -> None:
         await self._progress_record().save(self, name, result)
@@ -329,6 +329,8 @@ class Delivery:
 
     async def _settle(self, verb: Verb, options: Mapping[str, Any], linger_seconds: float = 0.0) -> None:
         self._settling, self._is_open = True, False
+        if self._record is not None and verb != "ack" and self._lost is None:
+            await self._record.flush(self)
         try:
             status = await self._leases.settle(self, verb, options, linger_seconds)
         except Refused:  # the request was refused, so the message is still unsettled
@@ -427,7 +429,7 @@ class Delivery:
                 error.add_note(f"The message was not {verb}. It comes again after its lease has expired: {lost}")
         else:
             # The task was cancelled, so release the message without waiting for the response.
-            self._settling = True
+            self._settling, self._is_open = True, False
             self._leases.release([self])
 
 

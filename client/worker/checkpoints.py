@@ -17,6 +17,7 @@ from raftq.client.body_encoding import encode_limited
 from raftq.client.codec import CodecFailure
 from raftq.client.current_delivery import current_delivery, in_bulk_call
 from raftq.client.delivery import Delivery
+from raftq.client.errors import Refused
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
 from raftq.client.worker.parameters import check_intact, result_converter
 from raftq.client.worker.thread_pool import has_type, name_of
@@ -58,17 +59,14 @@ def checkpoint(name: str, function: Callable[P, T], /, *args: P.args, **kwargs: 
         return function(*args, **kwargs)
     call = _Checkpoint(delivery, name, function)
     with call.using_name():
-        data = call.load()
-        is_new = data is None
-        if is_new:
+        if (data := call.load()) is None:
             result = function(*args, **kwargs)
             if inspect.iscoroutine(result):
                 result.close()
                 raise _needs_await(name)
-    if is_new:
-        with call.saving():
-            data = _encode(result)
-            call.save(data)
+            with call.saving():
+                data = _encode(result)
+                call.save(data)
     converted: T = call.convert(data)
     return converted
 
@@ -94,14 +92,11 @@ async def acheckpoint(name: str, function: Callable[..., Any], /, *args: Any, **
         return await _awaited(function(*args, **kwargs))
     call = _Checkpoint(delivery, name, function)
     with call.using_name():
-        data = await _awaited(call.load())
-        is_new = data is None
-        if is_new:
+        if (data := await _awaited(call.load())) is None:
             result = await _awaited(function(*args, **kwargs))
-    if is_new:
-        with call.saving():
-            data = _encode(result)
-            await _awaited(call.save(data))
+            with call.saving():
+                data = _encode(result)
+                await _awaited(call.save(data))
     return call.convert(data)
 
 
@@ -126,7 +121,7 @@ class _Checkpoint:
     @contextmanager
     def using_name(self) -> Iterator[None]:
         """Reserve the name for this attempt. If the block raises, the name is free again, so that the handler can
-        retry the function itself.
+        retry the function or its save itself.
         """
         names = names_used_by(self._delivery)
         if names.setdefault(self._name, self) is not self:  # atomic, since threads may share a job
@@ -149,6 +144,11 @@ class _Checkpoint:
             raise
         except (TypeError, ValueError) as error:
             raise Rejected(f"checkpoint {self._name!r} cannot be saved: {error}. {_STORABLE}") from error
+        except Refused as error:
+            if error.status not in (400, 413, 422):
+                raise
+            # An old leader has a lower limit. Each retry would call the function again, and fail in the same way.
+            raise Rejected(f"checkpoint {self._name!r} cannot be saved: {error}") from error
 
     def load(self) -> Any:
         return self._delivery.call_method(Delivery._load_checkpoint, (self._name,), {})

@@ -256,6 +256,52 @@ async def test_a_cancelled_save_does_not_overwrite_a_later_one(client: AsyncClie
     assert (await work(client, job)).result == [1, ["first", "second"]]
 
 
+@pytest.mark.parametrize("cancels_others", [False, True])
+async def test_a_failing_checkpoint_does_not_lose_the_results_of_concurrent_ones(
+    client: AsyncClient, cancels_others: bool
+) -> None:
+    calls, saves = [], []
+
+    async def count(fields: Any) -> None:
+        saves.append(fields)
+
+    async def job(delivery: Delivery) -> None:
+        def mail() -> None:
+            if not delivery.failures:
+                raise ConnectionError
+
+        steps = [*(acheckpoint(f"page-{page}", calls.append, page) for page in range(20)), acheckpoint("mail", mail)]
+        if cancels_others:
+            async with asyncio.TaskGroup() as group:
+                for step in steps:
+                    group.create_task(step)
+        else:
+            await asyncio.gather(*steps)
+
+    intercept_saves(client, count)
+    assert (await work(client, job)).state == "acked"
+    assert calls == list(range(20))
+    assert len(saves) == 3  # the first page, all other pages, and the mail
+
+
+async def test_a_checkpoint_whose_save_was_cancelled_can_be_used_again(client: AsyncClient) -> None:
+    is_sent, calls = asyncio.Event(), []
+
+    async def notify(_: Any) -> None:
+        is_sent.set()
+
+    async def job(delivery: Delivery) -> list[str]:
+        first = asyncio.create_task(acheckpoint("charge", calls.append, 1))
+        await is_sent.wait()
+        first.cancel()  # as by the handler's own timeout
+        await asyncio.wait([first])
+        await acheckpoint("charge", calls.append, 2)
+        return (await client.job(QUEUE, delivery.id)).checkpoints
+
+    intercept_saves(client, notify)
+    assert ((await work(client, job)).result, calls) == (["charge"], [1])
+
+
 async def test_a_worker_that_has_lost_the_lease_saves_nothing_and_calls_nothing_more(client: AsyncClient) -> None:
     seen = []
 
@@ -282,7 +328,7 @@ async def test_an_old_leader_that_refuses_the_size_names_the_upgrade(
     monkeypatch.setattr(settlements, "PROGRESS_BYTES_MAX", 1024)
 
     async def job(delivery: Delivery) -> list[str]:
-        with pytest.raises(Refused, match="Finish the upgrade"):
+        with pytest.raises(Rejected, match=r"'large' cannot be saved.*Finish the upgrade"):
             await acheckpoint("large", str, "x" * 2000)
         await acheckpoint("small", int)
         return (await client.job(QUEUE, delivery.id)).checkpoints
@@ -359,8 +405,20 @@ async def test_checkpoints_are_encoded_and_a_job_never_starts_without_them(
     stored: list[Job] = []
     await worker.run(signals=False, until_empty=True)
     assert seen == [(seen[0][0], 0)] * 2
-    assert stored[0].progress.startswith("raftq-codec:")
+    assert stored[0].progress["raftq_checkpoints"].startswith("raftq-codec:")
     assert (stored[1].checkpoints, stored[1].progress) == (["key"], None)
+
+
+async def test_a_job_without_checkpoints_starts_even_if_its_progress_cannot_be_decoded(
+    node: Node, client: AsyncClient
+) -> None:
+    await client.queue(QUEUE).enqueue(None)
+    async with AsyncClient(node.url, codec=Reversing()) as other, other.queue(QUEUE).consume(prefetch=0) as messages:
+        first = await anext(messages)
+        await first.report(5)
+        await first.release()
+    async with client.queue(QUEUE).consume() as messages, await anext(messages) as second:
+        assert (second.deliveries, second.progress[:12]) == (2, "raftq-codec:")
 
 
 TYPED = """
