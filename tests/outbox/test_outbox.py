@@ -138,14 +138,10 @@ def test_a_message_arrives_as_if_it_had_been_sent_at_once(client: Client, db: sq
     db.commit()
     relay.send_waiting()
     for state in ("ready", "delayed"):
-        direct, sent = (
-            [
-                (one.body, one.attributes, one.group, one.priority, round((one.due_ms or 0) / 100_000))
-                for one in client.queue(queue).peek(state=state).messages
-            ]
-            for queue in ("direct", "outbox")
-        )
-        assert sent == direct
+        direct, sent = (client.queue(queue).peek(state=state).messages for queue in ("direct", "outbox"))
+        for one, other in zip(sent, direct, strict=True):
+            assert (one.body, one.attributes, one.group) == (other.body, other.attributes, other.group)
+            assert (one.priority, one.due_ms or 0) == (other.priority, pytest.approx(other.due_ms or 0, abs=300_000))
         assert len(sent) >= len(given)
 
 

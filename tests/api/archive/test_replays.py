@@ -111,7 +111,7 @@ async def test_commands_that_fail_or_lose_their_reply_enqueue_nothing_twice(
             await propose(*arguments)
         raise OutcomeUnknown("the leader was lost")
 
-    client.replica.propose = unreliable  # type: ignore[method-assign, assignment]
+    client.replica.propose = lambda *arguments: asyncio.ensure_future(unreliable(*arguments))
     for _ in range(100):
         # Two programs take steps at once, with pages of different sizes.
         replies = await asyncio.gather(client("POST", path, {}), client("POST", path, {"messages_per_second": 2}))
