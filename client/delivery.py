@@ -80,6 +80,8 @@ class Delivery:
     _is_open = False
     #: Hook that a worker sets to turn a nack into a reject when the message has no retries left.
     _nack_interceptor: Callable[[str | None], Awaitable[bool]] | None = None
+    #: The reason of a nack for which the program gives none.
+    _default_nack_reason: str | None = None
     #: The reported progress and the job checkpoints. None while the message has neither.
     _record: ProgressRecord | None = None
 
@@ -216,6 +218,7 @@ class Delivery:
             reason: Why the work failed. The first 1,024 bytes are stored with the message until its next failure.
         """
         check_seconds(delay_seconds=delay_seconds)
+        reason = self._default_nack_reason if reason is None else reason
         if (interceptor := self._nack_interceptor) is not None and not self._settling:
             # Set `_settling` first, so that the worker does not ack the message while the interceptor runs.
             self._nack_interceptor, self._settling = None, True

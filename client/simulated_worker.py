@@ -161,7 +161,7 @@ class SimulatedWorker:
         jobs = self._jobs
         while True:
             has_worked, next_due = False, math.inf
-            for message in self._messages:  # handlers append to this list during the iteration
+            for index, message in enumerate(self._messages):  # handlers append to this list during the iteration
                 job, handlers = jobs.pending(message), self._handlers_of(message)
                 if job is None or not handlers:
                     continue
@@ -171,7 +171,7 @@ class SimulatedWorker:
                 else:
                     has_worked = True
                     if isinstance(handlers[0], BulkHandler):
-                        yield from self._handle_list(message.queue or "", handlers[0])
+                        yield from self._handle_list(message.queue or "", handlers[0], index)
                     else:
                         yield from self._handle(job, handlers)
             after_batches = jobs.complete_batches()
@@ -229,15 +229,17 @@ class SimulatedWorker:
         [is_outage] = self._record_outcomes(breaker, [leased], [outcome])
         self._conclude(handler, [(leased, outcome, is_outage)], recorded_before)
 
-    def _handle_list(self, queue: str, handler: BulkHandler) -> Steps:
-        """Call a bulk handler with the messages that are due. Only `follow_failures` splits a call that raises."""
+    def _handle_list(self, queue: str, handler: BulkHandler, start: int) -> Steps:
+        """Call a bulk handler with the due messages from `start` on. Only `follow_failures` splits a failed call."""
         breaker = self._breaker(queue, handler)
         size = 1 if breaker is not None and breaker.state() == "open" else handler.size
         accepted: list[_LeasedJob] = []
-        for message in self._messages:
+        for message in map(self._messages.__getitem__, range(start, len(self._messages))):
             job = self._jobs.pending(message) if handler in self._handlers_of(message) else None
-            if job is not None and job.due_seconds <= self._jobs.now_seconds and len(accepted) < size:
+            if job is not None and job.due_seconds <= self._jobs.now_seconds:
                 accepted.append(self._lease(job, handler))
+                if len(accepted) == size:
+                    break
         for leased in accepted:
             try:
                 select_handler(queue, [handler], leased.delivery)

@@ -169,5 +169,9 @@ class HandlerDelivery(Delivery):
         """
         self._nack_interceptor = interceptor
 
+    def set_default_nack_reason(self, reason: str) -> None:
+        """Called by the worker."""
+        self._default_nack_reason = reason
+
     def for_threads(self) -> SyncDelivery:
         return SyncDelivery(self._wrapped, self._loop)

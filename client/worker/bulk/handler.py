@@ -123,6 +123,7 @@ class BulkHandler(Handler):
 
     def _wrap(self, delivery: Delivery, context: HandlerContext) -> HandlerDelivery:
         wrapped = HandlerDelivery(delivery, context.loop)
+        wrapped.set_default_nack_reason(f"nacked by {self.name}")  # a failure without a reason looks like a crash
         is_last = self.retries.maximum is not None and delivery.failures >= self.retries.maximum
         if is_last or delivery.failures + 1 >= queue_setup.FAILURES_MAX:
             wrapped.intercept_nack(partial(self._on_late_nack, delivery, context, is_last))

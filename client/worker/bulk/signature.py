@@ -90,7 +90,7 @@ def outcomes_of(name: str, value: Any, wants_result: Sequence[bool]) -> list[Out
     count, rule = len(wants_result), "return None, or a list with a result or an exception for each message"
     if value is None:
         return [Outcome()] * count
-    if not has_type(value, list):
+    if not has_type(value, list) and not (has_type(value, tuple) and len(value) == count):
         missing = Outcome(error=Rejected(f"{name} returned {type(value).__name__}, but results are needed: {rule}"))
         return [missing if is_wanted else Outcome() for is_wanted in wants_result]
     if len(value) != count:

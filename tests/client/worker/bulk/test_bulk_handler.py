@@ -402,3 +402,28 @@ def test_what_cannot_be_a_bulk_handler_is_refused() -> None:
     worker.bulk_handler(QUEUE, size=2)(store)
     with pytest.raises(ValueError, match="a bulk handler cannot share"):
         worker.handler(QUEUE)(single)
+
+
+@in_virtual_time
+async def test_a_nack_without_a_reason_is_not_taken_for_a_crash(memory: Memory, worker: Worker) -> None:
+    @worker.bulk_handler(QUEUE, size=100)
+    async def store(numbers: list[int], deliveries: list[Delivery]) -> None:
+        for number, delivery in zip(numbers, deliveries, strict=True):
+            if number % 100 == 0 and not delivery.failures:
+                await delivery.nack()
+
+    memory.add(*range(1000))
+    await drain(worker)
+    assert "release" not in memory.requests
+    assert sum(each.deliveries for each in memory.messages) == 1010
+
+
+@in_virtual_time
+async def test_an_exception_in_a_returned_tuple_fails_its_message(memory: Memory, worker: Worker) -> None:
+    @worker.bulk_handler(QUEUE, size=3, retries=0)
+    async def store(numbers: list[int]) -> Any:
+        return tuple(ValueError("bad row") if number == 1 else None for number in numbers)
+
+    memory.add(0, 1, 2)
+    await drain(worker)
+    assert (memory.bodies("acked"), memory.bodies("dead")) == ([0, 2], [1])
