@@ -454,3 +454,5 @@ class _Prefetcher:
         for item in [*deliveries[:keep_count], *(item for item in waiting if not isinstance(item, Delivery))]:
             self._ready.put_nowait(item)
         self._client.leases.release(deliveries[keep_count:])
+        if self._waiting and self._request is None:
+            self._fetch_if_needed()  # a task that was about to wake up for a released message goes on waiting

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import pickle
 from datetime import UTC, datetime, timedelta
@@ -19,6 +20,7 @@ from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
 from tests.client.test_consumer import until
+from tests.client.worker import virtual_time
 from tests.client.worker.processes.test_pool import Load, load  # noqa: F401 - a fixture
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
 
@@ -204,3 +206,21 @@ def test_a_recorder_pauses_only_the_queue_of_the_handler(error: Exception) -> No
         assert calls == ["a", "note"]
         recorder.work(worker, seconds=1)
     assert (calls, recorder.enqueued("dead")) == (["a", "note", "a", "b"], [])
+
+
+def test_a_task_whose_message_is_released_for_a_pause_before_it_wakes_up_leases_again() -> None:
+    class Pausing(virtual_time.MemoryClient):
+        def _lease(self, number: int) -> Any:
+            if not self.messages[number].deliveries:
+                asyncio.get_running_loop().call_soon(consumers[0].release_prefetched)
+            return super()._lease(number)
+
+    async def run() -> None:
+        async with Pausing() as client, client.queue(QUEUE).consume(prefetch=0) as consumer:
+            consumers.append(consumer)
+            client.add(1)
+            async with asyncio.timeout(60), await anext(consumer) as delivery:
+                assert delivery.deliveries == 2
+
+    consumers: list[Any] = []
+    virtual_time.run(run())
