@@ -21,6 +21,7 @@ from raftq.client.chunked_enqueue import enqueue_in_chunks
 from raftq.client.codec import Codec, PayloadCodec
 from raftq.client.consumer import Consumer
 from raftq.client.dropped_message_warnings import warn_of_own_duplicate
+from raftq.client.errors import Refused
 from raftq.client.event_loop_binding import EventLoopBinding
 from raftq.client.lease_guard import guard
 from raftq.client.lease_guard.guard import LeaseGuard
@@ -427,10 +428,17 @@ class Queue:
 
             await queue.enqueue_many([NewMessage(body=number) for number in range(100)])
         """
-        send = partial(self.client.enqueue, self.name, request_seconds=request_seconds)
-        if atomic:
-            return await send(messages, request_id=request_id)
-        return await enqueue_in_chunks(send, messages, request_id, self.client._batching)
+        if not atomic:
+            send = partial(self.client._enqueue, self.name, request_seconds=request_seconds)
+            return await enqueue_in_chunks(send, messages, request_id, self.client._batching)
+        try:
+            return await self.client.enqueue(
+                self.name, messages, request_id=request_id, request_seconds=request_seconds
+            )
+        except Refused as error:
+            if "request takes at most" in str(error):
+                error.add_note("To let enqueue_many send several requests, pass atomic=False.")
+            raise
 
     def consume(
         self, *, prefetch: int | None = None, lease_seconds: float = 30.0, groups: Sequence[str] | None = None

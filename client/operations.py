@@ -262,12 +262,25 @@ class Operations(SettleOperations):
 
             await client.enqueue("mails", [NewMessage(body="ada"), NewMessage(body="bob")])
         """
+        return await self._enqueue(queue, messages, request_id=request_id, request_seconds=request_seconds)
+
+    async def _enqueue(
+        self,
+        queue: str,
+        messages: Sequence[NewMessage],
+        *,
+        request_id: RequestId,
+        request_seconds: float | None,
+        waits_if_full: bool = True,
+    ) -> Enqueued:
         check_list("messages", messages, "[NewMessage(body=...)]")
         if NextMessage in map(type, messages):
             messages = [as_new_message(message, queue) for message in messages]
         with producer_span(queue, len(messages)):
             body = {"messages": prepare_messages(messages), **request_fields(request_id, request_seconds)}
-            enqueued = await self._post(_queue(queue, "/messages"), body, Enqueued)
+            path, cache_seconds = _queue(queue, "/messages"), reply_cache_seconds(body)
+            request = ApiRequest("POST", path, reply_cache_seconds=cache_seconds, waits_if_full=waits_if_full)
+            enqueued = await self._exchange(request, Enqueued, body)
         warn_of_own_duplicate(queue, enqueued.messages)
         warn_of_duplicate_parts(queue, messages, enqueued.messages)
         return enqueued

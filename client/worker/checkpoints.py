@@ -21,6 +21,7 @@ from raftq.client.errors import Refused
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
 from raftq.client.worker.parameters import check_intact, result_converter
 from raftq.client.worker.thread_pool import has_type, name_of
+from raftq.client.worker.type_conversion import result_reader
 from raftq.requests import PROGRESS_BYTES_MAX
 
 P = ParamSpec("P")
@@ -112,11 +113,11 @@ class _Checkpoint:
     def __init__(self, delivery: HandlerDelivery, name: str, function: Callable[..., Any]) -> None:
         self._delivery, self._name = delivery, name
         try:  # before the call, so that an unusable annotation is found before the function has any effect
-            self._read = result_converter(function, {})
-        except ValueError:  # a built-in function without a signature
-            self._read = lambda value: value
+            self._read = _reader_of(function)
         except TypeError as error:
-            raise Rejected(f"checkpoint {name!r}: {error}") from error
+            raise Rejected(
+                f"checkpoint {name!r}: {error}. To get the plain JSON value instead, wrap the call in a lambda"
+            ) from error
 
     @contextmanager
     def using_name(self) -> Iterator[None]:
@@ -181,6 +182,16 @@ def _current_job(name: object, function: object) -> HandlerDelivery | None:
             "directly, or use an ordinary handler"
         )
     return HandlerDelivery.of(current_delivery.get())
+
+
+def _reader_of(function: Callable[..., Any]) -> Callable[[Any], Any]:
+    """Return the converter for the function's saved result. Raises TypeError if its type cannot be read from JSON."""
+    if inspect.isclass(function):
+        return result_reader(function)
+    try:
+        return result_converter(function, {})
+    except ValueError:  # a built-in function without a signature
+        return lambda value: value
 
 
 def _needs_await(name: str) -> TypeError:

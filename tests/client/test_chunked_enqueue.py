@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
-from raftq import AsyncClient, NewMessage, Refused, Worker
+from raftq import AsyncClient, Busy, NewMessage, Patience, Refused, Worker
 from raftq.testing import Recorder
 
 
@@ -31,3 +33,29 @@ async def test_an_error_lists_the_messages_before_the_refused_one(client: AsyncC
     with pytest.raises(Refused, match="The first 5 of 8 messages were enqueued") as raised:
         await queue.enqueue_many(messages, atomic=False)
     assert len(raised.value.enqueued) == (await queue.stats())["ready"] == 5
+
+
+async def test_more_messages_than_the_queue_can_hold_are_sent_as_it_drains(client: AsyncClient) -> None:
+    queue, received = client.queue("jobs"), []
+    await queue.define(max_messages=6)
+
+    async def drain() -> None:
+        async with queue.consume() as deliveries:
+            async for delivery in deliveries:
+                received.append(delivery.body)
+                await delivery.ack()
+                if len(received) == 8:
+                    return
+
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(drain())
+        await queue.enqueue_many([NewMessage(body=number) for number in range(8)], atomic=False)
+    assert received == list(range(8))
+
+
+def test_the_refusal_of_too_many_messages_names_the_option() -> None:
+    @Worker().handler("jobs")
+    def job(_number: int) -> None: ...
+
+    with Recorder(), pytest.raises(Refused, match="pass atomic=False"):
+        job.enqueue_many(range(1001))

@@ -91,6 +91,9 @@ def outcomes_of(name: str, value: Any, wants_result: Sequence[bool]) -> list[Out
     if value is None:
         return [Outcome()] * count
     if not has_type(value, list) and not (has_type(value, tuple) and len(value) == count):
+        if (error := _exception_in(value)) is not None:  # an ack would lose the message that has failed
+            reason = f"{name} returned {type(error).__name__}, but not as the entry of a message: {rule}"
+            return [Outcome(error=Rejected(reason))] * count
         missing = Outcome(error=Rejected(f"{name} returned {type(value).__name__}, but results are needed: {rule}"))
         return [missing if is_wanted else Outcome() for is_wanted in wants_result]
     if len(value) != count:
@@ -99,3 +102,9 @@ def outcomes_of(name: str, value: Any, wants_result: Sequence[bool]) -> list[Out
         Outcome(error=entry) if has_type(entry, BaseException) else Outcome(entry if is_wanted else None)
         for entry, is_wanted in zip(value, wants_result, strict=True)
     ]
+
+
+def _exception_in(value: Any) -> BaseException | None:
+    """Return the value if it is an exception, or the first exception in a tuple, a set or the values of a dict."""
+    items = value.values() if has_type(value, dict) else value if has_type(value, tuple, set) else [value]
+    return next((item for item in items if has_type(item, BaseException)), None)

@@ -447,3 +447,23 @@ def test_type_checkers_know_the_arguments_and_the_result_of_a_checkpoint(tmp_pat
     said = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[3]).stdout
     wrong = [number for number, line in enumerate(TYPED.splitlines(), 1) if "# wrong" in line]
     assert sorted({int(line.split(":")[1]) for line in said.splitlines() if ": error:" in line}) == wrong, said
+
+
+async def test_a_class_as_the_function_gives_an_instance_in_every_attempt(client: AsyncClient) -> None:
+    key, seen = uuid.uuid4(), []
+
+    def job(delivery: SyncDelivery) -> None:
+        seen.append((checkpoint("charge", Charge, key, Decimal("1.10")), checkpoint("key", uuid.UUID, key.hex)))
+        if not delivery.failures:
+            raise ConnectionError
+
+    await work(client, job)
+    assert seen == [(Charge(key, Decimal("1.10")), key)] * 2
+
+
+async def test_an_unusable_return_annotation_is_reported_with_a_way_around_it(client: AsyncClient) -> None:
+    def parse() -> uuid.UUID | str:
+        return "text"
+
+    assert "wrap the call in a lambda" in (await work(client, lambda _delivery: checkpoint("id", parse))).reason
+    assert (await work(client, lambda _delivery: checkpoint("id", lambda: parse()))).result == "text"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from raftq import PauseQueue, Worker
@@ -49,3 +51,27 @@ def test_only_follow_failures_splits_a_list() -> None:
         recorder.work(worker, follow_failures=True)
     assert sorted(stored) == [number for number in range(50) if number != 7]
     assert [message.body for message in recorder.messages if message.queue == "dead"] == [7]
+
+
+@pytest.mark.parametrize(
+    ("returned", "dead"),
+    [
+        ((None, ValueError(), None), [1]),
+        ((ValueError(),), [0, 1, 2]),
+        ({1: ValueError()}, [0, 1, 2]),
+        (ValueError(), [0, 1, 2]),
+        (("inserted", 3), []),
+        ({"inserted": 3}, []),
+    ],
+)
+def test_a_returned_exception_is_never_ignored(returned: Any, dead: list[int]) -> None:
+    worker = Worker()
+
+    @worker.bulk_handler("numbers", size=3, retries=0, dead_letter_queue="dead")
+    def store(_numbers: list[int]) -> Any:
+        return returned
+
+    with Recorder() as recorder:
+        store.enqueue_many(range(3))
+        recorder.work(worker, follow_failures=True)
+    assert [message.body for message in recorder.enqueued("dead")] == dead
