@@ -8,6 +8,7 @@ import pytest
 
 from raftq import AsyncClient, Busy, NewMessage, Patience, Refused, Worker
 from raftq.testing import Recorder
+from tests.client.fake_nodes import Node
 
 
 def test_a_handler_enqueues_any_number_of_messages_in_order() -> None:
@@ -35,9 +36,9 @@ async def test_an_error_lists_the_messages_before_the_refused_one(client: AsyncC
     assert len(raised.value.enqueued) == (await queue.stats())["ready"] == 5
 
 
-async def test_more_messages_than_the_queue_can_hold_are_sent_as_it_drains(client: AsyncClient) -> None:
+async def test_more_messages_than_the_queue_can_hold_are_sent_as_it_drains(node: Node) -> None:
+    client = AsyncClient(node.url)  # waits longer for a full queue than the fixture
     queue, received = client.queue("jobs"), []
-    await queue.define(max_messages=6)
 
     async def drain() -> None:
         async with queue.consume() as deliveries:
@@ -47,7 +48,8 @@ async def test_more_messages_than_the_queue_can_hold_are_sent_as_it_drains(clien
                 if len(received) == 8:
                     return
 
-    async with asyncio.TaskGroup() as tasks:
+    async with client, asyncio.TaskGroup() as tasks:
+        await queue.define(max_messages=6)
         tasks.create_task(drain())
         await queue.enqueue_many([NewMessage(body=number) for number in range(8)], atomic=False)
     assert received == list(range(8))
@@ -59,3 +61,14 @@ def test_the_refusal_of_too_many_messages_names_the_option() -> None:
 
     with Recorder(), pytest.raises(Refused, match="pass atomic=False"):
         job.enqueue_many(range(1001))
+
+
+async def test_a_full_queue_does_not_change_the_requests_of_a_call_with_a_request_id(node: Node) -> None:
+    """A repeated call might split the messages differently, and so enqueue some of them twice."""
+    async with AsyncClient(node.url, patience=Patience(waits_for_queue=False)) as client:
+        queue, messages = client.queue("jobs"), [NewMessage(body=number) for number in range(8)]
+        await queue.define(max_messages=6)
+        with pytest.raises(Busy, match="The first 0 of 8"):
+            await queue.enqueue_many(messages, atomic=False, request_id="import-7")
+        with pytest.raises(Busy, match="The first 6 of 8"):
+            await queue.enqueue_many(messages, atomic=False)
