@@ -194,9 +194,10 @@ def test_a_wiped_folder_is_fenced_and_comes_back_by_one_command(running: Up, up:
     again = up(new=False)
     again.wait_for(READY)
     urls = ",".join(node.api_url for node in sorted(again.nodes(), key=lambda node: node.id != wiped))
+    command = command.replace("replace", f"replace --url {urls}")
     wait_until(lambda: command in run("why", "--url", urls)[1], 90, "the command in raftq why")
     with load_on(again, load):
-        code, said = run(*command.split()[1:], "--url", urls)
+        code, said = run(*command.split()[1:])
         assert code == 0, said
     assert voters(again) == ["n1", "n2", "n3"]
     assert_equal(again)
