@@ -68,8 +68,8 @@ _LONG = (
     "storage/test_log.py",
     "storage/test_snapshot.py",
 )
-#: The slow tests of these files and folders run in `.ci/run extended`. They test tools, examples, packaging and
-#: defences. The tests of durability, replication, upgrades and combined features run for every change.
+#: The slow tests of these files and folders run in `.ci/run extended`. They test tools, examples, packaging,
+#: defences and operators' procedures. The tests of durability, Raft, upgrades and pairs run for every change.
 _EXTENDED = (
     "api/test_event_loop_blocking.py",
     "bench/",
@@ -77,16 +77,29 @@ _EXTENDED = (
     "cli/test_setup_deploy.py",
     "cluster/test_applications.py",
     "cluster/test_celery.py",
+    "cluster/test_cli.py",
     "cluster/test_examples.py",
     "cluster/test_features.py",
     "cluster/test_flood.py",
     "cluster/test_fuzz.py",
     "cluster/test_http_workers.py",
+    "cluster/test_local_cluster.py",
+    "cluster/test_membership.py",
+    "cluster/test_old_site.py",
     "cluster/test_openapi.py",
+    "cluster/test_recover.py",
+    "cluster/test_secret_rotation.py",
+    "cluster/test_secure.py",
     "cluster/test_shop.py",
-    "cluster/test_sqs.py::test_other_sdks_and_protocols",
+    "cluster/test_silent_nodes.py",
+    "cluster/test_sqs.py",
+    "cluster/test_trial.py",
+    "cluster/test_up.py",
+    "django/test_documented.py",
     "hostile/",
+    "node/test_exit_codes.py",
     "release/",
+    "released/test_examples.py",
 )
 #: These files take minutes. They start first, so that no process of a parallel run is left alone with one at the end.
 _SLOWEST = (
@@ -128,5 +141,5 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.xdist_group("docker"))
         if path.as_posix() in _LONG or f"{path.as_posix()}::{item.name.partition('[')[0]}" in _LONG:
             item.add_marker(pytest.mark.long)
-        if f"{path.as_posix()}::{item.name}".startswith(_EXTENDED):
+        if path.as_posix().startswith(_EXTENDED):
             item.add_marker(pytest.mark.extended)
