@@ -148,7 +148,7 @@ def test_which_node_is_slow_full_or_behind(person: Person, cluster: PastCluster)
     nodes = person.page.get_by_role("list", name="Nodes")
     for node in cluster.nodes:
         card = nodes.get_by_role("listitem").filter(has_text=node.id)
-        card.get_by_text(re.compile(r"\d behind|leader")).wait_for()
+        card.get_by_text(re.compile(r"\d entr(y|ies) behind|leader")).wait_for()
         card.get_by_text(re.compile(r"\d of \d.* free")).wait_for()
     slow = next(node for node in cluster.nodes if node.id != cluster.leader() and node.api_url not in person.page.url)
     card = nodes.get_by_role("listitem").filter(has_text=slow.id)
@@ -185,7 +185,7 @@ def test_what_still_works_when_a_node_dies_and_then_the_leader(person: Person, c
     [follower] = [node.id for node in cluster.nodes if node.id != leader and not page.url.startswith(node.api_url)]
     cluster.kill(follower)
     see(page, "2 of 3 nodes run: everything works, but one more failure would stop the cluster.")
-    person.cause("exports", "No consumer").get_by_text("Unknown until all nodes answer.").wait_for()
+    person.cause("exports", "No consumer").get_by_text("Unknown until all nodes respond.").wait_for()
     cluster.kill(leader)
     page.get_by_role("heading", name="The cluster has no leader").wait_for()
     see(page, "1 of 3 nodes runs. Nothing is enqueued, leased or acked until 2 run.")

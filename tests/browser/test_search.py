@@ -60,7 +60,7 @@ def test_the_field_finds_queues_and_workers_by_their_names(page: Any, url: str, 
 
 
 def test_a_search_shows_what_it_has_found_and_stops_and_goes_on(page: Any, url: str, client: Client) -> None:
-    client.enqueue("haystack", [NewMessage(body=f"needle {at}") for at in range(3)])
+    client.enqueue("haystack", [NewMessage(body=f"thimble {at}") for at in range(3)])
     found = client.peek("haystack", limit=3).messages
     asked: list[Any] = []
 
@@ -82,12 +82,12 @@ def test_a_search_shows_what_it_has_found_and_stops_and_goes_on(page: Any, url: 
         route.fulfill(json={"queues": queues, "searched": 0, "cursor": None if page == 3 else "haystack"})
 
     page.route("**/v1/messages?*", answer)
-    page.goto(f"{url}/#/search?text=needle")
+    page.goto(f"{url}/#/search?text=thimble")
     page.get_by_text("1 message. Searched 0 of").wait_for()
     page.get_by_role("button", name="Stop").click()
     page.get_by_text("1 message. Stopped.").wait_for()
     fulfill(asked[1], 2)
-    page.get_by_title('"needle 1"').wait_for()
+    page.get_by_title('"thimble 1"').wait_for()
     assert len(asked) == 2, "a search that was stopped asks no more"
     page.get_by_role("button", name="Continue").click()
     page.get_by_text("3 messages. Searched all queues").wait_for()
