@@ -462,7 +462,7 @@ async def test_a_class_as_the_function_gives_an_instance_in_every_attempt(client
 
 
 async def test_an_unusable_return_annotation_is_reported_with_a_way_around_it(client: AsyncClient) -> None:
-    def parse() -> uuid.UUID | str:
+    def parse() -> asyncio.Lock:  # a type that neither msgspec nor pydantic converts
         return "text"
 
     assert "wrap the call in a lambda" in (await work(client, lambda _delivery: checkpoint("id", parse))).reason
