@@ -18,7 +18,7 @@ from typing import Final, NamedTuple, TypeVar
 
 import structlog
 
-from raftq.queues import leases
+from raftq.queues import keys, leases
 from raftq.queues.features.transactions import Transact
 from raftq.queues.invariants import OBSERVER_BUGS
 from raftq.queues.leases import Ack, Leased
@@ -192,7 +192,7 @@ class JobTimings:
         ]
 
     def _run_times(self, meta: Meta, ack: Ack, weight: int) -> list[Sample]:
-        queue = self._state.queues.peek_number(ack.queue_number) if 0 < ack.queue_number < 1 << 63 else None
+        queue = self._state.queues.peek_number(ack.queue_number) if 0 < ack.queue_number < keys.QUEUE_MAX else None
         name = self._state.partitioned.get(ack.queue)
         if queue is None or (queue.key != ack.queue and (name is None or queue.key not in name.queues)):
             return []  # the receipts belong to no queue, or to another one than the command names

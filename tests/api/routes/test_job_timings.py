@@ -178,3 +178,10 @@ async def test_only_queues_with_recent_jobs_have_prometheus_series(client: Clien
             f"raftq_queue_run_p50_seconds{label} 0.02",
             f"raftq_queue_run_p99_seconds{label} 0.02",
         ]
+
+
+async def test_a_receipt_with_an_impossible_queue_number_is_no_internal_error(client: Client) -> None:
+    await client.enqueue("job")
+    with patch.object(JobTimings, "_on_bug") as on_bug:
+        await client("POST", "/v1/queues/jobs/ack", {"receipts": [f"{2**32}.1.0"]})
+    on_bug.assert_not_called()
