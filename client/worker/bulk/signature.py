@@ -98,10 +98,15 @@ def outcomes_of(name: str, value: Any, wants_result: Sequence[bool]) -> list[Out
         return [missing if is_wanted else Outcome() for is_wanted in wants_result]
     if len(value) != count:
         return [Outcome(error=Rejected(f"{name} returned {len(value)} entries for {count} messages: {rule}"))] * count
-    return [
-        Outcome(error=entry) if has_type(entry, BaseException) else Outcome(entry if is_wanted else None)
-        for entry, is_wanted in zip(value, wants_result, strict=True)
-    ]
+    return [_outcome_of(entry, is_wanted) for entry, is_wanted in zip(value, wants_result, strict=True)]
+
+
+def _outcome_of(entry: Any, wants_result: bool) -> Outcome:
+    if has_type(entry, BaseException):
+        return Outcome(error=entry)
+    if has_type(entry, type) and issubclass(entry, BaseException):  # an ack would lose the message that has failed
+        return Outcome(error=Rejected(f"the handler returned the class {entry.__name__}: return an instance"))
+    return Outcome(entry if wants_result else None)
 
 
 def _exception_in(value: Any) -> BaseException | None:

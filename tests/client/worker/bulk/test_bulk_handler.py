@@ -427,3 +427,14 @@ async def test_an_exception_in_a_returned_tuple_fails_its_message(memory: Memory
     memory.add(0, 1, 2)
     await drain(worker)
     assert (memory.bodies("acked"), memory.bodies("dead")) == ([0, 2], [1])
+
+
+@in_virtual_time
+async def test_an_exception_class_in_the_returned_list_fails_its_message(memory: Memory, worker: Worker) -> None:
+    @worker.bulk_handler(QUEUE, size=3, retries=0)
+    async def store(numbers: list[int]) -> Any:
+        return [ValueError if number == 1 else None for number in numbers]
+
+    memory.add(0, 1, 2)
+    await drain(worker)
+    assert (memory.bodies("acked"), memory.bodies("dead")) == ([0, 2], [1])
