@@ -58,8 +58,8 @@ def schedule(rng: Random, names: list[str], seconds: float) -> list[Fault]:
     faults += [generator.data_loss(begin) for begin, _ in quiet]
     if rng.random() < 0.5:
         faults += [generator.bad_network(begin, end) for begin, end in _busy_periods(quiet, seconds)]
-    while len(faults) < FAULTS_MIN:
-        begin, end = rng.choice(_busy_periods(quiet, seconds))
+    while len(faults) < FAULTS_MIN and (periods := _busy_periods(quiet, seconds)):
+        begin, end = rng.choice(periods)
         faults.append(generator.fault(begin + (end - begin) * rng.random(), end))
     return sorted(faults, key=lambda fault: fault.at)
 

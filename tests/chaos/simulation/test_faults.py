@@ -104,3 +104,7 @@ def test_data_is_lost_alone_in_a_quiet_period() -> None:
                 if fault.at < loss.at:
                     assert fault.at + fault.arguments.get("lasts", 0.0) <= loss.at + 0.06, fault
     assert lost > 100
+
+
+def test_a_run_that_is_too_short_for_faults_has_none() -> None:
+    assert schedule(Random(1), ["n1", "n2", "n3"], 1.0) == []
