@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from raftq.client import errors
 from raftq.client.delivery import Delivery
+from raftq.client.errors import LeaseLost, RaftqError
 from raftq.client.log import Log
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.processes.messages import JobCrashed, RemoteTraceback
@@ -129,3 +130,12 @@ def _raise_location(error: BaseException) -> str:
     while trace is not None and trace.tb_next is not None:
         trace = trace.tb_next
     return "" if trace is None else f"{trace.tb_frame.f_code.co_filename}:{trace.tb_lineno}"
+
+
+def log_failed_settlement(delivery: Delivery, error: RaftqError) -> str:
+    """Log why a message could not be settled, and return the outcome for the metrics."""
+    if isinstance(error, LeaseLost):
+        _log.warning("%s", error)
+        return "lost"
+    _log.warning("message %s of %s may come again: %s", delivery.id, delivery.queue, error)
+    return "unknown"

@@ -7,15 +7,13 @@ import pickle
 from collections.abc import Awaitable, Callable
 
 from raftq.client.delivery import Delivery
-from raftq.client.errors import LeaseLost, RaftqError
-from raftq.client.log import Log
+from raftq.client.errors import RaftqError
 from raftq.client.worker import log_fields
+from raftq.client.worker.failure_log import log_failed_settlement
 from raftq.client.worker.metrics import DeliveryCounts
 
 #: Settles a message, and returns the outcome for the metrics.
 Settlement = Callable[[], Awaitable[str]]
-
-_log = Log("raftq.worker")
 
 
 class HeldMessage:
@@ -54,9 +52,5 @@ class HeldMessage:
                     settlement = await self._settlement
                     if not delivery.lost:
                         count.outcome = await settlement()
-            except LeaseLost as error:
-                count.outcome = "lost"
-                _log.warning("%s", error)
             except RaftqError as error:
-                count.outcome = "unknown"
-                _log.warning("message %s of %s may come again: %s", delivery.id, delivery.queue, error)
+                count.outcome = log_failed_settlement(delivery, error)
