@@ -33,7 +33,7 @@ UNSUPPORTED = {
 #: No program can contain these, because the interface of one row has no way to state the other.
 INEXPRESSIBLE = [
     # Only `NewMessage` has `encoding`, and bytes are not JSON.
-    "send=enqueue|bulk|command|transaction|schedule|SQS|SNS, option=JSON text",
+    "send=enqueue|bulk|chunks|command|transaction|schedule|SQS|SNS, option=JSON text",
     f"{_FOLLOW_UPS}, option=JSON text",
     f"{_OUTBOXES}, option=JSON text",
     "option=JSON text, body=bytes",

@@ -51,6 +51,10 @@ def in_bulk(scenario: Scenario, numbers: list[int]) -> None:
         scenario.await_(scenario.job.aenqueue_many(messages[3:]))
 
 
+def in_chunks(scenario: Scenario, numbers: list[int]) -> None:
+    scenario.job.enqueue_many([scenario.message(n) for n in numbers], atomic=False)
+
+
 def by_client(scenario: Scenario, numbers: list[int]) -> None:
     queue = scenario.producer.queue(scenario.queue)
     scenario.producer.enqueue(scenario.queue, [scenario.new_message(n) for n in numbers[:2]])
@@ -231,6 +235,7 @@ def by_django_transaction(scenario: Scenario, numbers: list[int]) -> None:
 SEND = {
     "enqueue": Sender(by_handler, ("HandlerFunction.enqueue", "HandlerFunction.aenqueue")),
     "bulk": Sender(in_bulk, ("HandlerFunction.enqueue_many", "HandlerFunction.aenqueue_many")),
+    "chunks": Sender(in_chunks, ("HandlerFunction.enqueue_many",)),
     "client": Sender(by_client, ("AsyncClient.enqueue", "Queue.enqueue", "Queue.enqueue_many"), knows_handler=False),
     "concurrent requests": Sender(by_concurrent_requests, ("AsyncClient.enqueue",), knows_handler=False),
     "stream": Sender(by_stream, ("Stream.enqueue",), knows_handler=False),
