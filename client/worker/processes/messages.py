@@ -22,7 +22,7 @@ class Job(NamedTuple):
     """Sent to a child process: run a handler with this delivery."""
 
     key: HandlerKey
-    #: The public Python attributes of the `Delivery` object. For a bulk handler, a list with those of each delivery.
+    #: The public Python attributes of the `Delivery` object. A bulk handler gets a list of such mappings.
     delivery: Mapping[str, Any] | list[Mapping[str, Any]]
     #: The job's trace context, in the form of message attributes.
     trace: Mapping[str, str]

@@ -153,7 +153,7 @@ async def test_concurrent_requests_act_as_if_they_came_one_after_another(
     connections, connection = await accepted_connections(together, connect, 16), await connect(alone)
     order = record_order(together)
     for burst in range(9):
-        if burst % 3 != 2:  # every third burst retries the one before
+        if burst % 3 != 2:  # every third burst repeats the previous burst's requests
             requests = random_requests(random, str(burst), has_tokens=has_tokens)
         order.clear()
         responses = dict(zip(requests, await send_together(connections, [*requests.values()]), strict=True))

@@ -1,4 +1,4 @@
-"""What type checkers know about a bulk handler."""
+"""Type checkers infer the body type and the result type of a bulk handler."""
 
 from __future__ import annotations
 
