@@ -269,6 +269,7 @@ docs: $(DEVELOP)
 	.venv/bin/python -m tools.docs_tables docs
 	.venv/bin/python -m tools.command_table docs
 	.venv/bin/python -m tools.sync_client_generator
+	.venv/bin/python -m tools.python_api_page docs
 
 # The JavaScript library that renders the diagrams of the manual.
 MERMAID := build/mermaid

@@ -8,15 +8,14 @@ import pkgutil
 import re
 import textwrap
 from importlib import import_module
-from pathlib import Path
 from typing import Any
 
-from docs.site.python_api import ENTRY, data_types, members
+from docs.site.public_names import ENTRY, data_types, members
 from tests.docs.blocks import ROOT
+from tools import python_api_page
 
 PAGE = ROOT / "docs" / "python-api.md"
-LINKS = dict(ENTRY.findall(PAGE.read_text(encoding="utf-8")))
-LISTED = {name: pkgutil.resolve_name(name) for name in LINKS}
+LISTED = {name: pkgutil.resolve_name(name) for name, _ in ENTRY.findall(PAGE.read_text(encoding="utf-8"))}
 #: Every listed class and function, and the methods and properties of the classes.
 PUBLIC: dict[str, Any] = LISTED | {
     f"{name}.{member_name}": getattr(member, "fget", member)
@@ -33,9 +32,16 @@ def test_every_exported_name_is_listed() -> None:
     assert {f"{module}.{name}" for module in modules for name in import_module(module).__all__} - set(LISTED) == set()
 
 
-def test_each_name_links_to_its_source() -> None:
-    for name, link in LINKS.items():
-        assert (PAGE.parent / link).resolve() == Path(inspect.getfile(LISTED[name])).resolve(), name
+def test_the_page_is_up_to_date() -> None:
+    page = PAGE.read_text(encoding="utf-8")
+    assert python_api_page.generate(page) == page, "run `make docs`"
+
+
+def test_a_listed_class_gets_its_source_its_signature_and_a_line_for_each_method() -> None:
+    first, *methods = python_api_page.entry("raftq.Lifespan").splitlines()
+    assert first.startswith("- [`raftq.Lifespan`](../client/worker/lifespan.py): A shared resource of a worker")
+    assert "  - `value: T`: What the function has yielded in this process." in methods
+    assert "`(seconds: PauseLength | None = None)`: Raise this" in python_api_page.entry("raftq.PauseQueue")
 
 
 def test_every_public_name_has_a_docstring() -> None:
