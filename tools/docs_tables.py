@@ -132,7 +132,7 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "release": "0.5.0",
         "error": "KeyError at leases.py:214",
         "wait": " 59 messages wait.",
-        "advice": "See [a queue is quarantined](operations.md#a-queue-is-quarantined).",
+        "advice": "See [a queue is quarantined](halts.md#a-queue-is-quarantined).",
     },
     "held-messages": {"queue": "thumbnails-held-in-quarantine", "target": "thumbnails"},
     "failing-schedule": {"schedule": "nightly", "failures": "13 times", "failure": "its queue is full"},
@@ -175,7 +175,7 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "place": "queues/leases.py:120 in lease",
         "nodes": "`n1` and `n2`",
         "obstacle": "n3 did not promise to skip the entry",
-        "advice": "Start `n3`, or [skip the entry without that node](operations.md#when-the-cluster-has-halted).",
+        "advice": "Start `n3`, or [skip the entry without that node](halts.md#when-the-cluster-has-halted).",
     },
     "disk": {"state": "900 MiB of free disk. Below its reserve, the cluster refuses enqueues"},
     "lagging-node": {"entries": "4,000 entries", "did": "reduced its lag", "length": "2 min"},
@@ -210,9 +210,9 @@ def causes() -> str:
 
 #: The function that generates each table, by (file in docs/, name in the marker comments).
 TABLES = {
-    ("api.md", "scopes"): scopes,
+    ("api-cluster.md", "scopes"): scopes,
     ("configuration.md", "settings"): config_table.markdown,
-    ("operations.md", "exit codes"): exit_codes,
+    ("exit-codes.md", "exit codes"): exit_codes,
     ("problems.md", "causes"): causes,
     ("monitoring.md", "metrics"): metrics,
 }

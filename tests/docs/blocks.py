@@ -28,16 +28,36 @@ def of(page: Path) -> list[Block]:
     return [Block(page.relative_to(ROOT).as_posix(), language, text) for language, text in found]
 
 
+#: The pages whose Python blocks are complete programs.
+PROGRAM_PAGES = (
+    "docs/bodies.md",
+    "docs/bulk-handlers.md",
+    "docs/checkpoints.md",
+    "docs/client.md",
+    "docs/encryption.md",
+    "docs/groups.md",
+    "docs/idempotency.md",
+    "docs/outbox.md",
+    "docs/queues.md",
+    "docs/results.md",
+    "docs/retries.md",
+    "docs/schedules.md",
+    "docs/testing.md",
+    "docs/topics.md",
+    "docs/worker-monitoring.md",
+    "docs/workers.md",
+    "docs/workflows.md",
+)
+API_PAGES = ("docs/api.md", "docs/api-queues.md")
 #: Page -> the test that runs its blocks, except those in NOT_RUN.
 RUN_BY = {
     "README.md": "tests/cluster/test_readme.py",
-    "docs/api.md": "tests/docs/test_api_page.py",
+    **dict.fromkeys(PROGRAM_PAGES, "tests/docs/test_guide.py"),
+    **dict.fromkeys(API_PAGES, "tests/docs/test_api_page.py"),
     "docs/celery.md": "tests/cluster/test_celery.py",
     "docs/cli.md": "tests/cluster/test_cli.py",
-    "docs/client.md": "tests/client/test_manual_examples.py",
     "docs/django.md": "tests/django/test_documented.py",
     "docs/growth.md": "tests/docs/test_growth.py",
-    "docs/guide.md": "tests/docs/test_guide.py",
     "docs/kubernetes.md": "tests/release/test_kubernetes.py",
     "docs/machines.md": "tests/docker/test_machines.py",
     "docs/monitoring.md": "tests/docker/test_machines.py",
@@ -51,6 +71,8 @@ RUN_BY = {
 PARSED = (
     "docs/archive.md",
     "docs/disaster-recovery.md",
+    "docs/docker.md",
+    "docs/halts.md",
     "docs/old-site.md",
     "docs/operations.md",
     "docs/runbooks.md",
@@ -62,8 +84,8 @@ NOT_RUN = {
     "README.md: docker build -t raftq URL#main": "tests/docker/test_trial.py",
     "CONTRIBUTING.md: make check                   #": "this test suite",
     "CONTRIBUTING.md: make cost ONLY='client enqueue": "takes minutes, and needs valgrind",
-    "docs/client.md: raftq worker tasks:worker": "tests/cli/test_worker.py",
-    "docs/client.md: raftq worker tasks:worker --he": "needs a fixed port. See tests/client/worker/test_worker.py",
+    "docs/workers.md: raftq worker tasks:worker": "tests/cli/test_worker.py",
+    "docs/worker-monitoring.md: raftq worker tasks:worker --he": "needs a fixed port. See tests/client/worker",
     "docs/machines.md: sudo python3 -m venv /opt/raft": "the image is built like this: tests/docker",
     "docs/machines.md: raftq setup sync orders --from": "make drill",
     "docs/kubernetes.md: kubectl rollout status statefu": "needs Kubernetes",

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from raftq.testing import Server
-from tests.docs.blocks import ROOT, of
+from tests.docs.blocks import API_PAGES, ROOT, of
 
-BLOCKS = of(ROOT / "docs" / "api.md")
+BLOCKS = [block for page in API_PAGES for block in of(ROOT / page)]
 
 
 def test_the_json_examples_are_valid_json() -> None:

@@ -34,6 +34,7 @@ ANCHORS = {
         re.sub(r"[^\w -]", "", found.lower()).replace(" ", "-")
         for found in re.findall(r"^#+ +(.*)$", text, re.MULTILINE)
     }
+    | set(re.findall(r'<a id="([\w-]+)">', text))
     for page, text in PROSE.items()
 }
 
@@ -47,6 +48,23 @@ def test_links_resolve(page: Path) -> None:
         target = (page.parent / path).resolve() if path else page
         assert target.exists(), link
         assert not anchor or anchor in ANCHORS[target], link
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        "api.md#batches",
+        "operations.md#a-queue-is-quarantined",
+        "operations.md#run-a-cluster-in-docker",
+        "operations.md#when-the-cluster-has-halted",
+        "standby.md#monitor-the-lag",
+        *(f"{page}.md" for page in ("cli", "configuration", "kubernetes", "machines", "monitoring", "problems")),
+        *(f"{page}.md" for page in ("architecture", "benchmarks", "runbooks", "security", "sns", "sqs")),
+    ],
+)
+def test_an_address_that_a_release_prints_still_exists(address: str) -> None:
+    page, _, anchor = address.partition("#")
+    assert anchor in {"", *ANCHORS[ROOT / "docs" / page]}
 
 
 @pages
@@ -66,7 +84,7 @@ def test_make_targets_exist() -> None:
 def test_tests_exist() -> None:
     files = list((ROOT / "tests").rglob("test_*.py"))
     tests = {name for file in files for name in re.findall(r"def (test_\w+)", file.read_text(encoding="utf-8"))}
-    checked = [page for page in PAGES if page.name not in {"guide.md", "tutorial.md"}]  # these two define tests
+    checked = [page for page in PAGES if page.name not in {"testing.md", "tutorial.md"}]  # these two define tests
     named = {name for page in checked for name in re.findall(r"\btest_\w+", TEXTS[page])}
     assert named - tests - {file.stem for file in files} == set()
 

@@ -1,4 +1,4 @@
-"""Every program of docs/guide.md runs as it is, except for the address of the node, and prints what is shown."""
+"""Every program of the guide runs as it is, except for the address of the node, and prints what is shown."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from pathlib import Path
 import pytest
 
 from raftq.testing import Server
+from tests.docs.blocks import PROGRAM_PAGES
 from tests.docs.programs import Program, programs_of
 
 pytestmark = pytest.mark.cluster
 
-PROGRAMS = programs_of("docs/guide.md")
+PROGRAMS = [program for page in PROGRAM_PAGES for program in programs_of(page)]
 #: Heading of a program that is a test file -> the number of its tests.
 TEST_FILES = {"Test without a cluster": 1, "Test with a real node": 2}
 
