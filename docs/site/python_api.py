@@ -14,9 +14,11 @@ import textwrap
 from typing import Any
 
 import msgspec
-from public_names import ENTRY, data_types, last_overload, members
+from public_names import ENTRY, TYPE_ALIASES, data_types, last_overload, members
 
 import raftq
+
+__all__ = ["TYPE_ALIASES", "expand", "setup"]
 
 _EXPORTED = "|".join(raftq.__all__)
 
