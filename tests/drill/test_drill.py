@@ -29,6 +29,13 @@ pytestmark = [
 
 MAIN_SITE, SECOND_SITE = ("10.0.0.1", "10.0.0.2", "10.0.0.3"), ("10.9.0.1", "10.9.0.2", "10.9.0.3")
 COMMANDS_MAX = 5
+IMPORT_ALL = """
+import importlib, pkgutil, raftq.cli, raftq.node
+for package in (raftq.cli, raftq.node):
+    for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+        if not module.name.endswith("__main__"):
+            importlib.import_module(module.name)
+"""
 READ_ALL = """
 from raftq import Client
 with Client() as client:
@@ -120,9 +127,8 @@ def drill(tmp_path):
     assert os.geteuid() == 0, "the drill creates namespaces, so it needs root"
     missing = [program for program in PROGRAMS if shutil.which(program, path=PATH) is None]
     assert not missing, "Debian: apt-get install openssh-server openssh-client sudo iproute2 curl"
-    # The hosts cannot write bytecode, and would compile these modules in each of their processes.
-    modules = "node.main", "node.certificates", "cli.node", "cli.setup.commands", "cli.setup.status", "cli.backup"
-    subprocess.run([sys.executable, "-c", "; ".join(f"import raftq.{name}" for name in modules)], env={}, check=True)
+    # The hosts cannot write bytecode, and would compile raftq and its dependencies in each of their processes.
+    subprocess.run([sys.executable, "-c", IMPORT_ALL], env={}, check=True)
     network = Network(tmp_path)
     try:
         network.start(*MAIN_SITE, *SECOND_SITE)
