@@ -54,6 +54,9 @@ class Delivery:
     failures: int
     #: When the message was enqueued, in milliseconds since the Unix epoch.
     enqueued_at_ms: int
+    #: When the message expires, by its `expires_seconds` or its queue's retention, or None. After that time, this
+    #: delivery can still be acked, but there is no retry.
+    expires_at_ms: int | None
     #: Where the message came from and why, if it is a dead letter from another queue. Otherwise None.
     dead_letter: DeadLetter | None
     #: The reason of the last nack, if it gave one.
@@ -91,6 +94,7 @@ class Delivery:
         self.group, self.priority = message.group, message.priority
         self.deliveries, self.failures = message.deliveries, message.failures
         self.enqueued_at_ms, self.dead_letter = message.enqueued_at_ms, message.dead_letter
+        self.expires_at_ms = message.expires_at_ms
         self.nack_reason, self.progress, self.fence = message.nack_reason, message.progress, message.fence
         if self.progress is not None:
             self._record, self.progress = ProgressRecord(leases, self.progress), split_progress(self.progress)[1]

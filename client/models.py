@@ -180,6 +180,9 @@ class Message(Model, kw_only=True):
     state: str | None = None
     #: Wall time at which a delayed message becomes ready.
     due_ms: int | None = None
+    #: When the message expires, in milliseconds since the Unix epoch: the earlier of its `expires_seconds` and its
+    #: queue's retention. None if it never does. A leased or delayed message expires only when it would become ready.
+    expires_at_ms: int | None = None
     #: The worker that has leased the message. None if unknown.
     worker: str | None = None
     #: When the lease began. None if unknown.

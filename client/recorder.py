@@ -2,8 +2,8 @@
 node.
 
 The recorder replaces the HTTP transport of all clients in the process. So arguments are validated and bodies are
-encoded as they are for a real node. Requests that define queues and the like are accepted. All other requests fail,
-since there is no cluster.
+encoded as they are for a real node. Requests that define queues and the like are accepted, and `simulated_routes.py`
+responds to those that read or cancel jobs and batches. All other requests fail, since there is no cluster.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ import msgspec
 
 from raftq.client.body_encoding import THEN_MAX, encode
 from raftq.client.codec import PayloadCodec
+from raftq.client.errors import Refused
 from raftq.client.models import (
-    BatchState,
     Cluster,
     Enqueued,
     EnqueuedMessage,
@@ -32,6 +32,7 @@ from raftq.client.models import (
 )
 from raftq.client.recorded_message import NEEDS_A_NODE, RecordedLease, RecordedMessage
 from raftq.client.simulated_cluster import SimulatedCluster
+from raftq.client.simulated_routes import SimulatedRoutes
 from raftq.client.simulated_worker import SimulatedWorker
 from raftq.client.transport import AiohttpTransport, Exchange, Response
 from raftq.client.validation import check_seconds
@@ -40,8 +41,6 @@ from raftq.client.worker.worker import Worker
 
 _NEW_MESSAGES = re.compile(r"/v1/(queue|topic)s/([^/]+)/messages")
 _QUEUE = re.compile(r"/v1/queues/([^/?]+)(\?.*)?")
-_MESSAGE = re.compile(r"/v1/queues/[^/]+/messages/([^/?]+)(\?.*)?")
-_JOBS = re.compile(r"/v1/queues/[^/]+/jobs\?ids=([^&]+)&.*")
 _BATCH = re.compile(r"/v1/batches/([^/?]+)(/close)?")
 
 
@@ -71,6 +70,7 @@ class Recorder:
         self.batch_messages = 1000
         self._numbers = count(1)
         self._jobs = SimulatedCluster(self._new_id)
+        self._routes = SimulatedRoutes(self._jobs, lambda: self.messages)
         self._breakers = CircuitBreakers(lambda: self._jobs.now_seconds)
         self._patches = (
             patch.object(AiohttpTransport, "send", self._respond),
@@ -137,17 +137,20 @@ class Recorder:
     async def _respond(self, exchange: Exchange) -> Response:
         """Respond to a request as a node would. Raises RuntimeError if the request needs a real cluster."""
         body = msgspec.msgpack.decode(exchange.body) if exchange.body else {}
+        method, path = exchange.method, "/v1/" + exchange.url.partition("/v1/")[2]
         try:
-            response = self._handle_request(exchange, body)
+            response = await self._routes.respond(method, path)
+            if response is None:
+                response = self._handle_request(method, path, body, exchange.headers.get("Raftq-Namespace"))
+        except Refused as error:
+            return Response(error.status, {}, json.dumps(error.fields).encode())
         except _TooManyMessages as error:
             return Response(413, {}, json.dumps({"title": "too large", "detail": str(error)}).encode())
         except (msgspec.ValidationError, ValueError) as error:
             return Response(422, {}, json.dumps({"title": "invalid message", "detail": str(error)}).encode())
         return Response(200, {}, msgspec.msgpack.encode(response))
 
-    def _handle_request(self, exchange: Exchange, body: Mapping[str, Any]) -> Any:
-        method, path = exchange.method, "/v1/" + exchange.url.partition("/v1/")[2]
-        namespace = exchange.headers.get("Raftq-Namespace")
+    def _handle_request(self, method: str, path: str, body: Mapping[str, Any], namespace: str | None) -> Any:
         if found := _BATCH.fullmatch(path):
             if method == "PUT":
                 if any(follower.get("takes_result") for follower in body["then"]):
@@ -158,7 +161,7 @@ class Recorder:
                 self._jobs.create_batch(found[1], self.batches[found[1]], body)
             elif found[2]:
                 self._jobs.close_batch(found[1])
-            return BatchState(name=found[1], state="open" if method == "PUT" else "closed")
+            return self._routes.batch_state(found[1])
         if method == "PUT":
             if found := _QUEUE.fullmatch(path):
                 self._jobs.settings[found[1]] = body
@@ -175,12 +178,6 @@ class Recorder:
             return Published(messages=[PublishedMessage(queues=1) for _ in new], index=1)
         if path == "/v1/transactions":
             return self.transacted(body["operations"], namespace)
-        if method == "GET" and (found := _JOBS.fullmatch(path)):
-            return {"jobs": [self._jobs.status(name) for name in found[1].split(",")]}
-        if method == "GET" and (found := _MESSAGE.fullmatch(path)):
-            status = self._jobs.status(found[1])
-            if status["state"] != "unknown":
-                return status
         raise RuntimeError(f"a Recorder only takes new messages, not {method} {path}: {NEEDS_A_NODE}")
 
     def transacted(self, operations: Sequence[dict[str, Any]], namespace: str | None = None) -> Transacted:

@@ -6,16 +6,19 @@ This module never calls handlers. The rules for `when` are the same as in the st
 
 from __future__ import annotations
 
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Literal, get_args
 
 from msgspec import structs
 
 from raftq.client.models import Attribute, DeadLetter
-from raftq.client.recorded_message import RecordedMessage
+from raftq.client.recorded_message import RecordedLease, RecordedMessage
 from raftq.requests import When
+
+JobOutcome = Literal["acked", "cancelled", "lost"]
 
 
 @dataclass(eq=False)
@@ -26,6 +29,8 @@ class Job:
     then: list[Job]
     #: Simulated time at which the message becomes ready.
     due_seconds: float = 0.0
+    #: Simulated time at which the message was stored in its queue.
+    stored_seconds: float = 0.0
     #: For a follow-up message: the attributes that the cluster adds, and the results of the batch that it follows.
     attributes: dict[str, Attribute] = field(default_factory=dict)
     batch_results: list[Any] | None = None
@@ -34,10 +39,12 @@ class Job:
     nack_reason: str | None = None
     progress: Any = None
     dead_letter: DeadLetter | None = None
-    #: The job's outcome, as its follow-up messages and its batch see it: "acked" for success, and "lost" for any other
-    #: end. None while they are still waiting for the job.
-    outcome: Literal["acked", "lost"] | None = None
+    #: The job's outcome, as its follow-up messages and its batch see it: "acked" for success, "cancelled", and "lost"
+    #: for any other end. None while they are still waiting for the job.
+    outcome: JobOutcome | None = None
     result: Any = None
+    #: True if the message was cancelled while it was leased. It is removed when the lease ends without an ack.
+    is_cancelled: bool = False
 
     @property
     def has_failure_message(self) -> bool:
@@ -47,13 +54,14 @@ class Job:
 
 
 @dataclass
-class _Batch:
+class SimulatedBatch:
     #: The batch's follow-up jobs. None until the batch is created.
     then: list[Job] | None = None
     counts_dead: bool = False
     keeps_results: bool = True
     is_closed: bool = False
-    has_ended: bool = False
+    created_at_ms: int = 0
+    ended_at_ms: int | None = None
     parts: list[Job] = field(default_factory=list)
 
 
@@ -63,6 +71,9 @@ class SimulatedCluster:
     def __init__(self, new_id: Callable[[], str]) -> None:
         self._new_id = new_id
         self.now_seconds = 0.0
+        self._start_seconds = time.time()
+        #: The jobs that a handler is running.
+        self.leases: dict[Job, RecordedLease] = {}
         #: Settings of the queues that the program has defined.
         self.settings: dict[str, Mapping[str, Any]] = {}
         #: Queue name -> simulated time until which a handler has paused the queue.
@@ -71,7 +82,20 @@ class SimulatedCluster:
         self._jobs: dict[str, Job] = {}
         #: Message id -> final state of each completed message, in the API's format.
         self._final_states: dict[str, dict[str, Any]] = {}
-        self._batches: dict[str, _Batch] = defaultdict(_Batch)
+        self._batches: dict[str, SimulatedBatch] = defaultdict(lambda: SimulatedBatch(created_at_ms=self.wall_ms()))
+
+    def wall_ms(self, seconds: float | None = None) -> int:
+        """Convert a simulated time, by default the current one, to milliseconds since the Unix epoch."""
+        return round((self._start_seconds + (self.now_seconds if seconds is None else seconds)) * 1000)
+
+    def expires_at_ms(self, job: Job) -> int | None:
+        """Return when a node would expire the message. The simulation itself expires nothing."""
+        message, times = job.message, []
+        if message.expires_seconds is not None and job.dead_letter is None:
+            times.append(message.expires_seconds)
+        if retention_seconds := self.settings.get(message.queue or "", {}).get("retention_seconds"):
+            times.append((message.delay_seconds or 0.0) + retention_seconds)
+        return self.wall_ms(job.stored_seconds + min(times)) if times else None
 
     def pending(self, message: RecordedMessage) -> Job | None:
         """Return the job of a message, or None if the message has completed.
@@ -85,7 +109,44 @@ class SimulatedCluster:
         return self._jobs[message.id]
 
     def status(self, message_id: str) -> dict[str, Any]:
-        return {"id": message_id, **self._final_states.get(message_id, {"state": "unknown"})}
+        """Return the state or the outcome of a message, in the API's format."""
+        if message_id in self._final_states:
+            return {"id": message_id, **self._final_states[message_id]}
+        job = self._jobs[message_id]
+        message, lease = job.message, self.leases.get(job)
+        is_delayed = job.due_seconds > self.now_seconds
+        return {
+            **{name: getattr(message, name) for name in ("id", "body", "group", "priority", "batch")},
+            **{name: getattr(job, name) for name in ("deliveries", "failures", "nack_reason", "dead_letter")},
+            "attributes": message.attributes | job.attributes,
+            "state": "leased" if lease is not None else "delayed" if is_delayed else "ready",
+            "progress": job.progress if lease is None else lease.progress,
+            "cancelled": job.is_cancelled,
+            "enqueued_at_ms": self.wall_ms(job.stored_seconds),
+            "due_ms": self.wall_ms(job.due_seconds) if is_delayed else None,
+            "expires_at_ms": self.expires_at_ms(job),
+        }
+
+    def job(self, message_id: str) -> Job:
+        """Return the job of a message that `pending` has seen, even if it has completed or become a dead letter."""
+        return self._jobs[message_id]
+
+    def find_batch(self, name: str) -> SimulatedBatch | None:
+        return self._batches.get(name)
+
+    def cancel(self, job: Job) -> list[RecordedMessage]:
+        """Remove a waiting message or a dead letter. A leased message is only marked, and its handler may still ack."""
+        if job in self.leases:
+            job.is_cancelled = True
+            return []
+        if job.message.id not in self._final_states:
+            self.mark_dead(job, "cancelled")
+        return self._complete(job, "cancelled")
+
+    def end_leases(self) -> list[RecordedMessage]:
+        """End all leases, and remove the messages that were cancelled during their lease and not acked."""
+        jobs, self.leases = self.leases, {}
+        return [message for job in jobs if job.is_cancelled for message in self.cancel(job)]
 
     def needs_result(self, job: Job) -> bool:
         name = job.message.batch
@@ -103,7 +164,7 @@ class SimulatedCluster:
         self._batches[name].is_closed = True
 
     def ack(self, job: Job, result: Any) -> list[RecordedMessage]:
-        self._final_states[job.message.id] = {"state": "acked", "result": result}
+        self._final_states[job.message.id] = {"state": "acked", "result": result, "ended_at_ms": self.wall_ms()}
         if job.dead_letter is not None:
             return self._complete(job, "lost")
         job.result = result
@@ -113,7 +174,12 @@ class SimulatedCluster:
         """Record the message's final state as dead, without triggering its follow-up messages or
         completing its batch.
         """
-        self._final_states[job.message.id] = {"state": "dead", "reason": reason, "nack_reason": job.nack_reason}
+        self._final_states[job.message.id] = {
+            "state": "dead",
+            "reason": reason,
+            "nack_reason": job.nack_reason,
+            "ended_at_ms": self.wall_ms(),
+        }
 
     def give_up(self, job: Job, reason: str, dead_letter_queue: str | None) -> list[RecordedMessage]:
         """Move the message to its dead-letter queue, or discard it if there is none."""
@@ -134,8 +200,8 @@ class SimulatedCluster:
         """Complete each closed batch whose parts have all completed, and return the follow-up messages."""
         sent = []
         for name, batch in list(self._batches.items()):
-            if batch.is_closed and not batch.has_ended and all(part.outcome for part in batch.parts):
-                batch.has_ended = True
+            if batch.is_closed and batch.ended_at_ms is None and all(part.outcome for part in batch.parts):
+                batch.ended_at_ms = self.wall_ms()
                 succeeded = all(part.outcome == "acked" for part in batch.parts)
                 for follower in _select_followers(batch.then or (), "always", succeeded=succeeded):
                     follower.attributes = {"batch": name, **_counts(batch.parts)}
@@ -155,6 +221,7 @@ class SimulatedCluster:
         return job
 
     def _store(self, job: Job) -> None:
+        job.stored_seconds = self.now_seconds
         job.due_seconds = self.now_seconds + (job.message.delay_seconds or 0.0)
         self._jobs[job.message.id] = job
 
@@ -163,7 +230,7 @@ class SimulatedCluster:
         self._store(job)
         return job.message
 
-    def _complete(self, job: Job, outcome: Literal["acked", "lost"]) -> list[RecordedMessage]:
+    def _complete(self, job: Job, outcome: JobOutcome) -> list[RecordedMessage]:
         # The job's follow-up messages were already sent or dropped when the job was dead-lettered.
         if job.outcome is not None:
             return []
@@ -178,8 +245,7 @@ class SimulatedCluster:
 
 
 def _counts(parts: Sequence[Job]) -> dict[str, Attribute]:
-    acked = sum(part.outcome == "acked" for part in parts)
-    return {"batch_acked": acked, "batch_cancelled": 0, "batch_lost": len(parts) - acked}
+    return {f"batch_{outcome}": sum(part.outcome == outcome for part in parts) for outcome in get_args(JobOutcome)}
 
 
 def _select_followers(then: Sequence[Job], default: When, *, succeeded: bool) -> Iterator[Job]:

@@ -50,6 +50,15 @@ Steps = Generator[Coroutine[Any, Any, Outcome], Outcome, None]
 class _Lease(RecordedLease):
     """A fake lease that also lets the handler settle its message."""
 
+    def __init__(self, job: Job, namespace: str | None) -> None:
+        super().__init__(job.batch_results, namespace)
+        self._job, self.progress = job, job.progress
+
+    async def extend(self, deliveries: Sequence[Delivery], progress: bytes | None = None) -> None:
+        await super().extend(deliveries, progress)
+        if self._job.is_cancelled:
+            deliveries[0].lose("it was cancelled")
+
     async def settle(self, _delivery: Delivery, verb: str, options: Mapping[str, Any], _linger_seconds: float) -> str:
         if self.settlement is not None:
             return "gone"
@@ -170,10 +179,13 @@ class SimulatedWorker:
                     next_due = min(next_due, due_seconds)
                 else:
                     has_worked = True
-                    if isinstance(handlers[0], BulkHandler):
-                        yield from self._handle_list(message.queue or "", handlers[0], index)
-                    else:
-                        yield from self._handle(job, handlers)
+                    try:
+                        if isinstance(handlers[0], BulkHandler):
+                            yield from self._handle_list(message.queue or "", handlers[0], index)
+                        else:
+                            yield from self._handle(job, handlers)
+                    finally:
+                        self._messages += jobs.end_leases()
             after_batches = jobs.complete_batches()
             self._messages += after_batches
             for message in after_batches:
@@ -199,14 +211,15 @@ class SimulatedWorker:
         if self._depths.get(message.id, 0) >= DEPTH_MAX:
             raise RuntimeError(_endless_job_message(job, handler))
         job.deliveries += 1
-        lease = self._lease_type(job.batch_results, message.namespace or self._namespace)
-        lease.progress = job.progress
+        lease = self._jobs.leases[job] = self._lease_type(job, message.namespace or self._namespace)
         delivery = message.delivery(
             lease,
             attributes=message.attributes | job.attributes,
             needs_result=self._jobs.needs_result(job),
             **{name: getattr(job, name) for name in ("deliveries", "failures", "nack_reason", "progress")},
             dead_letter=job.dead_letter,
+            enqueued_at_ms=self._jobs.wall_ms(job.stored_seconds),
+            expires_at_ms=self._jobs.expires_at_ms(job),
         )
         return _LeasedJob(job, lease, delivery)
 
@@ -223,7 +236,7 @@ class SimulatedWorker:
             trace = tracing.consumer_span(delivery.queue, delivery.id, delivery.attributes)
             call = partial(simulated_checkpoints.call_as_job, handler.call, delivery)
             outcome = yield from self._call(handler, call, trace)
-        if delivery.lost:  # interrupted, which is neither a success nor a failure
+        if delivery.lost:  # interrupted or cancelled, which is neither a success nor a failure
             self._conclude(handler, [(leased, Outcome(), False)], recorded_before)
             return
         [is_outage] = self._record_outcomes(breaker, [leased], [outcome])
@@ -298,6 +311,10 @@ class SimulatedWorker:
         """
         failures, deepest = list[BaseException](), 0
         for (job, lease, delivery), (result, failure), is_outage in results:
+            is_acked = lease.settlement[0] == "ack" if lease.settlement else failure is None and not delivery.lost
+            if job.is_cancelled and not is_acked:  # the message is removed when its lease ends
+                lease.settlement = "nack", {}
+                continue
             if failure is None and lease.settlement is None:
                 try:
                     lease.settlement = "ack", {"result": _stored_result(handler, delivery, lease, result)}

@@ -1728,6 +1728,10 @@ class SyncDelivery(SyncObject[Delivery]):
         return self._wrapped.enqueued_at_ms
 
     @property
+    def expires_at_ms(self) -> int | None:
+        return self._wrapped.expires_at_ms
+
+    @property
     def dead_letter(self) -> DeadLetter | None:
         return self._wrapped.dead_letter
 
