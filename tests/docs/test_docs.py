@@ -109,7 +109,7 @@ def test_the_design_of_the_engine_shows_the_counter_of_the_example() -> None:
     assert counter.strip() in (ROOT / "examples" / "counter.py").read_text(encoding="utf-8")
 
 
-def test_the_log_events_and_alerts_of_monitoring_exist() -> None:
+def test_the_log_events_of_monitoring_exist() -> None:
     page = TEXTS[ROOT / "docs" / "monitoring.md"]
     rows = "".join(re.findall(r"^\| (`[^|]*)\|", page.partition("## Logs")[2], re.MULTILINE))
     code = "".join(
@@ -118,8 +118,6 @@ def test_the_log_events_and_alerts_of_monitoring_exist() -> None:
         for path in (ROOT / folder).rglob("*.py")
     )
     assert [event for event in re.findall(r"`([^`]+)`", rows) if f'"{event}"' not in code] == []
-    alerts = re.findall(r"alert: (\w+)", (ROOT / "deploy" / "prometheus" / "alerts.yml").read_text(encoding="utf-8"))
-    assert set(re.findall(r"`(Raftq[A-Z]\w+)`", page)) == set(alerts)
 
 
 def test_every_problem_type_is_in_the_page_on_the_api() -> None:

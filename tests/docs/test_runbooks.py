@@ -36,8 +36,7 @@ def test_an_alert_links_to_a_runbook_with_meaning_check_and_fix(alert: str) -> N
     assert ALERTS[alert]["annotations"]["runbook_url"] == f"docs/{link}"
     assert re.findall(r"^\*\*(\w+)\.?\*\*", RUNBOOKS[alert], re.MULTILINE) == ["Meaning", "Check", "Fix"]
     assert "```sh" in RUNBOOKS[alert]
-    row = f"| [`{alert}`]({link}) | {ALERTS[alert]['labels']['severity']} |"
-    assert row in (ROOT / "docs" / "monitoring.md").read_text(encoding="utf-8")
+    assert RUNBOOKS[alert].startswith(f"\nSeverity: {ALERTS[alert]['labels']['severity']}.\n")
 
 
 def parse(call: str, *, is_complete: bool) -> None:
