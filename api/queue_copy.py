@@ -36,6 +36,8 @@ SENDER_BYTES: Final = NAME_CHARACTERS_MAX + 16
 _SIZE_LIMITS: Final = ("max_messages", "max_bytes")
 #: These settings have a meaning only together.
 _RATE_SETTINGS: Final = ("rate_limit", "group_rate_limit", "rate_seconds")
+#: The report names this many paused groups, and counts all.
+_GROUPS_NAMED_MAX: Final = 100
 
 #: The kinds of data that a copy can omit, each with its label in the report. A count or details follow the label.
 LEFT_OUT: Final = {
@@ -65,6 +67,7 @@ LEFT_OUT: Final = {
     "counters": "counters of the queue (they start again)",
     "redrive": "redrives that were running (start them again)",
     "pause_end": "the end of a timed pause (it needs version 0.5.0 on the nodes: resume the queue yourself)",
+    "group_pause": "pauses of groups (their messages can be leased: pause them again)",
     "setting": "settings that differ in the existing queue, which keeps its own",
     "note": "SQS attributes, tags and muted causes",
     "subscription": "subscriptions to topics",
@@ -237,11 +240,13 @@ class DefinitionCopier:
             await self._subscribe(subscription)
 
     def report_history(self) -> None:
-        """Report what the source knew of its finished messages and its redrives."""
+        """Report what the source knew of its finished messages and its redrives, and its paused groups."""
         source, report = self._source, self._report
         report.leave_out("finished_dedup_id", source.finished_dedup_ids)
         report.leave_out("result", source.results)
         report.leave_out("redrive", source.is_redriving)
+        for index, group in enumerate(source.paused_groups):
+            report.leave_out("group_pause", detail=group if index < _GROUPS_NAMED_MAX else "")
         if source.info.enqueued:
             report.leave_out("counters", detail=f"enqueued was {source.info.enqueued:,}, acked {source.info.acked:,}")
 

@@ -31,6 +31,7 @@ from raftq.queues.features.coalesced_enqueues import EnqueueSingles
 from raftq.queues.features.control_commands import DigestTaken
 from raftq.queues.features.groups.fair_queues import NackToTail
 from raftq.queues.features.groups.fifo_redelivery import AWS_VERSION, LeaseGroups, LeaseGroupsBy
+from raftq.queues.features.groups.group_pauses import PauseGroup
 from raftq.queues.features.ids_after_restore import SkipIds
 from raftq.queues.features.late_lease_extension import DeliveredMessage, ExtendLate
 from raftq.queues.features.message_history import CancelMessageBy

@@ -34,7 +34,7 @@ from raftq.queues.blocks import Block, encode_block
 from raftq.queues.expiry import RETENTION
 from raftq.queues.features.archive_options import ArchiveOptions
 from raftq.queues.features.batches.batches import BATCH, PARTS, BatchRecord, decode_batch, decode_parts
-from raftq.queues.features.groups.tables import RATE_WINDOW
+from raftq.queues.features.groups.tables import GROUP_PAUSE, RATE_WINDOW
 from raftq.queues.features.message_history import FINISHED_HISTORY, HISTORY, MOVED
 from raftq.queues.features.metadata import QueueMetadata
 from raftq.queues.features.partitions import Partitions
@@ -57,7 +57,7 @@ _log = structlog.get_logger("raftq.archive")
 #: Leftover records that an undo does not need.
 _UNNEEDED: Final = frozenset((keys.REQUEST, keys.REMOVED, RATE_WINDOW, OUTCOME, HISTORY, MOVED, FINISHED_HISTORY))
 #: These records outlive a purge, so they are leftovers only after a deletion.
-_DEDUP_TABLES: Final = (keys.DEDUP, keys.DEDUP_FLOOR)
+_SURVIVE_PURGE: Final = (keys.DEDUP, keys.DEDUP_FLOOR, GROUP_PAUSE)
 _REMOVALS: Final[dict[str, ArchiveOutcome]] = {
     "cancelled": "cancelled",
     "deleted": "deleted",
@@ -328,10 +328,10 @@ class Recorder(Feature):
     def _add_leftover(self, table: bytes, key: bytes) -> None:
         number, txn, index = keys.queue_of(key), self._state.txn, self._state.cluster.index
         purges = self._sink.purges
-        purge = purges.get(-number if table in _DEDUP_TABLES else number)
+        purge = purges.get(-number if table in _SURVIVE_PURGE else number)
         if purge is None:
             # Topics and partitioned names also have a number, with a key in DELETED and nothing else to record.
-            if number not in purges and table not in (*_DEDUP_TABLES, keys.DELETED):
+            if number not in purges and table not in (*_SURVIVE_PURGE, keys.DELETED):
                 self._lost.append(PURGED)  # this node did not see the purge, for example because it got a snapshot
             return
         name, event = purge

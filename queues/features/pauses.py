@@ -25,7 +25,7 @@ from raftq.queues.command_base import Effect, QueueCommand, Refused, handles
 from raftq.queues.features import partitions
 from raftq.queues.hooks import Feature, SettingsCommand
 from raftq.queues.keys import table
-from raftq.queues.leases import ReleaseLater, Settled
+from raftq.queues.leases import LeaseSlots, ReleaseLater, Settled
 from raftq.queues.queue_lifecycle import DefineQueue, QueueDefined
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueRecord, QueueSettings, WorkerLeaseRecord
@@ -195,7 +195,8 @@ def _release_weight(state: State, command: ReleaseAndPause) -> int:
 @handles(ReleaseAndPause, weight=_release_weight)
 def release_and_pause(state: State, meta: Meta, command: ReleaseAndPause) -> tuple[Settled | Refused, list[Effect]]:
     queue = state.queues.get_flushed(command.queue)
-    worker = None if queue is None else _lease_holder(state, queue, command)  # the release may clear the worker's name
+    # The release may clear the worker's name.
+    worker = None if queue is None else lease_holder(state, queue, command.queue_number, command.leases)
     reply, effects = leases.release(state, meta, command)
     if queue is None or worker is None or command.pause_ms <= 0:
         return reply, effects
@@ -209,12 +210,12 @@ def release_and_pause(state: State, meta: Meta, command: ReleaseAndPause) -> tup
     return reply, []
 
 
-def _lease_holder(state: State, queue: QueueRecord, command: ReleaseAndPause) -> str | None:
+def lease_holder(state: State, queue: QueueRecord, queue_number: int, slots: list[LeaseSlots]) -> str | None:
     """Return the worker of the first receipt that still holds its message: "" if it has no name, and None if no receipt
     holds a message.
     """
-    for receipts in command.leases:
-        lease = leases.find(state, queue, command.queue_number, receipts)
+    for receipts in slots:
+        lease = leases.find(state, queue, queue_number, receipts)
         if lease is not None and leases.bits_of(receipts.slots, lease.count) & ~records.decode_bits(lease.settled):
             return lease.worker if isinstance(lease, WorkerLeaseRecord) else ""
     return None

@@ -18,6 +18,7 @@ from raftq.queues import dedup, keys, message_format, records
 from raftq.queues.features import message_ttl, unique_jobs
 from raftq.queues.features.archive_options import ArchiveOptions, ModeRecord
 from raftq.queues.features.batches.batches import BATCH, PARTS, Batches, decode_batch, decode_parts
+from raftq.queues.features.groups.group_pauses import paused_groups
 from raftq.queues.features.message_options import FollowUp
 from raftq.queues.features.metadata import QueueMetadata
 from raftq.queues.features.pauses import Pause, Pauses
@@ -81,6 +82,8 @@ class QueueCopy(NamedTuple):
     is_redriving: bool
     #: The pause by an operator or a worker, which redefining the queue does not lift.
     pause: Pause | None
+    #: The keys of the groups that are paused, sorted.
+    paused_groups: list[str]
     archive_mode: ArchiveMode
     #: The live messages in enqueue order, one partition after the other. The iterator can be consumed only once.
     messages: Iterator[MessageCopy]
@@ -102,6 +105,7 @@ class CopyReads(Reads):
         ids = [self._dedup_ids(queue, now_ms) for queue in queues]
         outcomes = (decode_outcome(value) for queue in queues for _, value in self._records(OUTCOME, queue.number))
         redrives = [decode_redrive(value) for queue in queues for _, value in self._records(REDRIVE, queue.number)]
+        pauses = [item for queue in queues for item in paused_groups(state, queue)]
         return QueueCopy(
             info,
             state.component(QueueMetadata).get(key),
@@ -110,6 +114,7 @@ class CopyReads(Reads):
             results=sum(outcome.count for outcome in outcomes if outcome.expires_ms > now_ms),
             is_redriving=any(redrive.due_ms is not None for redrive in redrives),
             pause=state.component(Pauses).find(key),
+            paused_groups=sorted({group for group, pause in pauses if (pause.until_ms or keys.MS_MAX) > now_ms}),
             archive_mode=state.component(ArchiveOptions).modes.get(key, ModeRecord()).mode,
             messages=(
                 self._copy_of(queue, None if info.partitions is None else offset, message, ids[offset][0], now_ms)

@@ -6,6 +6,7 @@ from raftq.queues import keys
 from raftq.queues.features.archive_options import ArchiveReads
 from raftq.queues.features.batches.batch_reads import BatchReads
 from raftq.queues.features.batches.part_reads import PartReads
+from raftq.queues.features.groups.group_pauses import GroupPauseReads
 from raftq.queues.features.groups.group_reads import GroupReads
 from raftq.queues.features.ids_after_restore import IdSkipReads
 from raftq.queues.features.lease_limits import LeaseLimits
@@ -59,6 +60,7 @@ class View(
     ArchiveReads,
     BatchReads,
     CopyReads,
+    GroupPauseReads,
     GroupReads,
     IdSkipReads,
     DurableSubscriptionReads,

@@ -65,6 +65,7 @@ TABLES = {
     "result": [*b"F9"],
     "redrive": [*b"fZ"],
     "counters": [*b"D"],
+    "group_pause": [*b"\xc0"],
     "subscription": [*b"0"],
     "batch": [*b"VH\x98"],
     INTERNAL: [*b"anzgrKIxdws\xb8\xb9\xba\xbb\xbd", *b"mejE123457", *b"CAUyY8TtM\x84\x88\x93"],

@@ -324,6 +324,8 @@ class Queue:
     retention_check_ms: int | None = None
     #: The pause by an operator or a worker, which redefining the queue does not lift.
     pause: Pause | None = None
+    #: Group key -> the pause of that group.
+    group_pauses: dict[str, Pause] = field(default_factory=dict)
     #: The order in which groups are served. Used only if the queue is fair.
     round_robin: RoundRobin = field(default_factory=RoundRobin)
     #: The cumulative counters of `QueueInfo` since the queue was created, such as "acked".
@@ -351,7 +353,7 @@ class Queue:
 
     def rate_allowance(self, group: str = "") -> int:
         """Return how many more messages the rate limit allows now, for one group or, with "", for the whole queue."""
-        limit = self.options.get("group_rate" if group else "rate", _NO_LIMIT)
+        limit = 0 if group in self.group_pauses else self.options.get("group_rate" if group else "rate", _NO_LIMIT)
         window = self.windows.get(group)
         is_same = window is not None and window.ms == self.options.get("rate_ms", RATE_MS)
         return max(limit - (sum(window.leased.values()) if window and is_same else 0), 0)

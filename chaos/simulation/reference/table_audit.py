@@ -39,6 +39,7 @@ from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE
 from raftq.queues.features.groups.fair_schedule import decode_schedule as decode_fair_schedule
 from raftq.queues.features.groups.fair_subqueues import SUBQUEUE_ENTRY, decode_entry
 from raftq.queues.features.groups.group_limits import LEASED_PER_GROUP_MAX
+from raftq.queues.features.groups.group_pauses import decode_group_pause
 from raftq.queues.features.groups.tables import (
     ELIGIBLE,
     GROUP,
@@ -268,6 +269,7 @@ def _expected_wall_timers(txn: Tables) -> Counter[tuple[int, bytes]]:
     found += [(key, records.decode_int(value)) for key, value in _table(txn, MIGRATION)]
     found += [(key, decode_redrive(value).due_ms) for key, value in _table(txn, REDRIVE)]
     found += [(key, decode_pause(value).until_ms) for key, value in _table(txn, PAUSE)]
+    found += [(key, decode_group_pause(value).pause.until_ms) for key, value in _table(txn, tables.GROUP_PAUSE)]
     expiring = [(key, token.expires_ms) for key, token in _token_records(txn).items()]
     found += [(key, ms and removal_ms(ms)) for key, ms in expiring]
     timers.update(batch_audit.expected_timers(txn))
@@ -636,6 +638,8 @@ class _QueueAudit:
 
     def _rate_left(self, group: bytes) -> int:
         """Return how many more messages the group's rate limit allows to lease now."""
+        if self.txn.get(tables.group_pause_key(self.queue.ids_number, group)) is not None:
+            return 0
         options = _decode_numbers(self.txn.get(OPTIONS_TABLE + self.queue.key.encode()) or b"\x80")
         window = decode_rate_window(
             self.txn.get(tables.rate_window_key(self.queue.ids_number, group))

@@ -528,9 +528,8 @@ class GroupLimits(Feature):
         limit = queue.settings.max_leased_per_group
         assert limit is not None, queue
         capacity = max(limit - record.leased - (record.held_back if limit == 1 else 0), 0)
-        return (
-            self._rates.allowed(queue, capacity, tables.group_of(key)) if queue.key in self._rates.limits else capacity
-        )
+        is_limited = queue.key in self._rates.limits or queue.ids_number in self._rates.with_pauses
+        return self._rates.allowed(queue, capacity, tables.group_of(key)) if is_limited else capacity
 
     def _begin_regrouping(self, queue: QueueRecord, now_ms: int, queue_count: int) -> None:
         """Apply a new per-group limit to the first groups now, and to the other groups in later `Expire` commands.

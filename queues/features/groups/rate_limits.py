@@ -19,6 +19,7 @@ from raftq.queues.expiry import TIMER_LOOKUPS
 from raftq.queues.features.groups import tables
 from raftq.queues.features.groups.tables import RATE_WINDOW, RateWindowRecord, decode_rate_window
 from raftq.queues.features.queue_options import QueueOptions, RateLimit
+from raftq.queues.features.results import queues_in
 from raftq.queues.hooks import Feature
 from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
@@ -37,6 +38,8 @@ class RateLimits(Feature):
         self._deadlines = state.deadlines
         #: The rate limits by queue key. Queues without an entry skip this feature.
         self.limits = state.component(QueueOptions).rate_limits
+        #: Original numbers of the queues that may have paused groups, see `group_pauses`.
+        self.with_pauses = set(queues_in(state.txn, tables.GROUP_PAUSE))
 
     @override
     def applies_to(self, queue: QueueRecord) -> bool:
@@ -47,7 +50,9 @@ class RateLimits(Feature):
         return self.allowed(queue, count)
 
     def allowed(self, queue: QueueRecord, count: int, group: bytes = b"") -> int:
-        """Return how many of `count` messages the rate limit allows to be leased now."""
+        """Return how many of `count` messages the rate limit allows to be leased now. A paused group gets 0."""
+        if queue.ids_number in self.with_pauses and self._txn.get(tables.group_pause_key(queue.ids_number, group)):
+            return 0
         limits = self.limits.get(queue.key)
         if limits is None or (rate := limits.per_group if group else limits.per_queue) is None:
             return count

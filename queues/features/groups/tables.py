@@ -23,6 +23,8 @@ RETURNED_HEAD = table(b"E", cleanup_order=18)
 #: Table: (queue, key length, group key) -> RateWindowRecord, the recent leases that count towards a group's rate limit.
 #: An empty group key stands for the whole queue.
 RATE_WINDOW = table(b"D", cleanup_order=22, survives_purge=True)
+#: Table: (queue, key length, group key) -> GroupPauseRecord, see `group_pauses`.
+GROUP_PAUSE = table(b"\xc0", cleanup_order=192, survives_purge=True)
 #: Appended to a group's key in the table GROUP, this byte sorts after all messages of the group.
 GROUP_END = b"\xff"
 
@@ -39,8 +41,12 @@ def rate_window_key(queue: int, group_key: bytes) -> bytes:
     return b"%b%c%b" % (queue_prefix(RATE_WINDOW, queue), len(group_key), group_key)
 
 
+def group_pause_key(queue: int, group_key: bytes) -> bytes:
+    return b"%b%c%b" % (queue_prefix(GROUP_PAUSE, queue), len(group_key), group_key)
+
+
 def group_of(key: bytes) -> bytes:
-    """Return the group key within a key made by `group_record_key` or `rate_window_key`."""
+    """Return the group key within a key made by `group_record_key`, `rate_window_key` or `group_pause_key`."""
     return key[QUEUE_PREFIX_BYTES + 1 :]
 
 

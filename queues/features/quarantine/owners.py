@@ -16,8 +16,9 @@ from raftq.queues.features import message_options, redrives
 from raftq.queues.features.batches.batches import BATCH, Batches
 from raftq.queues.features.batches.commands import InBatch
 from raftq.queues.features.batches.follow_up_backlog import BACKLOG
+from raftq.queues.features.groups.group_pauses import decode_group_pause
 from raftq.queues.features.groups.rate_limits import RateLimits
-from raftq.queues.features.groups.tables import RATE_WINDOW
+from raftq.queues.features.groups.tables import GROUP_PAUSE, RATE_WINDOW
 from raftq.queues.features.message_options import EnqueueWithOptions
 from raftq.queues.features.pauses import PAUSE
 from raftq.queues.features.results import OUTCOME
@@ -95,6 +96,8 @@ def of_timer(state: State, key: bytes) -> Iterator[str]:
             yield from targets(state, redrives.decode_redrive(value).command)
     elif table == RATE_WINDOW:
         yield of_queue(state, state.component(RateLimits).queue_of(key))
+    elif table == GROUP_PAUSE:
+        yield of_queue(state, decode_group_pause(state.txn.get(key) or b"").queue)
     elif table == PAUSE:
         yield of_queue(state, key[1:].decode())
     elif table == BATCH:

@@ -14,10 +14,13 @@ from raftq.queues.commands import (
     DefineScheduleWithRepeat,
     Enqueue,
     Expire,
+    PauseGroup,
     PauseQueue,
     PauseQueueBy,
     PauseSchedule,
+    PurgeQueue,
     QueueSettings,
+    Release,
     ReleaseAndPause,
     ResumeSchedule,
     Schedule,
@@ -33,6 +36,8 @@ VERSIONS = st.sampled_from([PauseQueue.since - 1, PauseQueue.since, PauseQueue.s
 ACTIONS = ["pause", "pause", "resume", "define", "define", "define paused"]
 TIMED_ACTIONS = [*ACTIONS[1:], "pause by", "pause for", "pause for", *["release"] * 4, "transact", *["wait"] * 3]
 PAUSE_MS = st.sampled_from([0, 1, 500, 500, 1_000, 2_000, 86_400_000])
+GROUP_ACTIONS = st.sampled_from(["pause", "extend", "extend", "resume", "wait", "wait", "release", "lease"])
+GROUP_STEPS = st.tuples(GROUP_ACTIONS, st.sampled_from("aab"), st.none() | PAUSE_MS)
 
 
 class PauseRules(RuleBasedStateMachine):
@@ -75,6 +80,31 @@ class PauseRules(RuleBasedStateMachine):
             self.end_entry()
             for key, expected in self.model.queues.items():
                 assert self.leader.machine.view().pause(key) == expected.pause
+
+    @rule(queue=QUEUES, limit=st.sampled_from([1, 2, None]), steps=st.lists(GROUP_STEPS, min_size=2, max_size=6))
+    def group_is_paused(self: Any, queue: str, limit: int | None, steps: list[tuple[str, str, int | None]]) -> None:
+        self.do(SetVersion(PauseGroup.since))
+        self.do(PurgeQueue(queue))
+        self.do(DefineQueue(queue, QueueSettings(max_leased_per_group=limit)))
+        for group, count in ((b"a", 3), (b"b", 2)):
+            self.do(Enqueue(queue, small(b"throttled", count, group)))
+        self.lease(queue, 1, 3_000, None, 8 << 20, False)
+        for action, group, ms in steps:
+            key, number, lease_id, _ = self.leases[-1] if self.leases else (queue, 0, 0, 0)
+            if action == "wait":
+                self.end_entry()
+                self.clocks = self.clocks._replace(wall_ms=self.clocks.wall_ms + min(ms or 0, 2_000))
+                self.do(Expire())
+            elif action == "release":
+                self.do(Release(key, number, [Slots(lease_id, [0])]))
+            elif action == "lease":
+                self.lease(queue, 2, 3_000, None, 8 << 20, False)
+            else:
+                self.do(PauseGroup(key, group, action, ms, "ops", number, [Slots(lease_id, [0])]))
+            self.end_entry()
+            for name, expected in self.model.queues.items():
+                if expected.settings.max_leased_per_group is not None:
+                    assert self.leader.machine.view().paused_groups(name, 10) == expected.group_pauses
 
     @precondition(lambda self: self.leases and self.model.version >= ReleaseAndPause.since - 1)
     @rule(data=st.data(), request=REQUESTS, delay_ms=st.sampled_from([0, 0, 500]), pause_ms=PAUSE_MS)

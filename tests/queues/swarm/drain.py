@@ -11,6 +11,7 @@ from raftq.queues.features.archive_options import FORGOTTEN
 from raftq.queues.features.batches.batches import BATCH_COUNTERS
 from raftq.queues.features.groups.fair_rotation import ROTATION, TURNS
 from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE
+from raftq.queues.features.groups.tables import GROUP_PAUSE
 from raftq.queues.features.ids_after_restore import ID_SKIP
 from raftq.queues.features.redrives import REDRIVE, REDRIVE_HISTORY
 from raftq.queues.features.tokens import TOKENS
@@ -18,7 +19,7 @@ from raftq.queues.views.view import QueueInfo
 from tests.queues.swarm.replicas import Replicas
 
 #: Tables that may have records of a queue without messages.
-_OF_EMPTY_QUEUES = {keys.DEDUP_FLOOR, EXCUSED_LEASES, REDRIVE, REDRIVE_HISTORY}
+_OF_EMPTY_QUEUES = {keys.DEDUP_FLOOR, EXCUSED_LEASES, GROUP_PAUSE, REDRIVE, REDRIVE_HISTORY}
 #: Keys that stay when everything was deleted.
 _PERMANENT = {keys.CLUSTER, BATCH_COUNTERS, ID_SKIP, TOKENS}
 _YEAR_MS = 365 * 86_400_000
@@ -59,6 +60,8 @@ def _consume_queue(replicas: Replicas, key: str) -> None:
     unlimited = dict.fromkeys(["rate", "group_rate", "max_leased"])
     for name in (key.partition(".")[0], key):  # partitions get their settings from their name
         replicas.do(c.DefineQueueWithOptions(name, c.QueueSettings(), False, only, options=unlimited))
+    for group in replicas.leader.view().paused_groups(key, 1_000):
+        replicas.do(c.PauseGroup(key, group, "resume"))
     for _ in range(_STEPS_MAX):
         if not replicas.do(c.Lease(key, 1_000, settle=True)).ranges and not replicas.leader.view().ready(key):
             return

@@ -83,6 +83,16 @@ def settle(load: Workload, kind: Any) -> Any:
     return kind(held.queue, held.reply.queue_number, [receipts[lease_id % 3]], **fields)
 
 
+@generates(c.PauseGroup, weight=3)
+def pause_group(load: Workload, kind: Any) -> Any:
+    action, duration_ms = load.pick("pause", "extend", "extend", "resume"), load.pick(None, 0, 50, 2_000)
+    if action != "extend" or not load.leases:
+        return kind(load.queue() + load.pick("", "", "", ".0"), load.group(), action, duration_ms)
+    held, slots = _slots(load)
+    receipts = [c.Slots(held.reply.lease_id, slots)]
+    return kind(held.queue, load.group(), action, duration_ms, "", held.reply.queue_number, receipts)
+
+
 @generates(c.Transact, weight=4)
 def transact(load: Workload, kind: Any) -> Any:
     possible = [one for one in get_args(c.Operation) if one.since <= load.view.version]

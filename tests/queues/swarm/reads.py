@@ -35,7 +35,7 @@ def _read_queue(load: Workload, key: str) -> None:
     for state in ("ready", "delayed", "any"):
         _, cursor = view.peek(key, state, 5)
         view.peek(key, state, 20, cursor)
-    for read in (view.leased, view.groups, view.active_leases, view.leased_message_infos):
+    for read in (view.leased, view.groups, view.paused_groups, view.active_leases, view.leased_message_infos):
         read(key, 10)
     view.diagnostics(key, 1)
     view.largest_group(key)

@@ -73,6 +73,7 @@ from raftq.queues.commands import (
     Nack,
     NackToTail,
     NackWithReason,
+    PauseGroup,
     PauseQueue,
     PauseQueueBy,
     PauseSchedule,
@@ -186,6 +187,7 @@ class Story:
         await self._moved()
         await self._coalesced()
         await self._outage()
+        await self._paused_groups()
         await self._do(SkipIds())
         await self._do(TakeDigest())
 
@@ -578,6 +580,19 @@ class Story:
             leased = await self._do(LeaseBy(f"default/{name}", 1, worker="worker 1"))
             held, again = [Slots(leased.lease_id, [0])], RequestKey("pause-1", 60 * MINUTE_MS)
             await self._do(ReleaseAndPause(f"default/{name}", leased.queue_number, held, again, 500, pause_ms))
+        await self._pass(2)
+
+    async def _paused_groups(self) -> None:
+        """Groups that an operator and a worker have paused, and a group whose pause is over."""
+        name = "default/customers"
+        await self._do(DefineQueue(name, QueueSettings(max_leased_per_group=4)))
+        for group in (b"acme", b"initech", b"globex"):
+            await self._do(Enqueue(name, [_part("first", "second", group=group)]))
+        leased = await self._do(LeaseBy(name, 1, worker="worker 1"))
+        held = [Slots(leased.lease_id, [0])]
+        await self._do(PauseGroup(name, "acme", "extend", 60 * MINUTE_MS, "", leased.queue_number, held))
+        await self._do(PauseGroup(name, "initech", "pause", by="ops"))
+        await self._do(PauseGroup(name, "globex", "pause", 1_000, "ops"))
         await self._pass(2)
 
     async def _checked_receipts(self) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 
 from raftq.chaos.simulation.reference.batch_model import Batch
 from raftq.chaos.simulation.reference.message_options import ExpiringMessages, HeldDedupId
+from raftq.chaos.simulation.reference.queue_model.group_pauses import GroupPauseTimer
 from raftq.chaos.simulation.reference.queue_model.leases import (
     dead_letter,
     is_last_failure,
@@ -62,6 +63,9 @@ def expire(model: ModelState, meta: Meta, limit: int) -> Reply:
             done.records_removed += owner.on_due(meta, record)
         elif isinstance(record, Pause):
             budget -= RESUME_COST * end_pause(model, owner.key) - 1
+        elif isinstance(record, GroupPauseTimer):
+            del owner.group_pauses[record.group]
+            budget -= RESUME_COST + (owner.settings.max_leased_per_group or 0) - 1
         elif isinstance(record, RedriveState):
             scanned, size = step_redrive(model, meta, owner, record, budget + 1)
             budget -= max(scanned - 1, 0)
@@ -184,6 +188,12 @@ def due_by_wall_time(model: ModelState, meta: Meta) -> list[tuple[Any, Any, Any]
         if queue.pause is not None and queue.pause.until_ms is not None and queue.pause.until_ms <= until:
             name, _ = name_and_queues(model, queue.key)
             found.append(((queue.pause.until_ms, 5, name.encode()), queue, queue.pause))
+        for group, pause in queue.group_pauses.items():
+            if pause.until_ms is not None and pause.until_ms <= until:
+                key = group.encode()
+                found.append(
+                    ((pause.until_ms, 6, queue.first_queue_number, len(key), key), queue, GroupPauseTimer(group))
+                )
         delayed = [(m.due_ms, m) for m in queue.messages if m.state == "delayed" and m.due_ms is not None]
         found += [((ms, 2, queue.number, m.sort_key), queue, m) for ms, m in delayed if ms <= until]
     caches = [(0, model.requests), *((queue.first_queue_number, queue.requests) for queue in model.queues.values())]

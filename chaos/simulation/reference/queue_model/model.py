@@ -22,6 +22,7 @@ from raftq.chaos.simulation.reference.queue_model.enqueue import (
     store_with_options,
 )
 from raftq.chaos.simulation.reference.queue_model.expiry import due_by_lease_time, due_by_wall_time, expire
+from raftq.chaos.simulation.reference.queue_model.group_pauses import pause_group
 from raftq.chaos.simulation.reference.queue_model.leases import extend_leases, lease_messages, settle_messages
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.partitions import apply_to_partitioned, is_partition
@@ -232,6 +233,8 @@ class Model(ModelState):
                 return settle_messages(self, meta, command, queue)
             case Extend():
                 return extend_leases(self, meta, command, queue)
+            case commands.PauseGroup():
+                return pause_group(self, meta, command, queue)
             case commands.DeleteQueue():
                 return delete_queue(self, queue)
             case commands.PurgeQueue():
