@@ -1,10 +1,10 @@
 """Client-side encryption: a program's `Codec` encodes the payloads that its client sends, so that only key holders can
 read them.
 
-`PayloadCodec` applies the codec to the payloads in requests and responses: bodies, results, progress and failure
-reasons. A node stores what it receives, so the same encoded value comes back from dead letters, follow-up messages and
-backups. An encoded value begins with MARK. Any other value is returned unchanged: it was sent before the program had a
-codec.
+`PayloadCodec` applies the codec to the payloads in requests and responses: bodies, results, progress, failure reasons
+and tracebacks. A node stores what it receives, so the same encoded value comes back from dead letters, follow-up
+messages and backups. An encoded value begins with MARK. Any other value is returned unchanged: it was sent before the
+program had a codec.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 import msgspec
 from msgspec import structs
 
-from raftq.client import body_encoding
+from raftq.client import body_encoding, tracebacks
 from raftq.client.errors import one_line
 from raftq.client.models import CHECKPOINTS_KEY
 from raftq.client.recipients import Verbatim, addressed, recipient_of, recipients
-from raftq.requests import CODEC_MARK, REASON_BYTES_MAX, RESULT_BYTES_MAX
+from raftq.requests import CODEC_MARK, REASON_BYTES_MAX, RESULT_BYTES_MAX, TRACEBACK_BYTES_MAX
 
 T = TypeVar("T")
 
@@ -41,8 +41,8 @@ _PLAINTEXT_FIELDS = ("attributes", "filter")
 
 
 class Codec(Protocol):
-    """Encodes all bodies, results, progress and failure reasons that a client sends, and decodes them when the
-    client receives them. Both methods should be fast, since they block the client. If `decode` raises, the value
+    """Encodes all bodies, results, progress, failure reasons and tracebacks that a client sends, and decodes them when
+    the client receives them. Both methods should be fast, since they block the client. If `decode` raises, the value
     stays encoded, and workers leave the message in its queue.
 
     Example::
@@ -153,6 +153,10 @@ class PayloadCodec:
             self._decode_fields(response)
         return response
 
+    def decode_reason(self, text: str) -> str:
+        """Return the text with the failure reasons in it decoded, as far as the codec can decode them."""
+        return _REASON.sub(self._decode_reason, text) if self.is_used else text
+
     def decode_error(self, value: Any) -> str | None:
         """Return why `decode` has left a received value encoded, or None if it is not encoded."""
         if not is_encoded(value):
@@ -191,6 +195,14 @@ class PayloadCodec:
                 return encoded
             text = text[: len(text) * 3 // 4]
 
+    def _encode_traceback(self, text: str) -> str | None:
+        """Encode a traceback, without its outer frames if they do not fit into TRACEBACK_BYTES_MAX."""
+        while text:
+            if len(encoded := self._encode_as_text(text)) <= TRACEBACK_BYTES_MAX:
+                return encoded
+            text = tracebacks.truncate(text, len(text) * 3 // 4)
+        return None
+
     def _with_encoded(self, value: Any) -> Any:
         """Return a request, or a nested part of it, with all payloads encoded.
 
@@ -214,7 +226,7 @@ class PayloadCodec:
                 field is None
                 or field is msgspec.UNSET
                 or name in _PLAINTEXT_FIELDS
-                or (self.codec is None and name in ("results", "progress", "reason"))
+                or (self.codec is None and name in ("results", "progress", "reason", "traceback"))
             ):
                 continue
             elif name == "results":
@@ -223,6 +235,8 @@ class PayloadCodec:
                 changed[name] = self._encode_result_field(field)
             elif name == "reason":
                 changed[name] = self._encode_reason(field)
+            elif name == "traceback":
+                changed[name] = self._encode_traceback(field)
             else:
                 changed[name] = self._with_encoded(field)
         return {**value, **changed} if isinstance(value, Mapping) else structs.replace(value, **changed)
@@ -284,12 +298,12 @@ class PayloadCodec:
     def _decode_field(self, name: str, field: Any) -> Any:
         if name == "progress" and (encoded := encoded_checkpoints(field)):
             return field if (record := self._try_decode(encoded)) is encoded else record
-        if name in ("body", "result", "progress"):
+        if name in ("body", "result", "progress", "traceback"):
             return self._try_decode(field)
         if name == "results" and not isinstance(field[0], msgspec.Struct):
             return [self._try_decode(result) for result in field]
         if isinstance(field, str):
-            return _REASON.sub(self._decode_reason, field) if MARK in field else field
+            return self.decode_reason(field) if MARK in field else field
         self._decode_fields(field)
         return field
 

@@ -71,7 +71,7 @@ def unsupported_field(error: Refused) -> str | None:
 
     The caller then retries without that field.
     """
-    found = re.search(r"\b(reason|results|progress|pause_seconds): there is no such field", error.detail)
+    found = re.search(r"\b(reason|traceback|results|progress|pause_seconds): there is no such field", error.detail)
     return found and found[1]
 
 

@@ -83,6 +83,9 @@ class Extension(msgspec.Struct, array_like=True, gc=False, frozen=True):
     #: Name of the token that sent the message, recorded from machine version 10 on. It is preserved when the message
     #: moves to another queue.
     sender: str | None = None
+    #: Where the job failed, if the nack or reject that made it a dead letter said so. It is stored from machine version
+    #: 15 on, because older nodes would not remove it in a redrive.
+    traceback: str | None = None
 
     def last_reason(self, failures: int, reason: str | None) -> str | None:
         """Return why the message failed last, or None.
@@ -205,12 +208,16 @@ def extension_of(data: bytes) -> Extension:
     return _NO_EXTENSION if data[0] < EXTENDED else _decode_extension(_split_fields(data)[3])
 
 
-def for_move(data: bytes, dead: DeadLetter | None, redriven: int, nack_reason: str | None) -> bytes:
-    """Repack a message that moves to another queue. In its `Extension`, only the three given fields change."""
+def for_move(
+    data: bytes, dead: DeadLetter | None, redriven: int, nack_reason: str | None, traceback: str | None = None
+) -> bytes:
+    """Repack a message that moves to another queue. In its `Extension`, only the four given fields change."""
     kind, group, attributes, extension, body = _split_fields(data)
     replace_key, *others = _decode_fields(extension)[2:] if extension else [None]
     fields: list[object] = [dead, redriven, replace_key]
-    if nack_reason is not None or others[1:]:
+    if traceback is not None or others[2:]:
+        fields += [nack_reason, *(others[1:2] or [None]), traceback, *others[3:]]
+    elif nack_reason is not None or others[1:]:
         fields += [nack_reason, *others[1:]]
     return _join_fields(kind, group, attributes, _encode(fields), body)
 

@@ -97,7 +97,13 @@ def too_large(settings: QueueSettings) -> Refused:
 
 
 def dead_letter(
-    state: State, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], reason: str, target: QueueRecord | None
+    state: State,
+    meta: Meta,
+    queue: QueueRecord,
+    ranges: list[MessageRange],
+    reason: str,
+    target: QueueRecord | None,
+    traceback: str | None = None,
 ) -> None:
     """Dead-letter or discard these messages, in this order.
 
@@ -111,9 +117,8 @@ def dead_letter(
         queue.discarded += count
     else:
         queue.dead_lettered += count
-        enqueue_moved(
-            state, meta, target, _prepare_dead_letters(state, meta, queue, ranges, reason), are_redriven=False
-        )
+        dead_letters = _prepare_dead_letters(state, meta, queue, ranges, reason, traceback)
+        enqueue_moved(state, meta, target, dead_letters, are_redriven=False)
     state.waiting.free(queue, *ranges)
     state.queues.mark_changed(queue)
 
@@ -140,7 +145,7 @@ def remove_failed(
 
 
 def _prepare_dead_letters(
-    state: State, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], reason: str
+    state: State, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], reason: str, traceback: str | None
 ) -> Iterator[MovedMessage]:
     for message_range in ranges:
         block = state.blocks.block_of(queue.number, message_range)
@@ -165,7 +170,7 @@ def _prepare_dead_letters(
                 else None
             )
             nack_reason = extension.last_reason(message_range.failures, stored_reason)
-            moved = message_format.for_move(data, dead, extension.redriven, nack_reason)
+            moved = message_format.for_move(data, dead, extension.redriven, nack_reason, traceback)
             yield prepare_move(state, meta, queue, moved, dead)
 
 

@@ -28,6 +28,10 @@ NAME_CHARACTERS_MAX = 128
 ID_BYTES_MAX = 128
 #: Maximum size of the reason of a nack or reject.
 REASON_BYTES_MAX = 1024
+#: Maximum size of the traceback of a nack or reject.
+TRACEBACK_BYTES_MAX = 1024
+#: The attribute that tells the error callback of a chain which job has failed: `QUEUE ID REASON`.
+FAILURE_ATTRIBUTE = "batch_failure"
 #: Maximum size of the result of a message, and of its progress, as JSON text.
 RESULT_BYTES_MAX = 64 * 1024
 PROGRESS_BYTES_MAX = 16 * 1024

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from raftq.client.leases import WorkSpec
+from raftq.client.tracebacks import Frame, RemoteCause, stacks_of
 from raftq.client.worker.delivery import Rejected
 
 #: Identifies a handler: its queue, and the group keys that it consumes.
@@ -107,6 +108,7 @@ class RemoteError(NamedTuple):
     #: The formatted traceback, and the file and line at which the exception was raised.
     trace: str
     location: str
+    stacks: list[list[Frame]]
 
     @classmethod
     def of(cls, error: BaseException) -> RemoteError:
@@ -122,6 +124,7 @@ class RemoteError(NamedTuple):
             text,
             "".join(traceback.format_exception(error)),
             f"{frames[-1].filename}:{frames[-1].lineno}" if frames else "",
+            stacks_of(error),
         )
 
     def error(self) -> BaseException:
@@ -132,7 +135,7 @@ class RemoteError(NamedTuple):
         found = safe_unpickle(self.pickled)
         base = Rejected if self.is_rejected else Exception
         error = found if isinstance(found, BaseException) else type(self.kind, (base,), {})(self.text)
-        error.__cause__ = RemoteTraceback(self.trace, self.location)
+        error.__cause__ = RemoteTraceback(self.trace, self.location, self.stacks)
         return error
 
 
@@ -144,12 +147,12 @@ class NotStarted(RuntimeError):
     """A child process exited before it was ready to run handlers."""
 
 
-class RemoteTraceback(Exception):
+class RemoteTraceback(RemoteCause):
     """Carries the traceback of an exception from another process, as the `__cause__` of the local exception."""
 
-    def __init__(self, trace: str, location: str) -> None:
-        super().__init__(trace, location)
-        self.location = location
+    def __init__(self, trace: str, location: str, stacks: list[list[Frame]]) -> None:
+        super().__init__(trace, location, stacks)
+        self.location, self.stacks = location, stacks
 
     def __str__(self) -> str:
         return f'\n"""\n{self.args[0]}"""'

@@ -340,7 +340,11 @@ class _Process:
 
 
 def _attributes(delivery: HandlerDelivery) -> Mapping[str, Any]:
-    return {name: value for name, value in vars(delivery).items() if name[0] != "_" and name != "place"}
+    return {
+        name: value
+        for name, value in vars(delivery).items()
+        if (name[0] != "_" and name != "place") or name == "_failed"
+    }
 
 
 def _log_if_record(message: Any) -> bool:

@@ -109,7 +109,7 @@ def settle_messages(
                     dead.append(slot.message)
     reason = "max_failures" if isinstance(command, Nack) else "rejected"
     text = command.reason if isinstance(command, Reject) else ""
-    dead_letter(model, meta, queue, dead, f"{reason}: {text}" if text else reason)
+    dead_letter(model, meta, queue, dead, f"{reason}: {text}" if text else reason, getattr(command, "traceback", None))
     return Settled(results)
 
 
@@ -211,7 +211,9 @@ def _resume_lease(meta: Meta, worker: str, queue: Queue, lease_id: int, at: int,
     message.failures, message.reason = max(message.failures - 1, 0), ""
 
 
-def dead_letter(model: ModelState, meta: Meta, queue: Queue, dead: list[Message], reason: str) -> None:
+def dead_letter(
+    model: ModelState, meta: Meta, queue: Queue, dead: list[Message], reason: str, traceback: str | None = None
+) -> None:
     """Move the messages to the dead-letter queue in this order, or discard them if there is none.
 
     They must not be leased.
@@ -228,7 +230,8 @@ def dead_letter(model: ModelState, meta: Meta, queue: Queue, dead: list[Message]
         target = model.queues.get(key) or create_queue(model, meta, key, QueueSettings())
         counted = m.failures, m.deliveries, m.enqueued_at_ms, meta.wall_ms
         origin = message_format.DeadLetter(queue.key, queue.number, m.priority, m.number, reason, *counted)
-        data = message_format.for_move(m.data, origin, message_format.extension_of(m.data).redriven, m.nack_reason)
+        redriven = message_format.extension_of(m.data).redriven
+        data = message_format.for_move(m.data, origin, redriven, m.nack_reason, traceback)
         add_moved(model, meta, target, data, (queue, m), origin)
 
 

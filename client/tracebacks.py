@@ -1,0 +1,78 @@
+"""The short traceback that a dead letter shows: the innermost frames of the application.
+
+A frame is a file, a line number and a function. Local variables and source text are left out, because they may contain
+secrets.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import PurePath
+from traceback import walk_tb
+from types import FrameType
+from typing import NamedTuple
+
+from raftq.requests import TRACEBACK_BYTES_MAX
+
+FRAMES_MAX = 3
+_STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep, "<frozen "  # noqa: PTH120
+
+
+class Frame(NamedTuple):
+    text: str
+    #: The top-level package of the frame's module.
+    package: str
+    #: Whether the file belongs to an installed distribution, which is usually a library.
+    is_installed: bool
+
+
+class RemoteCause(Exception):
+    """Stands for an exception of another process, as the `__cause__` of its local copy."""
+
+    #: The result of `stacks_of` in that process.
+    stacks: list[list[Frame]]
+
+
+def traceback_of(error: BaseException | None, module: str = "") -> str | None:
+    """Return where the application has failed, with the innermost frame last. None if there is no such frame.
+
+    module: a module of the application. Its package counts as the application even if it is installed like a library.
+    """
+    stacks, package = stacks_of(error), module.partition(".")[0]
+    own = [[frame for frame in stack if not frame.is_installed or frame.package == package] for stack in stacks]
+    frames = next(filter(None, own + stacks), [])
+    return truncate("\n".join(frame.text for frame in frames[-FRAMES_MAX:])) or None
+
+
+def truncate(traceback: str, bytes_max: int = TRACEBACK_BYTES_MAX) -> str:
+    """Return the end of a traceback that fits into `bytes_max`, in whole lines if possible."""
+    data = traceback.encode(errors="replace")
+    if len(data) > bytes_max:
+        data = data[-bytes_max - 1 :].partition(b"\n")[2] or data[len(data) - bytes_max :]
+    return data.decode(errors="ignore")
+
+
+def stacks_of(error: BaseException | None) -> list[list[Frame]]:
+    """Return the frames of the error and of each of its causes, without raftq and the standard library.
+
+    The first cause comes first, because an error that wraps it only shows where it was caught.
+    """
+    stacks: list[list[Frame]] = []
+    seen: set[int] = set()
+    while error is not None and id(error) not in seen:
+        if isinstance(error, RemoteCause):
+            return error.stacks + stacks
+        seen.add(id(error))
+        stacks.insert(0, [found for frame, line in walk_tb(error.__traceback__) if (found := _frame(frame, line))])
+        error = error.exceptions[0] if isinstance(error, BaseExceptionGroup) else error.__cause__
+    return stacks
+
+
+def _frame(frame: FrameType, line: int) -> Frame | None:
+    file, module = frame.f_code.co_filename, str(frame.f_globals.get("__name__", "")).split(".")
+    is_installed = "site-packages" in file or "dist-packages" in file
+    if module[0] == "raftq" or (not is_installed and file.startswith(_STANDARD_LIBRARY)):
+        return None
+    # The path begins at the top-level package, so that it is short, and the same on every machine.
+    path = "/".join(PurePath(file).parts[-len(module) - file.endswith("__init__.py") :])
+    return Frame(f'File "{path}", line {line}, in {frame.f_code.co_name}', module[0], is_installed)
