@@ -7,6 +7,7 @@ const [site, ...queries] = process.argv.slice(2);
 const browser = vm.createContext({
   document: { getElementById: () => null },
   SPHINX_HIGHLIGHT_ENABLED: false,
+  URLSearchParams,
   _ready: () => {},
   _: (text) => text, // translations
 });
@@ -15,5 +16,8 @@ for (const file of ["_static/searchtools.js", "_static/language_data.js", "searc
   vm.runInContext(fs.readFileSync(`${site}/${file}`, "utf8"), browser);
 }
 const search = vm.runInContext("Search", browser);
-const pages = (query) => search._performSearch(...search._parseQuery(query)).map(([page]) => page).reverse();
+const pages = (query) => {
+  browser.location = { search: `?${new URLSearchParams({ q: query })}` };
+  return search._performSearch(...search._parseQuery(query)).map(([page]) => page).reverse();
+};
 console.log(JSON.stringify(Object.fromEntries(queries.map((query) => [query, pages(query)]))));
