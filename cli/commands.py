@@ -76,6 +76,9 @@ COMMANDS = {
     "write": CommandEntry("raftq.cli.messages.file_transfer", "Write a file into a queue, one message per line."),
     "read": CommandEntry("raftq.cli.messages.file_transfer", "Read a queue into a file, one line per message."),
     "worker": CommandEntry("raftq.cli.workers.worker", "Run a worker that is defined in a Python module."),
+    "check": CommandEntry(
+        "raftq.cli.check.command", "Check that a worker's handlers accept the messages in the cluster."
+    ),
     "outbox": CommandEntry("raftq.cli.workers.outbox", "Send the messages in a database's transactional outbox."),
     "chaos": CommandEntry("raftq.cli.testing.chaos", "Run a cluster under faults, and check what clients saw."),
     "simulate": CommandEntry(
@@ -98,6 +101,7 @@ SECTIONS = {
         "schedules",
         "batches",
         "worker",
+        "check",
         "outbox",
         "tail",
         "write",

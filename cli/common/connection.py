@@ -254,7 +254,7 @@ def call_cluster(
         ) as client:
             return await operation(client)
 
-    with _errors_as_fatal(hints or ErrorHints()), _warnings_on_stderr():
+    with errors_as_fatal(hints or ErrorHints()), _warnings_on_stderr():
         return asyncio.run(run())
 
 
@@ -277,7 +277,8 @@ def _warnings_on_stderr() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _errors_as_fatal(hints: ErrorHints) -> Iterator[None]:
+def errors_as_fatal(hints: ErrorHints) -> Iterator[None]:
+    """Turn the client's errors into Fatal, with their exit codes."""
     try:
         yield
     except Busy as error:

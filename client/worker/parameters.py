@@ -303,13 +303,13 @@ class BodyConverter:
                 return path and f"`{path}` would arrive with another value. {_LOSSES}"
         except Exception:  # raised by the program's own types, or by a body that cannot be serialized
             return None
-        return None if may_be_rewritten or any(map(_may_pass_elsewhere, errors)) else _reason(errors[-1])
+        return None if may_be_rewritten or any(map(may_pass_elsewhere, errors)) else _reason(errors[-1])
 
     def _convert(self, body: Any, *, is_result: bool = False) -> tuple[Any, list[Exception]]:
         """Return the converted value and no errors, or None and the error for each interpretation of the body."""
         read = self._read_result if is_result else self._read
         errors: list[Exception] = []
-        for interpretation in _interpretations(body):
+        for interpretation in interpretations(body):
             try:
                 return read(interpretation), []
             except (ValueError, msgspec.ValidationError) as mismatch:
@@ -347,7 +347,7 @@ def _converter_for(kind: type) -> BodyConverter | None:
         return None
 
 
-def _may_pass_elsewhere(error: Exception) -> bool:
+def may_pass_elsewhere(error: Exception) -> bool:
     """Return whether the validation error might not occur in the worker, because it comes from the program's own
     validators, the current time, or the files of this computer.
     """
@@ -364,7 +364,7 @@ def _body_or_default(getter: ArgumentGetter, default: Any, delivery: HandlerDeli
         return default
 
 
-def _interpretations(body: Any) -> Iterator[Any]:
+def interpretations(body: Any) -> Iterator[Any]:
     """Yield the body unchanged, then decoded as text, then that text parsed as JSON."""
     yield body
     if isinstance(body, bytes):

@@ -537,6 +537,25 @@ class Worker:
         handlers, for_child = {binding.key: binding.handlers for binding in self._bindings}, self._lifespans.for_child
         return ChildProgram(handlers, for_child(self._on_start), for_child(self._on_stop))
 
+    @asynccontextmanager
+    async def _connected_bindings(self, _queues: Sequence[str]) -> AsyncIterator[list[QueueBinding]]:
+        """Yield all bindings, each with its client, without running the worker. Raises ValueError.
+
+        `_queues` has the queues that the user has named. Only subclasses use it.
+        """
+        bindings = self._select_bindings(())
+        if self._middlewares:
+            refuse_middlewares(handler for binding in bindings for handler in binding.handlers)
+        async with self._client.opened() as (client, _):
+            yield [binding._replace(client=client) for binding in bindings]
+
+    def _call_problem(self, _queue: str, _body: Any, /) -> tuple[str, str | None] | None:
+        """Return why a converted body cannot be run: a text without its values, and details that may have values.
+
+        For subclasses whose handler calls a function that the body names.
+        """
+        return None
+
     def _select_bindings(self, queues: Sequence[str]) -> list[QueueBinding]:
         if not self._bindings:
             raise ValueError(

@@ -20,6 +20,7 @@ from raftq.client.worker.run_loop import QueueBinding
 from raftq.client.worker.worker import Worker
 from raftq.django.backend import RaftqBackend
 from raftq.django.jobs import Job
+from raftq.django.task_check import TaskCheck
 from raftq.django.task_handler import TaskHandler, run_task_once
 from raftq.django.tasks_api import task_backends
 from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay
@@ -41,6 +42,7 @@ class TaskWorker(Worker):
         #: Queue -> client. Used only if the backends differ in cluster, namespace or token.
         self._clients: dict[str, AsyncClient] = {}
         self._handled: set[str] = set()
+        self._check = TaskCheck()
 
     async def run(
         self, *, signals: bool = True, until_empty: bool = False, queues: Sequence[str] = (), processes: bool = True
@@ -51,28 +53,17 @@ class TaskWorker(Worker):
 
         queues: serve only these queues, instead of all in the backends' QUEUES.
         """
-        if not queues and (unnamed := [each.alias for each in self._backends if not each.queues]):
-            raise ValueError(
-                f"QUEUES of the backend {unnamed[0]} is empty, so any name is valid: name the queues of this worker"
-            )
-        chosen = queues or sorted({queue for each in self._backends for queue in each.queues})
+        chosen = queues or self._all_queues()
         self._register_handlers(chosen)
         owners = {queue: self._owner(queue) for queue in chosen}
-        clients: dict[Any, AsyncClient] = {}
-        by_queue: dict[str, AsyncClient] = {}
         async with AsyncExitStack() as stack:
-            served = list(dict.fromkeys(owners.values()))
+            clients, served = await self._open_clients(chosen, stack), list(dict.fromkeys(owners.values()))
             for backend in served:
-                access = backend.settings.access()
-                key = tuple(access.items())
-                if key not in clients:
-                    clients[key] = await stack.enter_async_context(AsyncClient(**access))
                 own = [queue for queue, owner in owners.items() if owner is backend]
-                by_queue |= dict.fromkeys(own, clients[key])
-                _log.info("running the tasks of %s, at %s", ", ".join(own), access["urls"])
+                _log.info("running the tasks of %s, at %s", ", ".join(own), backend.settings.access()["urls"])
                 await stack.enter_async_context(_running_relay(backend, served, until_empty))
-            self.urls = next(iter(clients.values()))
-            self._clients = by_queue if len(clients) > 1 else {}
+            self.urls = clients[chosen[0]]
+            self._clients = clients if len({*clients.values()}) > 1 else {}
             await super().run(signals=signals, until_empty=until_empty, queues=chosen, processes=processes)
 
     def child_program(self, keys: Iterable[HandlerKey]) -> ChildProgram:
@@ -82,6 +73,37 @@ class TaskWorker(Worker):
         """
         self._register_handlers([queue for queue, _ in keys])
         return super().child_program(keys)
+
+    @asynccontextmanager
+    async def _connected_bindings(self, queues: Sequence[str]) -> AsyncIterator[list[QueueBinding]]:
+        is_open_ended = not all(each.queues for each in self._backends)
+        chosen = queues if queues and is_open_ended else self._all_queues()
+        self._register_handlers(chosen)
+        async with AsyncExitStack() as stack:
+            clients = await self._open_clients(chosen, stack)
+            yield [each._replace(client=clients[each.queue]) for each in self._select_bindings(chosen)]
+
+    def _call_problem(self, queue: str, job: Job, /) -> tuple[str, str | None] | None:
+        return self._check.problem(job, queue, self._owner(queue).alias)
+
+    def _all_queues(self) -> list[str]:
+        """Return the queues of all backends. Raises ValueError if a backend does not list its queues."""
+        if unnamed := [each.alias for each in self._backends if not each.queues]:
+            raise ValueError(
+                f"QUEUES of the backend {unnamed[0]} is empty, so any name is valid: name the queues of this worker"
+            )
+        return sorted({queue for each in self._backends for queue in each.queues})
+
+    async def _open_clients(self, queues: Sequence[str], stack: AsyncExitStack) -> dict[str, AsyncClient]:
+        """Return the client of each queue. Backends with the same cluster, namespace and token share a client."""
+        clients: dict[Any, AsyncClient] = {}
+        by_queue = {}
+        for queue in queues:
+            access = self._owner(queue).settings.access()
+            if (key := tuple(access.items())) not in clients:
+                clients[key] = await stack.enter_async_context(AsyncClient(**access))
+            by_queue[queue] = clients[key]
+        return by_queue
 
     def _select_bindings(self, queues: Sequence[str]) -> list[QueueBinding]:
         return [each._replace(client=self._clients.get(each.queue)) for each in super()._select_bindings(queues)]

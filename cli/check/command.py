@@ -1,0 +1,150 @@
+"""The command `raftq check`: its options and its output."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import redirect_stdout
+from datetime import datetime
+
+import click
+
+from raftq.cli.check.report import Finding, Origin, QueueReport, Source
+from raftq.cli.check.scan import LIMIT, check_workers
+from raftq.cli.common.connection import (
+    ErrorHints,
+    errors_as_fatal,
+    json_option,
+    namespace_option,
+    print_json,
+    wants_json,
+)
+from raftq.cli.common.name_arguments import queue_option
+from raftq.cli.common.option_types import Number, PastTime
+from raftq.cli.common.output import Styled, echo
+from raftq.cli.common.suggested_commands import suggest
+from raftq.cli.workers.worker import check_namespace, export_cluster_environment, load_worker
+from raftq.client.worker.worker import Worker
+from raftq.node.exit_codes import Exit, Fatal
+
+NOT_CHECKED = "follow-up messages that chains and batches have not sent yet, and rows of outbox tables"
+_COLORS = {"error": "red", "warning": "yellow", "incomplete": "yellow", "ok": "green"}
+_HINTS = ErrorHints("check that the cluster runs, or set RAFTQ_URL", "nothing was changed, so run the check again")
+
+
+@click.command()
+@click.argument("workers", metavar="MODULE:NAME...", nargs=-1, required=True)
+@queue_option(
+    "--queue", "queues", multiple=True, help="Check only this queue. May be repeated.  [all queues that have a handler]"
+)
+@click.option("--prefix", help="Also report queues with this prefix that get messages, but have no handler.")
+@click.option(
+    "--since", type=PastTime(), help="Check only archived messages that were acked since this time, such as 10m."
+)
+@click.option(
+    "--limit",
+    type=Number(1),
+    default=LIMIT,
+    metavar="N",
+    help=f"Maximum number of waiting messages to read from each queue.  [{LIMIT}]",
+)
+@click.option("--details", is_flag=True, help="Add the texts of validators, which may contain values of messages.")
+@click.option("--strict", is_flag=True, help="Treat warnings and incomplete checks as errors.")
+@json_option
+@namespace_option
+def check(
+    workers: tuple[str, ...],
+    queues: tuple[str, ...],
+    prefix: str | None,
+    since: datetime | None,
+    limit: int,
+    details: bool,
+    strict: bool,
+) -> None:
+    """Check that a worker's handlers accept the messages in the cluster.
+
+    Run it from a new release, before its workers start. MODULE:NAME names a raftq.Worker, as for `raftq worker`, and
+    the command connects as that worker would.
+
+    It checks waiting messages, the newest 500 acked messages in the archive, schedules and dead letters. It only reads,
+    and calls no handler. The exit code is 40 if there are errors.
+
+    \b
+    Example:
+      raftq check tasks:worker --prefix shop.
+    """
+    export_cluster_environment()
+    with redirect_stdout(sys.stderr):  # what the program prints must not mix with the result
+        loaded = {name: _load(name) for name in workers}
+        with errors_as_fatal(_HINTS):
+            reports = asyncio.run(check_workers(loaded, queues=queues, prefix=prefix, since=since, limit=limit))
+    findings = [finding for report in reports for finding in report.findings]
+    for finding in () if details else findings:
+        finding.details = None
+    failing = ("error", "warning", "incomplete") if strict else ("error",)
+    has_passed = not any(finding.level in failing for finding in findings)
+    if wants_json():
+        fields = "queue", "namespace", "worker", "status", "exists", "checked", "findings"
+        listed = [{name: getattr(report, name) for name in fields} for report in reports]
+        print_json({"passed": has_passed, "queues": listed, "not_checked": NOT_CHECKED})
+    else:
+        _print_reports(reports)
+    if not has_passed:
+        click.get_current_context().exit(Exit.CHECK_FAILED)
+
+
+def _load(name: str) -> Worker:
+    try:
+        worker = load_worker(name)
+    except SystemExit as error:  # its exit code may be 0, which would count as a passed check
+        raise Fatal(Exit.USAGE, f"cannot import {name}: the program called sys.exit({error.code!r})") from error
+    check_namespace(worker)
+    return worker
+
+
+def _print_reports(reports: Sequence[QueueReport]) -> None:
+    width = (
+        max(len(label) for report in reports for label in ["no data", *(each.level for each in report.findings)]) + 2
+    )
+
+    def print_entry(label: str, first: str, *rest: str | None) -> None:
+        echo(Styled(label.ljust(width), color=_COLORS.get(label)), first)
+        for line in filter(None, rest):
+            echo(" " * width, " ".join(line.splitlines()))
+
+    for report in reports:
+        is_shared = report.worker and sum(other.queue == report.queue for other in reports) > 1
+        name = f"{report.queue} ({report.worker})" if is_shared else report.queue
+        checked = _counts_text(report.checked)
+        for finding in report.findings:
+            counts = _counts_text(finding.counts, report.checked.get("recent"), finding.schedules)
+            if finding.level == "incomplete":
+                counts = f"Checked: {checked or 'nothing'}"
+            print_entry(finding.level, f"{name}: {finding.text}", counts, _example(report, finding), finding.details)
+        if not report.findings:
+            nothing = "no waiting or recent messages" if report.exists else "the queue does not exist"
+            print_entry(report.status, f"{name}: {checked or nothing}")
+    echo(f"Not checked: {NOT_CHECKED}.")
+
+
+def _counts_text(counts: Mapping[Source, int], all_recent: int | None = None, schedules: Sequence[str] = ()) -> str:
+    def text(source: Source, count: int) -> str:
+        plural = "" if count == 1 else "s"
+        if source == "schedule" and schedules:
+            return f"the schedule{plural} " + ", ".join(f"`{name}`" for name in schedules)
+        recent = "recent" if all_recent is None else f"of {all_recent:,} recent"
+        words = {"failed": "already failing", "recent": recent, "dead": f"dead letter{plural}"}
+        return f"{count:,} {f'schedule{plural}' if source == 'schedule' else words.get(source, source)}"
+
+    return ", ".join(text(source, count) for source, count in counts.items())
+
+
+def _example(report: QueueReport, finding: Finding) -> str | None:
+    options = {"namespace": report.namespace} if report.namespace else {}
+    match finding.example if finding.level != "untyped" else None:
+        case Origin("schedule", _, name):
+            return f"Example: {suggest('schedules show', name, **options)}"
+        case Origin(_, queue, message_id):
+            return f"Example: {suggest('messages show', queue, message_id, **options)}"
+    return None

@@ -1,0 +1,54 @@
+"""Describes why a body does not fit a type, with field paths and kinds of errors, but without values.
+
+The output goes to CI logs, and validators quote values. So only texts that are known to have no values are copied.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping
+from typing import Any
+
+import msgspec
+
+_NAME = re.compile(r"[^\W\d][\w.-]{0,199}")
+_MSGSPEC_PATH = re.compile(r"(?s)(.*?)(?: - at (?:`key` in )?`\$\.?([^`]*)`)?")
+_MSGSPEC_FIELD = re.compile(r"(?s)Object (?:(missing) required|contains (unknown)) field `(.*)`")
+#: pydantic's error types whose location ends with the name of a field.
+_FIELD_ERRORS = {"missing": "missing", "extra_forbidden": "unknown", "unexpected_keyword_argument": "unknown"}
+
+
+def safe_name(name: object) -> str:
+    """Return a field name or a kind from a message, or `*` if it looks like data, such as a mail address."""
+    return name if isinstance(name, str) and _NAME.fullmatch(name) else "*"
+
+
+def join(path: str, name: str) -> str:
+    return f"{path}.{name}" if path else name
+
+
+def describe(error: BaseException, declared: Collection[str]) -> str:
+    """declared: the field names of the type. Other steps of a path may be the keys of a dict, which are data."""
+    if callable(errors := getattr(error, "errors", None)):
+        return ", ".join(sorted({_pydantic_text(detail, declared) for detail in errors()}))
+    found = _MSGSPEC_PATH.fullmatch(str(error))
+    if found is None or not isinstance(error, msgspec.ValidationError) or error.__cause__ is not None:
+        return f"a validator raised {type(error.__cause__ or error).__name__}"
+    text, path = found[1], re.sub(r"\[\d+\]", "[]", found[2] or "").replace("[...]", ".*").removeprefix(".")
+    if field := _MSGSPEC_FIELD.fullmatch(text):
+        return f"{field[1] or field[2]} field `{join(path, safe_name(field[3]))}`"
+    if text.startswith("Expected `"):
+        return _at("e" + re.sub(r", got \d+$", "", text[1:]), path)
+    return _at("invalid enum value" if text.startswith("Invalid enum value") else "invalid value", path)
+
+
+def _pydantic_text(detail: Mapping[str, Any], declared: Collection[str]) -> str:
+    path, steps, field_error = "", detail["loc"], _FIELD_ERRORS.get(detail["type"])
+    for index, step in enumerate(steps, 1):
+        is_field = step in declared or (field_error is not None and index == len(steps))
+        path = f"{path}[]" if isinstance(step, int) else join(path, safe_name(step) if is_field else "*")
+    return f"{field_error} field `{path}`" if field_error else _at(safe_name(detail["type"]), path)
+
+
+def _at(text: str, path: str) -> str:
+    return f"{text} at `{path}`" if path else text

@@ -1,0 +1,145 @@
+"""Reads the messages that a queue has, had and will get, without leasing them."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from datetime import datetime
+from typing import Any
+
+import msgspec
+
+from raftq.client.client import AsyncClient
+from raftq.client.errors import Forbidden, NotFound
+from raftq.client.models import Message
+from raftq.client.settings import QueueState, ScheduleState, SubscriptionState
+
+#: Number of acked messages that are read from the archive of a queue.
+RECENT_MESSAGES = 500
+_PAGE_MESSAGES = 500
+
+
+class Incomplete(Exception):
+    """A source has more messages than were read. The text says why."""
+
+
+class Sources:
+    """The sources of one namespace of a cluster. For `prefix`, `since` and `limit`, see `raftq check --help`."""
+
+    def __init__(self, client: AsyncClient, prefix: str | None, since: datetime | None, limit: int) -> None:
+        self.client, self._prefix, self._since, self._limit = client, prefix, since, limit
+        self._settings: dict[str, QueueState | None] = {}
+        self._subscriptions: dict[str, list[SubscriptionState]] = {}
+        self._schedules: list[ScheduleState] | None = None
+
+    async def settings(self, queue: str) -> QueueState | None:
+        """Return None if the queue does not exist."""
+        if queue not in self._settings:
+            try:
+                self._settings[queue] = await self.client.queue_settings(queue)
+            except NotFound:
+                self._settings[queue] = None
+        return self._settings[queue]
+
+    async def partitions(self, queue: str) -> list[str]:
+        """Return the names under which the messages of a queue can be listed."""
+        if (settings := await self.settings(queue)) is None:
+            return []
+        return [f"{queue}.{number}" for number in range(settings.get("partitions") or 0)] or [queue]
+
+    async def shared_name(self, queue: str) -> str:
+        """Return the name of the partitioned queue if `queue` is a partition, and otherwise `queue`."""
+        whole, _, number = queue.rpartition(".")
+        try:
+            return whole if whole and number.isdigit() and queue in await self.partitions(whole) else queue
+        except Forbidden:
+            return queue
+
+    async def stored(self, queue: str) -> AsyncIterator[Sequence[Message]]:
+        """Yield pages of the ready, delayed and leased messages. Raises Incomplete after the limit.
+
+        The scan of a partition ends at the message that was its newest at the start, so producers cannot prolong it.
+        """
+        left = self._limit
+        for partition in await self.partitions(queue):
+            end, cursor = (await self.client.peek(partition, state="any", cursor="end")).cursor, None
+            while cursor is None or _is_before(cursor, end):
+                limit = min(left + 1, _PAGE_MESSAGES)
+                page = await self.client.peek(partition, state="any", limit=limit, cursor=cursor)
+                messages, cursor = [each for each in page.messages if _is_before(each.id, end)], page.cursor
+                yield messages[:left]
+                if (left := left - len(messages)) < 0:
+                    raise Incomplete(f"{queue} has more than {self._limit:,} messages: raise --limit")
+
+    async def recent(self, queue: str) -> AsyncIterator[Sequence[Message]]:
+        """Yield pages of the newest acked messages. Raises Incomplete if the archive does not keep their bodies."""
+        left, cursor, lacks_bodies = RECENT_MESSAGES, None, False
+        while left:
+            page = await self.client.archived(queue, since=self._since, outcomes=["acked"], limit=left, cursor=cursor)
+            yield [message for message in page.messages if message.has_body]
+            lacks_bodies |= page.mode != "on" or not all(message.has_body for message in page.messages)
+            if not page.enabled or page.mode == "off":
+                raise Incomplete("the archive is off")
+            left, cursor = (left - len(page.messages) if page.cursor else 0), page.cursor
+        if lacks_bodies:
+            raise Incomplete("the archive has no bodies")
+
+    async def schedules(self) -> list[ScheduleState]:
+        """Return the schedules that may tick again. A token with narrow grants can list only those with the prefix."""
+        if self._schedules is None:
+            try:
+                found = await self.client.schedules()
+            except Forbidden:
+                if not self._prefix:
+                    raise
+                found = await self.client.schedules(prefix=self._prefix)
+            self._schedules = [schedule for schedule in found if schedule.get("left") != 0]
+        return self._schedules
+
+    async def scheduled(self, queue: str) -> AsyncIterator[Sequence[Message]]:
+        """Yield the message of each schedule that sends to the queue, with the name of the schedule as its id."""
+        names = {queue, await self.shared_name(queue), *await self.partitions(queue)}
+        refusal = None
+        for schedule in await self.schedules():
+            try:
+                if schedule["queue"] in names or await self._is_subscribed(names, schedule):
+                    yield [_tick(schedule)]
+            except Forbidden as error:  # the other schedules can still be checked
+                refusal = error
+        if refusal is not None:
+            raise refusal
+
+    async def _is_subscribed(self, names: set[str], schedule: ScheduleState) -> bool:
+        if (topic := schedule["topic"]) is None:
+            return False
+        if topic not in self._subscriptions:
+            try:
+                self._subscriptions[topic] = await self.client.subscriptions(topic)
+            except NotFound:
+                self._subscriptions[topic] = []
+        subscriptions = self._subscriptions[topic]
+        return any(each["queue"] in names and _matches(each["filter"], _tick(schedule)) for each in subscriptions)
+
+
+def _is_before(position: str, end: str | None) -> bool:
+    """Compare a message id or a cursor with a cursor. Both begin with the number of the queue, which a purge changes,
+    and end with a sequence number.
+    """
+    numbers, last = position.split("-"), str(end).split("-")
+    return numbers[0] == last[0] and int(numbers[-1]) < int(last[-1])
+
+
+def _tick(schedule: ScheduleState) -> Message:
+    """Return the message that the next tick of the schedule will send."""
+    message = msgspec.convert({**schedule["message"], "id": schedule["name"]}, Message)
+    added = {"tick": schedule["ticks"] + 1, "tick_at_ms": schedule["next_at_ms"] or 0}
+    message.attributes = {**message.attributes, "schedule": schedule["name"], **added}
+    return message
+
+
+def _matches(subscription_filter: Any, message: Message) -> bool:
+    from raftq.queues.features.topics import filters  # slow to import, and few schedules publish to a topic
+
+    body = message.body if isinstance(message.body, bytes) else msgspec.json.encode(message.body)
+    return filters.parse(msgspec.json.encode(subscription_filter)).matches(
+        msgspec.json.encode(message.attributes), body
+    )
