@@ -35,6 +35,7 @@ from raftq.api.openapi import docs_page, generator
 from raftq.api.request.audit import Kind, RouteActivity
 from raftq.api.request.routing import Handler, Permission, Route
 from raftq.api.routes import (
+    batch_cancellation,
     batches,
     cluster,
     quarantines,
@@ -76,6 +77,7 @@ _KINDS: Final[dict[str, Kind]] = {
     "queues": "queue",
     "topics": "topic",
     "schedules": "schedule",
+    "batches": "batch",
     "quarantines": "queue",
     "tokens": "token",
     "cluster": "node",
@@ -100,6 +102,7 @@ ADMIN, ANY, LISTED, HEALTH, SUMS = (
     Permission.SUMS,
 )
 CLUSTER, EACH = Permission.CLUSTER, Permission.EACH
+CANCEL_MESSAGE, CANCEL_BATCH = Permission.CANCEL_MESSAGE, Permission.CANCEL_BATCH
 
 
 def _route(
@@ -123,7 +126,8 @@ def _route(
     - query: the names of the accepted query parameters, separated by spaces.
     """
     by_status = responses if isinstance(responses, Mapping) else {200: responses}
-    activity = RouteActivity(action, _KINDS[path.split("/")[2]], is_routine=needs is CONSUME) if action else None
+    is_routine = needs in (CONSUME, CANCEL_MESSAGE)
+    activity = RouteActivity(action, _KINDS[path.split("/")[2]], is_routine) if action else None
     return Route(
         method,
         path,
@@ -193,7 +197,15 @@ ROUTES: tuple[Route, ...] = (
     get("groups", QUEUE + "/groups", group_stats.of_queue, READ, group_stats.GroupPage, query=PAGE),
     get("messages", MESSAGE, job_status.read_one, READ, resp.MessageStatus, query=f"{CONSISTENCY} wait"),
     get("jobs", QUEUE + "/jobs", bulk_job_status.read_many, READ, resp.JobList, query=f"{CONSISTENCY} ids wait"),
-    post("jobs", MESSAGE + "/cancel", job_status.cancel, CONSUME, req.EMPTY, resp.CancelResponse, "messages cancelled"),
+    post(
+        "jobs",
+        MESSAGE + "/cancel",
+        job_status.cancel,
+        CANCEL_MESSAGE,
+        req.EMPTY,
+        resp.CancelResponse,
+        "messages cancelled",
+    ),
     delete("operations", MESSAGE, bulk_actions.delete_message, ADMIN, {204: None}, "messages deleted"),
     post(
         "management",
@@ -332,6 +344,16 @@ ROUTES: tuple[Route, ...] = (
     get("schedules", "/v1/schedules", schedules.list_all, LISTED, resp.SchedulePage, query=f"{PAGE} prefix"),
     put("batches", BATCH, batches.create, PRODUCE, req.BATCH, ok_or_created(resp.Batch)),
     post("batches", BATCH + "/close", batches.close, PRODUCE, req.EMPTY, resp.Batch),
+    post(
+        "batches",
+        BATCH + "/cancel",
+        batch_cancellation.cancel,
+        CANCEL_BATCH,
+        req.EMPTY,
+        batch_cancellation.BatchCancellation,
+        "cancelled",
+        query="cursor",
+    ),
     get("batches", BATCH, batches.read, ANY, resp.Batch, query=f"{CONSISTENCY} wait"),
     get("batches", BATCH + "/results", batches.results, READ, resp.BatchResults, query=PAGE),
     get(

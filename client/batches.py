@@ -17,8 +17,17 @@ from urllib.parse import quote
 from msgspec import structs
 
 from raftq.client.codec import PayloadCodec, require_decoded
-from raftq.client.errors import Refused
-from raftq.client.models import BatchResults, BatchState, Job, Jobs, NextMessage, PendingParts, following
+from raftq.client.errors import NotApplied, NotFound, OutcomeUnknown, Refused
+from raftq.client.models import (
+    BatchCancellation,
+    BatchResults,
+    BatchState,
+    Job,
+    Jobs,
+    NextMessage,
+    PendingParts,
+    following,
+)
 from raftq.client.recipients import recipients
 from raftq.client.request_retries import ApiRequest
 from raftq.client.tracing import outgoing_attributes
@@ -35,6 +44,7 @@ WAIT_SECONDS = 20.0
 PAGE_SIZE = 500
 #: Maximum number of message ids per request. Nodes refuse longer URLs.
 IDS_MAX = 150
+_OLDER_NODE = "Cancelling a batch needs raftq 0.6.0: upgrade every node."
 
 
 class SendRequest(Protocol):
@@ -129,6 +139,34 @@ class Batch:
         Until then, more parts can be added.
         """
         return await self._exchange(ApiRequest("POST", f"{self._path}/close", idempotent=True), BatchState, {})
+
+    async def cancel(self) -> BatchState:
+        """Cancel the batch: refuse further parts, remove the waiting parts, and tell the workers of the running parts
+        to stop. No follow-up message with `when="succeeded"` is sent afterwards.
+
+        Return the batch's state. The batch is done as soon as its running parts have ended. A batch that was done
+        before stays as it is, and its `is_cancelled` is false. If the call is interrupted, repeat it.
+
+        Raises:
+            NotFound: The batch does not exist.
+            Refused: The token has neither `cancel` nor `admin` on the batch, or a node is older than 0.6.0.
+        """
+        query = ""
+        while True:
+            request = ApiRequest("POST", f"{self._path}/cancel{query}", idempotent=True)
+            try:
+                step = await self._exchange(request, BatchCancellation, {})
+            except NotApplied as error:
+                if query:
+                    detail = f"the batch {self.name} is cancelled, but parts may be left: repeat the call ({error})"
+                    raise OutcomeUnknown(detail) from error
+                if not (isinstance(error, NotFound) and error.type.endswith("/not-found")):
+                    raise
+                # The node has no such route. `NotFound` would tell the caller that the batch does not exist.
+                raise Refused(409, {"detail": _OLDER_NODE, "reason": "version"}) from error
+            if step.cursor is None:
+                return step.batch
+            query = f"?cursor={step.cursor}"
 
     async def wait(self, wait_seconds: float | None = None) -> BatchState:
         """Wait until the batch has completed or `wait_seconds` have passed (None: no limit), and return its state.

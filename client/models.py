@@ -366,13 +366,27 @@ class BatchState(Model, kw_only=True):
     #: When the batch fails unless it is closed first. None once it is closed.
     fails_at_ms: int | None = None
     ended_at_ms: int | None = None
-    #: Up to 10 queues that hold the batch's dead letters. Set only by `wait` and `batches`.
+    #: Up to 10 queues that hold the batch's dead letters. Not set by `create` and `close`.
     dead_letter_queues: list[str] = []
+    #: Name of the token that cancelled the batch, or "" if no token was required. None if it was not cancelled.
+    cancelled_by: str | None = None
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the batch was cancelled. Its `state` still becomes `done` when its last part has ended."""
+        return self.cancelled_by is not None
 
     @property
     def has_ended(self) -> bool:
         """Whether the batch is done or has failed."""
         return self.ended_at_ms is not None
+
+
+class BatchCancellation(Model, kw_only=True):
+    """One step of the cancellation of a batch."""
+
+    batch: BatchState
+    cursor: str | None = None
 
 
 class Parts(NamedTuple):
@@ -868,7 +882,7 @@ class Grant(msgspec.Struct, kw_only=True, frozen=True):
     `orders.*`.
     """
 
-    scope: Literal["produce", "consume", "read", "admin"] | str
+    scope: Literal["produce", "consume", "read", "cancel", "admin"] | str
     #: A name, or a prefix followed by `*`.
     names: str
 

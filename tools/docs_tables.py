@@ -143,6 +143,7 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "dead_letter_queue": "resize.dead",
     },
     "open-batch": {"batch": "import-7", "parts": "41 parts", "length": "25 min"},
+    "cancelled-batch": {"batch": "import-7", "part_queue": "pictures"},
     "failed-batch": {"batch": "import-7", "length": "1 h"},
     "silent-node": {
         "stopped": "",

@@ -609,6 +609,8 @@ class Batch(ResponseStruct):
     #: When the batch fails if it is still open. null once it is closed.
     fails_at_ms: Milliseconds | None
     ended_at_ms: Milliseconds | None
+    #: Name of the token that cancelled the batch, or "" if no token was required. null if it was not cancelled.
+    cancelled_by: str | None
     #: Up to 10 queues that contain dead letters of this batch. Present only in responses to GET.
     dead_letter_queues: list[str] | UnsetType = UNSET
 
@@ -769,7 +771,7 @@ class Action(ResponseStruct, forbid_unknown_fields=False):
     token: str | None
     #: The action, such as `paused`, `changed` or `messages deleted`.
     did: str
-    #: Kind of the affected resource: queue, topic, schedule, token or node.
+    #: Kind of the affected resource: queue, topic, schedule, batch, token or node.
     kind: str
     #: Namespace of the affected resource. null for tokens and nodes.
     namespace: str | None

@@ -261,6 +261,7 @@ PROBLEMS: Final[dict[str, tuple[str, ...]]] = {
     "POST /v1/schedules/{schedule}/run": ("unknown-topic", "queue-full", "disk-reserve"),
     "POST /v1/queues/{queue}/ack": ("disk-reserve",),
     "PUT /v1/batches/{batch}": ("unknown-batch", "disk-reserve"),
+    "POST /v1/batches/{batch}/cancel": ("overloaded",),
     "GET /v1/batches/{batch}": ("overloaded",),
     "GET /v1/batches/{batch}/results": ("conflict",),
     "DELETE /v1/quarantines/{kind}/{name}": ("unknown-quarantine",),

@@ -20,7 +20,7 @@ from raftq.api.http import headers, identifiers, problems, token_format
 from raftq.api.http.problems import Problem
 from raftq.api.request import grants
 from raftq.api.request.context import RequestContext
-from raftq.api.request.grants import ALL
+from raftq.api.request.grants import ALL, Required
 from raftq.api.request.routing import FETCH_SITE, Permission, Route
 from raftq.queues.commands import Scope
 from raftq.queues.features.tokens import TokenRecord
@@ -33,11 +33,13 @@ PROTOCOL = "raftq.token."
 #: Digest to compare with when the token id is unknown, to keep the timing constant. No known secret has this digest.
 _DUMMY_DIGEST = bytes(32)
 
-_SCOPES: dict[Permission, Scope | None] = {
+_SCOPES: dict[Permission, Required | None] = {
     Permission.PRODUCE: "produce",
     Permission.CONSUME: "consume",
     Permission.READ: "read",
     Permission.ADMIN: "admin",
+    Permission.CANCEL_MESSAGE: "consume or cancel",
+    Permission.CANCEL_BATCH: "admin or cancel",
     Permission.ANY: None,
 }
 
@@ -128,7 +130,7 @@ async def authorize(ctx: RequestContext, route: Route, *, needs_leader: bool) ->
         assert needs is Permission.TOKEN or needs is Permission.EACH, needs
 
 
-def require(ctx: RequestContext, scope: Scope | None, name: str) -> None:
+def require(ctx: RequestContext, scope: Required | None, name: str) -> None:
     """Check that the token has `scope` (None: any scope) on a queue or topic named in the body. Raises Problem 403."""
     if not ctx.node.tokens_required:
         return
@@ -200,9 +202,11 @@ def enter_namespace(ctx: RequestContext, record: TokenRecord) -> None:
         identifiers.set_namespace(record.namespace)
 
 
-def _require(ctx: RequestContext, record: TokenRecord, scope: Scope | None, name: str) -> None:
+def _require(ctx: RequestContext, record: TokenRecord, scope: Required | None, name: str) -> None:
     if not grants.allows(ctx.node, record, scope, identifiers.namespace(), name):
-        raise _forbidden(f"{scope or 'any scope'} on {name[:200]} in the namespace {identifiers.namespace()}")
+        may_cancel = grants.allows(ctx.node, record, "cancel", identifiers.namespace(), name)
+        lacks = scope or ("a scope other than cancel" if may_cancel else "any scope")
+        raise _forbidden(f"{lacks} on {name[:200]} in the namespace {identifiers.namespace()}")
 
 
 def _require_listed(ctx: RequestContext, record: TokenRecord) -> None:
@@ -210,7 +214,7 @@ def _require_listed(ctx: RequestContext, record: TokenRecord) -> None:
     if queue is not None:
         return _require(ctx, record, None, queue)
     prefix = ctx.query.get("prefix", "")
-    if not any(grant.names.endswith(ALL) and prefix.startswith(grant.names[:-1]) for grant in record.grants):
+    if not grants.covers_prefix(record, prefix):
         raise _forbidden(f"a grant on {prefix[:200]}* in the namespace {identifiers.namespace()}; or give a prefix")
     return None
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 from raftq.api.http import identifiers
 from raftq.api.interfaces import Node
 from raftq.queues.commands import Grant, Scope
@@ -12,8 +14,19 @@ from raftq.replication.replica import NotLeader
 #: the end of a name it matches any suffix.
 ALL = "*"
 
+#: What an operation requires: one scope, or either of two scopes.
+Required = Scope | Literal["consume or cancel", "admin or cancel"]
+#: The scopes that satisfy a requirement, where these are more than the required scope itself. None stands for "any
+#: scope", which lets a token read definitions and counts. `cancel` permits nothing but cancelling, so it is not listed.
+_SATISFIED_BY: dict[Required | None, tuple[Scope, ...]] = {
+    None: ("produce", "consume", "admin", "read"),
+    "read": ("read", "consume"),
+    "consume or cancel": ("consume", "cancel"),
+    "admin or cancel": ("admin", "cancel"),
+}
 
-def allows(node: Node, token: TokenRecord, scope: Scope | None, namespace: str, name: str) -> bool:
+
+def allows(node: Node, token: TokenRecord, scope: Required | None, namespace: str, name: str) -> bool:
     """Return whether the token has the scope (None: any scope) on this queue, topic or schedule.
 
     A grant on a queue with partitions covers each of its partitions, but no other queue with a similar name."""
@@ -26,7 +39,7 @@ def allows(node: Node, token: TokenRecord, scope: Scope | None, namespace: str, 
     return count is not None and name.rpartition(".")[2] in map(str, range(count))
 
 
-def partitioned_name(token: TokenRecord, scope: Scope | None, name: str) -> str | None:
+def partitioned_name(token: TokenRecord, scope: Required | None, name: str) -> str | None:
     """If `name` looks like a partition (`jobs.3`) of a queue on which the token has the scope, return that queue's
     name.
     """
@@ -39,6 +52,14 @@ def partitioned_name(token: TokenRecord, scope: Scope | None, name: str) -> str 
 def covers_all(token: TokenRecord, scope: Scope | None) -> bool:
     """Return whether the token has the scope on every name of its namespace."""
     return any(grant.names == ALL and _includes(grant, scope) for grant in token.grants)
+
+
+def covers_prefix(token: TokenRecord, prefix: str) -> bool:
+    """Return whether the token has any scope on every name that begins with `prefix`."""
+    return any(
+        grant.names.endswith(ALL) and prefix.startswith(grant.names[:-1]) and _includes(grant, None)
+        for grant in token.grants
+    )
 
 
 def is_valid(node: Node, token: TokenRecord) -> bool:
@@ -55,7 +76,7 @@ def has_expired(node: Node, token: TokenRecord) -> bool:
     return token.expires_ms is not None and token.expires_ms <= node.replica.wall_ms()
 
 
-def _covers(token: TokenRecord, scope: Scope | None, name: str) -> bool:
+def _covers(token: TokenRecord, scope: Required | None, name: str) -> bool:
     for grant in token.grants:
         if _includes(grant, scope):
             covered = grant.names
@@ -64,6 +85,5 @@ def _covers(token: TokenRecord, scope: Scope | None, name: str) -> bool:
     return False
 
 
-def _includes(grant: Grant, scope: Scope | None) -> bool:
-    """Return whether the grant has this scope (None: any scope). `consume` includes `read`."""
-    return scope in (None, grant.scope) or (scope == "read" and grant.scope == "consume")
+def _includes(grant: Grant, scope: Required | None) -> bool:
+    return scope == grant.scope or grant.scope in _SATISFIED_BY.get(scope, ())

@@ -9,7 +9,7 @@ from raftq.api.http.request_schemas import milliseconds
 from raftq.api.http.responses import Response
 from raftq.api.request import completion_wait
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import propose
+from raftq.api.request.proposals import propose, read_before_change
 from raftq.api.request.reads import (
     PAGE_MAX,
     bool_parameter,
@@ -55,13 +55,14 @@ async def create(ctx: RequestContext) -> Response:
             raise problems.invalid(f"then[{position}].takes_result", "a batch has many results: read them from it")
     if ctx.token is not None:
         await batch_access.authorize(ctx, payload.then)
+    cancelled_by = read_before_change(ctx, lambda view: view.batch_cancelled_by(key))
     try:
         reply = await _create(ctx, key, payload, then)
     except problems.Problem as problem:
         if problem.fields.get("reason") == "batch_exists" and (bodies := await _encoded_bodies(ctx, key, then)):
             problem.fields["encoded_bodies"] = bodies
         raise
-    return ctx.respond(_to_response(reply), 201 if reply.created else 200)
+    return ctx.respond(_to_response(reply, None if reply.created else cancelled_by), 201 if reply.created else 200)
 
 
 async def _create(
@@ -122,11 +123,12 @@ async def close(ctx: RequestContext) -> Response:
     """
     key = _key(ctx)
     await ctx.decode(request_schemas.EMPTY)
+    cancelled_by = read_before_change(ctx, lambda view: view.batch_cancelled_by(key))
     reply, _ = await propose(ctx, commands.CloseBatch(key), replies.BatchState, key)
-    return ctx.respond(_to_response(reply))
+    return ctx.respond(_to_response(reply, cancelled_by))
 
 
-def _to_response(batch: BatchState) -> response_schemas.Batch:
+def _to_response(batch: BatchState, cancelled_by: str | None) -> response_schemas.Batch:
     return response_schemas.Batch(
         name=identifiers.queue_name(batch.key),
         state=batch.state,
@@ -139,12 +141,13 @@ def _to_response(batch: BatchState) -> response_schemas.Batch:
         created_at_ms=batch.created_ms,
         fails_at_ms=batch.fails_ms,
         ended_at_ms=batch.ended_ms,
+        cancelled_by=cancelled_by,
     )
 
 
-def _to_detailed_response(view: View, batch: BatchState) -> response_schemas.Batch:
+def to_detailed_response(view: View, batch: BatchState) -> response_schemas.Batch:
     """Return the response for a batch, including the queues that contain its dead letters."""
-    response = _to_response(batch)
+    response = _to_response(batch, view.batch_cancelled_by(batch.key))
     response.dead_letter_queues = (
         [identifiers.queue_name(key) for key in view.dead_letter_queues_of_batch(batch.number)] if batch.dead else []
     )
@@ -175,7 +178,7 @@ async def read(ctx: RequestContext) -> Response:
 
         await completion_wait.wait(ctx, (0, 0, batch.number), wait_seconds, _POLL_SECONDS, lives)
         batch = ctx.node.replica.stale().batch(batch.key) or batch
-    return ctx.respond(_to_detailed_response(ctx.node.replica.stale(), batch))
+    return ctx.respond(to_detailed_response(ctx.node.replica.stale(), batch))
 
 
 async def results(ctx: RequestContext) -> Response:
@@ -212,7 +215,7 @@ async def list_all(ctx: RequestContext) -> Response:
     def read_page(count: int, cursor: str | None) -> tuple[list[response_schemas.Batch], str | None]:
         view = replica.stale()
         page, cursor = view.batches(identifiers.namespace(), prefix or "", count, cursor, unfinished=undone)
-        return [_to_detailed_response(view, item) for item in page], cursor
+        return [to_detailed_response(view, item) for item in page], cursor
 
     await requested_view(ctx)
     return ctx.respond(response_schemas.BatchPage(*await ctx.shared.scanner.page(ctx, limit, cursor, read_page)))

@@ -16,7 +16,7 @@ from raftq.api.request.grants import ALL
 from raftq.api.request.proposals import check_version, confirm_version, propose, read_before_change
 from raftq.api.request.reads import PAGE_MAX, int_parameter, requested_view
 from raftq.queues import commands, replies
-from raftq.queues.commands import READ_VERSION, Grant, required_version
+from raftq.queues.commands import Grant, required_version
 from raftq.queues.features.tokens import GRANTS_MAX, TokenRecord
 from raftq.replication.replica import OutcomeUnknown
 
@@ -27,9 +27,10 @@ async def create(ctx: RequestContext) -> Response:
     """POST /v1/tokens: Create a token. Only this response contains its secret: the cluster stores just a digest."""
     payload = await ctx.decode(request_schemas.TOKEN)
     name, grants = identifiers.checked_name("name", payload.name), _grants(payload.grants)
-    if required_version(grants) == READ_VERSION:
-        await confirm_version(ctx, READ_VERSION)
-        check_version(ctx, READ_VERSION, "Tokens with the scope read")
+    newest = max(grants, key=lambda grant: required_version([grant]))
+    if (version := required_version([newest])) > commands.CreateToken.since:
+        await confirm_version(ctx, version)
+        check_version(ctx, version, f"Tokens with the scope {newest.scope}")
     namespace = (
         payload.namespace if payload.namespace == ALL else identifiers.checked_name("namespace", payload.namespace)
     )

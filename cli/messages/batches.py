@@ -41,6 +41,7 @@ _COUNTS = ("parts", "left", "dead_letters", "acked", "cancelled", "lost")
         "raftq batches close import-7",
         "raftq batches show import-7 --wait 1h",
         "raftq batches results import-7",
+        "raftq batches cancel import-7",
     ),
 )
 def batches() -> None:
@@ -97,7 +98,7 @@ def show(batch: str, wait: float) -> None:
     batch_state, pending = call_cluster(read)
     if print_if_json({**dict(batch_state), "pending": [dict(part) for part in pending.parts]}):
         return
-    rows = [("batch", batch), ("state", batch_state.state)]
+    rows = [("batch", batch), ("state", _state(dict(batch_state))), ("cancelled by", batch_state.cancelled_by or "-")]
     rows += [(_title(name), format_value(batch_state[name])) for name in _COUNTS]
     rows += [
         ("dead letters in", ", ".join(batch_state.dead_letter_queues) or "-"),
@@ -131,6 +132,25 @@ def close(batch: str) -> None:
     """Close a batch, so that it completes when all of its parts are done."""
     state = call_cluster(lambda client: client.batch(batch).close(), hints=ErrorHints(unknown="repeat it"))
     print_result(dict(state), f"{batch} is {state.state}: {state.left:,} of {state.parts:,} parts are left")
+
+
+@batches.command()
+@batch_argument()
+@queue_options
+def cancel(batch: str) -> None:
+    """Cancel a batch: remove its waiting parts, stop its running parts, and refuse new parts.
+
+    Follow-up messages that need a success are not sent. There is no undo.
+    """
+    state = call_cluster(lambda client: client.batch(batch).cancel(), hints=ErrorHints(unknown="repeat it"))
+    if not state.is_cancelled:
+        text = f"{batch} was done already: nothing was cancelled"
+    elif state.state == "failed":
+        text = f"{batch} had failed: its remaining parts were cancelled"
+    else:
+        text = f"{batch} is cancelled: {state.cancelled:,} of {state.parts:,} parts were removed"
+        text += "" if state.has_ended else f", and {state.left:,} have not ended yet"
+    print_result(dict(state), text)
 
 
 async def _wait_with_progress(client: AsyncClient, name: str, wait_seconds: float) -> BatchState:
@@ -178,5 +198,9 @@ def _title(name: str) -> str:
     return name.replace("_", " ")
 
 
+def _state(batch: dict[str, Any]) -> str:
+    return f"{batch['state']}{'' if batch.get('cancelled_by') is None else ' (cancelled)'}"
+
+
 def _row(batch: dict[str, Any]) -> tuple[str, ...]:
-    return batch["name"], batch["state"], *[format_value(batch[name]) for name in _COUNTS]
+    return batch["name"], _state(batch), *[format_value(batch[name]) for name in _COUNTS]

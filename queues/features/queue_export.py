@@ -17,6 +17,7 @@ import msgspec
 from raftq.queues import dedup, keys, message_format, records
 from raftq.queues.features import message_ttl, unique_jobs
 from raftq.queues.features.archive_options import ArchiveOptions, ModeRecord
+from raftq.queues.features.batches import cancellations
 from raftq.queues.features.batches.batches import BATCH, PARTS, Batches, decode_batch, decode_parts
 from raftq.queues.features.groups.group_pauses import paused_groups
 from raftq.queues.features.message_options import FollowUp
@@ -117,11 +118,19 @@ class CopyReads(Reads):
             paused_groups=sorted({group for group, pause in pauses if (pause.until_ms or keys.MS_MAX) > now_ms}),
             archive_mode=state.component(ArchiveOptions).modes.get(key, ModeRecord()).mode,
             messages=(
-                self._copy_of(queue, None if info.partitions is None else offset, message, ids[offset][0], now_ms)
+                self._with_batch_cancellation(
+                    self._copy_of(queue, None if info.partitions is None else offset, message, ids[offset][0], now_ms)
+                )
                 for offset, queue in enumerate(queues)
                 for message in self._all_messages(queue)
             ),
         )
+
+    def _with_batch_cancellation(self, copy: MessageCopy) -> MessageCopy:
+        """Mark a part of a cancelled batch as cancelled, even if the cancellation has not reached the part yet."""
+        number = None if copy.batch is None else self._state.component(Batches).number_of(copy.batch)
+        is_cancelled = number is not None and cancellations.cancelled_by(self._state, number) is not None
+        return copy._replace(obsolete="cancelled") if is_cancelled else copy
 
     def stored_messages(
         self, queue: QueueRecord, number: int, now_ms: int

@@ -38,6 +38,8 @@ FIRST_TOKENS_UNLIMITED_VERSION = 14
 GRANTS_MAX = 32
 #: From this machine version on, grants can have the scope `read`.
 READ_VERSION = 4
+#: From this machine version on, grants can have the scope `cancel`.
+CANCEL_VERSION = 15
 DIGEST_BYTES = 32
 
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,128}")
@@ -45,8 +47,10 @@ _NAMES = re.compile(r"[A-Za-z0-9._-]{1,128}|[A-Za-z0-9._-]{0,128}\*")
 
 
 #: What a grant permits. produce: enqueue and publish. consume: lease, settle and read messages. admin: define and
-#: delete. read: only read messages.
-Scope = Literal["produce", "consume", "admin", "read"]
+#: delete. read: only read messages. cancel: only cancel messages and batches.
+Scope = Literal["produce", "consume", "admin", "read", "cancel"]
+#: The scopes that are newer than tokens, with their first machine versions.
+_SCOPE_VERSIONS = {"read": READ_VERSION, "cancel": CANCEL_VERSION}
 
 
 class Grant(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False, frozen=True):
@@ -257,7 +261,7 @@ def revoke(state: State, _meta: Meta, command: RevokeToken) -> tuple[TokenRevoke
 
 def required_version(grants: list[Grant]) -> int:
     """Return the lowest machine version that supports tokens with these grants."""
-    return READ_VERSION if any(grant.scope == "read" for grant in grants) else CreateToken.since
+    return max([CreateToken.since, *[_SCOPE_VERSIONS.get(grant.scope, 0) for grant in grants]])
 
 
 def _remove(step: ExpiryStep, key: bytes) -> None:

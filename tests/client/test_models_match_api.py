@@ -28,6 +28,7 @@ from raftq.api.monitoring import (
 )
 from raftq.api.monitoring.causes import cause_types
 from raftq.api.routes import quarantines
+from raftq.api.routes.batch_cancellation import BatchCancellation
 from raftq.client import archive, models, replays, settings, stats, transactions
 from raftq.client.worker.handler_function import Options
 
@@ -82,6 +83,7 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.MessageStory, message_history.MessageHistory, set()),
     (models.StoryEvent, message_history.MessageEvent, set()),
     (models.BatchState, shown.Batch, set()),
+    (models.BatchCancellation, BatchCancellation, set()),
     (models.BatchResults, shown.BatchResults, set()),
     (models.PendingPart, pending_batch_parts.PendingPart, set()),
     (models.PendingParts, pending_batch_parts.PendingParts, set()),

@@ -17,6 +17,7 @@ const LINKS = {
   queue: ({ namespace, name }) => urlIn(namespace, "queues", name),
   topic: ({ namespace, name }) => urlIn(namespace, "topics", name),
   schedule: ({ namespace }) => urlIn(namespace, "schedules"),
+  batch: ({ namespace, name }) => urlIn(namespace, "batches", name),
   token: () => urlOf("tokens"),
   node: () => urlOf("cluster"),
 };

@@ -1,5 +1,6 @@
 // The page of one batch: whether it hangs and why, the outcomes of its parts, and the parts that it waits for.
 
+import { cancelButton } from "./batch_cancellation.js";
 import { batchStatus, causesOfParts, deadLetterLinks, isWaiting, pendingParts, progressBar } from "./batch_status.js";
 import { causeList } from "./cause_list.js";
 import { currentCauses } from "./diagnostics_cache.js";
@@ -51,10 +52,11 @@ export const batchPage = (name) => {
     const facts = [
       fact("state", h("span", { class: `level ${level ?? ""}` }, text)),
       Object.entries(counts).map(([label, value]) => fact(label, h("span", { class: value ? null : "zero" }, count(value)))),
+      batch.cancelled_by && fact("cancelled by", batch.cancelled_by),
       fact("created", time(batch.created_at_ms)),
       batch.ended_at_ms && fact("ended", time(batch.ended_at_ms)),
     ];
-    return [h("dl", { class: "facts" }, facts), h("section", {}, progressBar(batch)), isWaiting(batch) && partsSection(batch, pending)];
+    return [cancelButton(batch, () => details.load()), h("dl", { class: "facts" }, facts), h("section", {}, progressBar(batch)), isWaiting(batch) && partsSection(batch, pending)];
   }, POLL_MS);
   return {
     title: name,

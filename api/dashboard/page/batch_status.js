@@ -15,6 +15,9 @@ const QUEUE_CAUSES = new Set(["no-consumer", "paused", "timed-pause"]);
 
 export const isWaiting = (batch) => batch.left > 0 && !batch.ended_at_ms;
 
+/** `cancelled_by` is "" if the node required no token, and absent on an older node. */
+export const isCancelled = (batch) => typeof batch.cancelled_by === "string";
+
 /** Return the first parts that the batch waits for, or null if the node is busy or too old. */
 export const pendingParts = (batch) => get(path`v1/batches/${batch.name}/pending`).catch(() => null);
 
@@ -49,6 +52,7 @@ export const causesOfParts = (pending) => (currentCauses() ?? []).filter((cause)
 
 /** Return `{text, level}`: the state of the batch in words, and `stuck` or `look` if it needs a person. */
 export const batchStatus = (batch, pending) => {
+  if (isCancelled(batch)) return { text: isWaiting(batch) ? `cancelled, waits for ${pluralize(batch.left, "part")}` : "cancelled" };
   if (batch.state === "failed") return { text: "failed: not closed in time", level: "look" };
   if (batch.state === "open") return { text: batch.fails_at_ms ? `open, fails in ${duration((batch.fails_at_ms - Date.now()) / 1000)}` : "open" };
   if (!isWaiting(batch)) {

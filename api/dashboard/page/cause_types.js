@@ -44,6 +44,7 @@ const CAUSE_TYPES = {
   "waiting-batch": { title: "Waits for dead letters" },
   "open-batch": { title: "The batch is still open" },
   "failed-batch": { title: "The batch has failed" },
+  "cancelled-batch": { title: "The cancelled batch still has parts" },
   "silent-node": { title: "The node does not respond" },
   "damaged-node": { title: "The node's data is damaged" },
   "differing-nodes": { title: "The nodes have different data" },

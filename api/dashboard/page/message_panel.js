@@ -83,7 +83,7 @@ export const messagePanel = (queue, message, { move, close, changed }) => {
       message.state === "leased" &&
         may("admin", queue) &&
         h("button", { type: "button", click: async () => (await endLease(queue, message.id)) && changed() }, "End the lease"),
-      message.state === "leased" && !message.cancelled && may("consume", queue) && h("button", { type: "button", click: cancel }, "Cancel the message"),
+      message.state === "leased" && !message.cancelled && (may("consume", queue) || may("cancel", queue)) && h("button", { type: "button", click: cancel }, "Cancel the message"),
       isEditable && message.state === "delayed" && actionButton("ready", "Make ready now"),
       isEditable && message.dead_letter && actionButton("redrive", "Redrive"),
       isEditable && h("button", { type: "button", click: async () => (await sendAgain(queue, message)) && changed() }, "Edit and send again"),

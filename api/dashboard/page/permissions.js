@@ -14,7 +14,7 @@ const covers = (names, name) => (names.endsWith("*") ? name.startsWith(names.sli
 /** Suffix of a partition's name. A grant on a queue also covers its partitions. */
 const PARTITION = /\.(\d|[1-5]\d|6[0-3])$/;
 
-/** Return whether the token has the scope on this queue, topic or schedule. */
+/** Return whether the token has the scope on this queue, topic, schedule or batch. */
 export const may = (scope, name) =>
   !token ||
   token.grants.some(
@@ -28,7 +28,7 @@ export const mayManageCluster = () =>
   !token || (token.namespace === "*" && token.grants.some((grant) => grant.scope === "admin" && grant.names === "*"));
 
 /** Return whether the token may read statistics that are summed over all queues. */
-export const mayReadTotals = () => !token || (token.namespace === "*" && token.grants.some((grant) => grant.names === "*"));
+export const mayReadTotals = () => !token || (token.namespace === "*" && token.grants.some((grant) => grant.scope !== "cancel" && grant.names === "*"));
 
 /** Return whether the token can access several namespaces, so that the user must be able to choose one. */
 export const hasNamespaces = () => !token || token.namespace === "*";

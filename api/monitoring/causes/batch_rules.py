@@ -27,6 +27,12 @@ def find(batch: BatchState, dead_letter_queues: Sequence[str], now_ms: int) -> I
         yield _open_cause(batch, batch.fails_ms, now_ms)
 
 
+def cancelled_cause(batch: BatchState, part_queue: str) -> Finding:
+    """Return the cause for a cancelled batch that has a part to cancel in the queue with the key `part_queue`."""
+    names = {"batch": identifiers.queue_name(batch.key), "part_queue": identifiers.queue_name(part_queue)}
+    return make_finding("cancelled-batch", batch.key, None, **names)
+
+
 def _waiting_cause(batch: BatchState, dead_letter_queues: Sequence[str]) -> Finding:
     queues = [identifiers.queue_name(key) for key in dead_letter_queues]
     return make_finding(

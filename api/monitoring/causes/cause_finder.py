@@ -7,6 +7,7 @@ the tables again only when the queue has changed. Idle queues therefore cost alm
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from time import monotonic
@@ -38,7 +39,9 @@ from raftq.api.state.consumer_records import ConsumerTracker
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
 from raftq.api.state.member_reports import MemberReports
 from raftq.queues.active_leases import ActiveLease
+from raftq.queues.features.batches.part_reads import PendingPart
 from raftq.queues.features.quarantine.quarantines import HOLDING_SUFFIX
+from raftq.queues.replies import BatchState
 from raftq.queues.views.diagnostics import QueueDiagnostics
 from raftq.queues.views.failure_streaks import FailureReads
 from raftq.replication.replica import NotLeader
@@ -55,6 +58,9 @@ _STREAKS_PER_STEP = 10
 #: Pause before the batches of jobs are scanned again, as a multiple of the last scan's duration. A scan can be
 #: expensive, because 10,000 batches may be running, each with a problem to report.
 _BATCH_SCAN_PAUSE_FACTOR = 10
+#: Limits of the search for the remaining parts of cancelled batches: records in one step, and steps for all batches.
+_PART_RECORDS_PER_STEP = 200
+_PART_STEPS_MAX = 200
 #: Time budget per search for counting dead-letter reasons. The next search continues with the remaining queues.
 _REASON_COUNT_SECONDS = 0.3
 #: How long the diagnosis of all queues is reused while no queue changes. This is acceptable because few problems
@@ -378,18 +384,42 @@ class CauseFinder:
     async def _refresh_batches(self) -> None:
         started = monotonic()
         if started >= self._next_batch_scan_at:
-            self._batch_findings = await self._scan_pages(self._batch_page)
+            cancelled: list[BatchState] = []
+            findings = await self._scan_pages(partial(self._batch_page, cancelled))
+            self._batch_findings = findings + await self._find_remaining_parts(cancelled)
             self._next_batch_scan_at = monotonic() + _BATCH_SCAN_PAUSE_FACTOR * (monotonic() - started)
 
     def _schedule_page(self, cursor: str | None) -> tuple[list[Finding], str | None]:
         page, cursor = self._node.replica.stale().schedules(None, "", RECORDS_PER_STEP, cursor)
         return [cause for schedule in page if (cause := queue_rules.find_for_schedule(schedule)) is not None], cursor
 
-    def _batch_page(self, cursor: str | None) -> tuple[list[Finding], str | None]:
+    async def _find_remaining_parts(self, cancelled: list[BatchState]) -> list[Finding]:
+        """Return a cause for each of these batches that has a part which its cancellation has not reached."""
+        findings, scans = [], deque[tuple[BatchState, bytes | None]]((batch, None) for batch in cancelled)
+
+        def read(batch: int, cursor: bytes | None) -> tuple[list[PendingPart], bytes | None]:
+            return self._node.replica.stale().parts_to_cancel(batch, _PART_RECORDS_PER_STEP, cursor)
+
+        for _ in range(_PART_STEPS_MAX):
+            if not scans:
+                break
+            batch, cursor = scans.popleft()
+            parts, cursor = await self._scanner.step(partial(read, batch.number, cursor))
+            if parts:
+                findings.append(batch_rules.cancelled_cause(batch, parts[0].queue))
+            elif cursor is not None:
+                scans.append((batch, cursor))
+        return findings
+
+    def _batch_page(self, cancelled: list[BatchState], cursor: str | None) -> tuple[list[Finding], str | None]:
+        """Return the findings of a page of batches. Its cancelled batches are appended to `cancelled` instead."""
         view, now_ms = self._node.replica.stale(), self._node.replica.wall_ms()
         page, cursor = view.batches(None, "", RECORDS_PER_STEP, cursor, unfinished=True)
-        findings = [
-            batch_rules.find(batch, view.dead_letter_queues_of_batch(batch.number) if batch.dead else (), now_ms)
-            for batch in page
-        ]
-        return [cause for batch_findings in findings for cause in batch_findings], cursor
+        findings: list[Finding] = []
+        for batch in page:
+            if view.batch_cancelled_by(batch.key) is not None:
+                cancelled.append(batch)
+            else:
+                dead_letter_queues = view.dead_letter_queues_of_batch(batch.number) if batch.dead else ()
+                findings += batch_rules.find(batch, dead_letter_queues, now_ms)
+        return findings, cursor

@@ -41,6 +41,7 @@ CauseType = Literal[
     "waiting-batch",
     "open-batch",
     "failed-batch",
+    "cancelled-batch",
     "silent-node",
     "damaged-node",
     "differing-nodes",
@@ -323,6 +324,14 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "Check the program that adds the parts, and run it again with a new batch name.",
         "In the last 24 hours, a batch failed because it was not closed within its `open_seconds`.",
+    ),
+    "cancelled-batch": CauseTemplate(
+        "look",
+        "`{batch}` was cancelled, but still has parts in `{part_queue}` that the cancellation has not reached.",
+        "",
+        "Unless the cancellation is still running, repeat it: `raftq batches cancel {batch}`.",
+        "A cancellation removes the parts of a batch in steps. If it is interrupted, or if a part arrives later as a "
+        "follow-up of other work, parts remain, and workers may lease them.",
     ),
     "silent-node": CauseTemplate(
         "stuck",

@@ -180,7 +180,7 @@ async def _completed_status(
 
 async def cancel(ctx: RequestContext) -> Response:
     """POST /v1/queues/{queue}/messages/{id}/cancel: Remove a waiting message, even if it is a dead letter, or tell the
-    worker of a leased message to stop. It is never delivered again. This needs `consume` on the queue where it is.
+    worker of a leased message to stop. It is never delivered again. The scope is needed on the queue where it is.
     """
     await ctx.decode(request_schemas.EMPTY)
     view = await linearizable_view(ctx)
@@ -194,7 +194,7 @@ async def cancel(ctx: RequestContext) -> Response:
     # letter could be redriven and delivered again.
     if end is not None and end.position is not None:
         key, *new_position = end.position
-        auth.require(ctx, "consume", identifiers.queue_name(key))
+        auth.require(ctx, "consume or cancel", identifiers.queue_name(key))
         position = require_queue(view, key).number, new_position[0], new_position[1]
     before = view.job(position)
     command = commands.CancelMessageBy(key, *position, "" if ctx.token is None else ctx.token.name)

@@ -29,6 +29,7 @@ from raftq.queues.features.batches.batches import (
     decode_parts,
     decode_results,
 )
+from raftq.queues.features.batches.cancellations import CANCELLED
 from raftq.queues.features.batches.commands import InBatch
 from raftq.queues.features.batches.follow_up_backlog import BACKLOG
 from raftq.queues.features.batches.follow_ups import SendCondition
@@ -95,6 +96,10 @@ def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]], *, from_ve
         if int.from_bytes(key[9:], "big") + len(results) > batch.parts or not batch.keep_ms:
             raise_invariant_broken(f"results {results} of {batch}")
     _check_part_queues(txn, batches)
+    for key, _ in _table(txn, CANCELLED, bytes):
+        cancelled = batches.get(int.from_bytes(key[1:], "big"))
+        if cancelled is None or not cancelled.key or not (cancelled.closed or cancelled.failed):
+            raise_invariant_broken(f"the cancellation of {cancelled}")
     named = {batch.key: number for number, batch in batches.items() if batch.key}
     undone = {key: number for key, number in named.items() if number in running or batches[number].failed}
     if undone != {key[1:].decode(): number for key, number in _table(txn, UNFINISHED, int.from_bytes)}:

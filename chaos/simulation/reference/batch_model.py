@@ -16,7 +16,7 @@ import msgspec
 
 from raftq.queues import message_format
 from raftq.queues.command_base import TOO_EARLY
-from raftq.queues.commands import CloseBatch, CreateBatch, EnqueuePart, FollowUp, InBatch
+from raftq.queues.commands import CancelBatch, CloseBatch, CreateBatch, EnqueuePart, FollowUp, InBatch
 from raftq.queues.features import message_options
 from raftq.queues.features.batches import batches as real_batches
 from raftq.queues.features.batches import commands as limits
@@ -123,6 +123,9 @@ class Batch:
     parts: list[BatchPart] = field(default_factory=list)
     #: The state reported to clients once the batch has ended. None while it runs.
     final_state: BatchState | None = None
+    cancelled_by: str | None = None
+    #: Set when the batch completes: all parts were acked, and the named batch was not cancelled by then.
+    has_succeeded: bool = False
 
     def add_part(self) -> BatchPart:
         self.parts.append(BatchPart(self))
@@ -207,8 +210,10 @@ class Batches:
         batch = self.find(command.batch)
         if batch is None:
             return Refused("unknown_batch", queue=command.batch)
-        if batch.final_state is not None and batch.final_state.state == "failed":
-            return Refused("batch_ended")
+        if isinstance(command, CancelBatch) and batch.cancelled_by is None and batch.info().state != "done":
+            batch.cancelled_by = command.by
+        if batch.info().state == "failed":
+            return batch.info() if isinstance(command, CancelBatch) else Refused("batch_ended")
         if not batch.closed:
             batch.closed, batch.due_ms = True, None
         self._complete_finished(meta)
@@ -219,7 +224,7 @@ class Batches:
             batch = self.find(option.batch)
             if batch is None:
                 return Refused("unknown_batch", queue=option.batch)
-            if batch.final_state is not None:
+            if batch.final_state is not None or batch.cancelled_by is not None:
                 return Refused("batch_ended")
             if len(batch.parts) >= limits.PARTS_MAX:
                 return _INVALID
@@ -283,6 +288,9 @@ class Batches:
         ]:
             for batch in done:
                 self._complete(meta, batch, "done")
+                named = batch if batch.parent_part is None else batch.parent_part.batch
+                is_cancelled = named in self.stored and named.cancelled_by is not None
+                batch.has_succeeded = not is_cancelled and all(part.outcome == "acked" for part in batch.parts)
                 if batch.then:
                     self.backlog.append((meta.wall_ms, batch))
                     if (
@@ -304,7 +312,7 @@ class Batches:
         default = "always" if batch.definition.batch else "succeeded"
         if self._version() < OUTCOME_VERSION:
             sent = batch.then
-        elif all(part.outcome == "acked" for part in batch.parts):
+        elif batch.has_succeeded:
             sent = [pending for pending in batch.then if pending.when != "failed"]
         else:
             sent = list(_after_failure(batch.then, default))

@@ -7,7 +7,7 @@ from typing import Final, Literal
 
 from raftq.queues import keys
 from raftq.queues.command_base import Reply
-from raftq.queues.features.batches import queues_with_parts
+from raftq.queues.features.batches import cancellations, queues_with_parts
 from raftq.queues.features.batches.batches import (
     BATCH_NAME,
     UNFINISHED,
@@ -71,6 +71,11 @@ class BatchReads(Reads):
     def batch(self, key: str) -> BatchState | None:
         found = self._state.component(Batches).find(key)
         return None if found is None else state_of(*found)
+
+    def batch_cancelled_by(self, key: str) -> str | None:
+        """Return the name of the token that cancelled a batch ("" without tokens), or None if it was not cancelled."""
+        number = self._state.component(Batches).number_of(key)
+        return None if number is None else cancellations.cancelled_by(self._state, number)
 
     def batches(
         self,

@@ -27,7 +27,7 @@ from raftq.queues.delivery import Delivery, LeasedRange
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.expiry import CLEANUP_HANDLERS, GLOBAL_TIMER_HANDLERS, READ_BYTES_PER_UNIT, ExpiryStep
 from raftq.queues.features import message_options, partition_routing
-from raftq.queues.features.batches import follow_up_backlog, follow_ups, queues_with_parts
+from raftq.queues.features.batches import cancellations, follow_up_backlog, follow_ups, queues_with_parts
 from raftq.queues.features.batches.follow_ups import OUTCOME_VERSION
 from raftq.queues.features.message_options import FollowUp
 from raftq.queues.features.results import Results, queues_in, split_into_records
@@ -103,6 +103,7 @@ class BatchRecord(msgspec.Struct, array_like=True, gc=False):
     lost: int = 0
     #: Wall time at which the batch completed or failed.
     ended_ms: int | None = None
+    #: The batch was not closed in time. In the copy that sends the follow-ups: a cancellation rules out a success.
     failed: bool = False
     #: The job's result, if this is an unnamed batch: one that tracks a single message with follow-ups. Such a batch
     #: completes and is deleted in the command that sets the result. So the result is written to a table only if the
@@ -247,9 +248,8 @@ class Batches(Feature):
             for number in done:
                 record = dirty[number]
                 record.ended_ms = meta.wall_ms
-                if (
-                    sender := self._next_to_send(meta, record, may_send=self._backlog.may_send(meta.index))
-                ) is not None:
+                may_send = self._backlog.may_send(meta.index)
+                if (sender := self._next_to_send(meta, self._as_sender(number, record), may_send=may_send)) is not None:
                     selected, count = self._select(sender)
                     self._backlog.sent += count
                     yield from self._send_all(meta, sender, selected)
@@ -260,6 +260,12 @@ class Batches(Feature):
             else:
                 self._txn.delete(_key(number))
         dirty.clear()
+
+    def _as_sender(self, number: int, record: BatchRecord) -> BatchRecord:
+        """Return the record that decides the follow-ups of a completed batch, which may be sent by a later command."""
+        named = number if record.key else None if record.parent is None else record.parent[0]
+        is_cancelled = named is not None and cancellations.cancelled_by(self._state, named) is not None
+        return msgspec.structs.replace(record, failed=True) if is_cancelled else record
 
     def _next_to_send(self, meta: Meta, record: BatchRecord, *, may_send: bool) -> BatchRecord | None:
         """Called when the batch `record` completes. Return the batch whose follow-up messages to send now, or None.
@@ -295,7 +301,7 @@ class Batches(Feature):
         """Return the follow-ups that the batch's outcome sends, and the total number that are sent or dropped."""
         if self._state.cluster.version < OUTCOME_VERSION:
             return record.then, len(record.then)
-        succeeded = record.acked == record.parts
+        succeeded = record.acked == record.parts and not record.failed
         return follow_ups.select(self._state, record.then, "always" if record.key else "succeeded", succeeded=succeeded)
 
     def _target(self, meta: Meta, follow_up: FollowUp) -> QueueRecord:
@@ -372,6 +378,7 @@ class Batches(Feature):
         else:
             del self._dirty[number]
             queues_with_parts.on_forget(self._state, number)
+            cancellations.on_forget(self._state, number)
             self._txn.delete(key)
             for names in (BATCH_NAME, UNFINISHED):
                 self._txn.delete(name_key(record.key, names))

@@ -1,4 +1,4 @@
-"""The commands that create and close a batch, and the message option that adds a message to a batch."""
+"""The commands that create, close and cancel a batch, and the message option that adds a message to a batch."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from raftq.queues import keys, records
 from raftq.queues.command_base import Effect, QueueCommand, Refused, handles
 from raftq.queues.enqueue import count_per_part
 from raftq.queues.features import message_options
+from raftq.queues.features.batches import cancellations
 from raftq.queues.features.batches.batch_reads import BatchState, state_of
 from raftq.queues.features.batches.batches import Batches, BatchRecord, PartId
 from raftq.queues.features.batches.follow_ups import FAILURE_MESSAGE_AHEAD, has_failure_message
@@ -68,6 +69,19 @@ class CloseBatch(QueueCommand, tag=45):
     since = 10
     feature_name = "Batches"
     batch: str
+
+
+class CancelBatch(CloseBatch, tag=131):
+    """Close a batch, refuse all further parts, and send no follow-up that needs a success of the batch or of a part.
+
+    The command removes no part: the API cancels the parts afterwards, in steps, with `CancelMessageBy`. A batch that is
+    done stays as it is. A batch that has failed can be cancelled, because its parts are still in their queues.
+    """
+
+    since = cancellations.CANCELLATION_VERSION
+    feature_name = "Cancellations of batches"
+    #: Name of the token, or "" if the node requires no token.
+    by: str = ""
 
 
 class InBatch(MessageOption, tag=1):
@@ -140,6 +154,8 @@ def _validate_option(state: State, option: InBatch, depth: int = 1) -> Refused |
         name = option.batch.partition("/")[2]
         if found is None:
             return Refused("unknown_batch", f"there is no batch {name}", option.batch)
+        if cancellations.cancelled_by(state, found[0]) is not None:
+            return Refused("batch_ended", f"the batch {name} was cancelled")
         if found[1].ended_ms is not None:
             return Refused("batch_ended", f"the batch {name} has ended: choose another name")
         if found[1].parts >= PARTS_MAX:
@@ -192,14 +208,17 @@ def create(state: State, meta: Meta, command: CreateBatch) -> tuple[BatchState |
     return state_of(batches.create(record), record, created=True), []
 
 
-@handles(CloseBatch)
+@handles(CloseBatch, CancelBatch)
 def close(state: State, meta: Meta, command: CloseBatch) -> tuple[BatchState | Refused, list[Effect]]:
     batches = state.component(Batches)
     number = batches.number_of(command.batch)
     record = None if number is None else batches.get_for_update(number)
     if number is None or record is None:
         return Refused("unknown_batch", f"there is no batch {command.batch.partition('/')[2]}", command.batch), []
-    if record.failed:
+    if isinstance(command, CancelBatch):
+        if record.ended_ms is None or record.failed:
+            cancellations.add(state, number, command.by)
+    elif record.failed:
         return Refused("batch_ended", "the batch was not closed in time, and has failed"), []
     if record.ended_ms is None:
         batches.close(number)

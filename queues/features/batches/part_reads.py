@@ -16,8 +16,9 @@ from raftq.queues.features.batches.batches import PARTS, Batches, decode_parts
 from raftq.queues.features.batches.commands import InBatch
 from raftq.queues.features.message_options import FollowUp
 from raftq.queues.features.partitions import Partitions
-from raftq.queues.features.results import queues_in
+from raftq.queues.features.results import Results, queues_in
 from raftq.queues.reads import Reads
+from raftq.queues.ready_messages import floor_key
 from raftq.queues.records import MessagePosition
 from raftq.replication.state_machine import Meta
 
@@ -63,6 +64,39 @@ class PartReads(Reads):
                 live = (number for number, _ in self._state.blocks.live_from(record.number, [priority], first))
                 numbers = islice(takewhile(partial(gt, first + parts.count), live), limit - len(found))
                 found += [PendingPart(queue, (record.number, priority, number), parts.dead) for number in numbers]
+        return found, None
+
+    def parts_to_cancel(self, batch: int, limit: int, cursor: bytes | None) -> tuple[list[PendingPart], bytes | None]:
+        """Return the next live parts of a batch that are not cancelled yet, and a cursor, which is None at the end.
+
+        The scan covers all queues. Each message of the batch, each record of another batch and each skipped queue
+        counts against `limit`, so the list can be empty before the end. The cursor can be inside a record.
+        """
+        txn, batches, jobs = self._state.txn, self._state.component(Batches), self._state.component(Results)
+        listed = queues_with_parts.read_if_complete(self._state, batch)
+        found: list[PendingPart] = []
+        low = PARTS if cursor is None else floor_key(txn, PARTS, keys.queue_of(cursor), *keys.position_of(cursor))
+        low = low or cursor or PARTS
+        while (entry := next(iter(txn.scan(low, PARTS + b"\xff" * keys.POSITION_KEY_BYTES)), None)) is not None:
+            key, start = entry[0], max(entry[0], cursor or entry[0])
+            if limit <= 0:
+                return found, start
+            queue_number, (priority, first), parts = keys.queue_of(key), keys.position_of(key), decode_parts(entry[1])
+            queue, low = self.key_of(queue_number), key + b"\0"
+            # The record before the cursor may have been counted by the previous call. Counting it again could stall.
+            cost = 0 if start > key else 1
+            if queue is None or (listed is not None and queue not in listed):
+                low = keys.queue_prefix(PARTS, queue_number + 1)
+            elif batches.named_batch(parts.batch)[0] == batch:
+                live = self._state.blocks.live_from(queue_number, [priority], keys.position_of(start)[1])
+                for number in takewhile(partial(gt, first + parts.count), (number for number, _ in live)):
+                    position = queue_number, priority, number
+                    if limit <= 0:
+                        return found, keys.position_key(PARTS, *position)
+                    limit, cost, job = limit - 1, 0, jobs.find(position)
+                    if job is None or not job.cancelled:
+                        found.append(PendingPart(queue, position, parts.dead))
+            limit -= cost
         return found, None
 
     def follow_ups(self, key: str) -> list[FollowUp]:

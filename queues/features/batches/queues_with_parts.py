@@ -20,6 +20,8 @@ PART_QUEUES = table(b"\x98")
 PART_QUEUES_VERSION: Final = 11
 #: Maximum size of a record. Queues that do not fit are not listed, so their consumers need a grant on the batch.
 RECORD_BYTES_MAX: Final = 16 * 1024
+#: More than the longest queue key with its line feed.
+_LINE_BYTES: Final = 512
 
 
 def on_create(state: State, batch: int) -> None:
@@ -52,6 +54,12 @@ def read(state: State, batch: int) -> list[str] | None:
     """
     listed = state.txn.get(_key(batch))
     return None if listed is None else decode(listed)
+
+
+def read_if_complete(state: State, batch: int) -> list[str] | None:
+    """Like `read`, but also return None if the record is so full that a queue may have been left out."""
+    listed = state.txn.get(_key(batch))
+    return None if listed is None or len(listed) + _LINE_BYTES > RECORD_BYTES_MAX else decode(listed)
 
 
 def decode(listed: bytes) -> list[str]:

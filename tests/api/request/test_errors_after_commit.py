@@ -58,6 +58,7 @@ BODIES: dict[str, Any] = {
     f"POST {SCHEDULE}/run": {},
     "PUT /v1/batches/{batch}": {},
     "POST /v1/batches/{batch}/close": {},
+    "POST /v1/batches/{batch}/cancel": {},
     f"POST {QUEUE}/copies": {"messages": [{"body": 1}]},
     f"PUT {QUEUE}/notes": {"notes": {"tag.team": "red"}},
     f"PUT {QUEUE}/muted": {"types": ["paused"]},
@@ -141,7 +142,7 @@ async def test_an_error_after_a_commit_never_says_that_nothing_was_applied(
     if route.endswith("/move") or "/quarantines/" in route:
         values |= {"{kind}": "queue", "{name}": "jobs"}
         client.replica.apply(Void(1, "queue default/jobs", "KeyError", "leases.py:1"))
-    if route.endswith("/close"):
+    if route.startswith("POST /v1/batches/"):
         await client("PUT", "/v1/batches/jobs")
     if "/tokens/" in route:
         given = BODIES["POST /v1/tokens"]

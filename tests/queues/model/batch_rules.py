@@ -14,6 +14,7 @@ from raftq.queues.commands import (
     Ack,
     AckWithResults,
     AppliedOption,
+    CancelBatch,
     CancelMessage,
     CloseBatch,
     CreateBatch,
@@ -39,8 +40,9 @@ from raftq.replication.commands import SetVersion
 from tests.queues.model.strategies import ATTRIBUTES, KEPT_MS, QUEUES, REQUESTS, parts, results_of, small
 
 NAMES = st.sampled_from(["default/x", "default/x", "default/y"])
-#: What happens to some parts of a batch.
+#: What happens to some parts of a batch, or to the whole batch.
 WORK = ["ack", "ack", "ack", "result", "reject", "nack", "cancel", "delete", "redrive", "add", "then", "wait"]
+WORK += ["cancel the batch"]
 WORKS = st.lists(st.tuples(st.sampled_from(WORK), st.integers(0, 3)), min_size=2, max_size=12)
 WHENS = [None, None, SendCondition("succeeded"), SendCondition("failed"), SendCondition("always")]
 
@@ -123,6 +125,11 @@ class BatchRules(RuleBasedStateMachine):
     def close_batch(self, name: str) -> None:
         self.do(CloseBatch(name))
 
+    @precondition(lambda self: self.model.batches.stored)
+    @rule(name=NAMES, by=st.sampled_from(["", "web"]))
+    def cancel_batch(self, name: str, by: str) -> None:
+        self.do(CancelBatch(name, by))
+
     @precondition(lambda self: self.model.version >= EnqueueWithOptions.since - 1)
     @rule(queue=QUEUES, given=parts(), data=st.data(), request=REQUESTS, auto_create=st.booleans())
     def enqueue_with_options(
@@ -133,7 +140,9 @@ class BatchRules(RuleBasedStateMachine):
     @initialize(works=st.lists(WORKS, max_size=1), data=st.data())
     def a_batch_was_worked_on(self, works: list[Any], data: st.DataObject) -> None:
         for steps in works:
-            self.do(SetVersion(data.draw(st.sampled_from([BACKLOG_VERSION, EnqueueWithOptions.since]))))
+            self.do(
+                SetVersion(data.draw(st.sampled_from([CancelBatch.since, BACKLOG_VERSION, EnqueueWithOptions.since])))
+            )
             self.do(CreateBatch("default/x", data.draw(then_of((), self.has_when)), 600_000, 1_000))
             self.a_batch_is_worked_on(steps, data)
 
@@ -171,6 +180,8 @@ class BatchRules(RuleBasedStateMachine):
                 self.add_parts(InBatch(name), which + 1)
             case "then":
                 self.add_parts(data.draw(options_of(self.batches(data), self.has_when)), 1 + which // 2)
+            case "cancel the batch":
+                self.do(CancelBatch(name, f"token{which}"))
             case "redrive":
                 self.do(Redrive("default/dead", "default/a"))
                 self.time_passes(1, 600, 1_000)
@@ -205,7 +216,21 @@ class BatchRules(RuleBasedStateMachine):
                 letters |= {(name, queue.key)} if message_format.extension_of(message.data).dead else set()
         for batch in named:
             assert view.batch(batch.definition.batch) == batch.info()
+            assert view.batch_cancelled_by(batch.definition.batch) == batch.cancelled_by
+            self.same_parts_to_cancel(view, batch)
             dead_in = {queue for name, queue in letters if name == batch.definition.batch}
             assert set(view.dead_letter_queues_of_batch(batch.number)) == dead_in
             assert view.batch_results(batch.number, 0, 1_000) == batch.results()
             assert view.batch_results(batch.number, 1, 2) == batch.results()[1:3]
+
+    def same_parts_to_cancel(self, view: Any, batch: Any) -> None:
+        found, cursor = view.parts_to_cancel(batch.number, 2, None)
+        while cursor is not None:
+            more, cursor = view.parts_to_cancel(batch.number, 2, cursor)
+            found += more
+        assert [part.position for part in found] == sorted(
+            queue.id_of(message)
+            for queue in self.model.queues.values()
+            for message in queue.messages
+            if self.model.batches.name_of(message.part) == batch.definition.batch and not message.cancelled
+        )

@@ -152,6 +152,7 @@ FIXED: set[str] = {
     "waiting_messages.INDEXED_MAX",
     # Arguments of reads, and limits of the leader, which is not part of a run
     "batches.batch_reads._DEAD_LETTER_QUEUES_MAX",
+    "batches.queues_with_parts._LINE_BYTES",
     "reads.base.PAGE_BYTES_MAX",
     "replicated_machine.BYTES_MAX",
     "schedules.tick_proposer.STEPS_MAX",

@@ -111,6 +111,7 @@ def create_batch(load: Workload, kind: Any) -> Any:
     return kind(batch_key(load), messages.then(load), open_ms, keep_ms, load.uses("dead letters end parts"))
 
 
+@generates(c.CancelBatch, weight=0.5)
 @generates(c.CloseBatch)
 def close_batch(load: Workload, kind: Any) -> Any:
     return kind(batch_key(load))

@@ -93,7 +93,10 @@ def _token_id(load: Workload) -> str:
 
 @generates(c.CreateToken, weight=0.3)
 def create_token(load: Workload, kind: Any) -> Any:
-    expires_ms, grant = load.pick(None, load.replicas.wall_ms + 1_000), c.Grant(load.pick("admin", "read"), "*")
+    expires_ms, grant = (
+        load.pick(None, load.replicas.wall_ms + 1_000),
+        c.Grant(load.pick("admin", "read", "cancel"), "*"),
+    )
     return kind(_token_id(load), bytes(32), "ci", "default", [grant], expires_ms, load.pick(True, False))
 
 

@@ -19,6 +19,7 @@ def read_all(load: Workload) -> None:
     for batch in view.batches("default")[0]:
         view.dead_letter_queues_of_batch(batch.number)
         view.batch_results(batch.number, 0, 10)
+        view.parts_to_cancel(batch.number, 20, view.parts_to_cancel(batch.number, 2, None)[1])
     for _, *place in load.message_ids[-5:]:
         for read in (view.batch_of, view.outcome, view.job, view.moved_to, view.state_of, view.history):
             read((place[0], place[1], place[2]))

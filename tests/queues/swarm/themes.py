@@ -39,6 +39,7 @@ _FAILING_CHAINS = Theme(
         c.EnqueueWithOptions: 2,
         c.Reject: 3,
         c.CancelMessage: 2,
+        c.CancelBatch: 0.5,
         c.Redrive: 1,
         c.Enqueue: 0,
         c.Publish: 0,

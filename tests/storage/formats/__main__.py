@@ -29,6 +29,7 @@ from raftq.queues.commands import (
     AckWithResults,
     AppliedOption,
     Backoff,
+    CancelBatch,
     CancelMessage,
     CancelMessageBy,
     CancelRedrive,
@@ -186,6 +187,7 @@ class Story:
         await self._archived()
         await self._moved()
         await self._coalesced()
+        await self._cancelled_batch()
         await self._outage()
         await self._paused_groups()
         await self._do(SkipIds())
@@ -659,6 +661,14 @@ class Story:
         await self._do(DefineQueue("default/clicks", QueueSettings()))
         await self._do(EnqueueSingles("default/clicks", _part("a", "b", "c"), ["c-1", "", "c-2"], 5 * MINUTE_MS))
         await self._do(EnqueueSingles("default/clicks", _part("d", "e", dedup_ids="xx"), ["c-3", "c-4"], MONTH_MS))
+
+    async def _cancelled_batch(self) -> None:
+        """A cancelled batch whose parts still wait, and a token that may cancel it."""
+        await self._do(CreateToken("0000000000ee", b"\xee" * 32, "web", "default", [Grant("cancel", "stopped")]))
+        await self._do(CreateBatch("default/stopped", [], MONTH_MS, 0))
+        in_batch = [AppliedOption(_raw(InBatch("default/stopped")))]
+        await self._do(EnqueueWithOptions("default/chunks", [_part("a", "b")], options=in_batch))
+        await self._do(CancelBatch("default/stopped", "web"))
 
     async def _extended_late(self) -> None:
         """A lease that has expired and continues, for one of its messages."""

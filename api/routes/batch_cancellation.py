@@ -1,0 +1,107 @@
+"""The route that cancels a batch: one command stops its growth, and then a scan cancels each of its parts.
+
+Parts can move behind the scan, by a redrive, as dead letters or as follow-ups. So the scan is repeated until the batch
+is done, or until a whole pass finds nothing to cancel. The passes end because a cancelled batch gets no further parts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from functools import partial
+from time import monotonic
+from typing import Final, NamedTuple
+
+from raftq.api.http import identifiers, problems, request_schemas, response_schemas
+from raftq.api.http.response_schemas import ResponseStruct
+from raftq.api.http.responses import Response
+from raftq.api.request.audit import RequestActivity
+from raftq.api.request.context import RequestContext
+from raftq.api.request.proposals import propose, read_before_change
+from raftq.api.request.reads import up_to_date_view
+from raftq.api.routes.batches import to_detailed_response
+from raftq.queues import commands, keys, replies
+from raftq.queues.features.batches.batches import PARTS
+from raftq.queues.features.batches.part_reads import PendingPart
+
+#: Number of parts that are read and cancelled together.
+PAGE_PARTS: Final = 200
+#: A request responds with a cursor after this many pages, or after this time, which is far below a client's timeout.
+PAGES_MAX: Final = 50
+_SECONDS_MAX: Final = 2.0
+_CURSOR: Final = re.compile(rf"([01])((?:[0-9a-f]{{2}}){{{keys.POSITION_KEY_BYTES - len(PARTS)}}})?", re.ASCII)
+
+
+class BatchCancellation(ResponseStruct):
+    """One step of the cancellation of a batch."""
+
+    batch: response_schemas.Batch
+    #: Pass this as `cursor` to continue. null when no part is left to cancel.
+    cursor: str | None
+
+
+class _Cursor(NamedTuple):
+    #: Whether the current pass has found a part, so that another pass must follow.
+    has_found: bool = False
+    #: Where the pass continues. None: at the beginning.
+    key: bytes | None = None
+
+    @classmethod
+    def parse(cls, text: str) -> _Cursor:
+        """Raises Problem 422."""
+        match = _CURSOR.fullmatch(text)
+        if match is None:
+            raise problems.invalid("query.cursor", "give the cursor of an earlier response, unchanged")
+        return cls(match[1] == "1", PARTS + bytes.fromhex(match[2]) if match[2] else None)
+
+    def text(self) -> str:
+        return f"{self.has_found:d}{(self.key or PARTS).removeprefix(PARTS).hex()}"
+
+
+async def cancel(ctx: RequestContext) -> Response:
+    """POST /v1/batches/{batch}/cancel?cursor=: Cancel a batch: refuse further parts, remove its waiting parts, and tell
+    the workers of its running parts to stop. No follow-up that needs a success is sent afterwards.
+
+    Repeat the request with the cursor of its response until the cursor is null. A batch that is done stays as it is.
+    """
+    key, by = identifiers.queue_key(ctx.parameters[0], "batch"), "" if ctx.token is None else ctx.token.name
+    await ctx.decode(request_schemas.EMPTY)
+    cursor: _Cursor | None = _Cursor.parse(ctx.query.get("cursor", "0"))
+    was_cancelled = read_before_change(ctx, lambda view: view.batch_cancelled_by(key)) is not None
+    with ctx.shared.scanner.permit(ctx):
+        batch, _ = await propose(ctx, commands.CancelBatch(key, by), replies.BatchState, key)
+        deadline, view = monotonic() + _SECONDS_MAX, await up_to_date_view(ctx)
+        if was_cancelled or view.batch_cancelled_by(key) is None:
+            ctx.activity = RequestActivity("")
+        for _ in range(PAGES_MAX):
+            if cursor is None or batch.state == "done" or monotonic() > deadline:
+                break
+            cursor = await _cancel_page(ctx, batch.number, by, cursor)
+            view = await up_to_date_view(ctx)
+            batch = view.batch(key) or batch
+    following = None if cursor is None or batch.state == "done" else cursor.text()
+    return ctx.respond(BatchCancellation(to_detailed_response(view, batch), following))
+
+
+async def _cancel_page(ctx: RequestContext, batch: int, by: str, cursor: _Cursor) -> _Cursor | None:
+    """Cancel the next parts. Return the next cursor, or None after a pass that has found nothing."""
+    parts, key = await ctx.shared.scanner.step(partial(_read_page, ctx, batch, cursor.key))
+    for error in await asyncio.gather(*[_cancel_part(ctx, part, by) for part in parts], return_exceptions=True):
+        if error is not None:
+            raise error
+    has_found = cursor.has_found or bool(parts)
+    if key is not None:
+        return _Cursor(has_found, key)
+    return _Cursor() if has_found else None
+
+
+def _read_page(ctx: RequestContext, batch: int, key: bytes | None) -> tuple[list[PendingPart], bytes | None]:
+    return ctx.node.replica.stale().parts_to_cancel(batch, PAGE_PARTS, key)
+
+
+async def _cancel_part(ctx: RequestContext, part: PendingPart, by: str) -> None:
+    try:
+        await propose(ctx, commands.CancelMessageBy(part.queue, *part.position, by), replies.Cancelled, part.queue)
+    except problems.Problem as problem:
+        if problem.status != 404:  # 404: the part has finished or moved since it was read
+            raise

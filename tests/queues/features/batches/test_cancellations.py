@@ -1,0 +1,115 @@
+"""What `CancelBatch` rules out, and the scan for the parts that are left to cancel."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftq.queues.commands import CancelBatch, CancelMessage, CreateToken, Expire, Grant, InBatch, Lease
+from raftq.queues.features.batches import follow_up_backlog, queues_with_parts
+from raftq.queues.features.batches.batches import BATCH_RETENTION_MS
+from raftq.queues.features.batches.follow_ups import SendCondition
+from raftq.queues.replies import Refused
+from raftq.replication.commands import SetVersion
+from tests.queues.conftest import QUEUE, Driver
+from tests.queues.features.batches.test_batches import HOUR_MS, NAME, ack, close, create, enqueue, later, sent, state
+
+CALLBACKS = [later(when.encode(), SendCondition(when)) for when in ("succeeded", "failed", "always")]  # type: ignore[arg-type]
+
+
+@pytest.fixture
+def driver(driver: Driver) -> Driver:
+    driver.do(SetVersion(CancelBatch.since))
+    return driver
+
+
+def bodies(driver: Driver) -> list[bytes]:
+    return [body for body, _ in sent(driver)]
+
+
+def to_cancel(driver: Driver, limit: int) -> list[Any]:
+    view, number = driver.machine.view(), state(driver).number
+    found, cursor = view.parts_to_cancel(number, limit, None)
+    while cursor is not None:
+        more, cursor = view.parts_to_cancel(number, limit, cursor)
+        assert len(more) <= limit
+        found += more
+    return found
+
+
+def test_a_cancelled_batch_does_not_succeed_even_if_all_its_parts_are_acked(driver: Driver) -> None:
+    create(driver, *CALLBACKS)
+    enqueue(driver, b"1", b"2")
+    assert driver.do(CancelBatch(NAME, "web")).state == "closed"
+    driver.do(CancelBatch(NAME, "another"))
+    ack(driver)
+    assert (state(driver).state, state(driver).acked, bodies(driver)) == ("done", 2, [b"failed", b"always"])
+    assert driver.machine.view().batch_cancelled_by(NAME) == "web"
+
+
+@pytest.mark.parametrize("follow_ups_per_entry", [0, 200])
+def test_the_chain_of_a_part_stops_even_if_the_part_is_acked(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch, follow_ups_per_entry: int
+) -> None:
+    monkeypatch.setattr(follow_up_backlog, "FOLLOW_UPS_PER_ENTRY_MAX", follow_ups_per_entry)
+    create(driver)
+    enqueue(driver, b"1", option=InBatch(NAME, [later(b"next", InBatch(NAME)), *CALLBACKS]))
+    driver.do(CancelBatch(NAME))
+    ack(driver)
+    driver.do(Expire())
+    assert (state(driver).state, bodies(driver)) == ("done", [b"failed", b"always"])
+
+
+def test_a_cancelled_batch_takes_no_further_parts(driver: Driver) -> None:
+    create(driver)
+    enqueue(driver, b"1")
+    driver.do(CancelBatch(NAME))
+    for option in (InBatch(NAME), InBatch(None, [later(b"next", InBatch(NAME))])):
+        assert enqueue(driver, b"2", option=option) == Refused("batch_ended", "the batch import was cancelled")
+
+
+def test_a_batch_that_is_done_cannot_be_cancelled(driver: Driver) -> None:
+    create(driver, *CALLBACKS)
+    close(driver)
+    assert driver.do(CancelBatch(NAME)).state == "done"
+    assert (driver.machine.view().batch_cancelled_by(NAME), bodies(driver)) == (None, [b"succeeded", b"always"])
+
+
+def test_a_failed_batch_can_be_cancelled_and_its_name_is_free_again_later(driver: Driver) -> None:
+    create(driver, *CALLBACKS, keep_ms=0)
+    enqueue(driver, b"1", option=InBatch(NAME, [later(b"next")]))
+    driver.wall_ms += HOUR_MS
+    driver.do(Expire())
+    assert driver.do(CancelBatch(NAME)).state == "failed"
+    assert len(to_cancel(driver, 10)) == 1
+    ack(driver)
+    assert bodies(driver) == []
+    driver.wall_ms += BATCH_RETENTION_MS
+    driver.do(Expire())
+    assert create(driver).created
+    assert driver.machine.view().batch_cancelled_by(NAME) is None
+
+
+@pytest.mark.parametrize("limit", [1, 2, 100])
+@pytest.mark.parametrize("list_bytes", [1, queues_with_parts.RECORD_BYTES_MAX])
+def test_the_scan_finds_each_part_that_is_not_cancelled_once(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch, limit: int, list_bytes: int
+) -> None:
+    monkeypatch.setattr(queues_with_parts, "RECORD_BYTES_MAX", list_bytes)
+    create(driver)
+    create(driver, name="default/other")
+    enqueue(driver, b"1", b"2", b"3")
+    enqueue(driver, b"4", option=InBatch("default/other"))
+    enqueue(driver, b"5", b"6", option=InBatch(NAME, [later()]))
+    driver.do(Lease(QUEUE, 2))
+    driver.do(CancelMessage(QUEUE, *to_cancel(driver, limit)[0].position))
+    assert [part.position[2] for part in to_cancel(driver, limit)] == [2, 3, 5, 6]
+
+
+def test_the_scope_cancel_needs_its_machine_version() -> None:
+    driver, create_token = Driver(), CreateToken("0" * 12, b"\x01" * 32, "web", "*", [Grant("cancel", "*")])
+    driver.do(SetVersion(CancelBatch.since - 1))
+    assert isinstance(driver.do(create_token), Refused)
+    driver.do(SetVersion(CancelBatch.since))
+    assert driver.do(create_token).created
