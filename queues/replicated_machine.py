@@ -105,6 +105,7 @@ class QueueMachine(Machine, StateMachine[View]):
             timings.after_lease(meta, reply, weight)
         if asked:
             deliveries = self.deliveries(reply)
+            self._view.add_expiry_times(reply, deliveries)
             return DetailedReply(
                 reply, deliveries, sum([len(delivery.data) for delivery in deliveries if delivery is not None])
             )

@@ -38,6 +38,7 @@ from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
 from raftq.queues.views import diagnostics, next_lease_estimate
 from raftq.queues.views.diagnostics import QueueDiagnostics
+from raftq.queues.views.expiry_times import ExpiryReads
 from raftq.queues.views.job_timings import TimingReads
 from raftq.queues.views.next_lease_estimate import Lookahead
 
@@ -61,6 +62,7 @@ class View(
     BatchReads,
     CopyReads,
     GroupPauseReads,
+    ExpiryReads,
     GroupReads,
     IdSkipReads,
     DurableSubscriptionReads,

@@ -12,6 +12,8 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from raftq.chaos.simulation import queries
 from raftq.chaos.simulation.checkers.containment import AckChecker
 from raftq.chaos.simulation.history import (
@@ -207,7 +209,7 @@ class LinearizabilityChecker:
             raise Violation(
                 "linearizability", f"{_describe_op(op)} got the reply {op.reply}, the model says {result.reply}"
             )
-        if result.messages is not None and list(op.messages or ()) != result.messages:
+        if result.messages is not None and _without_expiry(op.messages) != result.messages:
             raise Violation(
                 "linearizability", f"{_describe_op(op)} got {op.messages}, the model gives {result.messages}"
             )
@@ -301,6 +303,11 @@ class LinearizabilityChecker:
             self.wrong_replies += op.view.value != expected
         elif op.view.value != expected:
             raise Violation("linearizable reads", f"{_describe_op(op)} saw {op.view.value}, the model has {expected}")
+
+
+def _without_expiry(messages: list[Delivery | None] | None) -> list[Delivery | None]:
+    """Drop the expiry times, which a query adds to the deliveries, and which the model therefore does not give."""
+    return [message and msgspec.structs.replace(message, expires_at_ms=None) for message in messages or ()]
 
 
 def _describe_op(op: Op) -> str:
