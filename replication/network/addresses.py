@@ -5,6 +5,12 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import socket
+import threading
+from concurrent.futures import Future
+from contextlib import suppress
+
+#: The DNS lookups that are running, by host name.
+_lookups: dict[str, Future[list[str]]] = {}
 
 
 def parse(address: str) -> tuple[str, int]:
@@ -34,17 +40,48 @@ def origin(host: str) -> str:
 async def connect(protocol: asyncio.Protocol, address: str) -> None:
     """Resolve `address` and connect to the first IP address that accepts. Raises OSError, and ValueError for an invalid
     address.
-
-    The name is resolved here because, if a DNS lookup started by uvloop's `create_connection` is cancelled, it later
-    fails with an error that no caller sees.
     """
     loop = asyncio.get_running_loop()
     host, port = parse(address)
-    candidates = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    for attempt, (*_, sockaddr) in enumerate(candidates, 1):
+    candidates = await resolve(host)
+    for attempt, candidate in enumerate(candidates, 1):
         try:
-            await loop.create_connection(lambda: protocol, *sockaddr[:2])
+            await loop.create_connection(lambda: protocol, candidate, port)
             return
         except OSError:
             if attempt == len(candidates):
                 raise
+
+
+async def resolve(host: str) -> list[str]:
+    """Return the IP addresses of `host`. Raises OSError, and ValueError for an invalid name.
+
+    Each name is looked up in a thread of its own. uvloop runs only two lookups at a time, and cannot cancel them, so
+    hanging lookups for nodes that are down would keep a node from reaching the others. A caller joins a running lookup
+    of the same name, which limits the number of threads.
+    """
+    with suppress(ValueError):
+        ipaddress.ip_address(host)
+        return [host]
+    lookup = _lookups.get(host)
+    if lookup is None:
+        lookup = _lookups[host] = Future()
+        lookup.set_running_or_notify_cancel()  # a caller that gives up must not cancel it for the others
+        try:
+            threading.Thread(target=_look_up, args=(host, lookup), name="dns", daemon=True).start()
+        except RuntimeError as error:
+            del _lookups[host]
+            raise OSError(f"cannot look up {host}: {error}") from error
+    return await asyncio.wrap_future(lookup)
+
+
+def _look_up(host: str, lookup: Future[list[str]]) -> None:
+    try:
+        try:
+            found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        finally:
+            del _lookups[host]
+    except (OSError, ValueError) as error:
+        lookup.set_exception(error)
+    else:
+        lookup.set_result([str(sockaddr[0]) for *_, sockaddr in found])
