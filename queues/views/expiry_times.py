@@ -63,12 +63,12 @@ class ExpiryReads(BaseReads):
         times: list[int | None] = [None] * count
         if retention_ms is not None:
             times = [start_ms + retention_ms for start_ms in starts_ms]
-            for begin, value in self._records(message_age.DELAY_END, queue, priority, first, count):
+            for begin, value in self._covering_records(message_age.DELAY_END, queue, priority, first, count):
                 delay = message_age.decode_delay_end(value)
                 for offset in range(max(begin, 0), min(begin + delay.count, count)):
                     times[offset] = delay.ended_ms + retention_ms
         if self._has_ttls(queue):
-            for begin, value in self._records(message_ttl.EXPIRATION, queue, priority, first, count):
+            for begin, value in self._covering_records(message_ttl.EXPIRATION, queue, priority, first, count):
                 ttl = message_ttl.decode(value)
                 # A record forgets its time once that has passed. The latest entry's time then stands for the past.
                 due_ms = self._state.cluster.wall_ms if ttl.due_ms is None else ttl.due_ms
@@ -76,7 +76,7 @@ class ExpiryReads(BaseReads):
                     times[offset] = min(times[offset] or due_ms, due_ms)
         return times
 
-    def _records(
+    def _covering_records(
         self, table: bytes, queue: QueueRecord, priority: int, first: int, count: int
     ) -> Iterator[tuple[int, bytes]]:
         """Yield the records that may cover these messages, each with its first sequence number minus `first`."""
