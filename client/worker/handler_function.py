@@ -51,10 +51,14 @@ if TYPE_CHECKING:
     class _AnyDelivery(SyncDelivery, Delivery):  # type: ignore[misc, override]
         """For type checking only: matches a parameter annotated as either `Delivery` or `SyncDelivery`."""
 
+    class AwaitableMessage(EnqueuedMessage, Coroutine[Any, Any, EnqueuedMessage]):
+        """What `enqueue` of an async handler returns. Plain code uses it as it is, and async code may await it."""
+
+    class AwaitableMessages(list[EnqueuedMessage], Coroutine[Any, Any, list[EnqueuedMessage]]):
+        """The same for `enqueue_many`."""
+
 
 _AsyncResult = Coroutine[Any, Any, Any]
-_EnqueueCoroutine = Coroutine[Any, Any, EnqueuedMessage]
-_EnqueueManyCoroutine = Coroutine[Any, Any, list[EnqueuedMessage]]
 _Bodies = Iterable[B | NextMessage]
 
 
@@ -183,21 +187,17 @@ class HandlerFunction(Protocol[P, R_co]):
         ...
 
     @overload
-    def enqueue(self: _NoArgs[_AsyncResult], **options: Unpack[Options]) -> _EnqueueCoroutine: ...
+    def enqueue(self: _NoArgs[_AsyncResult], **options: Unpack[Options]) -> AwaitableMessage: ...
     @overload
     def enqueue(
         self: _OneArg[Delivery, _AsyncResult], body: Any = None, **options: Unpack[Options]
-    ) -> _EnqueueCoroutine: ...
+    ) -> AwaitableMessage: ...
     @overload
-    def enqueue(
-        self: _TwoArgs[Delivery, B, _AsyncResult], body: B, **options: Unpack[Options]
-    ) -> _EnqueueCoroutine: ...
+    def enqueue(self: _TwoArgs[Delivery, B, _AsyncResult], body: B, **options: Unpack[Options]) -> AwaitableMessage: ...
     @overload
-    def enqueue(
-        self: _TwoArgs[B, Delivery, _AsyncResult], body: B, **options: Unpack[Options]
-    ) -> _EnqueueCoroutine: ...
+    def enqueue(self: _TwoArgs[B, Delivery, _AsyncResult], body: B, **options: Unpack[Options]) -> AwaitableMessage: ...
     @overload
-    def enqueue(self: _OneArg[B, _AsyncResult], body: B, **options: Unpack[Options]) -> _EnqueueCoroutine: ...
+    def enqueue(self: _OneArg[B, _AsyncResult], body: B, **options: Unpack[Options]) -> AwaitableMessage: ...
     @overload
     def enqueue(self: _NoArgs[Any], **options: Unpack[Options]) -> EnqueuedMessage: ...
     @overload
@@ -210,8 +210,8 @@ class HandlerFunction(Protocol[P, R_co]):
     def enqueue(self: _OneArg[B, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage:
         """Enqueue a message for the function. When this returns, a majority of the nodes has it on disk.
 
-        If the function is async, `enqueue` must be awaited inside an event loop. Outside of a loop it blocks until
-        the message is stored, and its return value can still be awaited, for example with `asyncio.run`.
+        Call it in plain code, whether or not the function is async. In async code, await `aenqueue` instead: inside an
+        event loop, `enqueue` raises RuntimeError or, if the function is async, sends nothing until it is awaited.
 
         Args:
             body: The argument of the function. Omit it if the function takes no body.
@@ -246,23 +246,23 @@ class HandlerFunction(Protocol[P, R_co]):
     @overload
     def enqueue_many(
         self: _NoArgs[_AsyncResult], bodies: _Bodies[None], **options: Unpack[EnqueueManyOptions]
-    ) -> _EnqueueManyCoroutine: ...
+    ) -> AwaitableMessages: ...
     @overload
     def enqueue_many(
         self: _OneArg[Delivery, _AsyncResult], bodies: Iterable[Any], **options: Unpack[EnqueueManyOptions]
-    ) -> _EnqueueManyCoroutine: ...
+    ) -> AwaitableMessages: ...
     @overload
     def enqueue_many(
         self: _TwoArgs[Delivery, B, _AsyncResult], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
-    ) -> _EnqueueManyCoroutine: ...
+    ) -> AwaitableMessages: ...
     @overload
     def enqueue_many(
         self: _TwoArgs[B, Delivery, _AsyncResult], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
-    ) -> _EnqueueManyCoroutine: ...
+    ) -> AwaitableMessages: ...
     @overload
     def enqueue_many(
         self: _OneArg[B, _AsyncResult], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
-    ) -> _EnqueueManyCoroutine: ...
+    ) -> AwaitableMessages: ...
     @overload
     def enqueue_many(
         self: _NoArgs[Any], bodies: _Bodies[None], **options: Unpack[EnqueueManyOptions]
@@ -283,7 +283,7 @@ class HandlerFunction(Protocol[P, R_co]):
     def enqueue_many(
         self: _OneArg[B, Any], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]:
-        """Atomically enqueue one message per body, in one request. Await it like `enqueue`.
+        """Atomically enqueue one message per body, in one request. In async code, await `aenqueue_many` instead.
 
         Args:
             bodies: By default, nodes accept up to 1,000. For any number, pass `atomic=False`, as for

@@ -6,10 +6,13 @@ At run time, these are the methods of `HandlerFunction`, which documents them.
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from raftq.client.models import EnqueuedMessage, NextMessage
 from raftq.client.worker.handler_function import EnqueueManyOptions, NextOptions, Options
+
+if TYPE_CHECKING:
+    from raftq.client.worker.handler_function import AwaitableMessage, AwaitableMessages
 
 P = ParamSpec("P")
 B = TypeVar("B")
@@ -50,10 +53,10 @@ class BulkFunction(BulkTarget[B], _Results[R], Protocol[B, P, R_co, R]):
 
 class AsyncBulkFunction(BulkTarget[B], _Results[R], Protocol[B, P, R_co, R]):
     async def __call__(self, bodies: list[B], /, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
-    async def enqueue(self, body: B, **options: Unpack[Options]) -> EnqueuedMessage: ...
-    async def enqueue_many(
+    def enqueue(self, body: B, **options: Unpack[Options]) -> AwaitableMessage: ...
+    def enqueue_many(
         self, bodies: Iterable[B | NextMessage], **options: Unpack[EnqueueManyOptions]
-    ) -> list[EnqueuedMessage]: ...
+    ) -> AwaitableMessages: ...
     async def result(self, message_id: str, /, *, wait_seconds: float = 0.0) -> R: ...
     async def results(self, message_ids: Sequence[str], /, *, wait_seconds: float = 0.0) -> list[R]: ...
 

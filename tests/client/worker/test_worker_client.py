@@ -360,6 +360,7 @@ async def test_all_on_stop_functions_run_before_the_first_error_is_raised(client
 
 
 TYPED = """
+import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
 from raftq import Delivery, SyncDelivery, Worker
@@ -388,7 +389,13 @@ async def shared() -> AsyncIterator[int]:
 def pool() -> Iterator[str]:
     yield "pool"
 
+def plain_code() -> str:
+    both.enqueue(Order())
+    both.aenqueue(Order())  # wrong
+    return both.enqueue(Order()).id + both.enqueue_many([Order()])[0].id
+
 async def main() -> None:
+    asyncio.create_task(both.enqueue(Order()))
     number: int = plain(order=Order(), dry=True)
     plain.enqueue(Order(), delay_seconds=number)
     await both.enqueue(Order())

@@ -34,7 +34,11 @@ def count(texts: list[str]) -> list[int | ValueError]:
 @worker.bulk_handler("single", size=2)  # wrong
 def single(event: Event) -> None: ...
 
+assert_type(embed.enqueue("hello").id, str)
+embed.enqueue_many(["hello"])
+
 async def main() -> None:
+    await embed.enqueue("hello")
     store.enqueue(Event("click"), delay_seconds=1)
     store.enqueue_many([Event("click"), store.message(Event("view"))], atomic=False)
     outbox.enqueue(object(), store, Event("click"))
