@@ -22,8 +22,7 @@ class Program(NamedTuple):
     output: str | None
 
     def for_node(self, url: str) -> str:
-        """Return the program with the URL of a test's node instead of the default URL."""
-        assert _LOCAL_URL in self.text
+        """Return the program with the URL of a test's node in any text. Its clients read RAFTQ_URL."""
         return self.text.replace(_LOCAL_URL, url)
 
 

@@ -22,8 +22,8 @@ PROGRAM, MAP = (block.text for block in of(ROOT / "docs" / "growth.md"))
 def test_each_customer_has_one_cluster(raftq_server: Server) -> None:
     with Server() as other:
         urls = [raftq_server.url, other.url]
-        program = PROGRAM.replace("http://127.0.0.1:7701", urls[0]).replace("http://127.0.0.1:7801", urls[1])
-        subprocess.run([sys.executable, "-P", "-c", program], check=True)
+        environment = os.environ | {"EAST_URL": urls[0], "WEST_URL": urls[1]}
+        subprocess.run([sys.executable, "-P", "-c", PROGRAM], env=environment, check=True)
         found = []
         for url in urls:
             with Client(url) as client:

@@ -1,0 +1,140 @@
+"""The Python examples of the manual pass `mypy --strict`, and all connect and enqueue in the same way."""
+
+from __future__ import annotations
+
+import ast
+import re
+import subprocess
+import sys
+import textwrap
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from tests.docs.blocks import ROOT, Block
+
+_EXAMPLE = re.compile(r"^ *```python\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
+#: A first line such as `# tasks.py`. Other examples of the page can import that module, or continue it.
+_FILE_NAME = re.compile(r"# (\w+)\.py\b")
+#: Django and Celery have no type annotations, so neither have their decorators.
+_UNTYPED_DECORATOR = "# mypy: allow-untyped-decorators"
+#: Name of a block -> the lines that it needs before it, because it is a part of a file, or uses an untyped package.
+PREAMBLES = {
+    "docs/celery.md: from dataclasses import datacl": f"{_UNTYPED_DECORATOR}\nimport celery\napp = celery.Celery()",
+    'docs/django.md: INSTALLED_APPS += ["raftq.djan': "INSTALLED_APPS: list[str] = []",
+    "docs/django.md: from django.tasks import task": _UNTYPED_DECORATOR,
+    "docs/django.md: from raftq.django import task_": f"{_UNTYPED_DECORATOR}\nfrom django.tasks import task",
+    "docs/sqs.md: from testcontainers.core.conta": '# mypy: disable-error-code="import-not-found"',
+}
+#: Name of a block -> the module that the text of its page says it is.
+MODULES = {
+    "docs/django.md: from django.tasks import task": "shop.tasks",
+    "docs/django.md: from django.contrib.auth.model": "shop.jobs",
+}
+
+
+class Example(NamedTuple):
+    block: Block
+    #: The number of its first line in the page.
+    line: int
+
+    def place(self, line: int) -> str:
+        return f"{self.block.page}:{self.line + line - 1}"
+
+
+def examples_of(page: Path) -> list[Example]:
+    text, name = page.read_text(encoding="utf-8"), page.relative_to(ROOT).as_posix()
+    return [
+        Example(Block(name, "python", textwrap.dedent(found[1])), text.count("\n", 0, found.start(1)) + 1)
+        for found in _EXAMPLE.finditer(text)
+    ]
+
+
+EXAMPLES = {page: examples_of(page) for page in (ROOT / "README.md", *sorted(ROOT.glob("docs/*.md")))}
+
+
+def write_package(examples: list[Example], folder: Path) -> None:
+    """Write the examples of one page as the modules of a package. Each line keeps its number in the page."""
+    modules: dict[str, str] = {}
+    for block, line in examples:
+        named = _FILE_NAME.match(block.text)
+        name = named[1] if named else MODULES.get(block.name)
+        if name is None or (name in modules and "continued" not in block.text.partition("\n")[0]):
+            name = f"line_{line}"
+        before = modules.get(name, PREAMBLES.get(block.name, ""))
+        modules[name] = before + "\n" * (line - 1 - before.count("\n")) + block.text
+    own = "|".join(map(re.escape, modules))
+    for name, text in modules.items():
+        file = folder / f"{name.replace('.', '/')}.py"
+        file.parent.mkdir(parents=True, exist_ok=True)
+        for package in (folder, file.parent):
+            (package / "__init__.py").touch()
+        text = re.sub(rf"^from ({own}) import", rf"from {folder.name}.\1 import", text, flags=re.MULTILINE)
+        file.write_text(re.sub(rf"^import ({own})$", rf"from {folder.name} import \1", text, flags=re.MULTILINE))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)  # without the cache that `make check` leaves, mypy first analyzes all of raftq
+def test_every_example_passes_mypy_strict(tmp_path: Path) -> None:
+    """An error names the page as a folder, and the line in the page."""
+    for page, examples in EXAMPLES.items():
+        write_package(examples, tmp_path / f"{page.stem.replace('-', '_')}_md")
+    command = [sys.executable, "-m", "mypy", "--strict", *sorted(tmp_path.iterdir())]
+    checked = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert checked.returncode == 0, checked.stdout.replace(f"{tmp_path}/", "") + checked.stderr
+
+
+def test_each_preamble_belongs_to_an_example() -> None:
+    names = {example.block.name for examples in EXAMPLES.values() for example in examples}
+    assert len(names) > 30
+    assert {*PREAMBLES, *MODULES} - names == set()
+
+
+def calls(node: ast.AST, is_async: bool = False) -> Iterator[tuple[ast.Call, bool]]:
+    """Yield each call, and whether it stands in an async function."""
+    if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+        is_async = isinstance(node, ast.AsyncFunctionDef)
+    if isinstance(node, ast.Call):
+        yield node, is_async
+    for child in ast.iter_child_nodes(node):
+        yield from calls(child, is_async)
+
+
+def deviations(text: str, page_text: str) -> Iterator[tuple[int, str]]:
+    """Yield the line and the advice for each call that the manual writes differently elsewhere."""
+    functions = re.findall(r"\bdef (\w+)", page_text)  # only a handler or a task is a function with these methods
+    for call, is_async in calls(ast.parse(text)):
+        owner, _, name = ast.unparse(call.func).rpartition(".")
+        if owner in functions and name in ("enqueue", "enqueue_many") and is_async:
+            yield call.lineno, f"write `await {owner}.a{name}` in async code"
+        if name in ("aenqueue", "aenqueue_many") and not is_async:
+            yield call.lineno, f"write `{name[1:]}` in plain code"
+        if name in ("Client", "AsyncClient", "Worker"):
+            given = [*call.args, *(each.value for each in call.keywords if each.arg in ("urls", "token"))]
+            if any(isinstance(each, ast.Constant | ast.List | ast.JoinedStr) for each in given):
+                yield call.lineno, f"write `{name}()`, which reads RAFTQ_URL and RAFTQ_TOKEN"
+
+
+def test_examples_connect_and_enqueue_in_one_way() -> None:
+    found = [
+        f"{example.place(line)}: {advice}"
+        for examples in EXAMPLES.values()
+        for example in examples
+        for line, advice in deviations(example.block.text, "".join(each.block.text for each in examples))
+    ]
+    assert found == []
+
+
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        ("async def view(): await send.enqueue(1)", "write `await send.aenqueue` in async code"),
+        ("asyncio.run(send.aenqueue(1))", "write `enqueue` in plain code"),
+        ("Client('http://127.0.0.1:7701')", "write `Client()`, which reads RAFTQ_URL and RAFTQ_TOKEN"),
+        ("raftq.Worker(token='rq_1')", "write `Worker()`, which reads RAFTQ_URL and RAFTQ_TOKEN"),
+    ],
+)
+def test_another_way_is_noticed(text: str, advice: str) -> None:
+    assert list(deviations(text, "def send(): ...")) == [(1, advice)]
