@@ -266,7 +266,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     post("operations", QUEUE + "/purge", queues.purge, ADMIN, req.PURGE, resp.PurgeResponse, "purged"),
     post("operations", QUEUE + "/pause", queues.pause, ADMIN, req.PAUSE, resp.Queue, "paused", catches_up=True),
-    post("operations", QUEUE + "/resume", queues.resume, ADMIN, req.EMPTY, resp.Queue, "resumed", catches_up=True),
+    post("operations", QUEUE + "/resume", queues.resume, ADMIN, req.RESUME, resp.Queue, "resumed", catches_up=True),
     get("archive", "/v1/archive", archive.overview, TOKEN, archived.ArchiveOverview, query=CONSISTENCY),
     get("archive", ARCHIVE, archive.read_settings, ANY, archived.ArchiveSettings, query=CONSISTENCY),
     put("archive", ARCHIVE, archive.change_settings, ADMIN, archived.ARCHIVE, archived.ArchiveSettings, "changed"),
@@ -289,7 +289,7 @@ ROUTES: tuple[Route, ...] = (
     post("leases", QUEUE + "/lease", leases.lease, CONSUME, req.LEASE, resp.LeaseResponse),
     post("settlements", QUEUE + "/ack", settlements.ack, CONSUME, req.ACK, resp.SettleResponse, large_body=True),
     post("settlements", QUEUE + "/nack", settlements.nack, CONSUME, req.NACK, resp.SettleResponse),
-    post("settlements", QUEUE + "/release", settlements.release, CONSUME, req.RELEASE, resp.SettleResponse),
+    post("settlements", QUEUE + "/release", settlements.release, CONSUME, req.RELEASE, settlements.ReleaseResponse),
     post("settlements", QUEUE + "/reject", settlements.reject, CONSUME, req.REJECT, resp.SettleResponse),
     post("settlements", QUEUE + "/extend", settlements.extend, CONSUME, req.EXTEND, resp.ExtendResponse),
     post(

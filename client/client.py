@@ -546,21 +546,28 @@ class Queue:
         """
         await self.client.delete_queue(self.name)
 
-    async def pause(self, *, seconds: float | None = None) -> QueueState:
+    async def pause(self, *, seconds: float | None = None, group: str | None = None) -> QueueState:
         """Pause the queue: no messages can be leased until `resume`, or for `seconds`.
 
+        Args:
+            group: Pause only the group with this key.
+
         Raises:
             NotFound: The queue does not exist.
+            Refused: `group` is given, and the queue has no `max_leased_per_group`.
         """
-        return await self.client.pause(self.name, seconds=seconds)
+        return await self.client.pause(self.name, seconds=seconds, group=group)
 
-    async def resume(self) -> QueueState:
+    async def resume(self, *, group: str | None = None) -> QueueState:
         """Resume a paused queue, so that messages can be leased again.
 
+        Args:
+            group: Resume only the group with this key. Without it, paused groups stay paused.
+
         Raises:
             NotFound: The queue does not exist.
         """
-        return await self.client.resume(self.name)
+        return await self.client.resume(self.name, group=group)
 
     async def purge(self) -> int:
         """Delete all messages, including leased and delayed ones, and return their number.

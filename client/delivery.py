@@ -13,7 +13,13 @@ from raftq.client.errors import LeaseLost, OutcomeUnknown, RaftqError, Refused, 
 from raftq.client.lease_guard.guard import GuardSlot
 from raftq.client.leases import Leases, WorkSpec
 from raftq.client.models import Attribute, DeadLetter, LeasedMessage, Parts, Transacted, split_progress
-from raftq.client.pauses import PauseLength, pause_length_seconds, requested_pause_seconds
+from raftq.client.pauses import (
+    PauseLength,
+    asks_for_group_pause,
+    pause_fields,
+    pause_length_seconds,
+    requested_pause_seconds,
+)
 from raftq.client.progress_record import ProgressRecord
 from raftq.client.settlements import Action, Verb
 from raftq.client.transactions import Operation
@@ -236,19 +242,26 @@ class Delivery:
         await self._settle("nack", options)
 
     async def release(
-        self, *, delay_seconds: float | None = None, pause_seconds: PauseLength | None = None, reason: str | None = None
+        self,
+        *,
+        delay_seconds: float | None = None,
+        pause_seconds: PauseLength | None = None,
+        pause_group: bool = False,
+        reason: str | None = None,
     ) -> None:
         """Return the message to the queue without counting a failure. Raises the same errors as `ack`.
 
         Args:
             delay_seconds: Time until the message is ready again.
             pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
+            pause_group: With `pause_seconds`, pause only the message's group.
             reason: Why the work failed, if it did. No retry is used, but statistics and `raftq why` show the failure.
         """
         check_seconds(delay_seconds=delay_seconds)
         pause = None if pause_seconds is None else pause_length_seconds(pause_seconds)
         reason = None if reason is None else _truncate_reason(reason)
-        await self._settle("release", {"delay_seconds": delay_seconds, "pause_seconds": pause, "reason": reason})
+        options = pause_fields(self.queue, self.group, delay_seconds, pause, pause_group=pause_group)
+        await self._settle("release", options | {"reason": reason})
 
     async def reject(self, *, reason: str | None = None) -> None:
         """Dead-letter the message at once. Without a dead-letter queue it is discarded. Raises the same errors as
@@ -428,7 +441,7 @@ class Delivery:
             pause_seconds = requested_pause_seconds(error)
             try:
                 if pause_seconds:
-                    await self.release(pause_seconds=pause_seconds)
+                    await self.release(pause_seconds=pause_seconds, pause_group=asks_for_group_pause(error))
                 else:
                     await self.nack(reason=one_line(error))
             except RaftqError as lost:

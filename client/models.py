@@ -251,6 +251,8 @@ class Results(Model, kw_only=True):
     results: list[Settled]
     #: Receipts of cancelled messages.
     cancelled: list[str] = []
+    #: Why a release has delayed its messages instead of pausing their group.
+    group_not_paused: str | None = None
 
     def __post_init__(self) -> None:
         for result in self.results if self.cancelled else ():
@@ -676,6 +678,8 @@ class GroupState(Model, kw_only=True):
     worker: str | None = None
     leased_at_ms: int | None = None
     deadline_ms: int | None = None
+    #: The group's pause, with `source`, `by`, `since_ms` and `until_ms`. None if the group is not paused.
+    pause: dict[str, Any] | None = None
 
 
 class Purged(Model, kw_only=True):

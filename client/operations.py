@@ -70,7 +70,7 @@ from raftq.client.models import (
     VerificationStarted,
     with_checkpoints,
 )
-from raftq.client.pauses import PauseLength, pause_length_seconds
+from raftq.client.pauses import PauseLength, pause_length_seconds, warn_of_unpaused_group
 from raftq.client.request_retries import ApiRequest, RequestSender
 from raftq.client.settings import (
     Filter,
@@ -170,6 +170,7 @@ class SettleOperations(ABC):
         *,
         delay_seconds: float | None = None,
         pause_seconds: PauseLength | None = None,
+        pause_group: str | None = None,
         reason: str | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
@@ -178,10 +179,11 @@ class SettleOperations(ABC):
         Args:
             receipts: The receipts of the leases.
             pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
+            pause_group: With `pause_seconds`, pause only the group with this key.
             reason: Why the work failed, if it did. No retry is used, but statistics and `raftq why` show the failure.
         """
         pause = None if pause_seconds is None else pause_length_seconds(pause_seconds)
-        options = {"delay_seconds": delay_seconds, "pause_seconds": pause, "reason": reason}
+        options = {"delay_seconds": delay_seconds, "pause_seconds": pause, "pause_group": pause_group, "reason": reason}
         return await self._settle(queue, "release", receipts, options, **request)
 
     async def reject(
@@ -225,12 +227,18 @@ class SettleOperations(ABC):
         fields = {name: value for name, value in (options or {}).items() if value is not None}
         while True:
             try:
-                return (await self._send(queue, verb, {"receipts": receipts, **fields}, request)).results
+                response = await self._send(queue, verb, {"receipts": receipts, **fields}, request)
             except Refused as error:
                 field = unsupported_field(error)
                 if field is None or field not in fields:
                     raise
+                if "pause_group" in fields and field.startswith("pause_"):
+                    warn_of_unpaused_group(queue, "a node has a version before 0.6.0")
                 fields = fields_for_older_node(fields, field)
+            else:
+                if response.group_not_paused is not None:
+                    warn_of_unpaused_group(queue, response.group_not_paused)
+                return response.results
 
     @abstractmethod
     async def _send(self, queue: str, verb: str, fields: dict[str, Any], request: RequestOptions) -> Results: ...
@@ -690,29 +698,36 @@ class Operations(SettleOperations):
         """
         return (await self._post(_queue(queue, "/purge"), request_fields(**request), Purged)).messages
 
-    async def pause(self, queue: str, *, seconds: float | None = None) -> QueueState:
+    async def pause(self, queue: str, *, seconds: float | None = None, group: str | None = None) -> QueueState:
         """Pause a queue: no messages can be leased until `resume`. Returns the queue's settings.
 
         Args:
             seconds: Resume the queue after this time. The new pause replaces the current one, even if that is
                 longer.
+            group: Pause only the group with this key, in all partitions.
 
         Raises:
             NotFound: The queue does not exist.
+            Refused: `group` is given, and the queue has no `max_leased_per_group`.
         """
         check_seconds(seconds=seconds)
-        fields = {} if seconds in (None, math.inf) else {"seconds": seconds}
+        fields: dict[str, Any] = {} if seconds in (None, math.inf) else {"seconds": seconds}
+        fields |= {} if group is None else {"group": group}
         return await self._exchange(ApiRequest("POST", _queue(queue, "/pause"), idempotent=True), QueueState, fields)
 
-    async def resume(self, queue: str) -> QueueState:
+    async def resume(self, queue: str, *, group: str | None = None) -> QueueState:
         """Resume a paused queue, so that messages can be leased again.
 
         Returns the queue's settings.
 
+        Args:
+            group: Resume only the group with this key. Without it, paused groups stay paused.
+
         Raises:
             NotFound: The queue does not exist.
         """
-        return await self._exchange(ApiRequest("POST", _queue(queue, "/resume"), idempotent=True), QueueState, {})
+        fields = {} if group is None else {"group": group}
+        return await self._exchange(ApiRequest("POST", _queue(queue, "/resume"), idempotent=True), QueueState, fields)
 
     async def redrive(
         self,

@@ -6,6 +6,7 @@ import math
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
+from functools import partial
 from typing import Any
 
 from raftq import units
@@ -24,6 +25,9 @@ ELAPSED_SECONDS = 1.0
 _UNIX_TIME_MIN = 1e9
 
 _log = RateLimitedLog(Log("raftq.worker"))
+_unpaused_group_warnings: set[tuple[str, str]] = set()
+#: Maximum size of `_unpaused_group_warnings`.
+_WARNINGS_MAX = 10_000
 
 
 class PauseQueue(Exception):
@@ -32,6 +36,8 @@ class PauseQueue(Exception):
     Args:
         seconds: How long, at most an hour. A `Retry-After` header can be passed as it is, with seconds or with a
             date. 0 pauses for a second, and None or an unreadable value for a minute.
+        group: Pause only the message's group. The queue needs `max_leased_per_group`. Without it, or without a group
+            key, only this message is delayed, and a warning is logged once.
 
     Example::
 
@@ -41,10 +47,12 @@ class PauseQueue(Exception):
 
     #: The length of the pause, after conversion. The default applies to a subclass that does not call `__init__`.
     seconds = DEFAULT_SECONDS
+    #: The argument `group`. A subclass may use the name `group` for its own purposes.
+    _only_group = False
 
-    def __init__(self, seconds: PauseLength | None = None) -> None:
-        self.seconds = pause_length_seconds(seconds)
-        super().__init__(f"pause the queue for {self.seconds:g} s")
+    def __init__(self, seconds: PauseLength | None = None, *, group: bool = False) -> None:
+        self.seconds, self._only_group = pause_length_seconds(seconds), bool(group)
+        super().__init__(f"pause the {'group' if group else 'queue'} for {self.seconds:g} s")
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle the exception as a plain `PauseQueue`.
@@ -52,7 +60,7 @@ class PauseQueue(Exception):
         A handler in a child process sends its exception to the worker, where a subclass with other constructor
         arguments could not be unpickled.
         """
-        return PauseQueue, (self.seconds,)
+        return partial(PauseQueue, group=self._only_group), (self.seconds,)
 
 
 def requested_pause_seconds(error: BaseException) -> float | None:
@@ -64,6 +72,37 @@ def requested_pause_seconds(error: BaseException) -> float | None:
         pauses = [requested_pause_seconds(inner) for inner in error.exceptions]
         return None if None in pauses else max(filter(None, pauses))
     return pause_length_seconds(error.seconds) if isinstance(error, PauseQueue) else None
+
+
+def asks_for_group_pause(error: BaseException) -> bool:
+    """Return whether a job's exception asks for nothing but a pause of its message's group."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(asks_for_group_pause, error.exceptions))
+    return isinstance(error, PauseQueue) and error._only_group
+
+
+def pause_fields(
+    queue: str, group: str | None, delay_seconds: float | None, pause_seconds: float | None, *, pause_group: bool
+) -> dict[str, Any]:
+    """Return the fields for the release of a message with the group key `group`. Raises ValueError."""
+    fields = {"delay_seconds": delay_seconds, "pause_seconds": pause_seconds}
+    if not pause_group:
+        return fields
+    if pause_seconds is None:
+        raise ValueError("pause_group needs pause_seconds")
+    if group:
+        return {**fields, "pause_group": group}
+    warn_of_unpaused_group(queue, "the message has no group key")
+    return {"delay_seconds": max(delay_seconds or 0, pause_seconds)}
+
+
+def warn_of_unpaused_group(queue: str, reason: str) -> None:
+    """Log, once for each queue and reason, that a release has only delayed its messages."""
+    if (queue, reason) not in _unpaused_group_warnings:
+        if len(_unpaused_group_warnings) >= _WARNINGS_MAX:
+            _unpaused_group_warnings.clear()
+        _unpaused_group_warnings.add((queue, reason))
+        _log.warning(f"cannot pause a group of {queue}, so only the message is delayed: {reason}")
 
 
 def pause_length_seconds(value: PauseLength | None) -> float:

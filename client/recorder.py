@@ -9,6 +9,7 @@ responds to those that read or cancel jobs and batches. All other requests fail,
 from __future__ import annotations
 
 import json
+import math
 import re
 from collections.abc import Awaitable, Mapping, Sequence
 from itertools import chain, count, product
@@ -41,6 +42,7 @@ from raftq.client.worker.worker import Worker
 
 _NEW_MESSAGES = re.compile(r"/v1/(queue|topic)s/([^/]+)/messages")
 _QUEUE = re.compile(r"/v1/queues/([^/?]+)(\?.*)?")
+_PAUSE = re.compile(r"/v1/queues/([^/]+)/(pause|resume)")
 _BATCH = re.compile(r"/v1/batches/([^/?]+)(/close)?")
 
 
@@ -162,6 +164,10 @@ class Recorder:
             elif found[2]:
                 self._jobs.close_batch(found[1])
             return self._routes.batch_state(found[1])
+        if method == "POST" and (found := _PAUSE.fullmatch(path)):
+            seconds = body.get("seconds", math.inf) if found[2] == "pause" else 0.0
+            self._jobs.pauses.replace(found[1], body.get("group"), self._jobs.now_seconds + seconds)
+            return self._jobs.settings.get(found[1], {})
         if method == "PUT":
             if found := _QUEUE.fullmatch(path):
                 self._jobs.settings[found[1]] = body

@@ -16,6 +16,7 @@ from msgspec import structs
 
 from raftq.client.models import Attribute, DeadLetter
 from raftq.client.recorded_message import RecordedLease, RecordedMessage
+from raftq.client.simulated_pauses import SimulatedPauses
 from raftq.requests import When
 
 JobOutcome = Literal["acked", "cancelled", "lost"]
@@ -76,8 +77,7 @@ class SimulatedCluster:
         self.leases: dict[Job, RecordedLease] = {}
         #: Settings of the queues that the program has defined.
         self.settings: dict[str, Mapping[str, Any]] = {}
-        #: Queue name -> simulated time until which a handler has paused the queue.
-        self.paused_until_seconds: dict[str | None, float] = defaultdict(float)
+        self.pauses = SimulatedPauses(self.settings)
         #: Jobs by message id. A dead letter gets a new id, but remains the same job.
         self._jobs: dict[str, Job] = {}
         #: Message id -> final state of each completed message, in the API's format.

@@ -23,7 +23,7 @@ from raftq.client import simulated_checkpoints, tracing
 from raftq.client.delivery import Delivery
 from raftq.client.errors import LeaseLost
 from raftq.client.models import Transacted
-from raftq.client.pauses import requested_pause_seconds
+from raftq.client.pauses import asks_for_group_pause, pause_fields, requested_pause_seconds
 from raftq.client.recorded_message import RecordedLease, RecordedMessage
 from raftq.client.settings import Backoff
 from raftq.client.simulated_cluster import Job, SimulatedCluster
@@ -100,6 +100,10 @@ class _LeasedJob(NamedTuple):
     def nack_reason(self) -> str | None:
         return self.delivery.nack_reason
 
+    @property
+    def group(self) -> str | None:
+        return self.delivery.group
+
 
 class SimulatedWorker:
     def __init__(
@@ -174,7 +178,7 @@ class SimulatedWorker:
                 job, handlers = jobs.pending(message), self._handlers_of(message)
                 if job is None or not handlers:
                     continue
-                due_seconds = max(job.due_seconds, jobs.paused_until_seconds[message.queue])
+                due_seconds = max(job.due_seconds, jobs.pauses.until_seconds(message))
                 if due_seconds > jobs.now_seconds:
                     next_due = min(next_due, due_seconds)
                 else:
@@ -249,7 +253,7 @@ class SimulatedWorker:
         accepted: list[_LeasedJob] = []
         for message in map(self._messages.__getitem__, range(start, len(self._messages))):
             job = self._jobs.pending(message) if handler in self._handlers_of(message) else None
-            if job is not None and job.due_seconds <= self._jobs.now_seconds:
+            if job is not None and job.due_seconds <= self._jobs.now_seconds and not self._is_paused(job):
                 accepted.append(self._lease(job, handler))
                 if len(accepted) == size:
                     break
@@ -262,12 +266,15 @@ class SimulatedWorker:
         splitter = Splitter(accepted, lambda each: each.lease.settlement is None, self._random)
         while call := splitter.next_call():
             yield from self._call_with_list(handler, call, splitter, breaker)
-            if self._jobs.paused_until_seconds[queue] > self._jobs.now_seconds:
+            if any(self._is_paused(leased.job) for leased in call):
                 return
             if breaker is not None and breaker.state() == "open":
                 break
         for leased in splitter.remaining():
             leased.job.due_seconds = self._jobs.now_seconds + OUTAGE_RELEASE_SECONDS
+
+    def _is_paused(self, job: Job) -> bool:
+        return self._jobs.pauses.until_seconds(job.message) > self._jobs.now_seconds
 
     def _call_with_list(
         self,
@@ -287,6 +294,8 @@ class SimulatedWorker:
         if error is None:
             outcomes = handler.outcomes(value, deliveries)
             splitter.on_return(has_success=any(outcome.error is None for outcome in outcomes))
+        elif splitter.split_by_group(call, error):
+            return
         else:
             breaker = breaker if len(call) == 1 else None
             if not splitter.on_raise(call) and self._follow_failures and not requested_pause_seconds(error):
@@ -321,7 +330,10 @@ class SimulatedWorker:
                 except Rejected as error:
                     failure = error
             if failure is not None and (seconds := requested_pause_seconds(failure)):
-                lease.settlement = lease.settlement or ("release", {"delay_seconds": None, "pause_seconds": seconds})
+                options = pause_fields(
+                    delivery.queue, delivery.group, None, seconds, pause_group=asks_for_group_pause(failure)
+                )
+                lease.settlement = lease.settlement or ("release", options)
             elif failure is not None:
                 failures.append(failure)
                 if is_outage:
@@ -377,7 +389,9 @@ class SimulatedWorker:
         elif verb == "release":
             job.due_seconds = self._jobs.now_seconds + (options["delay_seconds"] or 0.0)
             if seconds := options.get("pause_seconds"):
-                self._jobs.paused_until_seconds[job.message.queue] = self._jobs.now_seconds + seconds
+                queue, until_seconds = job.message.queue or "", self._jobs.now_seconds + seconds
+                if not self._jobs.pauses.extend(queue, options.get("pause_group"), until_seconds):
+                    job.due_seconds = max(job.due_seconds, until_seconds)
         elif verb == "nack":
             self._nack(job, handler, options["reason"], options["delay_seconds"] or 0.0)
         else:

@@ -788,27 +788,32 @@ class Client(SyncClient[AsyncClient]):
         """
         return self._loop.run(self._wrapped.purge_queue(queue, **request))
 
-    def pause(self, queue: str, *, seconds: float | None = None) -> QueueState:
+    def pause(self, queue: str, *, seconds: float | None = None, group: str | None = None) -> QueueState:
         """Pause a queue: no messages can be leased until `resume`. Returns the queue's settings.
 
         Args:
             seconds: Resume the queue after this time. The new pause replaces the current one, even if that is
                 longer.
+            group: Pause only the group with this key, in all partitions.
 
         Raises:
             NotFound: The queue does not exist.
+            Refused: `group` is given, and the queue has no `max_leased_per_group`.
         """
-        return self._loop.run(self._wrapped.pause(queue, seconds=seconds))
+        return self._loop.run(self._wrapped.pause(queue, seconds=seconds, group=group))
 
-    def resume(self, queue: str) -> QueueState:
+    def resume(self, queue: str, *, group: str | None = None) -> QueueState:
         """Resume a paused queue, so that messages can be leased again.
 
         Returns the queue's settings.
 
+        Args:
+            group: Resume only the group with this key. Without it, paused groups stay paused.
+
         Raises:
             NotFound: The queue does not exist.
         """
-        return self._loop.run(self._wrapped.resume(queue))
+        return self._loop.run(self._wrapped.resume(queue, group=group))
 
     def redrive(
         self,
@@ -1243,6 +1248,7 @@ class Client(SyncClient[AsyncClient]):
         *,
         delay_seconds: float | None = None,
         pause_seconds: PauseLength | None = None,
+        pause_group: str | None = None,
         reason: str | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
@@ -1251,11 +1257,18 @@ class Client(SyncClient[AsyncClient]):
         Args:
             receipts: The receipts of the leases.
             pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
+            pause_group: With `pause_seconds`, pause only the group with this key.
             reason: Why the work failed, if it did. No retry is used, but statistics and `raftq why` show the failure.
         """
         return self._loop.run(
             self._wrapped.release(
-                queue, receipts, delay_seconds=delay_seconds, pause_seconds=pause_seconds, reason=reason, **request
+                queue,
+                receipts,
+                delay_seconds=delay_seconds,
+                pause_seconds=pause_seconds,
+                pause_group=pause_group,
+                reason=reason,
+                **request,
             )
         )
 
@@ -1499,21 +1512,28 @@ class SyncQueue(SyncObject[Queue]):
         """
         self._loop.run(self._wrapped.delete())
 
-    def pause(self, *, seconds: float | None = None) -> QueueState:
+    def pause(self, *, seconds: float | None = None, group: str | None = None) -> QueueState:
         """Pause the queue: no messages can be leased until `resume`, or for `seconds`.
 
+        Args:
+            group: Pause only the group with this key.
+
         Raises:
             NotFound: The queue does not exist.
+            Refused: `group` is given, and the queue has no `max_leased_per_group`.
         """
-        return self._loop.run(self._wrapped.pause(seconds=seconds))
+        return self._loop.run(self._wrapped.pause(seconds=seconds, group=group))
 
-    def resume(self) -> QueueState:
+    def resume(self, *, group: str | None = None) -> QueueState:
         """Resume a paused queue, so that messages can be leased again.
 
+        Args:
+            group: Resume only the group with this key. Without it, paused groups stay paused.
+
         Raises:
             NotFound: The queue does not exist.
         """
-        return self._loop.run(self._wrapped.resume())
+        return self._loop.run(self._wrapped.resume(group=group))
 
     def purge(self) -> int:
         """Delete all messages, including leased and delayed ones, and return their number.
@@ -1596,6 +1616,19 @@ class SyncBatch(SyncObject[Batch]):
         Until then, more parts can be added.
         """
         return self._loop.run(self._wrapped.close())
+
+    def cancel(self) -> BatchState:
+        """Cancel the batch: refuse further parts, remove the waiting parts, and tell the workers of the running parts
+        to stop. No follow-up message with `when="succeeded"` is sent afterwards.
+
+        Return the batch's state. The batch is done as soon as its running parts have ended. A batch that was done
+        before stays as it is, and its `is_cancelled` is false. If the call is interrupted, repeat it.
+
+        Raises:
+            NotFound: The batch does not exist.
+            Refused: The token has neither `cancel` nor `admin` on the batch, or a node is older than 0.6.0.
+        """
+        return self._loop.run(self._wrapped.cancel())
 
     def wait(self, wait_seconds: float | None = None) -> BatchState:
         """Wait until the batch has completed or `wait_seconds` have passed (None: no limit), and return its state.
@@ -1809,16 +1842,26 @@ class SyncDelivery(SyncObject[Delivery]):
         self._loop.run(self._wrapped.nack(delay_seconds=delay_seconds, reason=reason))
 
     def release(
-        self, *, delay_seconds: float | None = None, pause_seconds: PauseLength | None = None, reason: str | None = None
+        self,
+        *,
+        delay_seconds: float | None = None,
+        pause_seconds: PauseLength | None = None,
+        pause_group: bool = False,
+        reason: str | None = None,
     ) -> None:
         """Return the message to the queue without counting a failure. Raises the same errors as `ack`.
 
         Args:
             delay_seconds: Time until the message is ready again.
             pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
+            pause_group: With `pause_seconds`, pause only the message's group.
             reason: Why the work failed, if it did. No retry is used, but statistics and `raftq why` show the failure.
         """
-        self._loop.run(self._wrapped.release(delay_seconds=delay_seconds, pause_seconds=pause_seconds, reason=reason))
+        self._loop.run(
+            self._wrapped.release(
+                delay_seconds=delay_seconds, pause_seconds=pause_seconds, pause_group=pause_group, reason=reason
+            )
+        )
 
     def reject(self, *, reason: str | None = None) -> None:
         """Dead-letter the message at once. Without a dead-letter queue it is discarded. Raises the same errors as
@@ -1971,6 +2014,7 @@ class SyncStream(SyncObject[Stream]):
         *,
         delay_seconds: float | None = None,
         pause_seconds: PauseLength | None = None,
+        pause_group: str | None = None,
         reason: str | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
@@ -1979,11 +2023,18 @@ class SyncStream(SyncObject[Stream]):
         Args:
             receipts: The receipts of the leases.
             pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
+            pause_group: With `pause_seconds`, pause only the group with this key.
             reason: Why the work failed, if it did. No retry is used, but statistics and `raftq why` show the failure.
         """
         return self._loop.run(
             self._wrapped.release(
-                queue, receipts, delay_seconds=delay_seconds, pause_seconds=pause_seconds, reason=reason, **request
+                queue,
+                receipts,
+                delay_seconds=delay_seconds,
+                pause_seconds=pause_seconds,
+                pause_group=pause_group,
+                reason=reason,
+                **request,
             )
         )
 

@@ -15,6 +15,8 @@ from raftq.client.errors import Refused
 from raftq.client.models import NewMessage, NextMessage
 from raftq.requests import WORKER_PAUSE_SECONDS_MAX, NackOperation, RejectOperation, ReleaseOperation, SettleOperation
 
+_PAUSE_FIELDS = ("pause_seconds", "pause_group")
+
 
 class Enqueue(msgspec.Struct, frozen=True):
     """Enqueue messages into a queue."""
@@ -71,7 +73,9 @@ def unsupported_field(error: Refused) -> str | None:
 
     The caller then retries without that field.
     """
-    found = re.search(r"\b(reason|traceback|results|progress|pause_seconds): there is no such field", error.detail)
+    found = re.search(
+        r"\b(reason|traceback|results|progress|pause_seconds|pause_group): there is no such field", error.detail
+    )
     return found and found[1]
 
 
@@ -87,10 +91,12 @@ def without_field(operation: Mapping[str, Any], field: str) -> Mapping[str, Any]
 def fields_for_older_node(fields: Mapping[str, Any], unsupported: str) -> dict[str, Any]:
     """Return the request fields without the one that an older node does not support.
 
-    If that field is `pause_seconds`, the released messages are delayed for that time instead of pausing their queue.
+    If that field describes a pause, the released messages are delayed for that time, and nothing is paused.
     """
-    remaining = {name: value for name, value in fields.items() if name != unsupported}
-    if unsupported == "pause_seconds" and fields.get(unsupported):
-        pause_seconds = min(fields[unsupported], WORKER_PAUSE_SECONDS_MAX)
+    is_pause = unsupported in _PAUSE_FIELDS
+    removed = _PAUSE_FIELDS if is_pause else (unsupported,)
+    remaining = {name: value for name, value in fields.items() if name not in removed}
+    if is_pause and fields.get("pause_seconds"):
+        pause_seconds = min(fields["pause_seconds"], WORKER_PAUSE_SECONDS_MAX)
         remaining["delay_seconds"] = max(fields.get("delay_seconds") or 0, pause_seconds)
     return remaining

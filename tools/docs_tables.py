@@ -104,6 +104,14 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "left": "48 s",
         "wait": "807 messages wait",
     },
+    "paused-group": {
+        "queue": "crm",
+        "who": "The worker `worker-3`",
+        "group": "acme",
+        "until": "until 14:05 UTC, for another 48 s",
+        "wait": "807 messages wait",
+        "others": "",
+    },
     "full": {"has": "10,000", "most": "10,000 messages", "advice": _MORE_WORKERS},
     "group-limit": {
         "ready": "All 12 ready messages",

@@ -220,10 +220,19 @@ class EmptyRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class PauseRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """No body, or the length of the pause."""
+    """No body, or the length and the group of the pause."""
 
     #: Time after which the queue resumes by itself. If omitted, the pause lasts until the queue is resumed.
     seconds: Annotated[float, Meta(ge=0.001, le=DELAY_SECONDS_MAX)] | None = None
+    #: Pause only the group with this key. The queue must have `max_leased_per_group`.
+    group: Id | None = None
+
+
+class ResumeRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """No body, or the group to resume."""
+
+    #: Resume only the group with this key. If omitted, paused groups stay paused.
+    group: Id | None = None
 
 
 class TopicRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -513,6 +522,7 @@ EXTEND = Schema(ExtendWithProgressRequest)
 QUEUE = Schema(QueueRequest)
 EMPTY = Schema(EmptyRequest)
 PAUSE = Schema(PauseRequest)
+RESUME = Schema(ResumeRequest)
 TOPIC = Schema(TopicRequest)
 PURGE = Schema(PurgeRequest)
 REDRIVE = Schema(RedriveRequest)

@@ -63,6 +63,7 @@ _HARM: Final[dict[CauseType, int]] = {
     "failing-schedule": _ENDANGERS_WORK,
     "paused": _WAS_REQUESTED,
     "timed-pause": _WAS_REQUESTED,
+    "paused-group": _WAS_REQUESTED,
 }
 
 

@@ -8,16 +8,20 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from raftq.api.http import identifiers
+from msgspec import UNSET, UnsetType
+
+from raftq.api.http import identifiers, response_schemas
 from raftq.api.http.problems import Problem, invalid
 from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import PAGE_MAX, int_parameter, requested_view, require_unpartitioned_queue
+from raftq.api.routes.queues import describe_pause
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues.active_leases import LeasedMessageInfo
 from raftq.queues.features.groups.group_reads import sort_key
 from raftq.queues.features.groups.tables import GroupRecord
+from raftq.queues.features.pauses import Pause
 from raftq.queues.views.view import View
 
 #: Maximum number of leased messages that are scanned to find the leases of the listed groups.
@@ -26,8 +30,8 @@ _LEASED_MAX: Final = 10_000
 #: the letter of its phase, followed by the last group key listed.
 _BLOCKED, _OTHERS = "b", "o"
 
-#: Group key, the group's counts, and when its next ready message was enqueued.
-_GroupRow = tuple[str, GroupRecord, int | None]
+#: Group key, the group's counts, when its next ready message was enqueued, and its pause.
+_GroupRow = tuple[str, GroupRecord, int | None, Pause | None]
 
 
 class _Leases(NamedTuple):
@@ -41,7 +45,7 @@ class Group(ResponseStruct):
     """The messages of one group key.
 
     In a fair queue, "" stands for the messages without a key. `ready` counts all waiting messages, and `blocked` the
-    part that cannot be leased before other messages of the group are done.
+    part that cannot be leased before other messages of the group are done, or while the group is paused.
     """
 
     group: str
@@ -60,6 +64,8 @@ class Group(ResponseStruct):
     worker: str | None
     leased_at_ms: Milliseconds | None
     deadline_ms: Milliseconds | None
+    #: Omitted unless the group is paused. A paused group is listed even without messages.
+    pause: response_schemas.Pause | UnsetType = UNSET
 
 
 class GroupPage(ResponseStruct):
@@ -79,7 +85,7 @@ async def of_queue(ctx: RequestContext) -> Response:
     limit, cursor = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX), _parse_cursor(ctx)
     view = _require_groups(await requested_view(ctx), queue)
     info = require_unpartitioned_queue(view, queue)
-    if cursor == _BLOCKED and view.ready(queue) == info.ready:
+    if cursor == _BLOCKED and view.ready(queue) == info.ready and not view.paused_groups(queue, 1):
         cursor = _OTHERS
     # Only a queue that limits its groups stores their numbers of leased messages.
     leases = await _scan_leases(ctx, None) if info.settings.max_leased_per_group is None else None
@@ -89,9 +95,11 @@ async def of_queue(ctx: RequestContext) -> Response:
         return _read_page(_require_groups(replica.stale(), queue), queue, count, cursor or _BLOCKED, leased_groups)
 
     rows, next_cursor = await ctx.shared.scanner.page(ctx, limit, cursor, read)
-    leases = leases or await _scan_leases(ctx, {group for group, record, _ in rows if record.leased})
-    groups = [_describe_group(item, leases, replica.ahead_ms()) for item in rows]
-    groups.sort(key=lambda item: (not _is_blocked(item), item.leased_at_ms is None, item.leased_at_ms))
+    leases = leases or await _scan_leases(ctx, {group for group, record, *_ in rows if record.leased})
+    groups = [_describe_group(ctx, item, leases) for item in rows]
+    groups.sort(
+        key=lambda item: (item.pause is UNSET, not _is_blocked(item), item.leased_at_ms is None, item.leased_at_ms)
+    )
     return ctx.respond(GroupPage(groups, next_cursor))
 
 
@@ -127,11 +135,13 @@ def _read_page(
     rows: list[_GroupRow] = []
     start = 0 if after is None else bisect_right(leased_groups, sort_key(after), key=sort_key)
     records = {group: GroupRecord() for group in leased_groups[start : start + RECORDS_PER_STEP]}
+    pauses = view.paused_groups(queue, RECORDS_PER_STEP, after)
+    records.update({group: GroupRecord() for group in pauses})
     records.update(view.groups(queue, RECORDS_PER_STEP, after))
     page = [(group, records[group]) for group in sorted(records, key=sort_key)[:RECORDS_PER_STEP]]
     for group, record in page:
-        if _is_blocked(record) == (phase == _BLOCKED):
-            rows.append((group, record, view.oldest_of_group(queue, group)))
+        if (_is_blocked(record) or group in pauses) == (phase == _BLOCKED):
+            rows.append((group, record, view.oldest_of_group(queue, group), pauses.get(group)))
             # Never end a page on the empty group key: its cursor would be just the phase letter, which means "from the
             # beginning".
             if len(rows) >= count and group:
@@ -169,8 +179,8 @@ def _leased_page(ctx: RequestContext, after: tuple[int, int]) -> list[LeasedMess
     return ctx.node.replica.stale().leased_message_infos(ctx.queue, RECORDS_PER_STEP, after)
 
 
-def _describe_group(row: _GroupRow, leases: _Leases, ahead_ms: int) -> Group:
-    group, record, oldest_ms = row
+def _describe_group(ctx: RequestContext, row: _GroupRow, leases: _Leases) -> Group:
+    group, record, oldest_ms, pause = row
     leased = leases.oldest.get(group)
     return Group(
         group=group,
@@ -182,5 +192,6 @@ def _describe_group(row: _GroupRow, leases: _Leases, ahead_ms: int) -> Group:
         message=None if leased is None else identifiers.message_id(leased.queue_number, leased.priority, leased.number),
         worker=None if leased is None else leased.worker,
         leased_at_ms=None if leased is None else leased.since_ms,
-        deadline_ms=None if leased is None else leased.deadline_ms - ahead_ms,
+        deadline_ms=None if leased is None else leased.deadline_ms - ctx.node.replica.ahead_ms(),
+        pause=describe_pause(ctx, ctx.queue, pause),
     )

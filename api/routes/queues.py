@@ -24,10 +24,13 @@ from raftq.api.request.reads import (
     name_parameter,
     requested_view,
     require_queue,
+    up_to_date_view,
 )
-from raftq.api.routes import stats
+from raftq.api.routes import group_pauses, stats
+from raftq.api.routes.group_limit_advice import move_advice
 from raftq.queues import commands, replies
 from raftq.queues.commands import Backoff, QueueSettings
+from raftq.queues.features.pauses import Pause
 from raftq.queues.features.queue_options import OPTIONS, QueueOption
 from raftq.queues.views.view import QueueInfo, View
 from raftq.replication.replica import ReplicaError
@@ -87,7 +90,12 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
     """
     queue = command.queue
     previous = read_before_change(ctx, lambda view: view.queue(queue))
-    reply, _ = await propose(ctx, command, replies.QueueDefined, queue)
+    try:
+        reply, _ = await propose(ctx, command, replies.QueueDefined, queue)
+    except problems.Problem as problem:
+        if problem.fields.get("reason") == "not_empty":
+            await _add_move_advice(ctx, command, problem)
+        raise
     if resumes and reply.settings is not None and reply.settings.paused:
         resumed, _ = await propose(ctx, _resume_command(queue), replies.QueueDefined, queue)
         reply = replace(reply, settings=resumed.settings)
@@ -113,6 +121,22 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
     partitions = command.partitions if info is None else info.partitions
     response = queue_response(queue, reply.settings or command.settings, options, partitions, pause=pause)
     return ctx.respond(response, 201 if reply.created else 200)
+
+
+async def _add_move_advice(ctx: RequestContext, command: commands.DefineQueue, refusal: problems.Problem) -> None:
+    """Append to the refusal of a definition how to get a new queue with the same messages and the wanted settings."""
+    with suppress(ReplicaError):
+        if (info := (await up_to_date_view(ctx)).queue(command.queue)) is None:
+            return
+        settings, options = command.settings, {}
+        if command.only is not None:
+            settings = replace(info.settings, **{name: getattr(command.settings, name) for name in command.only})
+            options = dict(info.options)
+        changes = command.options if isinstance(command, commands.DefineQueueWithOptions) else {}
+        options = {name: value for name, value in {**options, **changes}.items() if value is not None}
+        wanted = queue_response(command.queue, settings, options, info.partitions)
+        defaults = queue_response(command.queue, QueueSettings(), {})
+        refusal.detail += " " + move_advice(msgspec.to_builtins(wanted), msgspec.to_builtins(defaults))
 
 
 def settings_activity(
@@ -156,9 +180,13 @@ async def pause(ctx: RequestContext) -> Response:
     """POST /v1/queues/{queue}/pause: Stop leasing messages until the queue is resumed, or for `seconds`.
 
     Existing leases continue. The new pause replaces the current one. A definition that omits `paused` does not resume
-    the queue.
+    the queue. With `group`, pause only that group, in all partitions.
     """
-    seconds = (await ctx.decode(request_schemas.PAUSE)).seconds
+    payload = await ctx.decode(request_schemas.PAUSE)
+    if payload.group is not None:
+        await group_pauses.pause(ctx, payload.group, payload.seconds)
+        return _settings_response(ctx, ctx.node.replica.stale())
+    seconds = payload.seconds
     command = commands.PauseQueueBy(ctx.queue, QueueSettings(paused=True), False, ["paused"], by=operator_name(ctx))
     if seconds is not None:
         check_version(ctx, command.since, "Pauses with an end")
@@ -173,18 +201,24 @@ async def pause(ctx: RequestContext) -> Response:
 
 
 def _pause_response(ctx: RequestContext, view: View, info: QueueInfo) -> response_schemas.Pause | UnsetType:
-    """Return who paused the queue and until when, if that is recorded. Only a token with `read` gets the name."""
-    pause = view.pause(info.key) if info.settings.paused else None
+    """Return who paused the queue and until when, if that is recorded."""
+    return describe_pause(ctx, info.key, view.pause(info.key) if info.settings.paused else None)
+
+
+def describe_pause(ctx: RequestContext, key: str, pause: Pause | None) -> response_schemas.Pause | UnsetType:
+    """Describe a pause of the queue `key`, or of one of its groups. Only a token with `read` gets the name."""
     if pause is None:
         return UNSET
-    may_read = ctx.token is None or grants.allows(ctx.node, ctx.token, "read", *identifiers.split_key(info.key))
+    may_read = ctx.token is None or grants.allows(ctx.node, ctx.token, "read", *identifiers.split_key(key))
     by = pause.by if may_read and pause.by else None
     return response_schemas.Pause("worker" if pause.is_by_worker else "operator", by, pause.since_ms, pause.until_ms)
 
 
 async def resume(ctx: RequestContext) -> Response:
-    """POST /v1/queues/{queue}/resume: Lease messages again."""
-    await ctx.decode(request_schemas.EMPTY)
+    """POST /v1/queues/{queue}/resume: Lease messages again. With `group`, lift only the pause of that group."""
+    if (group := (await ctx.decode(request_schemas.RESUME)).group) is not None:
+        await group_pauses.resume(ctx, group)
+        return _settings_response(ctx, ctx.node.replica.stale())
     return await _define(ctx, _resume_command(ctx.queue))
 
 
@@ -300,8 +334,11 @@ def _backoff_response(backoff: Backoff) -> response_schemas.Backoff:
 
 async def read(ctx: RequestContext) -> Response:
     """GET /v1/queues/{queue}: Read the settings."""
+    return _settings_response(ctx, await requested_view(ctx))
+
+
+def _settings_response(ctx: RequestContext, view: View) -> Response:
     queue = ctx.queue
-    view = await requested_view(ctx)
     info = require_queue(view, queue)
     pause = _pause_response(ctx, view, info)
     return ctx.respond(queue_response(queue, info.settings, info.options, info.partitions, pause=pause))

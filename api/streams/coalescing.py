@@ -63,6 +63,8 @@ def key_and_size(operation: Operation | InvalidOperation) -> tuple[Hashable | No
                 return None, 0, 0
             if isinstance(operation, frames.Extend) and operation.progress is not UNSET:
                 return None, 0, 0  # together, the operations could exceed REQUEST_PROGRESS_BYTES_MAX
+            if isinstance(operation, frames.Release) and operation.pause_group is not None:
+                return None, 0, 0  # the pause is a command of its own
             results = operation.results if isinstance(operation, frames.Ack) else None
             if results is not None and len(results) != len(receipts):
                 return None, 0, 0

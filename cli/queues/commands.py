@@ -52,6 +52,7 @@ _archive_option = click.option(
         "raftq queues create jobs --dead-letter-queue dead --max-failures 5 --backoff 1:2:60",
         "raftq queues set jobs --lease-seconds 120 --max-failures default",
         "raftq queues pause jobs --for 30m",
+        "raftq queues pause crm --group acme",
         "raftq queues redrive dead",
         "raftq queues purge jobs --yes",
         "raftq queues undelete jobs",
@@ -132,7 +133,7 @@ def producers(queue: str | None) -> None:
 def groups(queue: str) -> None:
     """Show the message groups of a queue that uses --fair or --max-leased-per-group.
 
-    Groups that have reached their limit of leased messages are listed first.
+    Groups that are paused, or have reached their limit of leased messages, are listed first.
 
     For each group key, the list shows the number of messages, how long the next message has waited, and which worker
     holds the first leased message.
@@ -144,6 +145,7 @@ def groups(queue: str) -> None:
         # Only a queue that limits its groups blocks them, and counts their delayed messages.
         is_limited = call_cluster(lambda client: client.queue_settings(queue)).get("max_leased_per_group")
         counts = ("ready", "blocked", "leased", "delayed") if is_limited else ("ready", "leased")
+        has_pauses = any(item.pause for item in queue_groups)
         rows = [
             (
                 item.group or "(no key)",
@@ -152,10 +154,12 @@ def groups(queue: str) -> None:
                 item.message or "",
                 item.worker or "",
                 "" if item.leased_at_ms is None else format_utc(item.leased_at_ms),
+                *([format_pause(item.pause) if item.pause else ""] if has_pauses else []),
             )
             for item in queue_groups
         ]
-        print_table([("group", *counts, "waits since", "first", "worker", "since"), *rows], head=True)
+        head = ("group", *counts, "waits since", "first", "worker", "since", *(["paused"] if has_pauses else []))
+        print_table([head, *rows], head=True)
     else:
         echo(f"no message of {queue} has a group key", err=True)
 
@@ -227,30 +231,55 @@ async def _with_archive_mode(
     help="Resume the queue after this duration, such as 30m. If the queue is already paused, this replaces the "
     "end time of that pause.",
 )
+@click.option("--group", metavar="KEY", help="Pause only this group. The queue needs --max-leased-per-group.")
 @queue_options
-def pause(queue: str, seconds: float | None) -> None:
-    """Pause a queue: it accepts messages, but none can be leased."""
+def pause(queue: str, seconds: float | None, group: str | None) -> None:
+    """Pause a queue or one of its groups: it accepts messages, but none can be leased."""
 
     async def request(client: AsyncClient) -> QueueState:
         try:
-            return await client.pause(queue, seconds=seconds)
+            return await client.pause(queue, seconds=seconds, group=group)
         except Refused as error:
+            _check_group_is_supported(error)
             if "seconds: there is no such field" not in error.detail:
                 raise
             advice = "upgrade the older nodes, or leave it out and resume the queue yourself"
             raise Fatal(Exit.REFUSED, f"--for needs 0.5.0 on every node: {advice}") from error
 
     settings = call_cluster(request, hints=_HINTS)
+    if group is not None:
+        end = "" if seconds is None else f" for {seconds:,.10g} s"
+        print_result(settings, f"the group {group} of {queue} is paused{end}")
+        return
     until_ms = settings["pause"]["until_ms"] if "pause" in settings else None
     print_result(settings, f"{queue} is paused" + ("" if until_ms is None else f" until {format_utc(until_ms)}"))
 
 
 @queues.command()
 @queue_argument()
+@click.option("--group", metavar="KEY", help="Resume only this group. Without it, paused groups stay paused.")
 @queue_options
-def resume(queue: str) -> None:
-    """Resume a paused queue."""
-    print_result(call_cluster(lambda client: client.resume(queue), hints=_HINTS), f"{queue} is not paused")
+def resume(queue: str, group: str | None) -> None:
+    """Resume a paused queue or group."""
+
+    async def request(client: AsyncClient) -> QueueState:
+        try:
+            return await client.resume(queue, group=group)
+        except Refused as error:
+            _check_group_is_supported(error)
+            raise
+
+    settings = call_cluster(request, hints=_HINTS)
+    if group is None:
+        print_result(settings, f"{queue} is not paused")
+    else:
+        rest = f", but the whole queue is: {suggest('queues resume', queue)}" if settings["paused"] else ""
+        print_result(settings, f"the group {group} of {queue} is not paused{rest}")
+
+
+def _check_group_is_supported(error: Refused) -> None:
+    if "group: there is no such field" in error.detail:
+        raise Fatal(Exit.REFUSED, "--group needs 0.6.0 on every node: upgrade the older nodes") from error
 
 
 queues.add_command(redrive)

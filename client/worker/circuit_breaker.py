@@ -214,14 +214,18 @@ async def release(
     delay_seconds: float | None = None,
     pause_seconds: float | None = None,
     reason: str | None = None,
+    *,
+    pause_group: bool = False,
 ) -> None:
-    """Release a message with a delay, or with a pause of its queue. Raises the errors of `Delivery.release`.
+    """Release a message with a delay, or with a pause. Raises the errors of `Delivery.release`.
 
     A cluster with an old node refuses the delay. The worker then sleeps for up to a second itself, and releases the
     message without a delay.
     """
     try:
-        await delivery.release(delay_seconds=delay_seconds, pause_seconds=pause_seconds, reason=reason)
+        await delivery.release(
+            delay_seconds=delay_seconds, pause_seconds=pause_seconds, pause_group=pause_group, reason=reason
+        )
     except Refused:
         await asyncio.sleep(min(delay_seconds or pause_seconds or 0.0, 1.0))
         await delivery.release()

@@ -28,6 +28,7 @@ IDLE_SECONDS, PAUSE_SECONDS_MAX = 60.0, 960.0
 _BLOCKING_CAUSES: Final = (
     "paused",
     "timed-pause",
+    "paused-group",
     "blocked-group",
     "silent-worker",
     "group-limit",
@@ -37,7 +38,7 @@ _BLOCKING_CAUSES: Final = (
 )
 #: Reasons for an idle queue under which messages still arrive from time to time. Such a reason is logged once, and not
 #: again after each message that gets through.
-_TRANSIENT_CAUSES: Final = ("lease-limit", "timed-pause", "rate-limit", "all-delayed")
+_TRANSIENT_CAUSES: Final = ("lease-limit", "timed-pause", "paused-group", "rate-limit", "all-delayed")
 
 _log = Log("raftq.worker")
 

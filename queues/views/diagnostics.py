@@ -13,8 +13,9 @@ from msgspec.structs import replace
 from raftq.queues import keys, message_format, records
 from raftq.queues.features.groups.fair_subqueues import SUBQUEUE_ENTRY
 from raftq.queues.features.groups.group_limits import GroupLimits
+from raftq.queues.features.groups.group_pauses import paused_groups
 from raftq.queues.features.groups.rate_limits import RateLimits
-from raftq.queues.features.groups.tables import MEMBER
+from raftq.queues.features.groups.tables import MEMBER, group_pause_key
 from raftq.queues.features.lease_limits import LeaseLimits
 from raftq.queues.features.pauses import Pause, Pauses
 from raftq.queues.features.queue_options import QueueOptions
@@ -23,6 +24,8 @@ from raftq.queues.state import State
 
 #: Maximum number of records that are read from each table. Each record may cover many messages.
 _RECORDS_MAX: Final = 50
+#: Number of paused groups of a queue whose ready messages are counted.
+_PAUSES_EXAMINED = 100
 
 
 class FailingMessage(NamedTuple):
@@ -46,12 +49,26 @@ class ExhaustedRateLimit(NamedTuple):
     per_group: bool
 
 
+class PausedGroups(NamedTuple):
+    """The paused groups of a queue that have ready messages."""
+
+    #: The group with the most ready messages, its pause, and the number of these messages.
+    group: str
+    pause: Pause
+    ready: int
+    #: Number of the other groups, and of their ready messages.
+    others: int
+    others_ready: int
+    #: False if the queue has more paused groups than were examined.
+    is_complete: bool
+
+
 class QueueDiagnostics(NamedTuple):
     key: str
     number: int
     settings: QueueSettings
     ready: int
-    #: Number of ready messages that cannot be leased, because their group has reached its limit.
+    #: Number of ready messages that cannot be leased, because their group has reached its limit or is paused.
     blocked: int
     #: The rate limit that currently blocks the ready messages, if any.
     rate: ExhaustedRateLimit | None
@@ -73,6 +90,7 @@ class QueueDiagnostics(NamedTuple):
     pause: Pause | None = None
     #: Names of the queue's settings that limit how many messages are leased, whether or not they are reached.
     limits: tuple[str, ...] = ()
+    paused_groups: PausedGroups | None = None
 
 
 def diagnose(
@@ -105,7 +123,19 @@ def diagnose(
         None if lease_limits.allowed(queue.key, 1) else lease_limits.limits[queue.key],
         state.component(Pauses).find(queue.key) if queue.settings.paused else None,
         _limit_names(state, queue),
+        _paused_groups(state, queue) if queue.blocked else None,
     )
+
+
+def _paused_groups(state: State, queue: QueueRecord) -> PausedGroups | None:
+    pauses, groups = dict(islice(paused_groups(state, queue), _PAUSES_EXAMINED)), state.component(GroupLimits)
+    counts = {group: count for group in pauses if (count := groups.count_ready(queue, group))}
+    is_complete = len(pauses) < _PAUSES_EXAMINED
+    if not counts and is_complete:
+        return None
+    group = max(counts or pauses, key=lambda key: counts.get(key, 0))
+    ready = counts.pop(group, 0)
+    return PausedGroups(group, pauses[group], ready, len(counts), sum(counts.values()), is_complete)
 
 
 def _limit_names(state: State, queue: QueueRecord) -> tuple[str, ...]:
@@ -133,7 +163,7 @@ def _exhausted_rate_limit(state: State, queue: QueueRecord) -> ExhaustedRateLimi
     group = state.component(GroupLimits).group_key_of(queue, records.decode_range(first))
     return (
         None
-        if rates.allowed(queue, 1, group)
+        if rates.allowed(queue, 1, group) or state.txn.get(group_pause_key(queue.ids_number, group))
         else ExhaustedRateLimit(limits.per_group, limits.window_ms, per_group=True)
     )
 

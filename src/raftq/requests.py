@@ -148,6 +148,9 @@ class ReleaseRequest(ReceiptsRequest):
     delay_seconds: Delay | None = None
     #: Also pause the queue for this time, if a receipt still holds its message. More than an hour counts as an hour.
     pause_seconds: PauseSeconds | None = None
+    #: With `pause_seconds`: pause only the group with this key, in the partitions of the receipts. If the queue has no
+    #: `max_leased_per_group`, the messages are delayed for that time instead.
+    pause_group: Id | None = None
     #: Why the job failed, if it did. The release uses no retry, but statistics count it as a nack, and `raftq why`
     #: quotes the reason. Ignored with `pause_seconds`. Its length is in bytes.
     reason: Reason | None = None

@@ -31,6 +31,7 @@ const CAUSE_TYPES = {
   "all-delayed": { title: "All messages are delayed", button: "Show them", open: delayed },
   paused: { title: "Paused", button: "Resume", act: resume },
   "timed-pause": { title: "Paused temporarily", button: "Resume", act: resume },
+  "paused-group": { title: "A group is paused", button: "Show groups", open: tab("groups") },
   full: { title: "The queue is full", button: "Show settings", open: tab("settings") },
   "group-limit": { title: "Groups are at their limit" },
   "large-group": { title: "One group has most messages" },

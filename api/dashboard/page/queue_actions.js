@@ -1,7 +1,7 @@
 // Dialogs for actions on a whole queue: create, edit, pause, resume, purge, delete, enqueue and redrive.
 
 import { field, notice, requestDialog } from "./dialog.js";
-import { pluralize } from "./format.js";
+import { pluralize, time } from "./format.js";
 import { path } from "./http.js";
 import { live } from "./live_state.js";
 import { messageFields, readMessage } from "./message_form.js";
@@ -75,16 +75,24 @@ export const editQueue = (name, settings) =>
 
 const PAUSE_LABEL = "Resume after (minutes)";
 
-export const togglePause = (name, paused) =>
+/** Describe a paused queue or group. `pause` is missing if only the queue's definition has paused it. */
+export const pauseText = (pause) => {
+  if (!pause) return "paused";
+  const who = pause.by ? `${pause.source} ${pause.by}` : `the ${pause.source}`;
+  return `paused by ${who}${pause.until_ms === null ? "" : ` until ${time(pause.until_ms)}`}`;
+};
+
+/** With a `group` key, pause or resume only that group. */
+export const togglePause = (name, paused, group) =>
   requestDialog({
-    title: `${paused ? "Resume" : "Pause"} ${name}?`,
-    text: paused ? "Workers get its messages again." : "The queue still accepts messages, but delivers none.",
+    title: `${paused ? "Resume" : "Pause"} ${group ? `the group ${group} of ${name}` : name}?`,
+    text: paused ? "Workers get its messages again." : `The ${group ? "group" : "queue"} still accepts messages, but delivers none.`,
     button: paused ? "Resume" : "Pause",
     fields: paused ? [] : [field(PAUSE_LABEL, "minutes", { type: "number", min: 0.1, step: "any", placeholder: "until it is resumed" })],
     buildRequest: ({ minutes }) => ({
       method: "POST",
       path: path`v1/queues/${name}/${paused ? "resume" : "pause"}`,
-      body: minutes ? { seconds: 60 * parseNumber(PAUSE_LABEL, minutes) } : {},
+      body: { ...(group && { group }), ...(minutes && { seconds: 60 * parseNumber(PAUSE_LABEL, minutes) }) },
     }),
   });
 

@@ -1,4 +1,4 @@
-// The Groups tab of a queue: the message counts of each group key, and the worker that holds its first message. Blocked groups come first.
+// The Groups tab of a queue: the message counts of each group key, and the worker that holds its first message. Paused and blocked groups come first.
 
 import { h, simpleTable } from "./dom.js";
 import { endLease } from "./end_leases.js";
@@ -6,6 +6,7 @@ import { age, count } from "./format.js";
 import { get, path } from "./http.js";
 import { may } from "./permissions.js";
 import { polled, scrollRegion } from "./polling.js";
+import { pauseText, togglePause } from "./queue_actions.js";
 import { urlOf, withFilter } from "./routing.js";
 import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 
@@ -28,6 +29,10 @@ export const groups = (queue) => {
     await endLease(queue, message);
     tab.load();
   };
+  const resume = (group) => async () => {
+    await togglePause(queue, true, group);
+    tab.load();
+  };
   const messages = (filter) => withFilter(urlOf("queues", queue), { state: "any", ...filter });
   const groupLink = ({ group }) => (group ? h("a", { class: "name", href: messages({ group }) }, group) : h("span", { class: "quiet" }, "(no group key)"));
   const firstMessage = ({ message, worker, delayed }) => {
@@ -40,9 +45,14 @@ export const groups = (queue) => {
       { "data-key": group.group },
       h("td", { class: "body", title: group.group }, groupLink(group)),
       (isLimited ? [group.ready, group.blocked, group.leased, group.delayed] : [group.ready, group.leased]).map((value) => h("td", { class: value ? "number" : "number zero" }, count(value))),
-      h("td", {}, firstMessage(group)),
+      h("td", {}, group.pause && h("span", { class: "note look" }, pauseText(group.pause)), group.pause && " ", firstMessage(group)),
       h("td", { class: "number" }, age(group.leased_at_ms)),
-      h("td", {}, group.message && may("admin", queue) && Date.now() - group.leased_at_ms > END_BUTTON_DELAY_MS && h("button", { click: end(group.message) }, "End lease")),
+      h(
+        "td",
+        {},
+        group.message && may("admin", queue) && Date.now() - group.leased_at_ms > END_BUTTON_DELAY_MS && h("button", { click: end(group.message) }, "End lease"),
+        group.pause && may("admin", queue) && h("button", { click: resume(group.group) }, "Resume"),
+      ),
     );
   const tab = polled(async () => {
     isLimited ??= Boolean((await get(path`v1/queues/${queue}`)).max_leased_per_group);

@@ -2,7 +2,7 @@
 
 import { causeList } from "./cause_list.js";
 import { fact, h, render } from "./dom.js";
-import { age, bytes, count, duration, elapsed, rate, time } from "./format.js";
+import { age, bytes, count, duration, elapsed, rate } from "./format.js";
 import { queueCharts } from "./history_charts.js";
 import { get, path } from "./http.js";
 import { queueLink } from "./links.js";
@@ -10,7 +10,7 @@ import { live, rateOf } from "./live_state.js";
 import { menu } from "./menu.js";
 import { mutedTypes } from "./mute_causes.js";
 import { may } from "./permissions.js";
-import { deleteQueue, enqueue, purgeQueue, redriveAll, togglePause } from "./queue_actions.js";
+import { deleteQueue, enqueue, pauseText, purgeQueue, redriveAll, togglePause } from "./queue_actions.js";
 import { TABS } from "./queue_tabs.js";
 import { redriveProgress } from "./redrive_progress.js";
 import { undoOffer } from "./replays.js";
@@ -30,13 +30,6 @@ const backlogTrend = (stats) => {
   const speed = rateOf(stats, "acked") - rateOf(stats, "enqueued");
   if (speed > 0) return `clears in ${duration((stats.ready + stats.leased) / speed)}`;
   return speed < 0 ? "growing" : "not shrinking";
-};
-
-/** Describe a paused queue. `pause` is missing if only the queue's definition has paused it. */
-const pauseText = (pause) => {
-  if (!pause) return "paused";
-  const who = pause.by ? `${pause.source} ${pause.by}` : `the ${pause.source}`;
-  return `paused by ${who}${pause.until_ms === null ? "" : ` until ${time(pause.until_ms)}`}`;
 };
 
 const statFacts = (stats) => [

@@ -79,7 +79,7 @@ def to_past_cause(finding: Finding, now_ms: int) -> PastCause | None:
     Return None for a pause made by an operator, because the log of operator actions already records it.
     """
     cause = finding.cause
-    if cause.type == "paused" or (cause.type == "timed-pause" and cause.worker is None):
+    if cause.type == "paused" or (cause.type in ("timed-pause", "paused-group") and cause.worker is None):
         return None
     kind, name = _subject(cause)
     return PastCause(

@@ -28,6 +28,7 @@ CauseType = Literal[
     "all-delayed",
     "paused",
     "timed-pause",
+    "paused-group",
     "full",
     "group-limit",
     "large-group",
@@ -217,6 +218,15 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`{queue}` is paused until {until}, for another {left}. {wait}.",
         "It resumes by itself. `raftq queues resume {whole_queue}` ends the pause now.",
         "Messages are waiting in a queue that an operator or a worker has paused for a limited time.",
+    ),
+    "paused-group": CauseTemplate(
+        "look",
+        "{who} has paused the group `{group}` of `{queue}` {until}. {wait} in it.{others}",
+        "A group of `{queue}` is paused {until}. {wait} in it.{others}",
+        "The other groups continue. `raftq queues resume {whole_queue} --group {group}` ends the pause now, and "
+        "`raftq queues groups {queue}` lists all paused groups.",
+        "Messages are waiting in a group that an operator or a worker has paused. The cause names the paused group "
+        "with the most messages.",
     ),
     "full": CauseTemplate(
         "look",

@@ -25,6 +25,7 @@ TYPES_AFTER_0_5: Final[Translation] = {
     "certificate": "clock",
     "other-cluster": "lagging-node",
     "few-voters": "lagging-node",
+    "paused-group": "group-limit",
 }
 #: Each type that was added after 0.4.0 -> the closest type of 0.4.0.
 OLDER_TYPES: Final[Translation] = {

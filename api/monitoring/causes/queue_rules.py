@@ -28,7 +28,7 @@ from raftq.api.monitoring.failure_reasons import MESSAGES_MAX, ReasonCount
 from raftq.queues.features.groups.group_reads import LargestGroup
 from raftq.queues.features.pauses import Pause
 from raftq.queues.features.schedules.schedules import ScheduleRecord
-from raftq.queues.views.diagnostics import ExhaustedRateLimit, FailingMessage, QueueDiagnostics
+from raftq.queues.views.diagnostics import ExhaustedRateLimit, FailingMessage, PausedGroups, QueueDiagnostics
 
 #: A queue is stuck when its messages have waited for this time without a consumer.
 NO_CONSUMER_MS: Final = 300_000
@@ -82,6 +82,8 @@ def find(facts: QueueFacts) -> Iterator[Finding]:
         worker_rules.find(queue.key, facts.leases, facts.consumers, workload, facts.now_ms, detailed=facts.detailed)
     )
     yield from worker_findings
+    if queue.paused_groups is not None:
+        yield _paused_group_cause(facts, queue.paused_groups)
     if queue.settings.paused:
         if queue.ready or facts.detailed:
             yield _paused_cause(facts)
@@ -117,17 +119,53 @@ def _backlog_causes(facts: QueueFacts) -> Iterator[Finding]:
             return
     if facts.detailed and queue.delayed and not queue.ready and not queue.leased and queue.failing is None:
         yield _all_delayed_cause(facts)
-    if facts.detailed and queue.blocked and queue.blocked == queue.ready:
-        yield _group_limit_cause(facts)
-    if (slow := _slow_consumers_cause(facts)) is not None:
+    paused = _paused_count(queue)
+    if facts.detailed and queue.blocked > paused and queue.blocked == queue.ready:
+        yield _group_limit_cause(facts, queue.blocked - paused)
+    if paused * 2 <= queue.ready and (slow := _slow_consumers_cause(facts)) is not None:
         yield slow
 
 
-def _group_limit_cause(facts: QueueFacts) -> Finding:
-    """Report that all ready messages are blocked by their groups' lease limit, and name the group with the oldest
-    lease.
+def _paused_count(queue: QueueDiagnostics) -> int:
+    """Return how many ready messages are in paused groups. If that is unknown, all blocked messages may be."""
+    if (paused := queue.paused_groups) is None:
+        return 0
+    return paused.ready + paused.others_ready if paused.is_complete else queue.blocked
+
+
+def _paused_group_cause(facts: QueueFacts, paused: PausedGroups) -> Finding:
+    pause, role = paused.pause, "worker" if paused.pause.is_by_worker else "operator"
+    until = "until it is resumed"
+    if pause.until_ms is not None:
+        left = format_duration(pause.until_ms - facts.now_ms)
+        until = f"until {format_time(pause.until_ms, facts.now_ms)}, for another {left}"
+    others = "" if paused.is_complete else " Many other groups are paused too."
+    if paused.others and paused.is_complete:
+        groups = format_count(paused.others, "other paused group", "other paused groups")
+        others = f" {_format_waiting(paused.others_ready)} in {groups}."
+    finding = make_finding(
+        "paused-group",
+        facts.queue.key,
+        pause.since_ms,
+        queue=_queue_name(facts),
+        partitioned_queue=facts.partitioned_queue,
+        group=paused.group,
+        worker=pause.by if pause.is_by_worker and pause.by else None,
+        who=f"The {role} `{pause.by}`" if pause.by else f"An unknown {role}",
+        until=until,
+        waiting=paused.ready + paused.others_ready,
+        wait=_format_waiting(paused.ready) if paused.ready else "No message waits",
+        others=others,
+    )
+    return replace(finding, redacted=replace(finding.redacted, worker=None))
+
+
+def _group_limit_cause(facts: QueueFacts, count: int) -> Finding:
+    """Report that the `count` ready messages outside of paused groups are blocked by their groups' lease limit, and
+    name the group with the oldest lease.
     """
     queue, first = facts.queue, ""
+    ready = "The only ready message" if count == 1 else f"All {count:,} ready messages"
     for lease, waiting, _ in facts.leases:
         if waiting:
             message = identifiers.message_id(lease.queue_number, lease.priority, lease.number)
@@ -139,7 +177,7 @@ def _group_limit_cause(facts: QueueFacts) -> Finding:
         queue.key,
         None,
         queue=_queue_name(facts),
-        ready="The only ready message" if queue.ready == 1 else f"All {queue.ready:,} ready messages",
+        ready=ready if count == queue.ready else format_count(count, "ready message", "ready messages"),
         most=queue.settings.max_leased_per_group,
         retried=" or delayed for a retry" if queue.delayed else "",
         first=first,

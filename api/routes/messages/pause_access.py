@@ -6,7 +6,7 @@ its own messages. It is not refused, because the messages would then stay leased
 
 from __future__ import annotations
 
-from typing import Any, TypeVar, cast
+from typing import TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -16,6 +16,7 @@ from raftq.api.request.context import RequestContext
 from raftq.requests import WORKER_PAUSE_SECONDS_MAX, ReleaseOperation, ReleaseRequest
 
 P = TypeVar("P")
+R = TypeVar("R", bound=ReleaseRequest | ReleaseOperation)
 
 
 def restrict(ctx: RequestContext, queue: str, payload: P) -> P:
@@ -26,9 +27,13 @@ def restrict(ctx: RequestContext, queue: str, payload: P) -> P:
         or _may_pause(ctx, queue)
     ):
         return payload
-    delay_seconds = max(payload.delay_seconds or 0, min(payload.pause_seconds, WORKER_PAUSE_SECONDS_MAX))
-    delayed: Any = replace(payload, delay_seconds=delay_seconds, pause_seconds=None)
-    return cast("P", delayed)
+    return cast("P", delay_instead(payload))
+
+
+def delay_instead(payload: R) -> R:
+    """Return a release that delays its own messages for the length of its pause, and pauses nothing."""
+    delay_seconds = max(payload.delay_seconds or 0, min(payload.pause_seconds or 0, WORKER_PAUSE_SECONDS_MAX))
+    return replace(payload, delay_seconds=delay_seconds, pause_seconds=None)
 
 
 def _may_pause(ctx: RequestContext, queue: str) -> bool:

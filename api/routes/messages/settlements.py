@@ -7,17 +7,19 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Literal, TypeVar
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from raftq.api.http import identifiers, problems, request_schemas
 from raftq.api.http.problems import Problem
 from raftq.api.http.request_schemas import AckOperation, AckRequest, ExtendWithProgressRequest, Schema, milliseconds
-from raftq.api.http.response_schemas import ExtendResponse, SettleResult
+from raftq.api.http.response_schemas import ExtendResponse, SettleResponse, SettleResult
 from raftq.api.http.responses import JSON, Response
 from raftq.api.request import leader_retries
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose, request_key
 from raftq.api.request.reads import linearizable_view, up_to_date_view
+from raftq.api.routes import group_pauses
 from raftq.api.routes.messages import pause_access, receipt_checks, value_conversion
 from raftq.queues import commands, replies
 from raftq.queues.commands import LeaseSlots, RequestKey
@@ -42,11 +44,19 @@ G = TypeVar("G", bound=ReceiptsRequest)
 #: Builds the command that settles leases of one queue, from the queue number and the leases.
 CommandFactory = Callable[[int, list[LeaseSlots]], C]
 SettleFactory = CommandFactory[commands.Ack | commands.Nack | commands.Release | commands.Reject | commands.Extend]
+FactoryBuilder = Callable[[str, G, str, RequestKey | None], SettleFactory]
 
 SettleOutcome = tuple[replies.Settled, Committed]
 
 #: The status text of a receipt, indexed by `replies.DONE` or `replies.GONE`.
 _STATUS: tuple[Literal["done"], Literal["gone"]] = ("done", "gone")
+
+
+class ReleaseResponse(SettleResponse):
+    """One result for each receipt, in the order of the request."""
+
+    #: Why `pause_group` was not paused. The messages were delayed instead. Otherwise omitted.
+    group_not_paused: str | UnsetType = UNSET
 
 
 def ack(ctx: RequestContext) -> Awaitable[Response]:
@@ -59,10 +69,19 @@ def nack(ctx: RequestContext) -> Awaitable[Response]:
     return _settle(ctx, request_schemas.NACK, nack_factory)
 
 
-def release(ctx: RequestContext) -> Awaitable[Response]:
+async def release(ctx: RequestContext) -> Response:
     """POST /v1/queues/{queue}/release: Return messages without counting a failure. They are ready again after the
-    delay. With `pause_seconds`, also pause the queue."""
-    return _settle(ctx, request_schemas.RELEASE, release_factory)
+    delay. With `pause_seconds`, also pause the queue, or only the group `pause_group`."""
+    payload = await ctx.decode(request_schemas.RELEASE)
+    if payload.pause_group is None:
+        return await _settle_payload(ctx, pause_access.restrict(ctx, ctx.queue, payload), release_factory)
+    _reason(payload)
+    _check_receipt_count(ctx, payload.receipts)
+    request_key(payload.request_id, payload.request_seconds)
+    if (obstacle := await group_pauses.pause_for_worker(ctx, payload)) is None:
+        return await _settle_payload(ctx, replace(payload, pause_seconds=None, reason=None), release_factory)
+    results, *_ = await _statuses(ctx, pause_access.delay_instead(replace(payload, reason=None)), release_factory)
+    return ctx.respond(ReleaseResponse(_settle_results(payload.receipts, results), obstacle))
 
 
 def reject(ctx: RequestContext) -> Awaitable[Response]:
@@ -169,26 +188,39 @@ FACTORY_BUILDERS: dict[str, Callable[[str, Any, str], CommandFactory[Any]]] = {
 }
 
 
-async def _settle(
-    ctx: RequestContext, schema: Schema[G], build_factory: Callable[[str, G, str, RequestKey | None], SettleFactory]
-) -> Response:
-    payload = pause_access.restrict(ctx, ctx.queue, await ctx.decode(schema))
-    factory = build_factory(
-        ctx.queue, payload, ctx.content_type, request_key(payload.request_id, payload.request_seconds)
-    )
-    receipts, maximum = payload.receipts, ctx.node.limits.lease_messages
-    if len(receipts) > maximum:
+async def _settle(ctx: RequestContext, schema: Schema[G], build_factory: FactoryBuilder[G]) -> Response:
+    payload = await ctx.decode(schema)
+    return settle_response(ctx, payload.receipts, *await _statuses(ctx, payload, build_factory))
+
+
+async def _settle_payload(ctx: RequestContext, payload: G, build_factory: FactoryBuilder[G]) -> Response:
+    return settle_response(ctx, payload.receipts, *await _statuses(ctx, payload, build_factory))
+
+
+def _check_receipt_count(ctx: RequestContext, receipts: Sequence[str]) -> None:
+    """Raises Problem 413 or 422."""
+    if len(receipts) > (maximum := ctx.node.limits.lease_messages):
         raise problems.too_large(
             "receipts", f"A request takes at most {maximum:,} receipts, this has {len(receipts):,}."
         )
     if not receipts:
         raise problems.invalid("receipts", "give at least one")
+
+
+async def _statuses(
+    ctx: RequestContext, payload: G, build_factory: FactoryBuilder[G]
+) -> tuple[Sequence[int], int, list[str]]:
+    """Like `settle`, for a request whose receipts may repeat."""
+    factory = build_factory(
+        ctx.queue, payload, ctx.content_type, request_key(payload.request_id, payload.request_seconds)
+    )
+    _check_receipt_count(ctx, receipts := payload.receipts)
     distinct = list(dict.fromkeys(receipts))
     results, deadline_ms, cancelled = await settle(ctx, distinct, factory, retryable=payload.request_id is not None)
     if len(distinct) < len(receipts):
         status_by_receipt = dict(zip(distinct, results, strict=True))
         results = [status_by_receipt[receipt] for receipt in receipts]
-    return settle_response(ctx, receipts, results, deadline_ms, cancelled)
+    return results, deadline_ms, cancelled
 
 
 async def settle(
@@ -311,9 +343,12 @@ def settle_response(
         # escaping.
         done = '","status":"done"},{"receipt":"'.join(receipts)
         return Response(f'{{"results":[{{"receipt":"{done}","status":"done"}}]}}'.encode())
-    settled = [SettleResult(receipt, _STATUS[result]) for receipt, result in zip(receipts, results, strict=True)]
     deadline = deadline_ms - ctx.node.replica.ahead_ms() if deadline_ms else UNSET
-    return ctx.respond(ExtendResponse(settled, deadline, list(cancelled) or UNSET))
+    return ctx.respond(ExtendResponse(_settle_results(receipts, results), deadline, list(cancelled) or UNSET))
+
+
+def _settle_results(receipts: Sequence[str], results: Sequence[int]) -> list[SettleResult]:
+    return [SettleResult(receipt, _STATUS[result]) for receipt, result in zip(receipts, results, strict=True)]
 
 
 async def settle_one(ctx: RequestContext, receipt: str) -> None:

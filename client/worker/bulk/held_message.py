@@ -24,7 +24,7 @@ class HeldMessage:
 
     def __init__(self, delivery: Delivery, counts: DeliveryCounts, loop: asyncio.AbstractEventLoop) -> None:
         self.delivery, self.failures, self.nack_reason = delivery, delivery.failures, delivery.nack_reason
-        body = delivery.body
+        self.group, body = delivery.group, delivery.body
         self._pickled_body = None if isinstance(body, str | bytes) else pickle.dumps(body)
         self.body_bytes = len(self._pickled_body or body)
         self._settlement: asyncio.Future[Settlement] = loop.create_future()

@@ -241,7 +241,7 @@ class BulkQueueRun:
         return 0.0 if is_paused else idle_seconds
 
     async def _call(self, call: list[HeldMessage], splitter: Splitter[HeldMessage]) -> bool:
-        """Make one call, and settle the messages that need no other. Return whether it has paused the queue."""
+        """Make one call, and settle the messages that need no other. Return whether it has asked for a pause."""
         handler, context, breaker = self._handler, self._context, self._breaker()
         deliveries = [message.delivery for message in call]
         for message in call:
@@ -251,6 +251,8 @@ class BulkQueueRun:
         outcomes, error, is_abandoned = await handler.attempt(deliveries, context)
         if error is None:
             splitter.on_return(has_success=any(outcome.error is None for outcome in outcomes))
+        elif splitter.split_by_group(call, error):
+            return False
         elif splitter.on_raise(call) or is_abandoned or requested_pause_seconds(error):
             outcomes = [Outcome(error=error)] * len(call)
             breaker = breaker if len(call) == 1 else None

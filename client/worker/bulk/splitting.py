@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 from random import Random
 from typing import Generic, Protocol, TypeVar
 
+from raftq.client.pauses import asks_for_group_pause
+
 #: After this many failed calls in a row, random single messages test whether any call can succeed. Further halving
 #: would need two calls for each message to find an outage.
 FAILURES_TO_PROBE = 3
@@ -24,6 +26,9 @@ class Attempted(Protocol):
 
     @property
     def nack_reason(self) -> str | None: ...
+
+    @property
+    def group(self) -> str | None: ...
 
 
 M = TypeVar("M", bound=Attempted)
@@ -72,6 +77,19 @@ class Splitter(Generic[M]):
         middle = len(left) // 2
         self._calls.extendleft([left[middle:], left[:middle]])
         return False
+
+    def split_by_group(self, call: Sequence[M], error: BaseException) -> bool:
+        """Plan one call for each group, if the exception asks to pause a group and the call had several groups.
+
+        Return whether the call was split. Pausing all its groups would make customers wait who are not throttled.
+        """
+        by_group: dict[str | None, list[M]] = {}
+        for message in self._open(call) if asks_for_group_pause(error) else ():
+            by_group.setdefault(message.group, []).append(message)
+        if len(by_group) < 2:
+            return False
+        self._calls.extendleft(reversed(by_group.values()))
+        return True
 
     def remaining(self) -> list[M]:
         """Return the messages that still wait for a call."""
