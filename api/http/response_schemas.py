@@ -393,7 +393,13 @@ class StoredMessage(MessageContent, kw_only=True):
     enqueued_at_ms: Milliseconds
 
 
-class _LeasedFields(StoredMessage, kw_only=True):
+class _LiveMessage(StoredMessage, kw_only=True):
+    #: When the message expires: the earlier of its `expires_seconds` and its queue's retention. A leased or delayed
+    #: message expires only when it would become ready, so the time may have passed. Omitted if it never expires.
+    expires_at_ms: Milliseconds | UnsetType = UNSET
+
+
+class _LeasedFields(_LiveMessage, kw_only=True):
     #: The reason of the message's last nack. Omitted if that nack gave no reason.
     nack_reason: str | UnsetType = UNSET
     #: The last progress that an earlier attempt reported. Omitted if there is none.
@@ -418,7 +424,7 @@ class LeasedMessage(_LeasedFields):
     fence: Count
 
 
-class _PeekedFields(StoredMessage, kw_only=True):
+class _PeekedFields(_LiveMessage, kw_only=True):
     #: The reason of the message's last nack, in this queue or in the queue that it came from. null if the nack gave
     #: none.
     nack_reason: str | None
@@ -468,6 +474,7 @@ class MessageStatus(ResponseStruct, kw_only=True):
     deliveries: Count | UnsetType = UNSET
     failures: Count | UnsetType = UNSET
     enqueued_at_ms: Milliseconds | UnsetType = UNSET
+    expires_at_ms: Milliseconds | UnsetType = UNSET
     due_ms: Milliseconds | None | UnsetType = UNSET
     deadline_ms: Milliseconds | None | UnsetType = UNSET
     worker: str | None | UnsetType = UNSET

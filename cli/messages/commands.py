@@ -282,13 +282,15 @@ def _failure_reason(message: Message) -> str | None:
 
 
 def _columns(first: Sequence[Message]) -> Columns:
-    """Choose the table's columns. There is a `reason` column only if a message on the first page has a reason."""
+    """Choose the table's columns. `expires` and `reason` appear only if a message on the first page has a value."""
     has_reasons = any(message.dead_letter or message.nack_reason for message in first)
-    head = "id", "enqueued", "failures", *(["reason"] if has_reasons else []), "body"
+    expires = any(message.expires_at_ms for message in first)
+    head = "id", "enqueued", *(["expires"] if expires else []), "failures", *(["reason"] if has_reasons else []), "body"
 
     def row(message: Message) -> tuple[str, ...]:
         reason = _failure_reason(message) or "-"
-        first = message.id, format_utc(message.enqueued_at_ms), str(message.failures)
+        times = message.enqueued_at_ms, *([message.expires_at_ms] if expires else [])
+        first = message.id, *map(format_utc, times), str(message.failures)
         return *first, *([reason] if has_reasons else []), message_output.one_line(message.body)
 
     return Columns(head, row)
@@ -379,6 +381,7 @@ def _show_message(queue: str, message_id: str, wait: float) -> None:
     rows = [(name, format_value(getattr(message, name))) for name in fields]
     rows += [("failed with", message.nack_reason or "-")]
     rows += [("enqueued", format_utc(message.enqueued_at_ms)), ("due", format_utc(message.due_ms))]
+    rows += [("expires", format_utc(message.expires_at_ms))]
     rows += [("leased by", message.worker or "-"), ("leased", format_utc(message.leased_at_ms))]
     rows += [("progress", "-" if job.progress is None else message_output.one_line(job.progress))]
     rows += [_checkpoints_row(job)]

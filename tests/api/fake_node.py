@@ -97,6 +97,8 @@ class LocalReplica:
         meta = Meta(self.index, 0, 1, self.clock_ms, self.clock_ms)
         reply, effects = self.machine.run(meta, command)
         messages: Any = self.machine.deliveries(reply) if isinstance(reply, Leased) else None
+        if messages:
+            self.machine.view().add_expiry_times(reply, messages)
         self.machine.end_entry(meta)
         self.applied.append(command)
         self._on_effects(effects)

@@ -46,7 +46,7 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.Message, shown.PeekedMessage, {"deadline_ms"}),
     # It inherits the fields of a peek. `Leased` says for all its messages which limits the queue has.
     (models.LeasedMessage, shown.LeasedMessage, PEEKED | {"rate_limited", "max_leased"}),
-    (archive.ArchivedMessage, archived.ArchivedMessage, {"state", "due_ms", "nack_reason"}),
+    (archive.ArchivedMessage, archived.ArchivedMessage, {"state", "due_ms", "expires_at_ms", "nack_reason"}),
     *[
         (getattr(archive, name), getattr(archived, name), set())
         for name in (

@@ -1,7 +1,7 @@
 // Renders one message: its body as JSON, text or hex, and its other fields.
 
 import { fact, h } from "./dom.js";
-import { bodyBytes, bytes, hex } from "./format.js";
+import { bodyBytes, bytes, hex, time } from "./format.js";
 import { batchUrl } from "./links.js";
 import { compact, indented, membersOf, rawMembersOf } from "./lossless_json.js";
 
@@ -35,6 +35,7 @@ const progressFacts = (stored) => {
 /** Return the elements that show a message's body and fields. */
 export const messageContent = (message) => {
   const facts = { state: message.state, priority: message.priority, group: message.group, size: bytes(bodyBytes(message).length), ...(message.progress && progressFacts(message.progress)) };
+  if (message.expires_at_ms) facts.expires = time(message.expires_at_ms);
   if (message.cancelled) facts.cancelled = "its worker will stop";
   return [
     message.state === "acked" && h("h2", {}, "Result"),

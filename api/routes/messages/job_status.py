@@ -145,8 +145,8 @@ async def _live_status(
     ctx: RequestContext, message_id: str, position: MessagePosition, live: PeekedMessage
 ) -> MessageStatus:
     body = await large_json.BodyConverter(ctx.response_type).convert(live.data)
-    fields = structs.asdict(message_responses.peeked_message(position[0], live, ctx.response_type, body))
     view = ctx.node.replica.stale()
+    fields = structs.asdict(message_responses.peeked_message(view, position[0], live, ctx.response_type, body))
     job, batch = view.job(position), view.batch_of(position)
     progress = message_content.response_value(job.progress if job else b"", ctx.response_type)
     cancelled = job is not None and job.cancelled

@@ -19,7 +19,7 @@ from raftq.queues import message_format
 from raftq.queues.commands import EnqueuePart
 from raftq.queues.features import unique_jobs
 from raftq.queues.replies import Leased
-from raftq.queues.views.view import Delivery
+from raftq.queues.views.view import Delivery, View
 from raftq.queues.views.view import PeekedMessage as PeekedRecord
 
 
@@ -37,10 +37,12 @@ def leased_message(
 
 
 def peeked_message(
-    queue_number: int, message: PeekedRecord, response_type: str, body: dict[str, Any] | None = None
+    view: View, queue_number: int, message: PeekedRecord, response_type: str, body: dict[str, Any] | None = None
 ) -> PeekedMessage:
     """Return a peeked message for the response. `body` has the body fields if they were already converted."""
     fields = message._asdict()
+    if (expires_at_ms := view.expires_at_ms(queue_number, message)) is not None:
+        fields["expires_at_ms"] = expires_at_ms
     message_id = identifiers.message_id(queue_number, message.priority, fields.pop("number"))
     return PeekedMessage(
         message_id, **message_content.content_fields(fields.pop("data"), response_type, body), **fields
@@ -68,6 +70,8 @@ def _stored_fields(message: Delivery, response_type: str, body: dict[str, Any] |
     fields["deliveries"] = message.deliveries
     fields["failures"] = message.failures
     fields["enqueued_at_ms"] = message.enqueued_at_ms
+    if message.expires_at_ms is not None:
+        fields["expires_at_ms"] = message.expires_at_ms
     return fields
 
 
@@ -102,10 +106,12 @@ def leased_json(reply: Leased, receipt_prefix: bytes, messages: Iterable[Deliver
     for slot, message in enumerate(messages):
         if message is None:
             continue
-        shared = message.priority, message.deliveries, message.failures, message.enqueued_at_ms
+        shared = message.priority, message.deliveries, message.failures, message.enqueued_at_ms, message.expires_at_ms
         if shared != last:
             last, queue, lease, redelivered = shared, reply.queue_number, reply.lease_id, message.deliveries > 1
-            template = _TEMPLATE % (queue, message.priority, receipt_prefix, lease, *shared, reply.deadline_ms)
+            template = _TEMPLATE % (queue, message.priority, receipt_prefix, lease, *shared[:-1], reply.deadline_ms)
+            if message.expires_at_ms is not None:
+                template = template.replace(_DEADLINE, b',"expires_at_ms":%d%b' % (message.expires_at_ms, _DEADLINE))
             plain = template.replace(b"%b", _PLAIN_CONTENT)
         has_extra_fields = message.batch is not None or (
             redelivered and (message.nack_reason is not None or message.progress)
@@ -135,6 +141,7 @@ _NO_HEAD = b"\xff"
 _LARGE_BYTES = 16 * 1024
 #: The JSON content fields of a message that has only a body, with a `%b` placeholder for that body.
 _PLAIN_CONTENT = _content_json(Delivery(0, 0, 0, 0, 0, message_format.PLAIN_JSON + b"%b"))
+_DEADLINE = b',"deadline_ms":'
 _NUMBER: Any = Raw(b"%d")
 #: A comma and the JSON of a leased message, with `%` placeholders that are filled in two passes. The first pass fills
 #: in the values that many messages of a lease share. The second fills in each message's sequence number, its index
