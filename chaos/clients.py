@@ -216,9 +216,14 @@ async def _schedule(actor: Client, op: Op) -> OperationResponse:
 
 
 async def _create_batch(actor: Client, op: Op) -> OperationResponse:
-    """Create a batch whose completion message goes to `op.queue`."""
-    batch = actor.client.batch(op.given["batch"], then=NextMessage(queue=op.queue, body=op.given["key"]))
-    return OperationResponse(dict(await batch.create()))
+    """Create a batch whose completion message, and its `callbacks` for one outcome each, go to `op.queue`."""
+    then = [NextMessage(queue=op.queue, body=op.given["key"])]
+    then += [NextMessage(queue=op.queue, body=key, when=when) for when, key in op.given.get("callbacks", {}).items()]
+    return OperationResponse(dict(await actor.client.batch(op.given["batch"], then=then).create()))
+
+
+async def _cancel_batch(actor: Client, op: Op) -> OperationResponse:
+    return OperationResponse(dict(await actor.client.batch(op.given["batch"]).cancel()))
 
 
 async def _close_batch(actor: Client, op: Op) -> OperationResponse:
@@ -243,6 +248,7 @@ _OPERATIONS: Final[dict[str, Callable[[Client, Op], Awaitable[OperationResponse]
     "schedule": _schedule,
     "create_batch": _create_batch,
     "close_batch": _close_batch,
+    "cancel_batch": _cancel_batch,
     "write_file": _move_file,
     "read_file": _move_file,
 }

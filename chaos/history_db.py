@@ -70,6 +70,9 @@ _SET_FIRST_ATTEMPT: Final = """UPDATE op SET first = (SELECT min(began) FROM op 
   WHERE same.request = op.request AND same.kind = op.kind AND same.queue = op.queue) WHERE request IS NOT NULL"""
 #: Query for the queues that lease only one message of a group at a time.
 STRICT_ORDER_QUEUES: Final = "SELECT queue FROM limited WHERE per_group = 1"
+#: Query for the batches that may have been cancelled.
+CANCELLED_BATCHES: Final = """SELECT json_extract(given, '$.batch') FROM op WHERE kind = 'cancel_batch'
+AND (outcome = 'unknown' OR json_extract(got, '$.cancelled_by') IS NOT NULL)"""
 #: SQL fragment to append to a lease's duration in seconds. It shortens the duration by 2 % and 50 ms, because the
 #: cluster measures leases with its own clock, which differs slightly from the clock of the recorded history.
 LEASE_CLOCK_MARGIN: Final = "* 0.98 - 0.05"
@@ -243,7 +246,7 @@ class _Loader:
         elif verb == "subscribe":
             self._topics.subscribe(given["topic"], queue, given.get("filter") or {})
         elif verb in ("schedule", "create_batch") and "key" in given:
-            self.rows["scheduled"].append((queue, given["key"]))
+            self.rows["scheduled"] += [(queue, key) for key in (given["key"], *given.get("callbacks", {}).values())]
 
     def _add_enqueued(
         self, op: int, queue: str, messages: list[dict[str, Any]], responses: list[dict[str, Any]] | None

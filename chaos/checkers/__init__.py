@@ -16,6 +16,7 @@ import msgspec
 from raftq.chaos.checkers import (
     atomicity,
     batches,
+    cancelled_batches,
     chains,
     cluster_health,
     dedup,
@@ -45,6 +46,7 @@ WORKLOADS: Final[dict[str, Workload]] = {
     "dead-letters": total_queue.DEAD_LETTERS,
     "schedules": schedules.WORKLOAD,
     "batches": batches.WORKLOAD,
+    "cancelled-batches": cancelled_batches.WORKLOAD,
     "chains": chains.WORKLOAD,
     "reads": reads.WORKLOAD,
     "files": file_copy.copy_workload(file_copy.LINES),
@@ -63,6 +65,7 @@ CHECKERS: Final[dict[str, Callable[[HistoryDb], Verdict]]] = {
     "reads": reads.check,
     "schedules": schedules.check,
     "batches": batches.check,
+    "cancelled-batches": cancelled_batches.check,
     "chains": chains.check,
     "files": file_copy.check,
     "replicas": cluster_health.check_replicas,

@@ -1,5 +1,5 @@
 """Checks that, despite faults, a batch (a set of jobs, called its parts) sends its completion message exactly once, and
-only after all parts were acked.
+only after all parts were acked, unless the batch was cancelled.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final
 from raftq.chaos.checkers.total_queue import LEASE_SECONDS, work
 from raftq.chaos.checkers.verdict import Findings, Verdict
 from raftq.chaos.checkers.workload import Op, Sleep, Steps, Workload, unique_keys
-from raftq.chaos.history_db import HistoryDb
+from raftq.chaos.history_db import CANCELLED_BATCHES, HistoryDb
 
 _PARTS: Final = "parts"
 _AFTER: Final = "after"
@@ -21,15 +21,15 @@ _AFTER: Final = "after"
 def _produce(client: str, rng: random.Random) -> Steps:
     """Create batches, each with a few parts, and close them."""
     for batch in unique_keys(client):
-        yield from _retry_until_ok(Op("create_batch", _AFTER, {"batch": batch, "key": f"after-{batch}"}), rng)
+        yield from retry_until_ok(Op("create_batch", _AFTER, {"batch": batch, "key": f"after-{batch}"}), rng)
         parts = unique_keys(batch)
         for _ in range(rng.choice((1, 1, 2))):
             messages = [{"key": key, "batch": batch} for key in islice(parts, rng.choice((1, 2, 5)))]
             yield Op("enqueue", _PARTS, {"messages": messages})
-        yield from _retry_until_ok(Op("close_batch", _AFTER, {"batch": batch}), rng)
+        yield from retry_until_ok(Op("close_batch", _AFTER, {"batch": batch}), rng)
 
 
-def _retry_until_ok(op: Op, rng: random.Random) -> Steps:
+def retry_until_ok(op: Op, rng: random.Random) -> Steps:
     while (yield op).outcome != "ok":
         yield Sleep(rng.uniform(0, 0.5))
 
@@ -48,7 +48,7 @@ WITH created AS (
   FROM op WHERE kind = 'create_batch' AND outcome <> 'fail'),
 closed AS (
   SELECT json_extract(given, '$.batch') AS batch, min(outcome) AS outcome
-  FROM op WHERE kind = 'close_batch' AND outcome <> 'fail' GROUP BY batch),
+  FROM op WHERE kind IN ('close_batch', 'cancel_batch') AND outcome <> 'fail' GROUP BY batch),
 batches AS (
   SELECT batch, home, key, count(DISTINCT numbered) AS came, min(ended) AS seen
   FROM created LEFT JOIN leased USING (home, key) LEFT JOIN op ON op.id = leased.op GROUP BY batch)
@@ -60,7 +60,8 @@ _ARRIVALS: Final = (
 #: message.
 _EARLY: Final = f"""{_BATCHES}
 SELECT DISTINCT queue, enqueued.key, batches.key FROM enqueued JOIN batches USING (batch)
-WHERE EXISTS (SELECT 1 FROM leased WHERE leased.key = enqueued.key AND home = queue)
+WHERE batch NOT IN ({CANCELLED_BATCHES})
+AND EXISTS (SELECT 1 FROM leased WHERE leased.key = enqueued.key AND home = queue)
 AND seen < coalesce((SELECT min(began) FROM leased JOIN settled USING (receipt) JOIN op ON op.id = settled.op
   WHERE leased.key = enqueued.key AND home = enqueued.queue AND verb = 'ack' AND coalesce(status, 'done') = 'done'),
   1e9)"""

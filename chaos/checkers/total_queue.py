@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from raftq.chaos.checkers.verdict import Finding, Findings, Verdict
 from raftq.chaos.checkers.workload import Op, OpResult, Sleep, Steps, Workload, unique_keys
-from raftq.chaos.history_db import HistoryDb
+from raftq.chaos.history_db import CANCELLED_BATCHES, HistoryDb
 
 QUEUE: Final = "jobs"
 LEASE_SECONDS: Final = 2.0
@@ -132,11 +132,12 @@ DEAD_LETTERS: Final = Workload(
 
 #: Kind of violation -> query for the queue and the key of each such message.
 _VIOLATIONS: Final = {
-    # The enqueue succeeded, but no worker can have acked the message. Workloads remove messages only by acking them, so
-    # a message that is gone without an ack was lost.
-    "lost": """
+    # The enqueue succeeded, but no worker can have acked the message. Workloads remove messages only by acking them or
+    # by cancelling their batch, so any other message that is gone without an ack was lost.
+    "lost": f"""
 SELECT e.queue, e.key FROM enqueued e JOIN op ON op.id = e.op
-WHERE op.outcome = 'ok' AND NOT EXISTS (SELECT 1 FROM leased JOIN settled USING (receipt)
+WHERE op.outcome = 'ok' AND coalesce(e.batch, '') NOT IN ({CANCELLED_BATCHES})
+AND NOT EXISTS (SELECT 1 FROM leased JOIN settled USING (receipt)
   WHERE key = e.key AND home = e.queue AND verb = 'ack' AND (status IS NULL OR status = 'done'))
 AND NOT (coalesce(duplicate, 0) AND EXISTS (
   SELECT 1 FROM leased WHERE queue_number = e.queue_number AND numbered = e.numbered))""",

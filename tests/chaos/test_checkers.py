@@ -319,6 +319,36 @@ def test_what_follows_a_batch_comes_once_after_its_parts(tmp_path: Path) -> None
     assert followed(tmp_path, "close", "ack", "follow", "follow") == {"batches": "violated"}
 
 
+def cancelled(tmp_path: Path, *came: str, by: str | None = "", is_part_left: bool = False) -> dict[str, str]:
+    """Cancel a batch of one part, and let these messages follow. With `by=None`, the batch was done before."""
+    model = model_at_work(random.Random(1))
+    callbacks = {"succeeded": "succeeded", "failed": "failed"}
+    tell(model, "create_batch", {"batch": "b", "key": "after", "callbacks": callbacks}, {})
+    put(model, {"key": "part", "batch": "b"})
+    if not is_part_left:
+        ack(model, lease(model))
+    tell(model, "cancel_batch", {"batch": "b"}, {"cancelled_by": by})
+    model.now += 0.1
+    if is_part_left:
+        ack(model, lease(model))
+    for key in came:
+        put(model, {"key": key})
+        ack(model, lease(model))
+    return not_valid(judged(tmp_path, end(model)))
+
+
+def test_a_cancelled_batch_ends_once_and_without_success(tmp_path: Path) -> None:
+    violated = {"cancelled-batches": "violated"}
+    assert cancelled(tmp_path, "after", "failed") == {}
+    assert cancelled(tmp_path, "after", "succeeded", by=None) == {}
+    assert cancelled(tmp_path, "after", "succeeded") == violated
+    assert cancelled(tmp_path, "after", "failed", by=None) == violated
+    assert cancelled(tmp_path, "after", "failed", "failed") == violated
+    assert cancelled(tmp_path, "after") == violated
+    assert cancelled(tmp_path, "failed") == {"batches": "violated"}
+    assert cancelled(tmp_path, "after", "failed", is_part_left=True) == violated
+
+
 def chained(tmp_path: Path, *came: str, is_acked: bool = True) -> str | None:
     """Return the verdict if these messages follow a step. One that is not acked has a dead letter that is acked."""
     model = model_at_work(random.Random(1))
