@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import math
 from base64 import b64decode
-from collections.abc import Awaitable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Iterator, Mapping, Sequence
+from functools import partial
 from time import monotonic
 from types import TracebackType
 from typing import Any, Protocol, TypeVar
@@ -32,9 +33,9 @@ from raftq.client.recipients import recipients
 from raftq.client.request_retries import ApiRequest
 from raftq.client.tracing import outgoing_attributes
 from raftq.client.validation import check_seconds, queue_name
+from raftq.client.watch import E, Watch
 
 T = TypeVar("T")
-E = TypeVar("E", Job, BatchState)
 
 #: Prefix of the attributes that raftq itself adds to a message built for a handler, such as `raftq_kind_for`.
 _MARK_PREFIX = "raftq_"
@@ -177,6 +178,21 @@ class Batch:
         timeout = math.inf if wait_seconds is None else wait_seconds
         return await wait_for_completion(self._exchange, self._path, BatchState, timeout)
 
+    def watch(self) -> AsyncIterator[BatchState]:
+        """Yield the batch's state now, and again whenever it has changed, until the batch is done or has failed.
+
+        The end is seen at once, and other changes within a second.
+
+        Raises:
+            NotFound: The batch does not exist.
+
+        Example::
+
+            async for state in client.batch("import-7").watch():
+                print(state.acked, "of", state.parts)
+        """
+        return Watch(partial(long_poll, self._exchange, self._path, BatchState))
+
     async def pending(self) -> PendingParts:
         """Return up to 10 parts that the batch is waiting for, with their queues and workers.
 
@@ -211,18 +227,22 @@ class Batch:
             await self.close()
 
 
-async def wait_for_completion(exchange: SendRequest, path: str, kind: type[E], wait_seconds: float) -> E:
-    """Long-poll a message or a batch until it has completed or `wait_seconds` have passed, and return its state."""
-    check_seconds(wait_seconds=wait_seconds)
+async def long_poll(exchange: SendRequest, path: str, kind: type[E], wait: float) -> E:
+    """Send one request for the state of a message or a batch, which waits up to `wait` seconds for its completion."""
 
     def build_request(wait_seconds: float) -> tuple[str, None]:
         return f"{path}?wait={wait_seconds:.3f}", None
 
+    request = ApiRequest("GET", *build_request(wait), idempotent=True, wait_seconds=wait, for_retry=build_request)
+    return await exchange(request, kind)
+
+
+async def wait_for_completion(exchange: SendRequest, path: str, kind: type[E], wait_seconds: float) -> E:
+    """Long-poll a message or a batch until it has completed or `wait_seconds` have passed, and return its state."""
+    check_seconds(wait_seconds=wait_seconds)
     deadline = monotonic() + wait_seconds
     while True:  # poll again if needed: a node that is shutting down responds early
-        wait = min(max(deadline - monotonic(), 0.0), WAIT_SECONDS)
-        request = ApiRequest("GET", *build_request(wait), idempotent=True, wait_seconds=wait, for_retry=build_request)
-        found = await exchange(request, kind)
+        found = await long_poll(exchange, path, kind, min(max(deadline - monotonic(), 0.0), WAIT_SECONDS))
         if found.has_ended or monotonic() >= deadline:
             return found
 

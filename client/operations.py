@@ -11,7 +11,7 @@ import json
 import math
 import secrets
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from datetime import datetime
 from functools import cached_property, partial
 from pathlib import Path
@@ -21,7 +21,7 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from raftq.client.backups import save_backup
-from raftq.client.batches import wait_for_completion, wait_for_jobs
+from raftq.client.batches import long_poll, wait_for_completion, wait_for_jobs
 from raftq.client.body_encoding import as_new_message, encode, prepare_messages
 from raftq.client.codec import PayloadCodec
 from raftq.client.dropped_message_warnings import BodyFilterCheck, warn_of_duplicate_parts, warn_of_own_duplicate
@@ -92,6 +92,7 @@ from raftq.client.transactions import (
     without_field,
 )
 from raftq.client.validation import check_fields, check_list, check_message_id, check_seconds, queue_name
+from raftq.client.watch import Watch
 
 T = TypeVar("T")
 
@@ -439,6 +440,25 @@ class Operations(SettleOperations):
             NotFound: The message is unknown, or the leader is too old for this request.
         """
         return await self._get(f"/v1/messages/{quote(message_id, safe='')}/story", MessageStory, "linearizable")
+
+    def watch(self, queue: str, message_id: str) -> AsyncIterator[Job]:
+        """Yield the state of a message now, and again whenever its state or progress has changed. The last item is
+        its outcome: `acked` or `dead`. The queue needs `result_seconds`.
+
+        The outcome is seen at once, and other changes within a second.
+
+        Raises:
+            NotFound: There is no such message, or its outcome is no longer stored.
+
+        Example::
+
+            async for job in client.watch("exports", message_id):
+                print(job.state, job.progress)
+        """
+        return Watch(partial(self._poll_job, queue, message_id))
+
+    async def _poll_job(self, queue: str, message_id: str, wait_seconds: float) -> Job:
+        return with_checkpoints(await long_poll(self._exchange, _message(queue, message_id), Job, wait_seconds))
 
     async def jobs(self, queue: str, ids: Sequence[str], *, wait_seconds: float = 0.0) -> list[Job]:
         """Return the state or final outcome of many messages, in the order of the ids. The jobs have no bodies, and

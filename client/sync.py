@@ -552,6 +552,22 @@ class Client(SyncClient[AsyncClient]):
         """
         return self._loop.run(self._wrapped.story(message_id))
 
+    def watch(self, queue: str, message_id: str) -> Iterator[Job]:
+        """Yield the state of a message now, and again whenever its state or progress has changed. The last item is
+        its outcome: `acked` or `dead`. The queue needs `result_seconds`.
+
+        The outcome is seen at once, and other changes within a second.
+
+        Raises:
+            NotFound: There is no such message, or its outcome is no longer stored.
+
+        Example::
+
+            for job in client.watch("exports", message_id):
+                print(job.state, job.progress)
+        """
+        return self._loop.iterate(self._wrapped.watch(queue, message_id))
+
     def jobs(self, queue: str, ids: Sequence[str], *, wait_seconds: float = 0.0) -> list[Job]:
         """Return the state or final outcome of many messages, in the order of the ids. The jobs have no bodies, and
         have the state `unknown` where `job` would raise NotFound.
@@ -1637,6 +1653,21 @@ class SyncBatch(SyncObject[Batch]):
             NotFound: The batch does not exist.
         """
         return self._loop.run(self._wrapped.wait(wait_seconds))
+
+    def watch(self) -> Iterator[BatchState]:
+        """Yield the batch's state now, and again whenever it has changed, until the batch is done or has failed.
+
+        The end is seen at once, and other changes within a second.
+
+        Raises:
+            NotFound: The batch does not exist.
+
+        Example::
+
+            for state in client.batch("import-7").watch():
+                print(state.acked, "of", state.parts)
+        """
+        return self._loop.iterate(self._wrapped.watch())
 
     def pending(self) -> PendingParts:
         """Return up to 10 parts that the batch is waiting for, with their queues and workers.

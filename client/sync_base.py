@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from functools import partial
 from typing import Any, Generic, TypeVar
@@ -69,6 +69,10 @@ class LoopThread:
         else:
             self.run(_awaited(context.__aexit__(None, None, None)))
 
+    def iterate(self, iterator: AsyncIterator[T]) -> Iterator[T]:
+        """Use an asynchronous iterator, which needs no closing, in a `for` statement."""
+        return _BlockingIterator(iterator, self)
+
     def close(self) -> None:
         """Close the client, and wait until the background thread has exited."""
         self._closed = True
@@ -96,9 +100,21 @@ class SyncClient(SyncObject[T]):
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def _call(self, operation: Callable[[T], Coroutine[Any, Any, R]]) -> R:
+        """Run `operation` with the wrapped asyncio client, and wait for its result."""
+        return self._loop.run(operation(self._wrapped))
+
     async def _acall(self, operation: Callable[[T], Coroutine[Any, Any, R]]) -> R:
         """Run `operation` with the wrapped asyncio client, and await its result in the caller's event loop."""
         return await self._loop.arun(operation(self._wrapped))
+
+
+class _BlockingIterator(SyncObject[AsyncIterator[T]], Iterator[T]):
+    def __next__(self) -> T:
+        try:
+            return self._loop.run(_awaited(anext(self._wrapped)))
+        except StopAsyncIteration:
+            raise StopIteration from None
 
 
 async def _flush_at_exit(client: AsyncClient) -> None:

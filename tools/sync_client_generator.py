@@ -149,6 +149,8 @@ def _method(node: Method, name: str) -> Iterator[str]:
 
 def _converted(value: str, kind: str) -> str:
     """Return an expression that wraps the value in its synchronous class, if its type has one."""
+    if kind.startswith("AsyncIterator["):
+        return f"self._loop.iterate({value})"
     return f"{SYNC_NAMES[kind]}({value}, self._loop)" if kind in SYNC_NAMES else value
 
 

@@ -19,6 +19,7 @@ from raftq.client.delivery import Delivery
 from raftq.client.models import Attribute, BatchName, EnqueuedMessage, NewMessage, NextMessage, Then
 from raftq.client.recipients import Recipient, addressed, recipient_of
 from raftq.client.sync import SyncDelivery
+from raftq.client.watch import JobWatch
 from raftq.client.worker.kind_routing import with_kind
 from raftq.client.worker.parameters import RESULT_MARK, BodyConverter
 from raftq.requests import DedupUntil, When
@@ -159,6 +160,45 @@ class HandlerFunction(Protocol[P, R_co]):
         """Like `results`, with the same `message_ids` and `wait_seconds`, for async code. Await it whether or not the
         handler is async.
         """
+        ...
+
+    def watch(self, message_id: str, /) -> JobWatch:
+        """Yield the `Job` of the message with this `message_id` now, and again whenever its state or progress has
+        changed. The last item is its outcome: `acked` or `dead`. The handler needs `result_seconds`.
+
+        Iterate with `async for`, which occupies no thread, or outside of an event loop with `for`. The outcome is seen
+        at once, and other changes within a second. `job.result` is the stored JSON value: `result` converts it.
+
+        Raises:
+            NotFound: There is no such message, or its outcome is no longer stored.
+
+        Example::
+
+            async for job in export.watch(message.id):
+                print(job.state, job.progress)
+        """
+        ...
+
+    @overload
+    def cancel(  # type: ignore[overload-overlap] # the first one that fits counts
+        self: _Returning[_AsyncResult], message_id: str, /
+    ) -> Coroutine[Any, Any, bool]: ...
+    @overload
+    def cancel(self: _Returning[Any], message_id: str, /) -> bool:
+        """Cancel the message with this `message_id`, so that it is not delivered again. If the function is async, await
+        this call.
+
+        Return True if the message was waiting and is now removed. Return False if its job is running: the job is told
+        to stop, but may still succeed.
+
+        Raises:
+            Refused: The job has already succeeded.
+            NotFound: There is no such message.
+        """
+        ...
+
+    async def acancel(self, message_id: str, /) -> bool:
+        """Like `cancel`, with the same `message_id`, for async code. Await it whether or not the handler is async."""
         ...
 
     def with_result(self, **options: Unpack[NextOptions]) -> NextMessage:

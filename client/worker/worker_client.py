@@ -10,7 +10,7 @@ import asyncio
 import inspect
 import os
 import threading
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence, Sized
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence, Sized
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, NoReturn
@@ -24,6 +24,7 @@ from raftq.client.errors import JobFailed, NotFound
 from raftq.client.models import EnqueuedMessage, Job
 from raftq.client.request_retries import Patience
 from raftq.client.sync import Client
+from raftq.client.watch import JobWatch
 from raftq.client.worker.delivery import CompletedAwaitable, WorkerLoop
 from raftq.client.worker.handler_function import EnqueueTarget
 from raftq.client.worker.handler_methods import NAMES, HandlerMethod
@@ -36,6 +37,8 @@ Urls = str | Sequence[str] | AsyncClient | None
 FOREIGN_NAMES = ("delay", "apply_async", "send")
 #: The methods of a handler that read results.
 RESULT_NAMES = ("result", "results", "aresult", "aresults")
+#: The methods of a handler that follow or cancel a job. They never replace a program's own attribute of that name.
+JOB_NAMES = ("watch", "cancel", "acancel")
 
 
 class WorkerClient:
@@ -99,6 +102,9 @@ class WorkerClient:
                     function.results = partial(self._results if is_async else self._results_in_a_thread, queue, read)
                     function.aresult = partial(self._result, queue, read)
                     function.aresults = partial(self._results, queue, read)
+                for method_name, job_method in self._job_methods(name, queue, read, is_async=is_async).items():
+                    if not hasattr(function, method_name):
+                        setattr(function, method_name, job_method)
                 for foreign in FOREIGN_NAMES:
                     if not hasattr(function, foreign):
                         advice = f"{name} has no {foreign}(): write {name}.enqueue(body)"
@@ -107,6 +113,20 @@ class WorkerClient:
                 several = f"{name} handles several queues: name one, as in Client().queue(name).enqueue(body)"
                 for refused in (*NAMES, *RESULT_NAMES):
                     setattr(function, refused, partial(_refuse, ValueError, several))
+                for refused in JOB_NAMES:
+                    if isinstance(getattr(function, refused, None), partial):
+                        advice = f"{name} handles several queues: use watch() or cancel_message() of a client"
+                        setattr(function, refused, partial(_refuse, ValueError, advice))
+
+    def _job_methods(
+        self, name: str, queue: str, read: Callable[[Any], Any] | None, *, is_async: bool
+    ) -> dict[str, Callable[..., Any]]:
+        no_results = f"{name} keeps no results, so the end of a job cannot be watched: give its handler result_seconds"
+        return {
+            "watch": partial(_refuse, ValueError, no_results) if read is None else partial(self._watch, queue),
+            "cancel": partial(self._cancel if is_async else self._cancel_in_a_thread, queue),
+            "acancel": partial(self._cancel, queue),
+        }
 
     def _methods(self, target: EnqueueTarget, *, is_async: bool) -> list[HandlerMethod]:
         enqueue = HandlerMethod.of(target, "enqueue", self.enqueue_in_a_thread)
@@ -206,6 +226,26 @@ class WorkerClient:
         _refuse_in_a_loop("results", "handler.aresults(ids)")
         jobs = self._with_client_blocking(lambda client: client.jobs(queue, messages, wait_seconds=wait_seconds))
         return [_job_result(queue, read, job) for job in jobs]
+
+    def _watch(self, queue: str, message: str) -> JobWatch:
+        def poll(wait_seconds: float) -> Callable[[AsyncClient], Coroutine[Any, Any, Job]]:
+            return lambda client: client._poll_job(queue, message, wait_seconds)
+
+        def read_blocking(wait_seconds: float) -> Any:
+            if _has_loop():
+                raise RuntimeError("`for` would block this event loop: write `async for job in handler.watch(id)`")
+            if (running := self._running) is not None:
+                return running[1].run(poll(wait_seconds)(running[0]))
+            return self._separate_client()._call(poll(wait_seconds))
+
+        return JobWatch(lambda wait_seconds: self._with_client(poll(wait_seconds)), read_blocking)
+
+    async def _cancel(self, queue: str, message: str) -> Any:
+        return await self._with_client(lambda client: client.cancel_message(queue, message))
+
+    def _cancel_in_a_thread(self, queue: str, message: str) -> Any:
+        _refuse_in_a_loop("cancel", "handler.acancel(id)")
+        return self._with_client_blocking(lambda client: client.cancel_message(queue, message))
 
     async def _with_client(self, operation: Callable[[Any], Any]) -> Any:
         """Run `operation`, which calls a method of an AsyncClient, with the client that suits the current thread.
