@@ -6,6 +6,7 @@ RaftqError
 │   │   ├── NotFound        the queue, message, topic, schedule or token does not exist
 │   │   ├── Unauthorized    the token is missing, unknown, revoked or expired
 │   │   ├── Forbidden       the token does not allow it
+│   │   ├── BatchCancelled  the batch takes no further parts; it is a Rejected, too
 │   │   └── Busy            the queue was full or quarantined, or the leader was overloaded, until the deadline
 │   └── Unavailable         no node accepted the request before the deadline; Busy is a subclass, too
 ├── LeaseLost               the lease of a delivery has expired, or may have: another program may have the message
@@ -108,6 +109,23 @@ class Forbidden(Refused):
     """The grants or the namespace of the token do not allow the operation."""
 
 
+class Rejected(Exception):
+    """Raise this in a handler if the message can never succeed. The message goes to the dead-letter queue at once,
+    with the text of this exception as the reason. Without a dead-letter queue, the message is retried.
+
+    Example::
+
+        if not address:
+            raise Rejected("the customer has no address")
+    """
+
+
+class BatchCancelled(Refused, Rejected):
+    """A message was not added to a batch, because the batch was cancelled. A retry cannot succeed, so a handler that
+    lets this error escape rejects its message.
+    """
+
+
 class Unavailable(NotApplied):
     """No node accepted the request before the deadline. It did not happen. Try again later."""
 
@@ -124,6 +142,8 @@ class Busy(Refused, Unavailable):
 
 def error_for_refusal(status: int, problem: dict[str, Any]) -> Refused:
     """Return the exception for a refused request. For a refused WebSocket handshake, only the status is known."""
+    if problem.get("reason") == "batch_ended" and " was cancelled." in str(problem.get("detail")):
+        return BatchCancelled(status, problem)
     kind = {401: Unauthorized, 403: Forbidden, 404: NotFound}.get(status, Refused)
     return kind(status, problem or ({} if kind is Refused else {"title": kind.__doc__}))
 

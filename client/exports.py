@@ -8,6 +8,7 @@ from raftq.client.codec import Codec
 from raftq.client.consumer import Consumer
 from raftq.client.delivery import Delivery
 from raftq.client.errors import (
+    BatchCancelled,
     Busy,
     Forbidden,
     JobFailed,
@@ -57,6 +58,7 @@ __all__ = [
     "AsyncClient",
     "Backoff",
     "Batch",
+    "BatchCancelled",
     "BatchState",
     "Batching",
     "Busy",

@@ -213,12 +213,14 @@ class Recorder:
     ) -> list[RecordedMessage]:
         """Convert the messages of a request, and assign their ids.
 
-        Raises ValueError or msgspec.ValidationError if a node would refuse one.
+        Raises ValueError, msgspec.ValidationError or Refused if a node would refuse one.
         """
-        return [
+        converted = [
             msgspec.convert({**_as_received(message, namespace), **to, "id": self._new_id()}, RecordedMessage)
             for message in messages
         ]
+        self._routes.refuse_parts_of_cancelled_batches(converted)
+        return converted
 
 
 def _ids(messages: Sequence[RecordedMessage]) -> list[EnqueuedMessage]:

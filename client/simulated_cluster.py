@@ -61,6 +61,7 @@ class SimulatedBatch:
     counts_dead: bool = False
     keeps_results: bool = True
     is_closed: bool = False
+    is_cancelled: bool = False
     created_at_ms: int = 0
     ended_at_ms: int | None = None
     parts: list[Job] = field(default_factory=list)
@@ -163,6 +164,19 @@ class SimulatedCluster:
     def close_batch(self, name: str) -> None:
         self._batches[name].is_closed = True
 
+    def cancel_batch(self, name: str) -> list[RecordedMessage]:
+        """Close the batch, rule out its success, and cancel its parts. A batch that is done stays as it is."""
+        batch, sent = self._batches[name], []
+        if batch.ended_at_ms is None:
+            batch.is_closed = batch.is_cancelled = True
+            for job in batch.parts:  # a part comes before its follow-ups, so an error callback is sent before its turn
+                if job.outcome is None and self._jobs.get(job.message.id) is job:
+                    sent += self.cancel(job)
+        return sent
+
+    def is_batch_cancelled(self, name: str | None) -> bool:
+        return name in self._batches and self._batches[name].is_cancelled
+
     def ack(self, job: Job, result: Any) -> list[RecordedMessage]:
         self._final_states[job.message.id] = {"state": "acked", "result": result, "ended_at_ms": self.wall_ms()}
         if job.dead_letter is not None:
@@ -202,7 +216,7 @@ class SimulatedCluster:
         for name, batch in list(self._batches.items()):
             if batch.is_closed and batch.ended_at_ms is None and all(part.outcome for part in batch.parts):
                 batch.ended_at_ms = self.wall_ms()
-                succeeded = all(part.outcome == "acked" for part in batch.parts)
+                succeeded = not batch.is_cancelled and all(part.outcome == "acked" for part in batch.parts)
                 for follower in _select_followers(batch.then or (), "always", succeeded=succeeded):
                     follower.attributes = {"batch": name, **_counts(batch.parts)}
                     follower.batch_results = [part.result for part in batch.parts]
@@ -236,7 +250,8 @@ class SimulatedCluster:
             return []
         job.outcome = outcome
         sent = []
-        for follower in _select_followers(job.then, "succeeded", succeeded=outcome == "acked"):
+        succeeded = outcome == "acked" and not self.is_batch_cancelled(job.message.batch)
+        for follower in _select_followers(job.then, "succeeded", succeeded=succeeded):
             follower.attributes = _counts([job])
             sent.append(
                 self._send(follower, body=job.result if follower.message.takes_result else follower.message.body)

@@ -1,15 +1,15 @@
-"""Responds to the requests that read or cancel a job, or read a batch, from the simulated cluster of a `Recorder`."""
+"""Responds to the requests that read or cancel a job or a batch, from the simulated cluster of a `Recorder`."""
 
 from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 from urllib.parse import parse_qsl
 
-from raftq.client.errors import Refused
-from raftq.client.models import BatchResults, BatchState, Cancelled
+from raftq.client.errors import BatchCancelled, Refused
+from raftq.client.models import BatchCancellation, BatchResults, BatchState, Cancelled
 from raftq.client.recorded_message import RecordedMessage
 from raftq.client.simulated_cluster import SimulatedBatch, SimulatedCluster
 
@@ -34,6 +34,7 @@ class SimulatedRoutes:
             r"POST /v1/queues/([^/]+)/messages/([^/]+)/cancel": self._cancel_job,
             r"GET /v1/batches/([^/]+)": self._read_batch,
             r"GET /v1/batches/([^/]+)/results": self._read_results,
+            r"POST /v1/batches/([^/]+)/cancel": self._cancel_batch,
         }
 
     async def respond(self, method: str, target: str) -> Any:
@@ -68,7 +69,15 @@ class SimulatedRoutes:
             lost=outcomes.count("lost"),
             created_at_ms=batch.created_at_ms,
             ended_at_ms=batch.ended_at_ms,
+            cancelled_by="" if batch.is_cancelled else None,
         )
+
+    def refuse_parts_of_cancelled_batches(self, messages: Sequence[RecordedMessage]) -> None:
+        for message in messages:
+            if self._cluster.is_batch_cancelled(message.batch):
+                detail = f"The batch {message.batch} was cancelled."
+                raise BatchCancelled(409, {"title": "conflict", "detail": detail, "reason": "batch_ended"})
+            self.refuse_parts_of_cancelled_batches(message.then)
 
     def _store_messages(self) -> None:
         for message in self._messages():
@@ -120,6 +129,12 @@ class SimulatedRoutes:
 
     def _read_batch(self, name: str, _query: dict[str, str]) -> BatchState:
         return self.batch_state(name)
+
+    def _cancel_batch(self, name: str, _query: dict[str, str]) -> BatchCancellation:
+        self._batch(name)
+        self._messages().extend(self._cluster.cancel_batch(name))
+        self._catch_up()
+        return BatchCancellation(batch=self.batch_state(name))
 
     def _read_results(self, name: str, _query: dict[str, str]) -> BatchResults:
         batch, state = self._batch(name), self.batch_state(name).state

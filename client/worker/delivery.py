@@ -1,5 +1,4 @@
-"""The delivery object that a worker passes to a handler, and the `Rejected` exception, with which a handler rejects its
-message.
+"""The delivery object that a worker passes to a handler.
 
 In the worker's event loop, the methods of a `HandlerDelivery` must be awaited. In a handler's thread they block until
 they are done.
@@ -16,22 +15,11 @@ from concurrent.futures import Future
 from typing import Any, NoReturn, TypeVar
 
 from raftq.client.delivery import Delivery
+from raftq.client.errors import Rejected as Rejected
 from raftq.client.sync import SyncDelivery
 from raftq.client.sync_base import LoopThread
 
 T = TypeVar("T")
-
-
-class Rejected(Exception):
-    """Raise this in a handler if the message can never succeed. The message goes to the dead-letter queue at once,
-    with the text of this exception as the reason. Without a dead-letter queue, the message is retried.
-
-    Example::
-
-        if not address:
-            raise Rejected("the customer has no address")
-    """
-
 
 #: Texts for the error that is raised when a handler uses its delivery as if it were the message body. Users of other
 #: task queues expect an untyped parameter to receive the body.
