@@ -131,6 +131,13 @@ class NackWithReason(Nack, tag=37):
     reason: str = ""
 
 
+class NackWithTraceback(NackWithReason, tag=112):
+    """A nack that also says where the job failed. Only the messages that it dead-letters keep the traceback."""
+
+    since = 15
+    traceback: str = ""
+
+
 class Release(Settle, tag=5):
     """Make the messages ready at once, without counting a failure."""
 
@@ -166,6 +173,14 @@ class Reject(Settle, tag=13):
     #: Why the messages are rejected, stored in their dead letters. May be empty; at most `REASON_BYTES_MAX` bytes.
     reason: str = ""
     request: RequestKey | None = None
+
+
+class RejectWithTraceback(Reject, tag=115):
+    """A rejection that also says where the job failed. The dead letters keep the traceback."""
+
+    since = 15
+    retry_of = Reject
+    traceback: str = ""
 
 
 class Extend(Settle, tag=6):
@@ -384,7 +399,7 @@ def ack(state: State, meta: Meta, command: Ack) -> tuple[Settled | Refused, list
     return _settle(state, command, action, acks=True)
 
 
-@handles(Nack, NackWithReason, weight=settle_weight)
+@handles(Nack, NackWithReason, NackWithTraceback, weight=settle_weight)
 def nack(state: State, meta: Meta, command: Nack) -> tuple[Settled | Refused, list[Effect]]:
     dead: list[MessageRange] = []
     reason = command.reason if isinstance(command, NackWithReason) else ""
@@ -410,7 +425,7 @@ def nack(state: State, meta: Meta, command: Nack) -> tuple[Settled | Refused, li
     return reply, effects + _dead_letter(state, meta, command, dead, "max_failures")
 
 
-@handles(Reject, weight=settle_weight)
+@handles(Reject, RejectWithTraceback, weight=settle_weight)
 def reject(state: State, meta: Meta, command: Reject) -> tuple[Settled | Refused, list[Effect]]:
     dead: list[MessageRange] = []
 
@@ -482,7 +497,7 @@ def _dead_letter(state: State, meta: Meta, command: Settle, dead: list[MessageRa
         return []
     target = retries.dead_letter_queue(state, meta, queue)
     ready = 0 if target is None else target.leasable
-    retries.dead_letter(state, meta, queue, dead, reason, target)
+    retries.dead_letter(state, meta, queue, dead, reason, target, getattr(command, "traceback", None))
     return [] if target is None else ready_effects(state, target, ready)
 
 

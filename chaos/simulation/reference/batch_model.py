@@ -8,7 +8,7 @@ counters: it scans its parts. A message with follow-ups of its own (a chain step
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -22,6 +22,7 @@ from raftq.queues.features.batches import batches as real_batches
 from raftq.queues.features.batches import commands as limits
 from raftq.queues.features.batches import follow_up_backlog
 from raftq.queues.features.batches.batch_reads import BatchState
+from raftq.queues.features.batches.failed_jobs import FAILURE_VERSION
 from raftq.queues.features.batches.follow_ups import OUTCOME_VERSION, SendCondition
 from raftq.queues.replies import Refused, Reply
 from raftq.replication.state_machine import Meta
@@ -38,6 +39,8 @@ class BatchPart:
     outcome: str = ""
     result: bytes = b""
     is_dead_letter: bool = False
+    #: Queue key, message id and reason, if the message has left its queue without an ack.
+    failure: tuple[str, str, str] | None = None
 
     def complete(self, outcome: str, result: bytes = b"") -> None:
         if not self.outcome and self.batch.final_state is None:
@@ -123,6 +126,8 @@ class Batch:
     parts: list[BatchPart] = field(default_factory=list)
     #: The state reported to clients once the batch has ended. None while it runs.
     final_state: BatchState | None = None
+    #: The attribute that tells the error callbacks of a chain step about its failure, if it has one.
+    failure_attribute: dict[str, str] = field(default_factory=dict)
     cancelled_by: str | None = None
     #: Set when the batch completes: all parts were acked, and the named batch was not cancelled by then.
     has_succeeded: bool = False
@@ -155,12 +160,14 @@ class Batch:
 
 
 class Batches:
-    def __init__(self, send: Callable[[Meta, str, EnqueuePart], Any], version: Callable[[], int]) -> None:
+    def __init__(
+        self, send: Callable[[Meta, str, EnqueuePart], Any], version: Callable[[], int], partitioned: Mapping[str, Any]
+    ) -> None:
         """`send` enqueues a message regardless of queue limits, and returns it.
 
         `version` returns the machine version.
         """
-        self._send, self._version = send, version
+        self._send, self._version, self._partitioned = send, version, partitioned
         self._last = 0
         self.stored: list[Batch] = []
         #: Jobs of batches whose queue was purged or deleted. The next `Expire` command finishes them as unsuccessful
@@ -288,6 +295,10 @@ class Batches:
         ]:
             for batch in done:
                 self._complete(meta, batch, "done")
+                if self._version() >= FAILURE_VERSION and not batch.definition.batch and batch.parts[0].failure:
+                    key, message_id, reason = batch.parts[0].failure
+                    key = next((name for name, whole in self._partitioned.items() if key in whole.keys), key)
+                    batch.failure_attribute = {"batch_failure": f"{key.partition('/')[2]} {message_id} {reason}"}
                 named = batch if batch.parent_part is None else batch.parent_part.batch
                 is_cancelled = named in self.stored and named.cancelled_by is not None
                 batch.has_succeeded = not is_cancelled and all(part.outcome == "acked" for part in batch.parts)
@@ -364,7 +375,9 @@ def _follow_up_message(batch: Batch, follow_up: FollowUp) -> EnqueuePart:
     content = message_format.unpack_message(message_format.unpack(follow_up.part.blob)[0])
     name = {"batch": batch.definition.batch.partition("/")[2]} if batch.definition.batch else {}
     counts = dict(zip(("batch_acked", "batch_cancelled", "batch_lost"), batch.counts(), strict=True))
-    attributes = msgspec.json.encode(msgspec.json.decode(content.attributes or b"{}") | name | counts)
+    attributes = msgspec.json.encode(
+        msgspec.json.decode(content.attributes or b"{}") | name | counts | batch.failure_attribute
+    )
     kind, body = content.kind, content.body
     if follow_up.takes_result:
         kind, body = message_format.JSON, (b"" if batch.definition.batch else batch.parts[0].result) or b"null"

@@ -508,6 +508,9 @@ class Queue:
         """
         self.messages.remove(message)
         self.update_round_robin()
+        if message.part is not None and state == "dead":
+            why = f"{reason}: {message.reason}" if reason == "max_failures" and message.reason else reason
+            message.part.failure = self.key, "-".join(map(str, self.id_of(message))), why
         if message.part is not None and not is_dead_letter:
             if state == "acked" and not (
                 self.outcomes.dead_letter_stays_dead and message.part.named_part.is_dead_letter

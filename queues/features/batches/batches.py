@@ -27,7 +27,7 @@ from raftq.queues.delivery import Delivery, LeasedRange
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.expiry import CLEANUP_HANDLERS, GLOBAL_TIMER_HANDLERS, READ_BYTES_PER_UNIT, ExpiryStep
 from raftq.queues.features import message_options, partition_routing
-from raftq.queues.features.batches import cancellations, follow_up_backlog, follow_ups, queues_with_parts
+from raftq.queues.features.batches import cancellations, failed_jobs, follow_up_backlog, follow_ups, queues_with_parts
 from raftq.queues.features.batches.follow_ups import OUTCOME_VERSION
 from raftq.queues.features.message_options import FollowUp
 from raftq.queues.features.results import Results, queues_in, split_into_records
@@ -107,7 +107,8 @@ class BatchRecord(msgspec.Struct, array_like=True, gc=False):
     failed: bool = False
     #: The job's result, if this is an unnamed batch: one that tracks a single message with follow-ups. Such a batch
     #: completes and is deleted in the command that sets the result. So the result is written to a table only if the
-    #: follow-ups are postponed, and this record waits in `follow_up_backlog` until they are sent.
+    #: follow-ups are postponed, and this record waits in `follow_up_backlog` until they are sent. For a job
+    #: that has failed, the field contains the failure instead: read it with `failed_jobs.split`.
     result: bytes = b""
 
     def is_done(self) -> bool:
@@ -323,7 +324,7 @@ class Batches(Feature):
             self._retain(number, record)
         if record.parent is not None:
             outcome: PartOutcome = "acked" if record.acked else "cancelled" if record.cancelled else "lost"
-            self.part_ended(record.parent, 1, outcome, [record.result], dead=bool(record.dead))
+            self.part_ended(record.parent, 1, outcome, [failed_jobs.split(record.result)[0]], dead=bool(record.dead))
 
     def _retain(self, number: int, record: BatchRecord) -> None:
         """Retain a completed or failed batch, and set the timer for its cleanup."""
@@ -342,11 +343,12 @@ class Batches(Feature):
         # Batch names contain no characters that need escaping in JSON.
         name = b'"batch":"%b",' % record.key.partition("/")[2].encode() if record.key else b""
         counts = b'"batch_acked":%d,"batch_cancelled":%d,"batch_lost":%d'
+        result, failure = failed_jobs.split(record.result)
         blob = message_format.with_more_attributes(
-            follow_up.part.blob, name + counts % (record.acked, record.cancelled, record.lost)
+            follow_up.part.blob, name + counts % (record.acked, record.cancelled, record.lost) + failure
         )
         if follow_up.takes_result:
-            blob = message_format.with_json_body(blob, record.result or b"null")
+            blob = message_format.with_json_body(blob, result or b"null")
         part = EnqueuePart(follow_up.part.priority, follow_up.part.delay_ms, blob)
         stored = enqueue.store(self._state, meta, queue, [part], [1])
         for option in follow_up.options:
@@ -581,7 +583,7 @@ class Batches(Feature):
         record.dead -= count if dead and record.key else 0
         setattr(record, outcome, getattr(record, outcome) + count)
         if not record.key:
-            record.result = results[0] if results else b""
+            record.result = results[0] if results else record.result
         elif record.keep_ms and any(results):
             for begin, stop in split_into_records(count, results):
                 self._txn.put(part_key(number, first + begin), records.encode(list(results[begin:stop])))
@@ -604,12 +606,22 @@ class Batches(Feature):
     def on_drop(
         self, meta: Meta, queue: QueueRecord, message_range: MessageRange, reason: str, is_dead_letter: bool
     ) -> None:
+        if self._state.cluster.version >= failed_jobs.FAILURE_VERSION:
+            self._record_failures(queue, message_range, reason)
         if not is_dead_letter:
             outcome: PartOutcome = "cancelled" if reason == "cancelled" else "lost"
             for _, count, record in self._take_parts(
                 queue.number, message_range.priority, message_range.first, message_range.count
             ):
                 self.part_ended((record.batch, record.part), count, outcome, dead=record.dead)
+
+    def _record_failures(self, queue: QueueRecord, message_range: MessageRange, reason: str) -> None:
+        """Store the failure of each of these messages that has an error callback. The same command ends its batch."""
+        priority = message_range.priority
+        for key, parts in self._overlapping_parts(queue.number, priority, message_range.first, message_range.count):
+            record = self._running_for_update(parts.batch)
+            if record is not None and not record.key and record.dead_letter_ends_part:
+                record.result = failed_jobs.describe(self._state, queue, priority, keys.position_of(key)[1], reason)
 
     @override
     def on_move(

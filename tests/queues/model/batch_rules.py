@@ -27,10 +27,12 @@ from raftq.queues.commands import (
     InBatch,
     MessageOption,
     Nack,
+    NackWithTraceback,
     PurgeQueue,
     QueueSettings,
     Redrive,
     Reject,
+    RejectWithTraceback,
     RequestKey,
     Slots,
 )
@@ -197,6 +199,9 @@ class BatchRules(RuleBasedStateMachine):
                     named = [Slots(lease_id, list(range(0, slots, 1 + which % 2)))]
                     if what == "result":
                         self.do(AckWithResults(key, number, named, results=results_of(named)))
+                    elif what != "ack" and which and self.model.version >= NackWithTraceback.since:
+                        kind = NackWithTraceback if what == "nack" else RejectWithTraceback
+                        self.do(kind(key, number, named, reason='a "b"', traceback=f"line {which}"))
                     else:
                         self.do({"ack": Ack, "reject": Reject, "nack": Nack}[what](key, number, named))
 

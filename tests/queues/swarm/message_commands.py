@@ -57,6 +57,7 @@ def _slots(load: Workload) -> tuple[HeldLease, list[int]]:
 @generates(c.Reject, weight=5)
 @generates(c.AckWithResults, c.Nack, c.NackWithReason, c.NackToTail, c.Release, c.ReleaseLater, weight=2)
 @generates(c.ReleaseAndPause, c.ReleaseWithReason, weight=0.5)
+@generates(c.NackWithTraceback, c.RejectWithTraceback)
 @generates(c.Extend, c.ExtendAndReport, c.ExtendLate)
 def settle(load: Workload, kind: Any) -> Any:
     if not load.leases:
@@ -71,6 +72,7 @@ def settle(load: Workload, kind: Any) -> Any:
         "reason": load.pick("", "timeout"),
         "request": load.request(),
         "results": [[load.pick(b"", b"1", b'"%b"' % (b"r" * 300)) for _ in slots]],
+        "traceback": 'File "app.py", line 7, in charge',
         "worker": "w1",
     }
     fields = {name: value for name, value in values.items() if name in kind.__struct_fields__}

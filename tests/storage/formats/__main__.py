@@ -74,6 +74,7 @@ from raftq.queues.commands import (
     Nack,
     NackToTail,
     NackWithReason,
+    NackWithTraceback,
     PauseGroup,
     PauseQueue,
     PauseQueueBy,
@@ -86,6 +87,7 @@ from raftq.queues.commands import (
     QueueSettings,
     Redrive,
     Reject,
+    RejectWithTraceback,
     Release,
     ReleaseAndPause,
     ReleaseLater,
@@ -189,6 +191,7 @@ class Story:
         await self._coalesced()
         await self._cancelled_batch()
         await self._outage()
+        await self._tracebacks()
         await self._paused_groups()
         await self._do(SkipIds())
         await self._do(TakeDigest())
@@ -655,6 +658,17 @@ class Story:
         await self._do(
             ReleaseWithReason(name, leased.queue_number, held, RequestKey("r-1", MINUTE_MS), MINUTE_MS, "503")
         )
+
+    async def _tracebacks(self) -> None:
+        """Two dead letters that say where their jobs failed."""
+        name = "default/crashes"
+        await self._do(DefineQueue(name, QueueSettings(dead_letter_queue=f"{name}.dead", max_failures=1)))
+        await self._do(Enqueue(name, [_part("a", "b")]))
+        leased = await self._do(Lease(name, 2))
+        first, second = ((name, leased.queue_number, [Slots(leased.lease_id, [slot])]) for slot in (0, 1))
+        traceback = 'File "a.py", line 1, in f'
+        await self._do(NackWithTraceback(*first, MINUTE_MS, RequestKey("t-1", MINUTE_MS), "503", traceback))
+        await self._do(RejectWithTraceback(*second, "400", RequestKey("t-2", MINUTE_MS), traceback))
 
     async def _coalesced(self) -> None:
         """Single enqueues that share a command, with and without request ids and dedup ids."""

@@ -68,7 +68,7 @@ class Model(ModelState):
 
     def __init__(self) -> None:
         super().__init__()
-        self.batches = Batches(partial(send_follow_up, self), lambda: self.version)
+        self.batches = Batches(partial(send_follow_up, self), lambda: self.version, self.partitioned)
 
     def apply(self, meta: Meta, command: commands.Command) -> tuple[Reply, list[replies.Effect]]:
         for queue in self.queues.values():

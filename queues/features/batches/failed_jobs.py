@@ -1,0 +1,33 @@
+"""Tells the error callbacks of a chain which job has failed, and why.
+
+The failure is one attribute of the callback, because SQS allows only ten: `QUEUE ID REASON`. Until the callbacks are
+sent, it waits in the `result` of the job's unnamed batch, since a released record cannot get another field.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from raftq.queues.records import QueueRecord
+from raftq.queues.state import State
+from raftq.requests import FAILURE_ATTRIBUTE
+
+#: The first machine version in which error callbacks get the attribute.
+FAILURE_VERSION: Final = 15
+#: A stored failure is the JSON text to append to the attributes. No result begins like this, because results are JSON.
+_PREFIX: Final = b',"%b":' % FAILURE_ATTRIBUTE.encode()
+
+
+def describe(state: State, queue: QueueRecord, priority: int, number: int, reason: str) -> bytes:
+    """Return the failure of a message that leaves its queue for `reason`, and is not freed yet."""
+    if reason == "max_failures" and (nack_reason := state.waiting.reasons.find(queue.number, priority, number)):
+        reason = f"{reason}: {nack_reason}"
+    name = state.whole_queue_key(queue.key).partition("/")[2]
+    return _PREFIX + msgspec.json.encode(f"{name} {queue.number}-{priority}-{number} {reason}")
+
+
+def split(stored: bytes) -> tuple[bytes, bytes]:
+    """Return (result, failure) for the `result` of an unnamed batch. At least one of them is empty."""
+    return (b"", stored) if stored.startswith(_PREFIX) else (stored, b"")
