@@ -63,9 +63,11 @@ RUN_BY = {
     "docs/monitoring.md": "tests/docker/test_machines.py",
     "docs/proof.md": "tests/chaos/test_porcupine_export.py",
     "docs/security.md": "tests/cluster/test_secret_rotation.py",
+    "docs/single-sign-on.md": "tests/docs/test_single_sign_on.py",
     "docs/sns.md": "tests/api/sqs/sns/test_subscriptions.py",
     "docs/sqs.md": "tests/cluster/test_sqs.py",
     "docs/tutorial.md": "tests/cluster/test_tutorial.py",
+    "docs/webhooks.md": "tests/docs/test_webhooks.py",
 }
 #: Pages whose commands need an incident, Docker or systemd. tests/docs/test_runbooks.py parses them instead.
 PARSED = (
@@ -101,6 +103,7 @@ NOT_RUN = {
     "docs/security.md: (umask 077; kubectl get secret": "needs Kubernetes. See tests/cluster/test_secret_rotation.py",
     "docs/security.md: raftq tokens first new-token.j": "needs Kubernetes. See tests/cluster/test_secret_rotation.py",
     "docs/security.md: limit_req_zone $binary_remote_": "tests/hostile/test_nginx.py",
+    'docs/single-sign-on.md: provider = "oidc"': "needs oauth2-proxy and an identity provider",
     "docs/sqs.md: docker run -p 7701:7701 raftq": "tests/docker/test_trial.py",
     "docs/sqs.md: from testcontainers.core.conta": "needs testcontainers. See tests/docker/test_trial.py",
     "docs/sqs.md: pip install 'raftq[server] @ g": "tests/cluster/test_trial.py",

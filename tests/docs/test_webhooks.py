@@ -1,0 +1,89 @@
+"""The worker of docs/webhooks.md, as it is printed, pushes messages to an endpoint."""
+
+from __future__ import annotations
+
+import runpy
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
+
+from raftq.testing import Recorder
+from tests.docs.blocks import ROOT, of
+
+[PROGRAM] = of(ROOT / "docs" / "webhooks.md")
+
+
+class Endpoint:
+    """Sends the `responses` in order, and then 204. The status 0 closes the connection instead."""
+
+    def __init__(self) -> None:
+        self.responses: list[tuple[int, dict[str, str]]] = []
+        self.requests: list[tuple[dict[str, str], bytes]] = []
+
+    async def __call__(self, request: web.BaseRequest) -> web.Response:
+        self.requests.append((dict(request.headers), await request.read()))
+        status, headers = self.responses.pop(0) if self.responses else (204, {})
+        if status == 0 and request.transport:
+            request.transport.abort()
+        return web.Response(status=status or 500, headers=headers, text=None if status == 204 else "no such order")
+
+
+@pytest.fixture
+async def endpoint(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Endpoint]:
+    endpoint = Endpoint()
+    async with RawTestServer(endpoint.__call__) as server:
+        monkeypatch.setenv("WEBHOOK_URL", str(server.make_url("/")))
+        monkeypatch.setenv("WEBHOOK_SECRET", "secret")
+        yield endpoint
+
+
+@pytest.fixture
+def program(tmp_path: Path) -> dict[str, Any]:
+    (tmp_path / "push.py").write_text(PROGRAM.text)
+    return runpy.run_path(str(tmp_path / "push.py"))
+
+
+async def test_the_endpoint_gets_the_body_the_secret_and_a_key(
+    program: dict[str, Any], endpoint: Endpoint, raftq_recorder: Recorder
+) -> None:
+    sent = await program["push"].aenqueue({"order": 7})
+    await program["push"].aenqueue(b"\xff", attributes={"key": "order-8"})
+    await raftq_recorder.work(program["worker"])
+    names = ("Authorization", "Idempotency-Key", "Content-Type")
+    assert [(*map(headers.get, names), body) for headers, body in endpoint.requests] == [
+        ("Bearer secret", sent.id, "application/json", b'{"order":7}'),
+        ("Bearer secret", "order-8", "application/octet-stream", b"\xff"),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("status", "headers", "attempts", "is_dead"),
+    [
+        (200, {}, 1, False),
+        (422, {}, 1, True),
+        (429, {}, 11, False),
+        (503, {"Retry-After": "5"}, 11, False),
+        (503, {}, 9, True),
+        (404, {}, 9, True),
+        (302, {"Location": "/"}, 9, True),
+        (0, {}, 9, True),
+    ],
+)
+async def test_the_status_decides_what_happens_to_the_message(
+    program: dict[str, Any],
+    endpoint: Endpoint,
+    raftq_recorder: Recorder,
+    status: int,
+    headers: dict[str, str],
+    attempts: int,
+    is_dead: bool,
+) -> None:
+    endpoint.responses = [(status, headers)] * 10
+    sent = await program["push"].aenqueue("hello")
+    await raftq_recorder.work(program["worker"], follow_failures=True)
+    assert [headers["Idempotency-Key"] for headers, _ in endpoint.requests] == [sent.id] * attempts
+    assert len(raftq_recorder.enqueued("webhooks.dead")) == is_dead
