@@ -79,6 +79,10 @@ COMMANDS = {
     "check": CommandEntry(
         "raftq.cli.check.command", "Check that a worker's handlers accept the messages in the cluster."
     ),
+    "apply": CommandEntry("raftq.cli.apply.commands", "Make queues, topics and schedules match a file."),
+    "export": CommandEntry(
+        "raftq.cli.apply.commands", "Print queues, topics and schedules as a file for `raftq apply`."
+    ),
     "outbox": CommandEntry("raftq.cli.workers.outbox", "Send the messages in a database's transactional outbox."),
     "chaos": CommandEntry("raftq.cli.testing.chaos", "Run a cluster under faults, and check what clients saw."),
     "simulate": CommandEntry(
@@ -102,6 +106,8 @@ SECTIONS = {
         "batches",
         "worker",
         "check",
+        "apply",
+        "export",
         "outbox",
         "tail",
         "write",

@@ -17,7 +17,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from raftq.client.errors import NotFound, Refused
-from raftq.node_process import last_event, spawn_node, wait_until_ready
+from raftq.node_process import RAFTQ, last_event, spawn_node, wait_until_ready
 
 __all__ = ["Server"]
 
@@ -108,6 +108,25 @@ class Server:
             self._process = self._spawn(self._url.removeprefix("http://"))
             wait_until_ready(self._process, self._log, self._seconds)
 
+    def apply(self, *files: str | os.PathLike[str], namespace: str = "default") -> None:
+        """Give the node the queues, topics and schedules of these files, as `raftq apply --yes` does.
+
+        Args:
+            *files: TOML files. Later ones override single settings of earlier ones.
+            namespace: The namespace to change.
+
+        Raises:
+            ValueError: A file is invalid, or the node has refused a change.
+
+        Example::
+
+            raftq_server.apply("queues.toml")
+        """
+        command = [*RAFTQ, "apply", "--yes", f"--url={self.url}", f"--namespace={namespace}", "--", *files]
+        ended = subprocess.run(command, env=_environment(), capture_output=True, encoding="utf-8", check=False)  # noqa: S603
+        if ended.returncode:
+            raise ValueError(ended.stderr.strip().removeprefix("raftq: "))
+
     def wait(self) -> str:
         """Wait until the node exits because of an error, and return the last line of its log."""
         self._process.wait()
@@ -146,9 +165,9 @@ class Server:
             "disk-reserve-bytes": "16MiB",
         }
         flags = [f"--{name}={value}" for name, value in settings.items()]
-        environ = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
         assert self._cleaner.stdin is not None
-        return spawn_node([*flags, *self._flags], self._log, env=environ, pass_fds=[self._cleaner.stdin.fileno()])
+        cleaner = self._cleaner.stdin.fileno()
+        return spawn_node([*flags, *self._flags], self._log, env=_environment(), pass_fds=[cleaner])
 
     def _kill(self) -> None:
         """Kill the node and delete its folder. No graceful shutdown is needed, since the data is discarded."""
@@ -157,6 +176,10 @@ class Server:
             process.kill()
             process.communicate()
         shutil.rmtree(self.folder)
+
+
+def _environment() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
 
 
 def _tmpfs_folder() -> Path | None:

@@ -32,7 +32,7 @@ def read(file: Path, names: Collection[str]) -> dict[str, Any]:
         raise Fatal(Exit.CONFIG, f"cannot read the configuration {file}: {error.strerror}") from error
     except tomllib.TOMLDecodeError as error:
         raise Fatal(
-            Exit.CONFIG, f"the configuration {file} is not TOML: {_explain_toml_error(text, str(error))}"
+            Exit.CONFIG, f"the configuration {file} is not TOML: {explain_toml_error(text, str(error))}"
         ) from error
     except ValueError as error:
         raise Fatal(Exit.CONFIG, f"the configuration {file} is not TOML: {error}") from error
@@ -98,7 +98,7 @@ def _misplaced_setting(name: str, value: Any, names: Collection[str]) -> str | N
     return None if close is None or (has_address and "_" not in close) else close
 
 
-def _explain_toml_error(text: str, message: str) -> str:
+def explain_toml_error(text: str, message: str) -> str:
     """Extend tomllib's error `message` with the faulty line, and with the fix for common mistakes."""
     position = re.search(r"\(at line (\d+), column \d+\)", message)
     if position is None:

@@ -54,6 +54,7 @@ class Exit(enum.IntEnum):
     VERIFY_FAILED = 38, "`raftq cluster verify` found damaged data, or nodes that differ"
     VERIFY_UNFINISHED = 39, "`raftq cluster verify` found nothing wrong, but could not compare all nodes"
     CHECK_FAILED = 40, "`raftq check` found errors, or with `--strict` warnings or incomplete checks"
+    CHANGES_PLANNED = 41, "`raftq apply --dry-run` found changes to make"
 
 
 class Fatal(Exception):

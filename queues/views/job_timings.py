@@ -16,8 +16,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, repeat
 from typing import Final, NamedTuple, TypeVar
 
-import structlog
-
 from raftq.queues import keys, leases
 from raftq.queues.features.transactions import Transact
 from raftq.queues.invariants import OBSERVER_BUGS
@@ -26,8 +24,6 @@ from raftq.queues.reads.base import BaseReads
 from raftq.queues.records import WorkerLeaseRecord, decode_bits
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
-
-_log = structlog.get_logger("raftq.stats")
 
 T = TypeVar("T")
 
@@ -138,7 +134,10 @@ class JobTimings:
     def _on_bug(self, error: Exception) -> None:
         if not self._has_logged_bug:
             self._has_logged_bug = True
-            _log.error("a job was not timed because of an internal error: please report it", exc_info=error)
+            import structlog  # `raftq apply` imports this module, also where only the client is installed
+
+            log = structlog.get_logger("raftq.stats")
+            log.error("a job was not timed because of an internal error: please report it", exc_info=error)
 
     def start_minute(self, now_ms: int) -> None:
         """Call this when `minute_end_ms` has come."""

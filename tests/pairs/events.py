@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
+import tomli_w
+
 from raftq import Refused
 
 if TYPE_CHECKING:
@@ -107,6 +109,18 @@ def restore(scenario: Scenario, queue: str) -> None:
     scenario.count(queue, run)
 
 
+def export_and_apply(scenario: Scenario, queue: str) -> None:
+    """Change a harmless setting of every queue through an exported file, and change it back."""
+    file = scenario.folder / "queues.toml"
+    content = scenario.command("export", "--name", "pairs", "--prefix", scenario.name)
+    unlimited = [settings for settings in content.get("queues", {}).values() if "max_bytes" not in settings]
+    for value in "1GB", "default":
+        for settings in unlimited:
+            settings["max_bytes"] = value
+        file.write_text(tomli_w.dumps(content))
+        assert len(scenario.command("apply", str(file), "--yes")["changes"]) == len(unlimited)
+
+
 def send_late(scenario: Scenario, queue: str) -> None:
     scenario.send([LATE])
 
@@ -138,4 +152,5 @@ MEANWHILE = {
     "worker": Steps(lambda scenario, _: scenario.work()),
     "producer": Steps(send_late),
     "later producer": Steps(second=send_late),
+    "export + apply": Steps(second=export_and_apply),
 }

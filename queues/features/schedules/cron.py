@@ -53,6 +53,18 @@ def normalize(cron: str) -> str:
 
     The log stores only the five fields, because leaders of older versions do not know the aliases.
     """
+    expression = standard_form(cron)
+    _parse(expression, datetime.now(UTC))
+    for field, step_max in zip(expression.split(), _STEPS_MAX, strict=True):
+        for step in re.findall(r"/(\d+)", field):
+            if int(step) > step_max:
+                why = f"{cron!r} has the step {step} in a field of {step_max} values"
+                raise ValueError(f"{why}: for a longer time, give an interval instead of cron")
+    return expression
+
+
+def standard_form(cron: str) -> str:
+    """Like `normalize`, but without the checks of the fields' values, which need cronsim."""
     if (name := cron.strip().lower()).startswith("@"):
         if name == "@reboot":
             raise ValueError(
@@ -69,14 +81,7 @@ def normalize(cron: str) -> str:
         )
     expression = _DASHES.sub("-", cron.strip())
     # A range must end after its start. Sunday is both 0 and 7, so use 7 at the end of a range.
-    expression = re.sub(r"(?i)-sun$", "-7", expression)
-    _parse(expression, datetime.now(UTC))
-    for field, step_max in zip(expression.split(), _STEPS_MAX, strict=True):
-        for step in re.findall(r"/(\d+)", field):
-            if int(step) > step_max:
-                why = f"{cron!r} has the step {step} in a field of {step_max} values"
-                raise ValueError(f"{why}: for a longer time, give an interval instead of cron")
-    return expression
+    return re.sub(r"(?i)-sun$", "-7", expression)
 
 
 def _parse(cron: str, after: datetime) -> CronSim:
@@ -119,8 +124,13 @@ def next_after(schedule: Schedule, after_ms: int) -> int | None:
     if schedule.cron is None:
         assert schedule.interval_ms is not None, schedule
         return after_ms + schedule.interval_ms
-    start = datetime.fromtimestamp(after_ms // 1000, load_zone(schedule.time_zone))
-    for candidate in _parse(schedule.cron, start):
+    return next_match(schedule.cron, schedule.time_zone, after_ms)
+
+
+def next_match(cron: str, time_zone: str, after_ms: int) -> int | None:
+    """Like `next_after`, for a cron expression."""
+    start = datetime.fromtimestamp(after_ms // 1000, load_zone(time_zone))
+    for candidate in _parse(cron, start):
         candidate_ms = int(candidate.timestamp()) * 1000
         # When clocks are set back and an hour repeats, cronsim yields the times of its first occurrence again. Skip
         # those.

@@ -1,0 +1,101 @@
+"""Builds a file from a running cluster, such that `raftq apply` finds nothing to change."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any
+
+from raftq.cli.apply import values
+from raftq.cli.apply.reads import archive_mode, as_partition, if_exists
+from raftq.cli.apply.sources import Table
+from raftq.cli.queues.queue_setting_options import DEFAULT, SETTINGS
+from raftq.client.body_encoding import JsonText
+from raftq.client.codec import is_encoded
+
+if TYPE_CHECKING:
+    from raftq.client.client import AsyncClient
+
+#: Reports what the file cannot contain, and why.
+Skip = Callable[[str], None]
+
+
+async def read_cluster(client: AsyncClient, name: str, prefix: str, skip: Skip) -> Table:
+    """Return the content of the file."""
+    queues, topics, schedules = await _queues(client, prefix, skip), {}, {}
+    for topic in await client.topics(prefix=prefix):
+        topics[topic["name"]] = {"partitions": topic["partitions"]} if topic["partitions"] else {}
+        for found in await if_exists(client.subscriptions(topic["name"])) or []:
+            if found["queue"] in queues:
+                queues[found["queue"]].setdefault("subscriptions", {})[topic["name"]] = found["filter"]
+    for queue, table in queues.items():
+        if not _fits_toml(table.get("subscriptions", {})):
+            skip(f"the subscriptions of {queue}: a filter has a value that TOML lacks, such as null")
+            del table["subscriptions"]
+    for listed in await client.schedules(prefix=prefix):
+        state = await if_exists(client.schedule(listed["name"]))  # a list does not have the exact text of a body
+        if state is None:
+            continue
+        if (owner := values.owner_of(state)) not in (None, name):
+            skip(f"the schedule {state['name']}: it belongs to the file named {owner!r}")
+        elif is_encoded(state["message"]["body"]):
+            skip(f"the schedule {state['name']}: its body is encrypted")
+        else:
+            schedules[state["name"]] = _schedule(state)
+    content = {"name": name, "prefix": prefix, "queues": queues, "topics": topics, "schedules": schedules}
+    return {key: value for key, value in content.items() if value}
+
+
+async def _queues(client: AsyncClient, prefix: str, skip: Skip) -> dict[str, Table]:
+    states = {state["name"]: state for state in await client.queues(prefix=prefix)}
+    # The list has the partitions of a queue, but not the queue itself.
+    for shared, number in filter(None, map(as_partition, list(states))):
+        if number == 0 and shared not in states and shared.startswith(prefix):
+            state = await if_exists(client.queue_settings(shared))
+            if state is not None and state["partitions"]:
+                states[shared] = state
+                for partition in range(state["partitions"]):
+                    states.pop(f"{shared}.{partition}", None)
+    queues = {}
+    for name, state in sorted(states.items()):
+        table = {key: values.with_units(key, value) for key, value in values.non_default_settings(state).items()}
+        if (dead := table.get("dead_letter_queue")) and not _is_read_as_name(dead):
+            skip(f"the dead-letter queue of {name}: a file cannot name a queue {dead!r} there")
+            del table["dead_letter_queue"]
+        mode = await archive_mode(client, name)
+        queues[name] = table | ({} if mode == values.ARCHIVE_DEFAULT else {"archive": mode})
+    return queues
+
+
+def _is_read_as_name(dead_letter_queue: str) -> bool:
+    try:
+        return bool(SETTINGS["dead_letter_queue"].parse(dead_letter_queue) != DEFAULT)
+    except ValueError:
+        return False
+
+
+def _schedule(state: Mapping[str, Any]) -> Table:
+    definition = values.schedule_definition(state)
+    message = definition.pop("message")
+    body = message.pop("body", None)
+    fields = _body_fields(body) | {key: values.with_units(key, value) for key, value in message.items()}
+    table = {key: values.with_units(key, value) for key, value in definition.items()}
+    return table | ({"message": fields} if fields else {})
+
+
+def _body_fields(body: Any) -> Table:
+    if isinstance(body, bytes):
+        return {"body": b64encode(body).decode(), "encoding": "base64"}
+    value = json.loads(body.text) if isinstance(body, JsonText) else body
+    if value is None:
+        return {}
+    if _fits_toml(value) and values.is_same_json(value, body):
+        return {"body": value}
+    return {"body_json": body.text.decode()}
+
+
+def _fits_toml(value: Any) -> bool:
+    if isinstance(value, dict | list):
+        return all(map(_fits_toml, value.values() if isinstance(value, dict) else value))
+    return value is not None and not (isinstance(value, int) and not -(1 << 63) <= value < 1 << 63)

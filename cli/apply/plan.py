@@ -1,0 +1,281 @@
+"""Compares the declarations with the cluster, and refuses impossible changes before the first write. It only reads."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from datetime import datetime
+from functools import partial
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from raftq.cli.apply import changes, values
+from raftq.cli.apply.changes import Change, Plan
+from raftq.cli.apply.declarations import Declarations
+from raftq.cli.apply.reads import archive_mode, as_partition, if_exists
+from raftq.cli.apply.sources import KeyPath, Table
+from raftq.client.errors import Refused
+from raftq.queues.features.queue_options import GROUP_RATE_NEEDS_GROUPS, OPTIONS
+from raftq.queues.features.schedules import cron
+
+if TYPE_CHECKING:
+    from raftq.client.client import AsyncClient
+
+T = TypeVar("T")
+
+
+async def make_plan(declared: Declarations, client: AsyncClient) -> Plan:
+    """Return the changes that make the cluster match the declarations. Raises Fatal, and the client's errors."""
+    return await _Planner(declared, client).make()
+
+
+class _Planner:
+    def __init__(self, declared: Declarations, client: AsyncClient) -> None:
+        self._declared, self._client, self._error = declared, client, declared.error
+        self._plan = Plan()
+        #: Deletions come last, so that a run which fails earlier deletes nothing.
+        self._deletions: list[Change] = []
+
+    async def make(self) -> Plan:
+        await self._queues()
+        await self._topics()
+        await self._subscriptions()
+        await self._schedules()
+        self._plan.changes += self._deletions
+        return self._plan
+
+    async def _queues(self) -> None:
+        queues = self._declared.queues
+        states: dict[str, Any] = {name: await if_exists(self._client.queue_settings(name)) for name in queues}
+        missing = {name for name, state in states.items() if state is None}
+        deferred = []
+        for name in self._dead_letter_queues_first():
+            settings, state = queues[name].settings, states[name]
+            await self._check_queue(name, state)
+            # In a circle of dead-letter queues, the node would create the next queue without its partitions.
+            if (dead := settings.get("dead_letter_queue")) in missing and state is None:
+                link = {"dead_letter_queue": dead}
+                run = _request("change_queue", name, link)
+                deferred.append(Change("change", "queue", name, run, _differences({}, link)))
+                settings = settings | {"dead_letter_queue": None}
+            if state is None:
+                given = {key: value for key, value in settings.items() if value is not None}
+                run = partial(changes.create_queue, name, given)
+                self._plan.changes.append(Change("create", "queue", name, run, _differences({}, given)))
+            else:
+                await self._change_queue(name, state)
+            missing.discard(name)
+            await self._archive(name, exists=state is not None)
+        self._plan.changes += deferred
+
+    def _dead_letter_queues_first(self) -> list[str]:
+        """Order the queues so that no queue creates a declared dead-letter queue with the default settings."""
+        queues, ordered = self._declared.queues, dict[str, None]()
+        for first in queues:
+            chain: dict[str, None] = {}
+            name = first
+            while name in queues and name not in chain and name not in ordered:
+                chain[name] = None
+                name = queues[name].settings.get("dead_letter_queue") or ""
+            ordered |= dict.fromkeys(reversed(chain))
+        return list(ordered)
+
+    async def _check_queue(self, name: str, state: Table | None) -> None:
+        """Refuse the combinations of settings that a node would refuse."""
+        path, settings = ("queues", name), self._declared.queues[name].settings
+        after = (state or {}) | settings
+        if state is not None and after.get("partitions") != state.get("partitions"):
+            cause = f"the queue has {state.get('partitions') or 'no'} partitions, and their number cannot change"
+            raise self._error((*path, "partitions"), f"{cause}: declare a new queue, and move the messages to it")
+        partitions = [f"{name}.{number}" for number in range(after.get("partitions") or 0)]
+        if after.get("dead_letter_queue") in (name, *partitions):
+            raise self._error((*path, "dead_letter_queue"), "name another queue: this one cannot be its own")
+        for option in OPTIONS.values():
+            if partitions and option.partition_refusal and after.get(option.setting):
+                raise self._error((*path, option.setting), option.partition_refusal.partition(": ")[2])
+        if after.get("group_rate_limit") and not after.get("max_leased_per_group"):
+            raise self._error((*path, "group_rate_limit"), GROUP_RATE_NEEDS_GROUPS.partition(": ")[2])
+        for other in partitions:
+            if other in self._declared.queues or (not state and await if_exists(self._client.queue_settings(other))):
+                raise self._error((*path, "partitions"), f"{other} is another queue, so no partition can have its name")
+
+    async def _change_queue(self, name: str, state: Table) -> None:
+        settings = self._declared.queues[name].settings
+        if kept := {key: value for key, value in values.non_default_settings(state).items() if key not in settings}:
+            self._plan.kept[name] = kept
+        before = {key: values.queue_default(key, state) for key in settings} | state  # an older node lacks some keys
+        after = before | settings
+        after |= {key: values.queue_default(key, after) for key, value in settings.items() if value is None}
+        if not (differences := _differences(before, after)):
+            return
+        await self._refuse_partition(name)
+        # Send the unchanged settings too: a reported value may be a default that depends on another setting.
+        request = {key: value for key, value in settings.items() if key in state or key in differences}
+        change = Change("change", "queue", name, _request("change_queue", name, request), differences)
+        self._plan.changes.append(change)
+        if None in differences.get("max_leased_per_group", ()):
+            stats = await self._client.stats(name)
+            if count := stats["ready"] + stats["leased"] + stats["delayed"]:
+                cause = f"can be added or removed only while the queue is empty, and it has {count:,} messages"
+                raise self._error(("queues", name, "max_leased_per_group"), cause)
+        old, new = differences.get("retention_seconds", (None, None))
+        if new is not None and (old is None or new < old):
+            await self._check_retention(change, new, after["dead_letter_queue"])
+
+    async def _refuse_partition(self, name: str) -> None:
+        shared, number = as_partition(name) or ("", 0)
+        if shared and shared.startswith(self._declared.prefix):
+            state = await if_exists(self._client.queue_settings(shared))
+            if state is not None and number < (state["partitions"] or 0):
+                raise self._error(("queues", name), f"this is a partition: give the settings to the queue {shared}")
+
+    async def _check_retention(self, change: Change, seconds: float, dead: str | None) -> None:
+        """Say what a shorter retention does to the messages that the queue already has."""
+        stats = await self._client.stats(change.name)
+        oldest = stats["oldest_ready_seconds"]
+        if stats["ready"] and (oldest is None or oldest >= seconds):  # None: the queue is quarantined
+            change.discards = dead is None
+            age = "" if oldest is None else f" (the oldest has waited {oldest:,.0f} s)"
+            fate = "DISCARDS" if dead is None else f"moves to {dead}"
+            change.remark = f"{fate} up to {stats['ready']:,} waiting messages{age}"
+        elif dead is None and (count := stats["leased"] + stats["delayed"]):
+            change.remark = f"also applies to {count:,} leased or delayed messages, whose age was not checked"
+
+    async def _archive(self, name: str, *, exists: bool) -> None:
+        wanted = self._declared.queues[name].archive
+        mode = await archive_mode(self._client, name) if exists else values.ARCHIVE_DEFAULT
+        if wanted not in (None, mode):
+            run = _request("set_archive_mode", name, wanted)
+            self._plan.changes.append(Change("change", "archive", name, run, {"mode": (mode, wanted)}))
+        elif wanted is None and mode != values.ARCHIVE_DEFAULT:
+            self._plan.kept.setdefault(name, {})["archive"] = mode
+
+    async def _topics(self) -> None:
+        for name, partitions in self._declared.topics.items():
+            state = await self._topic(name)
+            differences = _differences(state or {}, {"partitions": partitions} if partitions else {})
+            if state is None or differences:
+                run = _request("define_topic", name, partitions=partitions)
+                self._plan.changes.append(Change("change" if state else "create", "topic", name, run, differences))
+
+    async def _topic(self, name: str) -> Table | None:
+        return await if_exists(self._client.read(f"/v1/topics/{name}", dict[str, Any]))
+
+    async def _require_topic(self, path: KeyPath, name: str) -> None:
+        if name not in self._declared.topics and await self._topic(name) is None:
+            raise self._error(path, f'there is no topic {name}: correct the name, or add [topics."{name}"]')
+
+    async def _subscriptions(self) -> None:
+        wanted = {name: q.subscriptions for name, q in self._declared.queues.items() if q.subscriptions is not None}
+        if not wanted:
+            return
+        topics = {topic["name"] for topic in await self._list(self._client.topics)}
+        topics |= {topic for subscriptions in wanted.values() for topic in subscriptions}
+        current: dict[str, dict[str, Table]] = {queue: {} for queue in wanted}
+        for topic in sorted(topics):
+            for found in await if_exists(self._client.subscriptions(topic)) or []:
+                current.get(found["queue"], {})[topic] = found["filter"]
+        for queue, subscriptions in wanted.items():
+            for topic, conditions in subscriptions.items():
+                old = current[queue].pop(topic, None)
+                if old is None:
+                    await self._require_topic(("queues", queue, "subscriptions", topic), topic)
+                if differences := _json_differences({"filter": old}, {"filter": conditions}):
+                    run, name = _request("subscribe", topic, queue, conditions), f"of {queue} to {topic}"
+                    change = Change("create" if old is None else "change", "subscription", name, run, differences)
+                    self._plan.changes.append(change)
+            # The API does not say whether a subscription was made through SNS. To leave those alone, remove only the
+            # subscriptions to the file's own topics.
+            for topic in current[queue]:
+                if topic in self._declared.topics:
+                    self._delete("subscription", f"of {queue} to {topic}", _request("unsubscribe", topic, queue))
+                else:
+                    self._plan.kept.setdefault(queue, {}).setdefault("subscriptions", []).append(topic)
+
+    async def _schedules(self) -> None:
+        listed = {state["name"]: state for state in await self._list(self._client.schedules)}
+        for name, request in self._declared.schedules.items():
+            # A list does not have the exact text of a body.
+            await self._schedule(
+                name, request, await if_exists(self._client.schedule(name)) if name in listed else None
+            )
+        for name, state in listed.items():
+            if name not in self._declared.schedules and values.owner_of(state) == self._declared.name:
+                self._delete("schedule", name, _request("delete_schedule", name))
+
+    async def _schedule(self, name: str, request: Table, state: Mapping[str, Any] | None) -> None:
+        path, owner = ("schedules", name), None if state is None else values.owner_of(state)
+        if owner not in (None, self._declared.name):
+            raise self._error(path, f"the schedule belongs to the file named {owner!r}: choose another name for it")
+        if "topic" in request:
+            await self._require_topic((*path, "topic"), request["topic"])
+        before = {} if state is None else _flat(values.schedule_definition(state))
+        after = _flat(values.schedule_definition(request))
+        remarks = ["adopted by this file"] if state is not None and owner is None else []
+        # Like a node, accept the stored times unchecked: an older version may have accepted more.
+        if "cron" in after and any(before.get(key) != after.get(key) for key in ("cron", "time_zone")):
+            after["cron"], next_run = self._check_times(path, after["cron"], after.get("time_zone", "UTC"))
+            remarks += next_run
+        differences = _json_differences(before, after)
+        if not differences and owner is not None:
+            return
+        if state is not None and state["paused"]:
+            remarks = [*(remark for remark in remarks if not remark.startswith("next run")), "stays paused"]
+        run = partial(changes.define_schedule, name, request)
+        change = Change("change" if differences else "adopt", "schedule", name, run, differences, ", ".join(remarks))
+        if state is None:
+            change.action = "create"
+            change.settings = {key: pair for key, pair in differences.items() if not key.startswith("message.")}
+        self._plan.changes.append(change)
+
+    def _check_times(self, path: KeyPath, expression: str, zone: str) -> tuple[str, list[str]]:
+        """Return the cron expression as a node stores it, and a remark with the next run if that can be computed."""
+        key = "cron"
+        try:
+            if find_spec("cronsim") is None:  # only the client is installed
+                return cron.standard_form(expression), []
+            expression = cron.normalize(expression)
+            key = "time_zone"
+            cron.check_zone(zone)
+        except ValueError as error:
+            raise self._error((*path, key), str(error)) from None
+        next_ms = cron.next_match(expression, zone, int(time.time() * 1000))
+        if next_ms is None:
+            raise self._error((*path, "cron"), f"{expression!r} never occurs: give a day that exists")
+        next_run = datetime.fromtimestamp(next_ms / 1000, cron.load_zone(zone))
+        return expression, [f"next run {next_run:%Y-%m-%d %H:%M} {zone}"]
+
+    async def _list(self, method: Callable[..., Awaitable[T]]) -> T:
+        try:
+            return await method(prefix=self._declared.prefix)
+        except Refused as error:
+            if error.status == 403:
+                error.detail += ' For a token with narrow grants, add a line such as prefix = "shop." to the file.'
+            raise
+
+    def _delete(self, kind: changes.Kind, name: str, run: changes.Request) -> None:
+        change = Change("delete", kind, name, lambda client: if_exists(run(client)), remark="no longer in the file")
+        self._deletions.append(change)
+
+
+def _request(method: str, *arguments: Any, **options: Any) -> changes.Request:
+    """Return a call of the client's method, for later: the plan runs with a new client after the confirmation."""
+    return lambda client: getattr(client, method)(*arguments, **options)
+
+
+def _differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, tuple[Any, Any]]:
+    return {key: (before.get(key), value) for key, value in after.items() if before.get(key) != value}
+
+
+def _json_differences(before: Table, after: Table) -> dict[str, tuple[Any, Any]]:
+    pairs = {key: (before.get(key), after.get(key)) for key in before | after}
+    return {
+        key: (old, new)
+        for key, (old, new) in pairs.items()
+        if isinstance(old, bytes) != isinstance(new, bytes) or not values.is_same_json(old, new)
+    }
+
+
+def _flat(definition: Table) -> Table:
+    message = {f"message.{key}": value for key, value in definition["message"].items()}
+    return {key: value for key, value in definition.items() if key != "message"} | message
