@@ -83,6 +83,7 @@ _EXTENDED = (
     "cluster/test_flood.py",
     "cluster/test_fuzz.py",
     "cluster/test_http_workers.py",
+    "cluster/test_imports_example.py",
     "cluster/test_local_cluster.py",
     "cluster/test_membership.py",
     "cluster/test_old_site.py",

@@ -1,0 +1,8 @@
+"""Runs the tests that belong to `examples/imports/`."""
+
+from __future__ import annotations
+
+import pytest
+from examples.imports.test_app import *  # noqa: F403 - its tests and fixtures
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
