@@ -312,8 +312,8 @@ def message_fields(copy: MessageCopy, now_ms: float, *, keeps_dedup_id: bool) ->
 def _origin_fields(extension: message_format.Extension) -> dict[str, Any] | None:
     if extension.dead is None:
         return None
-    origin = message_content.dead_letter_of(extension.dead, extension.redriven)
-    return msgspec.structs.asdict(origin) | {"nack_reason": extension.nack_reason}
+    origin = message_content.dead_letter_of(extension.dead, extension)
+    return {**msgspec.to_builtins(origin), "nack_reason": extension.nack_reason}
 
 
 def as_new_message(fields: Mapping[str, Any]) -> dict[str, Any]:

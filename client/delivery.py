@@ -9,10 +9,11 @@ from typing import Any, NoReturn
 
 import msgspec
 
+from raftq.client import tracebacks
 from raftq.client.errors import LeaseLost, OutcomeUnknown, RaftqError, Refused, Unavailable, one_line
 from raftq.client.lease_guard.guard import GuardSlot
 from raftq.client.leases import Leases, WorkSpec
-from raftq.client.models import Attribute, DeadLetter, LeasedMessage, Parts, Transacted, split_progress
+from raftq.client.models import Attribute, DeadLetter, FailedJob, LeasedMessage, Parts, Transacted, split_progress
 from raftq.client.pauses import (
     PauseLength,
     asks_for_group_pause,
@@ -24,7 +25,7 @@ from raftq.client.progress_record import ProgressRecord
 from raftq.client.settlements import Action, Verb
 from raftq.client.transactions import Operation
 from raftq.client.validation import check_list, check_seconds
-from raftq.requests import REASON_BYTES_MAX
+from raftq.requests import FAILURE_ATTRIBUTE, REASON_BYTES_MAX
 
 #: How long a worker's ack waits for further acks, so that they share a request.
 LINGER_SECONDS = 0.01
@@ -88,11 +89,13 @@ class Delivery:
     #: collected in this state, a warning is logged.
     _is_open = False
     #: Hook that a worker sets to turn a nack into a reject when the message has no retries left.
-    _nack_interceptor: Callable[[str | None], Awaitable[bool]] | None = None
+    _nack_interceptor: Callable[[str | None, str | None], Awaitable[bool]] | None = None
     #: The reason of a nack for which the program gives none.
     _default_nack_reason: str | None = None
     #: The reported progress and the job checkpoints. None while the message has neither.
     _record: ProgressRecord | None = None
+    #: The value of `failed`. It is decoded at once, because a handler's process has no access to the codec.
+    _failed: FailedJob | None = None
 
     def __init__(self, message: LeasedMessage, leases: Leases, queue: str, lease_seconds: float, until: float) -> None:
         self.queue = queue
@@ -105,6 +108,8 @@ class Delivery:
         if self.progress is not None:
             self._record, self.progress = ProgressRecord(leases, self.progress), split_progress(self.progress)[1]
         self.batch, self.needs_result = message.batch, message.needs_result
+        if FAILURE_ATTRIBUTE in message.attributes:
+            self._failed = _failed_job(message.attributes, leases)
         #: The receipt, for the client's own use. When the program reads the public `receipt`, it may settle the message
         #: elsewhere, so that disables the warning about an unsettled message. Reading this attribute does not.
         self.own_receipt = message.receipt
@@ -165,6 +170,14 @@ class Delivery:
         counts = [attributes.get(f"batch_{outcome}", 0) for outcome in ("acked", "cancelled", "lost")]
         return Parts(attributes.get("batch"), *counts)
 
+    @property
+    def failed(self) -> FailedJob | None:
+        """For the error callback of a chain: the queue, id and reason of the job that has failed.
+
+        None for all other messages, including the callbacks of a batch, and if the job's queue was purged or deleted.
+        """
+        return self._failed
+
     async def results(self) -> list[Any]:
         """Return the result of each part of the batch that this message follows, in the order of the parts.
 
@@ -220,12 +233,15 @@ class Delivery:
     def _encode_result(self, result: Any) -> bytes:
         return self._leases.coding.encode_result(result, is_needed=self.needs_result)
 
-    async def nack(self, *, delay_seconds: float | None = None, reason: str | None = None) -> None:
+    async def nack(
+        self, *, delay_seconds: float | None = None, reason: str | None = None, traceback: str | None = None
+    ) -> None:
         """Return the message to the queue and count a failure. Raises the same errors as `ack`.
 
         Args:
             delay_seconds: Time until the message is ready again. The default is the queue's `backoff`.
             reason: Why the work failed. The first 1,024 bytes are stored with the message until its next failure.
+            traceback: Where the work failed. If this nack dead-letters the message, the last 1,024 bytes are stored.
         """
         check_seconds(delay_seconds=delay_seconds)
         reason = self._default_nack_reason if reason is None else reason
@@ -233,13 +249,12 @@ class Delivery:
             # Set `_settling` first, so that the worker does not ack the message while the interceptor runs.
             self._nack_interceptor, self._settling = None, True
             try:
-                if await interceptor(reason):
+                if await interceptor(reason, traceback):
                     return
             except Refused:  # the request was refused, so the message is still unsettled
                 self._settling = False
                 raise
-        options = {"delay_seconds": delay_seconds, "reason": None if reason is None else _truncate_reason(reason)}
-        await self._settle("nack", options)
+        await self._settle("nack", {"delay_seconds": delay_seconds, **_failure_fields(reason, traceback)})
 
     async def release(
         self,
@@ -263,14 +278,15 @@ class Delivery:
         options = pause_fields(self.queue, self.group, delay_seconds, pause, pause_group=pause_group)
         await self._settle("release", options | {"reason": reason})
 
-    async def reject(self, *, reason: str | None = None) -> None:
+    async def reject(self, *, reason: str | None = None, traceback: str | None = None) -> None:
         """Dead-letter the message at once. Without a dead-letter queue it is discarded. Raises the same errors as
         `ack`.
 
         Args:
             reason: Why the message is rejected. The first 1,024 bytes are stored with the dead letter.
+            traceback: Where the work failed. The last 1,024 bytes are stored with the dead letter.
         """
-        await self._settle("reject", {"reason": None if reason is None else _truncate_reason(reason)})
+        await self._settle("reject", _failure_fields(reason, traceback))
 
     async def extend(self) -> None:
         """Extend the lease now. The client does this periodically, so call it only to confirm the lease before an
@@ -443,7 +459,7 @@ class Delivery:
                 if pause_seconds:
                     await self.release(pause_seconds=pause_seconds, pause_group=asks_for_group_pause(error))
                 else:
-                    await self.nack(reason=one_line(error))
+                    await self.nack(reason=one_line(error), traceback=tracebacks.traceback_of(error))
             except RaftqError as lost:
                 verb = "released" if pause_seconds else "nacked"
                 error.add_note(f"The message was not {verb}. It comes again after its lease has expired: {lost}")
@@ -451,6 +467,20 @@ class Delivery:
             # The task was cancelled, so release the message without waiting for the response.
             self._settling, self._is_open = True, False
             self._leases.release([self])
+
+
+def _failed_job(attributes: Mapping[str, Attribute], leases: Leases) -> FailedJob | None:
+    fields = str(attributes[FAILURE_ATTRIBUTE]).split(" ", 2)
+    if len(fields) < 3 or "batch_acked" not in attributes:  # the producer has chosen the same name
+        return None
+    return FailedJob(fields[0], fields[1], leases.coding.decode_reason(fields[2]))
+
+
+def _failure_fields(reason: str | None, traceback: str | None) -> dict[str, str | None]:
+    return {
+        "reason": None if reason is None else _truncate_reason(reason),
+        "traceback": tracebacks.truncate(traceback) if traceback else None,
+    }
 
 
 def _truncate_reason(reason: str) -> str:

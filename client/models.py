@@ -156,6 +156,9 @@ class DeadLetter(Model, kw_only=True):
     dead_at_ms: int = 0
     #: Number of times that the message was redriven from a dead-letter queue.
     redriven: int = 0
+    #: Where the job failed: up to three lines with file, line number and function, the innermost last. None if the job
+    #: did not end with an exception, as after a crash.
+    traceback: str | None = None
 
 
 class Message(Model, kw_only=True):
@@ -403,6 +406,17 @@ class Parts(NamedTuple):
     #: Number of preceding messages that ended without success: deleted, purged, discarded, replaced, or acked as dead
     #: letters.
     lost: int
+
+
+class FailedJob(NamedTuple):
+    """The job of a chain whose failure has triggered an error callback."""
+
+    queue: str
+    #: The id that the message had in that queue.
+    id: str
+    #: Why it failed: `rejected` or `max_failures`, followed by ": " and the worker's reason if there is one, or
+    #: `retention`, `cancelled`, `deleted` or `replaced`.
+    reason: str
 
 
 class PendingPart(Model, kw_only=True):

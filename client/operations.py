@@ -152,6 +152,7 @@ class SettleOperations(ABC):
         *,
         delay_seconds: float | None = None,
         reason: str | None = None,
+        traceback: str | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
         """Return messages to the queue and count a failure.
@@ -160,8 +161,9 @@ class SettleOperations(ABC):
             receipts: The receipts of the leases.
             delay_seconds: Time until the messages are ready again. The default is the queue's `backoff`.
             reason: Why the work failed. It is stored with each message until its next failure.
+            traceback: Where the work failed. It is stored with the messages that this nack dead-letters.
         """
-        options = {"delay_seconds": delay_seconds, "reason": reason}
+        options = {"delay_seconds": delay_seconds, "reason": reason, "traceback": traceback}
         return await self._settle(queue, "nack", receipts, options, **request)
 
     async def release(
@@ -188,15 +190,22 @@ class SettleOperations(ABC):
         return await self._settle(queue, "release", receipts, options, **request)
 
     async def reject(
-        self, queue: str, receipts: Sequence[str], *, reason: str | None = None, **request: Unpack[RequestOptions]
+        self,
+        queue: str,
+        receipts: Sequence[str],
+        *,
+        reason: str | None = None,
+        traceback: str | None = None,
+        **request: Unpack[RequestOptions],
     ) -> list[Settled]:
         """Dead-letter messages at once. Without a dead-letter queue they are discarded.
 
         Args:
             receipts: The receipts of the leases.
             reason: Why the messages are rejected. It is stored with the dead letters.
+            traceback: Where the work failed. It is stored with the dead letters too.
         """
-        return await self._settle(queue, "reject", receipts, {"reason": reason}, **request)
+        return await self._settle(queue, "reject", receipts, {"reason": reason, "traceback": traceback}, **request)
 
     async def extend(
         self,

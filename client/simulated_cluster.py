@@ -17,7 +17,7 @@ from msgspec import structs
 from raftq.client.models import Attribute, DeadLetter
 from raftq.client.recorded_message import RecordedLease, RecordedMessage
 from raftq.client.simulated_pauses import SimulatedPauses
-from raftq.requests import When
+from raftq.requests import FAILURE_ATTRIBUTE, When
 
 JobOutcome = Literal["acked", "cancelled", "lost"]
 
@@ -40,6 +40,8 @@ class Job:
     nack_reason: str | None = None
     progress: Any = None
     dead_letter: DeadLetter | None = None
+    #: The attribute for the job's error callbacks, once the job has failed.
+    failure: dict[str, Attribute] = field(default_factory=dict)
     #: The job's outcome, as its follow-up messages and its batch see it: "acked" for success, "cancelled", and "lost"
     #: for any other end. None while they are still waiting for the job.
     outcome: JobOutcome | None = None
@@ -188,6 +190,8 @@ class SimulatedCluster:
         """Record the message's final state as dead, without triggering its follow-up messages or
         completing its batch.
         """
+        why = f"{reason}: {job.nack_reason}" if reason == "max_failures" and job.nack_reason else reason
+        job.failure = {FAILURE_ATTRIBUTE: f"{job.message.queue} {job.message.id} {why}"}
         self._final_states[job.message.id] = {
             "state": "dead",
             "reason": reason,
@@ -195,14 +199,21 @@ class SimulatedCluster:
             "ended_at_ms": self.wall_ms(),
         }
 
-    def give_up(self, job: Job, reason: str, dead_letter_queue: str | None) -> list[RecordedMessage]:
+    def give_up(
+        self, job: Job, reason: str, dead_letter_queue: str | None, traceback: str | None = None
+    ) -> list[RecordedMessage]:
         """Move the message to its dead-letter queue, or discard it if there is none."""
         self.mark_dead(job, reason)
         if dead_letter_queue is None:
             return self._complete(job, "lost")
         old = job.message
         job.dead_letter = DeadLetter(
-            queue=old.queue or "", id=old.id, reason=reason, failures=job.failures, deliveries=job.deliveries
+            queue=old.queue or "",
+            id=old.id,
+            reason=reason,
+            failures=job.failures,
+            deliveries=job.deliveries,
+            traceback=traceback,
         )
         job.deliveries = job.failures = 0
         dead_letter = self._send(job, queue=dead_letter_queue, delay_seconds=None)
@@ -252,7 +263,7 @@ class SimulatedCluster:
         sent = []
         succeeded = outcome == "acked" and not self.is_batch_cancelled(job.message.batch)
         for follower in _select_followers(job.then, "succeeded", succeeded=succeeded):
-            follower.attributes = _counts([job])
+            follower.attributes = _counts([job]) | job.failure
             sent.append(
                 self._send(follower, body=job.result if follower.message.takes_result else follower.message.body)
             )

@@ -339,7 +339,7 @@ class SimulatedWorker:
                 if is_outage:
                     lease.settlement = "release", {"delay_seconds": release_seconds(delivery)}
                 elif lease.settlement is None:
-                    self._fail(job, handler, failure)
+                    self._fail(job, handler, failure, handler.traceback(delivery, failure))
             job.progress = lease.progress
             if lease.settlement is not None:
                 self._settle(job, handler, *lease.settlement)
@@ -393,25 +393,28 @@ class SimulatedWorker:
                 if not self._jobs.pauses.extend(queue, options.get("pause_group"), until_seconds):
                     job.due_seconds = max(job.due_seconds, until_seconds)
         elif verb == "nack":
-            self._nack(job, handler, options["reason"], options["delay_seconds"] or 0.0)
+            self._nack(job, handler, options["reason"], options["delay_seconds"] or 0.0, options.get("traceback"))
         else:
-            self._messages += self._jobs.give_up(job, _rejected(options["reason"]), self._dead_queue(job, handler))
+            reason, dead_queue = _rejected(options["reason"]), self._dead_queue(job, handler)
+            self._messages += self._jobs.give_up(job, reason, dead_queue, options["traceback"])
 
-    def _fail(self, job: Job, handler: Handler, error: BaseException) -> None:
+    def _fail(self, job: Job, handler: Handler, error: BaseException, traceback: str | None) -> None:
         reason, dead_queue = one_line(error), self._dead_queue(job, handler)
         if not self._follow_failures:
             job.failures, job.nack_reason = job.failures + 1, reason
             if isinstance(error, Rejected):
                 self._jobs.mark_dead(job, _rejected(reason))
         elif isinstance(error, Rejected) and dead_queue is not None:
-            self._messages += self._jobs.give_up(job, _rejected(reason), dead_queue)
+            self._messages += self._jobs.give_up(job, _rejected(reason), dead_queue, traceback)
         else:
-            self._nack(job, handler, reason, self._backoff_seconds(job, handler))
+            self._nack(job, handler, reason, self._backoff_seconds(job, handler), traceback)
 
-    def _nack(self, job: Job, handler: Handler, reason: str | None, delay_seconds: float) -> None:
+    def _nack(
+        self, job: Job, handler: Handler, reason: str | None, delay_seconds: float, traceback: str | None
+    ) -> None:
         retries, dead_queue = handler.retries.maximum, self._dead_queue(job, handler)
         if dead_queue is not None and retries is not None and job.failures >= retries:
-            self._messages += self._jobs.give_up(job, _rejected(reason), dead_queue)
+            self._messages += self._jobs.give_up(job, _rejected(reason), dead_queue, traceback)
             return
         job.failures, job.nack_reason = job.failures + 1, reason
         job.due_seconds = self._jobs.now_seconds + delay_seconds
@@ -419,7 +422,7 @@ class SimulatedWorker:
         if max_failures is None and dead_queue is not None and retries is None:
             max_failures = queue_setup.FAILURES_MAX
         if max_failures is not None and job.failures >= max_failures:
-            self._messages += self._jobs.give_up(job, "max_failures", dead_queue)
+            self._messages += self._jobs.give_up(job, "max_failures", dead_queue, traceback)
 
     def _backoff_seconds(self, job: Job, handler: Handler) -> float:
         """Return the delay before the next attempt, without jitter, so that tests are deterministic."""

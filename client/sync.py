@@ -31,6 +31,7 @@ from raftq.client.models import (
     DeadLetter,
     Enqueued,
     EnqueuedMessage,
+    FailedJob,
     Grant,
     GroupState,
     Job,
@@ -1244,6 +1245,7 @@ class Client(SyncClient[AsyncClient]):
         *,
         delay_seconds: float | None = None,
         reason: str | None = None,
+        traceback: str | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
         """Return messages to the queue and count a failure.
@@ -1252,9 +1254,12 @@ class Client(SyncClient[AsyncClient]):
             receipts: The receipts of the leases.
             delay_seconds: Time until the messages are ready again. The default is the queue's `backoff`.
             reason: Why the work failed. It is stored with each message until its next failure.
+            traceback: Where the work failed. It is stored with the messages that this nack dead-letters.
         """
         return self._loop.run(
-            self._wrapped.nack(queue, receipts, delay_seconds=delay_seconds, reason=reason, **request)
+            self._wrapped.nack(
+                queue, receipts, delay_seconds=delay_seconds, reason=reason, traceback=traceback, **request
+            )
         )
 
     def release(
@@ -1289,15 +1294,22 @@ class Client(SyncClient[AsyncClient]):
         )
 
     def reject(
-        self, queue: str, receipts: Sequence[str], *, reason: str | None = None, **request: Unpack[RequestOptions]
+        self,
+        queue: str,
+        receipts: Sequence[str],
+        *,
+        reason: str | None = None,
+        traceback: str | None = None,
+        **request: Unpack[RequestOptions],
     ) -> list[Settled]:
         """Dead-letter messages at once. Without a dead-letter queue they are discarded.
 
         Args:
             receipts: The receipts of the leases.
             reason: Why the messages are rejected. It is stored with the dead letters.
+            traceback: Where the work failed. It is stored with the dead letters too.
         """
-        return self._loop.run(self._wrapped.reject(queue, receipts, reason=reason, **request))
+        return self._loop.run(self._wrapped.reject(queue, receipts, reason=reason, traceback=traceback, **request))
 
     def extend(
         self,
@@ -1832,6 +1844,14 @@ class SyncDelivery(SyncObject[Delivery]):
         """
         return self._wrapped.parts
 
+    @property
+    def failed(self) -> FailedJob | None:
+        """For the error callback of a chain: the queue, id and reason of the job that has failed.
+
+        None for all other messages, including the callbacks of a batch, and if the job's queue was purged or deleted.
+        """
+        return self._wrapped.failed
+
     def results(self) -> list[Any]:
         """Return the result of each part of the batch that this message follows, in the order of the parts.
 
@@ -1863,14 +1883,17 @@ class SyncDelivery(SyncObject[Delivery]):
         """
         self._loop.run(self._wrapped.ack(result=result))
 
-    def nack(self, *, delay_seconds: float | None = None, reason: str | None = None) -> None:
+    def nack(
+        self, *, delay_seconds: float | None = None, reason: str | None = None, traceback: str | None = None
+    ) -> None:
         """Return the message to the queue and count a failure. Raises the same errors as `ack`.
 
         Args:
             delay_seconds: Time until the message is ready again. The default is the queue's `backoff`.
             reason: Why the work failed. The first 1,024 bytes are stored with the message until its next failure.
+            traceback: Where the work failed. If this nack dead-letters the message, the last 1,024 bytes are stored.
         """
-        self._loop.run(self._wrapped.nack(delay_seconds=delay_seconds, reason=reason))
+        self._loop.run(self._wrapped.nack(delay_seconds=delay_seconds, reason=reason, traceback=traceback))
 
     def release(
         self,
@@ -1894,14 +1917,15 @@ class SyncDelivery(SyncObject[Delivery]):
             )
         )
 
-    def reject(self, *, reason: str | None = None) -> None:
+    def reject(self, *, reason: str | None = None, traceback: str | None = None) -> None:
         """Dead-letter the message at once. Without a dead-letter queue it is discarded. Raises the same errors as
         `ack`.
 
         Args:
             reason: Why the message is rejected. The first 1,024 bytes are stored with the dead letter.
+            traceback: Where the work failed. The last 1,024 bytes are stored with the dead letter.
         """
-        self._loop.run(self._wrapped.reject(reason=reason))
+        self._loop.run(self._wrapped.reject(reason=reason, traceback=traceback))
 
     def extend(self) -> None:
         """Extend the lease now. The client does this periodically, so call it only to confirm the lease before an
@@ -2025,6 +2049,7 @@ class SyncStream(SyncObject[Stream]):
         *,
         delay_seconds: float | None = None,
         reason: str | None = None,
+        traceback: str | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
         """Return messages to the queue and count a failure.
@@ -2033,9 +2058,12 @@ class SyncStream(SyncObject[Stream]):
             receipts: The receipts of the leases.
             delay_seconds: Time until the messages are ready again. The default is the queue's `backoff`.
             reason: Why the work failed. It is stored with each message until its next failure.
+            traceback: Where the work failed. It is stored with the messages that this nack dead-letters.
         """
         return self._loop.run(
-            self._wrapped.nack(queue, receipts, delay_seconds=delay_seconds, reason=reason, **request)
+            self._wrapped.nack(
+                queue, receipts, delay_seconds=delay_seconds, reason=reason, traceback=traceback, **request
+            )
         )
 
     def release(
@@ -2070,15 +2098,22 @@ class SyncStream(SyncObject[Stream]):
         )
 
     def reject(
-        self, queue: str, receipts: Sequence[str], *, reason: str | None = None, **request: Unpack[RequestOptions]
+        self,
+        queue: str,
+        receipts: Sequence[str],
+        *,
+        reason: str | None = None,
+        traceback: str | None = None,
+        **request: Unpack[RequestOptions],
     ) -> list[Settled]:
         """Dead-letter messages at once. Without a dead-letter queue they are discarded.
 
         Args:
             receipts: The receipts of the leases.
             reason: Why the messages are rejected. It is stored with the dead letters.
+            traceback: Where the work failed. It is stored with the dead letters too.
         """
-        return self._loop.run(self._wrapped.reject(queue, receipts, reason=reason, **request))
+        return self._loop.run(self._wrapped.reject(queue, receipts, reason=reason, traceback=traceback, **request))
 
     def extend(
         self,

@@ -353,6 +353,8 @@ class DeadLetter(ResponseStruct):
     dead_at_ms: Milliseconds
     #: How often the message was redriven from a dead-letter queue.
     redriven: Count
+    #: Where the job failed. Omitted unless the nack or reject that dead-lettered the message gave a traceback.
+    traceback: str | UnsetType = UNSET
 
 
 # `body` and the fields after it are keyword-only: msgspec writes them after the positional fields, such as `id`.

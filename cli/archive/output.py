@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from raftq.cli.common.connection import print_if_json
-from raftq.cli.common.message_output import as_json, one_line, print_body
+from raftq.cli.common.message_output import as_json, one_line, print_body, print_traceback
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_duration, format_utc, format_value, print_table
@@ -107,4 +107,5 @@ def print_message(queue: str, message: ArchivedMessage) -> None:
         text = f"{format_utc(attempt.ended_at_ms)}  {attempt.worker or ''}  {attempt.reason or ''}"
         rows.append((f"attempt {attempt.outcome}", text.rstrip()))
     print_table([(name, value) for name, value in rows if value != "-"])
+    print_traceback(message)
     print_body("\n", message.body if message.has_body else "(the queue keeps no bodies)")

@@ -23,6 +23,14 @@ def as_json(message: Message) -> dict[str, Any]:
     return fields | {"encoding": "base64"} if isinstance(message.body, bytes) else fields
 
 
+def print_traceback(message: Message) -> None:
+    """Print where the job of a dead letter has failed, if that is known. Long lines are not truncated."""
+    if message.dead_letter is not None and message.dead_letter.traceback:
+        echo("\nTraceback (most recent call last):")
+        for line in message.dead_letter.traceback.splitlines():
+            echo(f"  {escape_unprintable(line)}")
+
+
 def print_body(prefix: str, body: Any) -> None:
     """Print `prefix` and the body. A pipe or a file receives the body's bytes exactly as they were enqueued."""
     if sys.stdout.isatty():

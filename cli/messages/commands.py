@@ -155,10 +155,15 @@ def ack(queue: str, receipt: tuple[str, ...], result: Any) -> None:
     help="Deliver the messages again only after this duration, or at this time (UTC).",
 )
 @click.option("--reason", help="Why the work failed. The reason stays with each message until its next failure.")
+@click.option("--traceback", help="Where the work failed. It is stored with each dead letter.")
 @queue_options
-def nack(queue: str, receipt: tuple[str, ...], delay: float | None, reason: str | None) -> None:
+def nack(queue: str, receipt: tuple[str, ...], delay: float | None, reason: str | None, traceback: str | None) -> None:
     """Return leased messages to the queue and count a failure."""
-    _print_results(call_cluster(lambda client: client.nack(queue, receipt, delay_seconds=delay, reason=reason)))
+    _print_results(
+        call_cluster(
+            lambda client: client.nack(queue, receipt, delay_seconds=delay, reason=reason, traceback=traceback)
+        )
+    )
 
 
 @messages.command()
@@ -183,13 +188,14 @@ def release(queue: str, receipt: tuple[str, ...], delay: float | None, pause: fl
 @messages.command()
 @_receipt_arguments
 @click.option("--reason", help="Why the messages are rejected. The reason is stored with each dead letter.")
+@click.option("--traceback", help="Where the work failed. It is stored with each dead letter.")
 @queue_options
-def reject(queue: str, receipt: tuple[str, ...], reason: str | None) -> None:
+def reject(queue: str, receipt: tuple[str, ...], reason: str | None, traceback: str | None) -> None:
     """Dead-letter leased messages immediately.
 
     If the queue has no dead-letter queue, the messages are discarded.
     """
-    _print_results(call_cluster(lambda client: client.reject(queue, receipt, reason=reason)))
+    _print_results(call_cluster(lambda client: client.reject(queue, receipt, reason=reason, traceback=traceback)))
 
 
 @messages.command()
@@ -394,6 +400,7 @@ def _show_message(queue: str, message_id: str, wait: float) -> None:
             ("dead-lettered", format_utc(dead.dead_at_ms)),
         ]
     print_table([(name, value) for name, value in rows if value != "-"])
+    message_output.print_traceback(message)
     _print_events(history)
     message_output.print_body("\n", message.body)
 
@@ -426,7 +433,8 @@ def _print_events(history: MessageStory | None) -> None:
 def _outcome_json(job: Job) -> dict[str, Any]:
     common = {"id": job.id, "state": job.state, "ended_at_ms": job.ended_at_ms}
     dead = {"reason": job.reason, "nack_reason": job.nack_reason}
-    return common | ({"result": job.result} if job.state == "acked" else dead)
+    dead_letter = {"dead_letter": job.dead_letter} if job.dead_letter else {}
+    return common | ({"result": job.result} if job.state == "acked" else dead | dead_letter)
 
 
 def _checkpoints_json(job: Job) -> dict[str, list[str]]:
@@ -445,6 +453,7 @@ def _print_outcome(job: Job, history: MessageStory | None) -> None:
     rows = [("id", job.id), ("state", job.state), ("ended", format_utc(job.ended_at_ms))]
     rows += [("reason", job.reason or "-"), ("failed with", job.nack_reason or "-"), _checkpoints_row(job)]
     print_table([(name, value) for name, value in rows if value != "-"])
+    message_output.print_traceback(job)
     _print_events(history)
     if job.result is not None:
         message_output.print_body("\n", job.result)

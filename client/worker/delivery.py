@@ -151,9 +151,9 @@ class HandlerDelivery(Delivery):
         if self.place is not None:
             self._leases.finish(self._wrapped)
 
-    def intercept_nack(self, interceptor: Callable[[str | None], Awaitable[bool]] | None) -> None:
-        """Called by the worker. The next `nack` first passes its reason to `interceptor`, which returns True if it has
-        settled the message instead.
+    def intercept_nack(self, interceptor: Callable[[str | None, str | None], Awaitable[bool]] | None) -> None:
+        """Called by the worker. The next `nack` first passes its reason and traceback to `interceptor`, which returns
+        True if it has settled the message instead.
         """
         self._nack_interceptor = interceptor
 

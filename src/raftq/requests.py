@@ -69,6 +69,7 @@ Name = Annotated[str, Meta(extra_json_schema={"pattern": NAME_PATTERN})]
 #: A request id, dedup id, replace key or group key. The lengths are in bytes.
 Id = Annotated[str, Meta(extra_json_schema={"minLength": 1, "maxLength": ID_BYTES_MAX})]
 Reason = Annotated[str, Meta(extra_json_schema={"maxLength": REASON_BYTES_MAX})]
+Traceback = Annotated[str, Meta(extra_json_schema={"maxLength": TRACEBACK_BYTES_MAX})]
 Receipts = Annotated[
     Sequence[Annotated[str, Meta(extra_json_schema={"pattern": RECEIPT_PATTERN})]],
     Meta(extra_json_schema={"minItems": 1, "maxItems": "limits.lease_messages"}),
@@ -141,6 +142,8 @@ class NackRequest(ReceiptsRequest):
     delay_seconds: Delay | None = None
     #: Why the work failed. The message shows this reason until it fails again. Its length is in bytes.
     reason: Reason | None = None
+    #: Where the job failed, for `dead_letter.traceback` if this nack dead-letters the message. Its length is in bytes.
+    traceback: Traceback | None = None
 
 
 class ReleaseRequest(ReceiptsRequest):
@@ -159,6 +162,8 @@ class ReleaseRequest(ReceiptsRequest):
 class RejectRequest(ReceiptsRequest):
     #: Why the message is rejected; shown with the dead letter. Its length is in bytes.
     reason: Reason | None = None
+    #: Where the job failed, for `dead_letter.traceback`. Its length is in bytes.
+    traceback: Traceback | None = None
 
 
 class ExtendRequest(ReceiptsRequest):
@@ -178,6 +183,7 @@ class SettleOperation(msgspec.Struct, frozen=True, omit_defaults=True, forbid_un
 class NackOperation(SettleOperation, frozen=True):
     delay_seconds: Delay | None = None
     reason: Reason | None = None
+    traceback: Traceback | None = None
 
 
 class ReleaseOperation(SettleOperation, frozen=True):
@@ -188,3 +194,4 @@ class ReleaseOperation(SettleOperation, frozen=True):
 
 class RejectOperation(SettleOperation, frozen=True):
     reason: Reason | None = None
+    traceback: Traceback | None = None

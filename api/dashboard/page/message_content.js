@@ -37,7 +37,9 @@ export const messageContent = (message) => {
   const facts = { state: message.state, priority: message.priority, group: message.group, size: bytes(bodyBytes(message).length), ...(message.progress && progressFacts(message.progress)) };
   if (message.expires_at_ms) facts.expires = time(message.expires_at_ms);
   if (message.cancelled) facts.cancelled = "its worker will stop";
+  const traceback = message.dead_letter?.traceback;
   return [
+    traceback && h("section", {}, h("h2", {}, "Where it failed"), h("pre", {}, traceback)),
     message.state === "acked" && h("h2", {}, "Result"),
     body(message),
     h(

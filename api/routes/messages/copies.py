@@ -28,7 +28,7 @@ from raftq.api.routes.messages import batch_access, message_content, message_opt
 from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_parts
 from raftq.queues import commands, message_format, replies
 from raftq.queues.views.view import View
-from raftq.requests import Id, Name, Period
+from raftq.requests import TRACEBACK_BYTES_MAX, Id, Name, Period
 
 #: The largest stored body of an SQS message: 1 MiB of characters that JSON escapes, in quotation marks.
 _SQS_BODY_BYTES_MAX: Final = 2 * 2**20 + 2
@@ -56,6 +56,7 @@ class CopiedOrigin(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     dead_at_ms: _Time
     redriven: _Number
     nack_reason: _Reason | None = None
+    traceback: Annotated[str, Meta(max_length=TRACEBACK_BYTES_MAX)] | None = None
 
 
 class CopiedMessage(MessageRequest, forbid_unknown_fields=True, gc=False, kw_only=True):
@@ -188,7 +189,9 @@ def _pack(ctx: RequestContext, message: CopiedMessage, field: str, *, is_genuine
     position = identifiers.checked_message_id(f"{field}dead_letter.id", origin.id)
     counts = origin.failures, origin.deliveries, origin.enqueued_at_ms, origin.dead_at_ms
     dead = message_format.DeadLetter(queue, position[0], position[1], position[2], origin.reason, *counts)
-    return message_format.for_move(data, dead, origin.redriven, origin.nack_reason)
+    is_supported = ctx.node.replica.stale().version >= commands.RejectWithTraceback.since
+    traceback = origin.traceback if is_supported else None
+    return message_format.for_move(data, dead, origin.redriven, origin.nack_reason, traceback)
 
 
 def _check_content(ctx: RequestContext, body: bytes, attributes: bytes, field: str, *, is_alone: bool) -> None:

@@ -96,7 +96,7 @@ def content_fields(data: bytes, response_type: str, body: dict[str, Any] | None 
         **(body or _body_fields(message, response_type)),
         "attributes": msgspec.Raw(attributes) if response_type is JSON else msgspec.json.decode(attributes),
         "group": message.group or None,
-        "dead_letter": message.extension.dead and dead_letter_of(message.extension.dead, message.extension.redriven),
+        "dead_letter": message.extension.dead and dead_letter_of(message.extension.dead, message.extension),
     }
 
 
@@ -132,7 +132,7 @@ def response_value(text: bytes, response_type: str) -> msgspec.Raw:
         return msgspec.Raw(encoding.as_msgpack(text.decode()))
 
 
-def dead_letter_of(dead: message_format.DeadLetter, redriven: int) -> DeadLetter:
+def dead_letter_of(dead: message_format.DeadLetter, extension: message_format.Extension) -> DeadLetter:
     return DeadLetter(
         identifiers.queue_name(dead.queue),
         identifiers.message_id(dead.queue_number, dead.priority, dead.number),
@@ -141,7 +141,8 @@ def dead_letter_of(dead: message_format.DeadLetter, redriven: int) -> DeadLetter
         dead.deliveries,
         dead.enqueued_at_ms,
         dead.dead_at_ms,
-        redriven,
+        extension.redriven,
+        extension.traceback or UNSET,
     )
 
 

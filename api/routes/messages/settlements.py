@@ -29,6 +29,7 @@ from raftq.requests import (
     REASON_BYTES_MAX,
     REQUEST_PROGRESS_BYTES_MAX,
     RESULT_BYTES_MAX,
+    TRACEBACK_BYTES_MAX,
     WORKER_PAUSE_SECONDS_MAX,
     NackOperation,
     NackRequest,
@@ -124,6 +125,10 @@ def nack_factory(
     """Return the factory of the nack command. Raises Problem 422."""
     delay_ms = None if payload.delay_seconds is None else milliseconds(payload.delay_seconds)
     reason = _reason(payload)
+    if traceback := _traceback(payload):
+        return partial(
+            commands.NackWithTraceback, queue, delay_ms=delay_ms, request=request, reason=reason, traceback=traceback
+        )
     if not reason:
         return partial(commands.Nack, queue, delay_ms=delay_ms, request=request)
     return partial(commands.NackWithReason, queue, delay_ms=delay_ms, request=request, reason=reason)
@@ -148,7 +153,17 @@ def reject_factory(
     queue: str, payload: RejectRequest | RejectOperation, _: str, request: RequestKey | None = None
 ) -> CommandFactory[commands.Reject]:
     """Return the factory of the reject command. Raises Problem 422."""
-    return partial(commands.Reject, queue, reason=_reason(payload), request=request)
+    reason = _reason(payload)
+    if traceback := _traceback(payload):
+        return partial(commands.RejectWithTraceback, queue, reason=reason, request=request, traceback=traceback)
+    return partial(commands.Reject, queue, reason=reason, request=request)
+
+
+def _traceback(payload: NackRequest | NackOperation | RejectRequest | RejectOperation) -> str | None:
+    """Raises Problem 422 if the traceback is too long."""
+    if payload.traceback and len(payload.traceback.encode()) > TRACEBACK_BYTES_MAX:
+        raise problems.invalid("traceback", f"give at most {TRACEBACK_BYTES_MAX:,} bytes of text")
+    return payload.traceback
 
 
 def _reason(

@@ -70,6 +70,13 @@ class TaskHandler(Handler):
                 await self.warn_of_thread_timeout(delivery.queue, self._options[name][1], context)
         return self._options[name]
 
+    def _module_of(self, delivery: Delivery, /) -> str:
+        assert self.parameters.body is not None
+        try:
+            return str(self.parameters.body(delivery).task).rpartition(".")[0]
+        except Rejected:
+            return ""
+
 
 def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Job) -> Done | None:
     """Run one attempt of the task, and return the result to store with the ack.
