@@ -46,9 +46,9 @@ class Backoff(ResponseStruct):
 
 
 class Pause(ResponseStruct):
-    """The origin and the end time of a queue's pause."""
+    """The origin and the end time of the pause of a queue or a group."""
 
-    #: Who paused the queue. operator: someone called the pause route. worker: a worker released a message with
+    #: Who made the pause. operator: someone called the pause route. worker: a worker released a message with
     #: `pause_seconds`.
     source: Literal["operator", "worker"]
     #: The worker's name, or the name of the operator's token, or the operator's address if there are no tokens. null if
@@ -56,7 +56,7 @@ class Pause(ResponseStruct):
     by: str | None
     #: null if it is unknown.
     since_ms: Milliseconds | None
-    #: When the queue resumes by itself. null: it stays paused until it is resumed.
+    #: When the pause ends by itself. null: it lasts until an operator lifts it.
     until_ms: Milliseconds | None
 
 

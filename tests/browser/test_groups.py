@@ -44,6 +44,18 @@ def test_the_groups_of_a_queue_show_what_blocks_them(page: Any, url: str, client
     see(page, re.compile("^3 found"))
 
 
+def test_a_paused_group_is_named_and_resumed(page: Any, url: str, client: Client) -> None:
+    client.define_queue("customers", {"max_leased_per_group": 1})
+    client.enqueue("customers", [NewMessage(body=1, group="acme")])
+    client.pause("customers", group="acme")
+    page.goto(f"{url}/#/queues/customers/groups")
+    row = page.get_by_role("row").filter(has_text="paused by operator")
+    row.get_by_role("button", name="Resume").click()
+    press(page, "Resume")
+    row.wait_for(state="detached")
+    assert len(client.lease("customers")) == 1
+
+
 def test_the_tab_of_the_groups_counts_those_that_are_blocked(page: Any, url: str, client: Client) -> None:
     """A worker is silent only after 5 minutes, so the cause is given."""
     client.define_queue("parcels", {"max_leased_per_group": 1})

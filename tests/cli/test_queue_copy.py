@@ -258,6 +258,13 @@ async def test_only_the_pause_of_an_operator_survives_a_definition_after_the_res
     assert (await scene.client.define_queue("jobs", {"lease_seconds": 5}))["paused"] is by_operator
 
 
+async def test_a_paused_group_is_reported_as_left_out(scene: Scene) -> None:
+    await scene.client.define_queue("jobs", {"max_leased_per_group": 1, "partitions": 2})
+    await scene.client.pause("jobs", group="acme")
+    await scene.lose()
+    assert await scene.restore() == {"group_pause": ["acme"]}
+
+
 @pytest.mark.parametrize("has_ended", [False, True])
 async def test_a_timed_pause_keeps_its_end_time(scene: Scene, monkeypatch: pytest.MonkeyPatch, has_ended: bool) -> None:
     await scene.client.define_queue("jobs", {})

@@ -73,7 +73,7 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.Published, shown.PublishResponse, set()),
     # `Results` moves the receipts of cancelled messages to their results.
     (models.Settled, shown.SettleResult, {"detail", "cancelled"}),
-    (models.Results, shown.ExtendResponse, {"deadline_ms"}),
+    (models.Results, shown.ExtendResponse, {"deadline_ms", "group_not_paused"}),
     (models.ScheduleRun, shown.ScheduleRun, set()),
     (models.OperationDone, shown.OperationResult, set()),
     (models.Transacted, shown.TransactionResponse, set()),

@@ -170,7 +170,7 @@ class Program:
         return BODY[self.rows["body"]].build(number, self.body_bytes)
 
     def set_mode(self, mode: str) -> None:
-        """Make `job` succeed, reject all messages, or `fail`, `pause` or `release` each first attempt."""
+        """Make `job` succeed, reject all, or `fail`, `pause`, `pause group` or `release` each first attempt."""
         (self.folder / "mode").write_text(mode)
 
     def key(self) -> uuid.UUID | None:
@@ -190,7 +190,12 @@ class Program:
             metadata["kept_key"] = tried.read_text() == repr(key)
         elif mode != "succeed":
             tried.write_text(repr(key))
-            raise {"pause": PauseQueue(0.02), "release": ServiceDown(SECRET), "fail": ValueError(SECRET)}[mode]
+            raise {
+                "pause": PauseQueue(0.02),
+                "pause group": PauseQueue(0.02, group=True),
+                "release": ServiceDown(SECRET),
+                "fail": ValueError(SECRET),
+            }[mode]
         self._record("job", {"body": fingerprint(body), **metadata})
 
     def calls(self, handler: str) -> list[Any]:

@@ -31,7 +31,7 @@ from raftq.replication.state_machine import Meta
 from raftq.requests import ID_BYTES_MAX
 
 #: Refusal text for a queue without `max_leased_per_group`.
-PAUSE_NEEDS_LIMIT: Final = "group: only a queue with max_leased_per_group can pause one group"
+PAUSE_NEEDS_LIMIT: Final = "group: only a queue with max_leased_per_group can pause one group: add that setting first"
 
 
 class GroupPauseRecord(msgspec.Struct, array_like=True, gc=False):

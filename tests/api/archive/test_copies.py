@@ -344,3 +344,16 @@ async def test_an_undo_names_the_unfinished_undo_of_another_purge(cluster: Clust
     await purge(cluster, "DELETE")
     [warning] = (await library.undelete_queue("jobs", dry_run=True)).warnings
     assert ("after 3 of 5" in warning, f"--purge {step['purge']['id']}" in warning) == (True, True)
+
+
+@pytest.mark.parametrize("method", ["POST", "DELETE"])
+@pytest.mark.usefixtures("library")
+async def test_the_pause_of_a_group_is_left_out_only_after_a_deletion(cluster: Cluster, method: str) -> None:
+    await cluster.client("PUT", PATH, {"max_leased_per_group": 1})
+    store(cluster, message_format.pack_message(b"1", group=b"acme"))
+    assert (await cluster.client("POST", f"{PATH}/pause", {"group": "acme"})).status == 200
+    await purge(cluster, method)
+    left_out = str((await finish(cluster, UNDO))["left_out"])
+    is_deleted = method == "DELETE"
+    assert ("pauses of groups" in left_out, "acme" in left_out) == (is_deleted, is_deleted)
+    assert len(await cluster.client.lease()) == is_deleted

@@ -45,6 +45,14 @@ def test_messages_before_an_invisible_one_are_received(served: Served, sqs: Any,
     assert bodies(receive(sqs, fifo)) == ["a1", "a2", "a3"][:extended]
 
 
+def test_a_paused_group_is_not_received(served: Served, sqs: Any, fifo: str) -> None:
+    sqs.send_message(QueueUrl=fifo, MessageBody="b1", MessageGroupId="b")
+    ask("POST", f"{served.url}/v1/queues/jobs.fifo/pause", {"group": "a", "seconds": 10})
+    assert bodies(receive(sqs, fifo)) == ["b1"]
+    served.later(11)
+    assert bodies(receive(sqs, fifo)) == ["a1", "a2", "a3"]
+
+
 def test_a_native_consumer_waits_for_the_whole_group(served: Served, sqs: Any, fifo: str) -> None:
     lease = f"{served.url}/v1/queues/jobs.fifo/lease"
     found = receive(sqs, fifo)

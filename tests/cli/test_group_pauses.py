@@ -1,0 +1,61 @@
+"""`raftq queues pause|resume --group`, and the way to the limit that they need."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from typing import Any
+
+import pytest
+
+from raftq.node.exit_codes import Exit
+from raftq.queues.commands import VERSION_MAX
+from raftq.replication.commands import SetVersion
+from tests.cli.conftest import Raftq
+
+
+@pytest.fixture(autouse=True)
+def _upgraded(raftq: Raftq) -> None:
+    raftq.node.replica.apply(SetVersion(VERSION_MAX))
+
+
+async def test_a_group_is_paused_listed_and_resumed(raftq: Raftq) -> None:
+    await raftq("queues", "create", "crm", "--max-leased-per-group", "4")
+    ended = await raftq("queues", "pause", "crm", "--group", "acme", "--for", "30m")
+    assert ended.out == "the group acme of crm is paused for 1,800 s\n"
+    assert "by operator 127.0.0.1 until 2" in (await raftq("queues", "groups", "crm")).out
+    await raftq("queues", "pause", "crm")
+    assert (
+        "but the whole queue is: raftq queues resume" in (await raftq("queues", "resume", "crm", "--group", "acme")).out
+    )
+    assert (await raftq("queues", "groups", "crm", "--json")).json == {"groups": []}
+
+
+@pytest.mark.parametrize(
+    ("name", "settings", "limit", "suffix"),
+    [
+        (
+            "crm",
+            "--fair yes --dead-letter-queue dead --backoff 1.5:2:60 --rate-limit 5 --max-bytes 9MB",
+            "4",
+            "limited",
+        ),
+        ("-crm", "--partitions 2 --retention-seconds 100d --dedup-window-seconds 0", "4", "limited"),
+        ("crm", "--max-leased-per-group 4", "default", "unlimited"),
+    ],
+)
+async def test_the_refusal_to_change_the_limit_prints_commands_that_move_the_messages(
+    raftq: Raftq, name: str, settings: str, limit: str, suffix: str
+) -> None:
+    async def show(queue: str) -> Any:
+        return (await raftq("queues", "show", "--json", "--", queue)).json
+
+    await raftq("queues", "create", *settings.split(), "--", name)
+    await raftq("enqueue", "--group", "acme", "--", name, "1", "2")
+    new, before = f"{name}-{suffix}", await show(name)
+    refused = await raftq("queues", "set", "--max-leased-per-group", limit, "--", name)
+    assert refused.code == Exit.REFUSED
+    for command in re.findall("`raftq ([^`]*)`", refused.error):
+        assert (ended := await raftq(*shlex.split(command))).code == 0, (command, ended)
+    assert await show(new) == before | {"name": new, "max_leased_per_group": 4 if limit == "4" else None}
+    assert (await raftq("stats", "--json", "--", new)).json["ready"] == 2
