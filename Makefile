@@ -155,7 +155,7 @@ $(DJANGO)/.installed: $(DEVELOP)
 
 bench: ## Measure throughput and latency; writes docs/benchmarks.md
 
-# docs/benchmarks.md says what each benchmark measures and needs, and `python -m raftq.bench NAME --help` gives its defaults.
+# bench/DESIGN.md says what each benchmark measures and needs, and `python -m raftq.bench NAME --help` gives its defaults.
 BENCHMARKS := bench failover steady catchup verify standby archive scale crowd overload fairness turns nodes sqs workers outbox peers dashboard
 # The variables that each benchmark accepts: SECONDS=5 becomes --seconds 5.
 bench: VARIABLES := SECONDS NAME

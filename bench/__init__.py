@@ -1,4 +1,4 @@
-"""Benchmarks of raftq. `python -m raftq.bench NAME` runs one, and writes its section of `docs/benchmarks.md`.
+"""Benchmarks of raftq. `python -m raftq.bench NAME` runs one, and writes its section of a page.
 
 Start with `__main__.py`, which maps each name to a module with a `run` function, such as `throughput.py`. The
 benchmarks share `cluster.py` (starts nodes), `load_generator.py` and `request_scripts.py` (send the load),

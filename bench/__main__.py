@@ -1,6 +1,6 @@
 """Runs the benchmarks behind `make bench` and related targets: `python -m raftq.bench load`, `failover` and so on.
 
-Prints its progress, and for each threshold whether it was met. Writes the results as JSON and as a section of the
+Prints its progress, and for each threshold whether it was met. Writes the results as JSON and as a section of a
 benchmark page. Exits with 0 even if a threshold is missed, and with 1 if the cluster failed, since there are no results
 then.
 """
@@ -65,6 +65,8 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "archive": archive.run_cost,
     "archive-list": archive.run_listing,
 }
+#: The benchmarks that write to `docs/benchmarks.md`. The others write to `bench/DESIGN.md`.
+FOR_USERS: Final = ("load", "peers", "failover", "workers", "nodes", "overload", "scale", "catchup", "verify")
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -102,7 +104,8 @@ def build_parser() -> argparse.ArgumentParser:
         command.add_argument("--name", default=name, help="of the JSON file and the page's section")
         command.add_argument("--data", type=Path, default=Path("data"), help="folder for clusters")
         command.add_argument("--results", type=Path, help="folder for the JSON file (results in --data)")
-        command.add_argument("--page", type=Path, default=Path("docs/benchmarks.md"))
+        page = "docs/benchmarks.md" if name in FOR_USERS else "bench/DESIGN.md"
+        command.add_argument("--page", type=Path, default=Path(page), help="Markdown file to write to (%(default)s)")
     return parser
 
 

@@ -288,7 +288,7 @@ def build_result(
 
     def throughput(scenario: str) -> Row:
         rate = system_stats.median(result["rate"] for result in results[scenario]["raftq"])
-        return scenario, *map(with_range, (*ratios(scenario, "rate"), to_the_faster(scenario))), rate
+        return scenario, *map(with_range, ratios(scenario, "rate")), rate
 
     thresholds = [
         at_least(f"{name}: to the faster one", system_stats.median(to_the_faster(name)), least, "of its rate")
@@ -296,7 +296,7 @@ def build_result(
     ]
     own_memory, rabbitmq_memory, nats_memory = (system_stats.median(idle[system]) for system in SYSTEMS)
     names = [scenario.name for scenario in SCENARIOS]
-    compared = ("raftq / RabbitMQ", "raftq / NATS", "raftq / the faster", "raftq's messages per second")
+    compared = ("raftq / RabbitMQ", "raftq / NATS", "raftq's messages per second")
     parts = (
         Table(("throughput (higher is better)", *compared), [throughput(name) for name in results]),
         table("median latency (lower is better)", "p50_ms", [name for name in names if "1 in flight" in name]),

@@ -127,8 +127,8 @@ def with_range(values: Iterable[float]) -> str:
 
 
 def describe_rounds(rounds: int) -> str:
-    """Return the sentence that explains the values of `with_range`."""
-    return f"Each value is the median of {rounds} rounds. The lowest and the highest round are in parentheses."
+    """Return the sentence that says how many rounds are behind the values of `with_range`."""
+    return f"Each value is the median of {rounds} rounds."
 
 
 def mib(size: float, digits: int = 0) -> str:

@@ -201,7 +201,7 @@ def describe_machine(folder: Path) -> Machine:
         sync=sync_latency(folder),
         python=platform.python_version(),
         versions={name: version(name) for name in ("raftq", "aiohttp", "uvloop", "lmdb", "msgspec", "pysyncobj")},
-        commit=_commit(),
+        commit=current_commit(Path(__file__).resolve().parent),
     )
 
 
@@ -233,11 +233,18 @@ def file_system(folder: Path, mounts: str) -> str:
     return found[1]
 
 
-def _commit() -> str:
-    """Return the git commit of the code under test, with a + if there are uncommitted changes."""
+def current_commit(checkout: Path) -> str:
+    """Return the git commit of the code under test, with a + if there are uncommitted changes.
+
+    Markdown files do not count, because each benchmark of a series changes a page.
+    """
     git = shutil.which("git")
     if git is None:
         return "unknown"
-    command = [git, "-C", str(Path(__file__).resolve().parent), "describe", "--always", "--dirty=+", "--exclude=*"]
-    completed = subprocess.run(command, capture_output=True, text=True, check=False)
-    return completed.stdout.strip() or "unknown"
+
+    def output(*arguments: str) -> str:
+        return subprocess.run([git, "-C", checkout, *arguments], capture_output=True, text=True, check=False).stdout
+
+    commit = output("describe", "--always", "--exclude=*").strip() or "unknown"
+    changes = output("status", "--porcelain", "--untracked-files=no", "--", ":/", ":/!*.md")
+    return f"{commit}+" if changes else commit

@@ -104,10 +104,12 @@ def build_result(results: Mapping[str, Sequence[WorkerResult]], jobs: int) -> Be
     def ratios(name: str, other: str) -> list[float]:
         return [ours.per_second / theirs.per_second for ours, theirs in zip(results[name], results[other], strict=True)]
 
+    def cell(name: str, other: str) -> str | None:
+        return None if name == other else with_range(ratios(name, other))
+
     head = ("worker", "throughput / Celery's", "throughput / Dramatiq's", "jobs per second", "worker's CPU ms per job")
     rows: list[tuple[str | float | None, ...]] = [
-        (name, with_range(ratios(name, CELERY)), with_range(ratios(name, DRAMATIQ)), *medians(measured))
-        for name, measured in results.items()
+        (name, cell(name, CELERY), cell(name, DRAMATIQ), *medians(measured)) for name, measured in results.items()
     ]
     text = (
         f"Each worker runs {jobs:,} jobs that do nothing. The broker of Celery and Dramatiq is a Redis server that "

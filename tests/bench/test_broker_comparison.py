@@ -27,10 +27,8 @@ def test_the_faster_one_of_the_others_decides():
 
 def test_the_tables_show_the_ratios_of_rates_and_latencies():
     body = outcome().body
-    assert (
-        "| 1 connection, 1 in flight | 0.500 (0.500 to 0.500) | 1.50 (1.50 to 1.50) | 0.500 (0.500 to 0.500) |" in body
-    )
-    assert "| 1 connection, 1 in flight, without ids | 2.00 (2.00 to 2.00) | 6.00 (6.00 to 6.00) | 2.00 (" in body
+    assert "| 1 connection, 1 in flight | 0.500 (0.500 to 0.500) | 1.50 (1.50 to 1.50) | 300 |" in body
+    assert "| 1 connection, 1 in flight, without ids | 2.00 (2.00 to 2.00) | 6.00 (6.00 to 6.00) | 1,200 |" in body
     assert "| 1 connection, 1 in flight | 2.00 (2.00 to 2.00) | 0.667 (0.667 to 0.667) |" in body
     assert "1.00 times the memory of RabbitMQ" in body
     assert "RabbitMQ 4.3.6 uses quorum queues" in body

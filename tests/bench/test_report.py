@@ -7,8 +7,12 @@ import json
 import re
 from pathlib import Path
 
+import pytest
+
 from raftq.bench import failover, system_stats, throughput
+from raftq.bench.__main__ import BENCHMARKS, build_parser
 from raftq.bench.report import BenchmarkResult, Report, save, with_section
+from tests.docs.blocks import ROOT
 
 MACHINE = system_stats.Machine(
     cores=2,
@@ -83,6 +87,12 @@ def test_saving_again_replaces_the_section_alone(tmp_path: Path) -> None:
     before = path.read_text()
     save(report(), tmp_path, path)
     assert path.read_text() == before
+
+
+@pytest.mark.parametrize("name", BENCHMARKS)
+def test_each_benchmark_has_a_section_on_the_page_that_it_writes(name: str) -> None:
+    page = ROOT / build_parser().parse_args([name]).page
+    assert f"<!-- {name}: generated, do not edit -->" in page.read_text(encoding="utf-8")
 
 
 def test_a_section_may_hold_backslashes() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -57,3 +58,17 @@ def test_idle_and_waiting_for_the_disk_are_not_busy() -> None:
         system_stats.busy_ticks("cpu  1 2 4 1000 2000 8 16 32 64 128\ncpu0 9 9 9 9 9 9 9 9 9 9\n")
         == 1 + 2 + 4 + 8 + 16 + 32
     )
+
+
+def test_a_page_that_an_earlier_benchmark_wrote_is_no_change_of_the_code(tmp_path: Path) -> None:
+    (tmp_path / "bench").mkdir()
+    page, code = tmp_path / "benchmarks.md", tmp_path / "node.py"
+    page.touch()
+    code.touch()
+    for command in ("init", "add .", "-c user.name=a -c user.email=a@b -c commit.gpgsign=false commit -m first"):
+        subprocess.run(["git", *command.split()], cwd=tmp_path, capture_output=True, check=True)
+    commit = system_stats.current_commit(tmp_path / "bench")
+    page.write_text("figures")
+    assert system_stats.current_commit(tmp_path / "bench") == commit
+    code.write_text("changed")
+    assert system_stats.current_commit(tmp_path / "bench") == f"{commit}+"
