@@ -149,7 +149,7 @@ def cancel(batch: str) -> None:
         text = f"{batch} had failed: its remaining parts were cancelled"
     else:
         text = f"{batch} is cancelled: {state.cancelled:,} of {state.parts:,} parts were removed"
-        text += "" if state.has_ended else f", and {state.left:,} have not ended yet"
+        text += "" if state.has_ended else f", and {state.left:,} {'has' if state.left == 1 else 'have'} not ended yet"
     print_result(dict(state), text)
 
 

@@ -105,3 +105,16 @@ def test_a_batch_names_the_queue_message_and_worker_that_it_waits_for(page: Any,
     page.locator(".causes").get_by_role("button", name="Resume").wait_for()
     client.resume("thumbnails")
     client.ack("thumbnails", [one.receipt for one in [message, *client.lease("thumbnails")]])
+
+
+def test_a_batch_is_cancelled_after_its_name_was_typed(page: Any, url: str, client: Client) -> None:
+    batch(page, url, "mistake", "chunks", 3)
+    page.goto(f"{url}/#/batches/mistake")
+    page.get_by_role("button", name="Cancel the batch").click()
+    confirm = page.get_by_role("dialog").get_by_role("button", name="Cancel the batch")
+    assert confirm.is_disabled()
+    page.get_by_label("Type mistake to confirm").fill("mistake")
+    confirm.click()
+    page.locator(".facts .level").get_by_text("cancelled", exact=True).wait_for()
+    assert page.get_by_role("button", name="Cancel the").count() == 0
+    assert client.batch("mistake").wait(0).cancelled == 3

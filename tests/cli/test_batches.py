@@ -86,3 +86,17 @@ async def test_show_names_the_queue_message_and_worker_that_a_batch_waits_for(ra
     assert promise.endswith("not sent yet: 1")
     [part] = (await raftq("batches", "show", "album", "--json")).json["pending"]
     assert (part["queue"], part["id"], part["worker"]) == ("resize", held.id, held.worker)
+
+
+async def test_a_cancelled_batch_is_shown_as_cancelled(raftq: Raftq) -> None:
+    async with AsyncClient(raftq.node.url) as client:
+        await client.batch("import").create()
+        await client.enqueue("parts", [NewMessage(body=body, batch="import") for body in range(3)])
+        await client.lease("parts", max=1)
+    cancelled = await raftq("batches", "cancel", "import")
+    assert cancelled.out == "import is cancelled: 2 of 3 parts were removed, and 1 has not ended yet\n"
+    assert "closed (cancelled)" in (await raftq("batches", "show", "import")).out
+    assert "closed (cancelled)" in (await raftq("batches", "list")).out
+    await raftq("batches", "create", "empty", "--then", "next", "1")
+    await raftq("batches", "close", "empty")
+    assert (await raftq("batches", "cancel", "empty")).out == "empty was done already: nothing was cancelled\n"

@@ -24,6 +24,7 @@ from raftq.node.restore import verify_backup
 from raftq.queues import keys, message_format
 from raftq.queues.commands import (
     VERSION_MAX,
+    CancelBatch,
     DefineQueue,
     DefineQueueWithMetadata,
     Enqueue,
@@ -528,3 +529,11 @@ async def test_a_queue_that_kept_no_bodies_in_the_archive_keeps_none_after_the_r
     await scene.lose()
     await scene.restore()
     assert (await scene.client.archive_settings("jobs")).mode == "no-bodies"
+
+
+async def test_parts_that_a_cancellation_has_not_reached_are_not_restored(scene: Scene) -> None:
+    await scene.client.batch("import").create()
+    await scene.enqueue(NewMessage(body=1, batch="import"), NewMessage(body=2))
+    scene.apply(CancelBatch("default/import"))
+    await scene.lose()
+    assert (await scene.restore(), scene.bodies()) == ({"cancelled": 1}, [b"2"])
