@@ -19,8 +19,8 @@ from pathlib import Path
 import pytest
 
 from raftq.node.polling import wait_until
-from tests.docs.blocks import ROOT, of
 from tests.drill.hosts import PATH, PROGRAMS, Network
+from tests.drill.steps import Step
 
 pytestmark = [
     pytest.mark.skipif("DRILL_TESTS" not in os.environ, reason="takes minutes, and needs root: make drill"),
@@ -42,12 +42,6 @@ with Client() as client:
     while messages := client.lease("orders.paid", max=1000, lease_seconds=600):
         print(*(message.body for message in messages))
 """
-
-
-def block(page, text):
-    """Return the only shell block of the page that contains `text`."""
-    [found] = (block.text for block in of(ROOT / "docs" / page) if block.language == "sh" and text in block.text)
-    return found
 
 
 class Drill:
@@ -138,31 +132,31 @@ def drill(tmp_path):
 
 
 def set_up(drill):
-    output = drill.task("set up three machines", block("machines.md", "raftq setup create"))
+    output = drill.task("set up three machines", Step.SET_UP.script)
     assert (output.count("create the user raftq"), "warning" in output) == (3, False)
     [first] = re.findall(r"rq_([^_]+)_", (drill.folder / "client.env").read_text())
-    drill.run(block("machines.md", "raftq tokens revoke").replace("FIRST-ID", first))
-    drill.run(block("machines.md", "raftq queues create"))
+    drill.run(Step.REPLACE_FIRST_TOKEN.script.replace("FIRST-ID", first))
+    drill.run(Step.CREATE_QUEUE.script)
 
 
 def maintain(drill):
-    drill.task("add a standby", block("machines.md", "dr1=10.9.0.1 --standby"))
+    drill.task("add a standby", Step.ADD_STANDBY.script)
     assert drill.members() == {"n1": "voter", "n2": "voter", "n3": "voter", "dr1": "standby"}
-    drill.task("back up every night", block("machines.md", "backup.token"))
+    drill.task("back up every night", Step.SCHEDULE_BACKUPS.script)
     assert "saved cluster orders" in drill.backup_on("10.0.0.2")
     assert "dr1 does not vote" in drill.backup_on("10.9.0.1")
 
     installed = drill.network.servers["10.9.0.1"].disk / "etc/raftq"
     before = {name: (installed / name).read_text() for name in ("dr1.crt", "secret", "ca.crt")}
-    drill.task("renew the certificates", block("machines.md", "raftq setup renew"))
+    drill.task("renew the certificates", Step.RENEW_CERTIFICATES.script)
     assert before["dr1.crt"] != (installed / "dr1.crt").read_text() == (drill.folder / "dr1/dr1.crt").read_text()
-    drill.task("rotate the secret", block("security.md", "raftq setup rotate-secret"))
+    drill.task("rotate the secret", Step.ROTATE_SECRET.script)
     assert before["secret"] != (installed / "secret").read_text() == (drill.folder / "secret").read_text()
     assert "dr1     single" in drill.run("raftq secret status orders/secret")
 
-    assert "all nodes trust the new CA" in drill.run(block("security.md", "raftq setup create new-ca"))
-    drill.run(block("security.md", "cp new-ca/ca.key"))
-    drill.run(block("security.md", "rm -r new-ca"))
+    assert "all nodes trust the new CA" in drill.run(Step.TRUST_NEW_CA.script)
+    drill.run(Step.USE_NEW_CA.script)
+    drill.run(Step.REMOVE_OLD_CA.script)
     assert before["ca.crt"] not in (installed / "ca.crt").read_text()
     assert drill.starts() == 4, "none of these tasks restarts a node"
 
@@ -171,9 +165,9 @@ def maintain(drill):
 
 
 def rehearse(drill):
-    drill.fail_over(block("standby.md", "--stop-old-site").replace(" --stop-old-site", ""))
+    drill.fail_over(Step.FAIL_OVER.script.replace(" --stop-old-site", ""))
     assert "--from dr1" in drill.attempt("raftq setup deploy orders")
-    drill.task("end a rehearsal", block("standby.md", "--replace dr1"))
+    drill.task("end a rehearsal", Step.END_REHEARSAL.script)
     assert drill.members()["dr1"] == "standby"
 
 
@@ -188,12 +182,12 @@ def test_the_life_of_a_cluster(drill):
     before_loss = dict(drill.acknowledged)
     wait_until(lambda: "failover" in drill.attempt("raftq why"), 120, "raftq why to name the runbook")
 
-    output = drill.fail_over(block("standby.md", "--stop-old-site"))
+    output = drill.fail_over(Step.FAIL_OVER.script)
     point = datetime.fromisoformat(re.search(r"before\s+(\S+ \S+) UTC", output)[1]).replace(tzinfo=UTC).timestamp()
     may_be_lost = {number for number, at in before_loss.items() if at >= point}
     assert len(may_be_lost) < len(before_loss) / 2
     with drill.load():
-        drill.task("grow back to three nodes", block("machines.md", "--from dr1"))
+        drill.task("grow back to three nodes", Step.GROW_BACK.script)
         assert drill.members() == dict.fromkeys(["dr1", "dr2", "dr3"], "voter")
         assert "saved cluster recovered-" in drill.backup_on("10.9.0.1")
 
@@ -202,7 +196,7 @@ def test_the_life_of_a_cluster(drill):
             network.power_on(address)
         for address in MAIN_SITE:
             wait_until(lambda address=address: is_replaced(drill, address), 120, f"{address} to stop serving")
-        drill.task("fail back", block("standby.md", "n3=10.0.0.3 --standby"))
+        drill.task("fail back", Step.FAIL_BACK.script)
     assert drill.members() == dict.fromkeys(["n1", "n2", "n3"], "voter") | dict.fromkeys(
         ["dr1", "dr2", "dr3"], "standby"
     )
