@@ -130,7 +130,8 @@ def _end_pause(step: ExpiryStep, key: bytes) -> None:
         return
     step.before_change(queue)
     _replace(step.state, queue, key, None)
-    step.budget -= queue.settings.max_leased_per_group or 0  # so many messages can become leasable
+    # So many messages can become leasable. They count twice, since the last group of a step may exceed its budget.
+    step.budget -= 2 * (queue.settings.max_leased_per_group or 0)
 
 
 GLOBAL_TIMER_HANDLERS[GROUP_PAUSE] = _end_pause

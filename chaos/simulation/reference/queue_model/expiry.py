@@ -65,7 +65,7 @@ def expire(model: ModelState, meta: Meta, limit: int) -> Reply:
             budget -= RESUME_COST * end_pause(model, owner.key) - 1
         elif isinstance(record, GroupPauseTimer):
             del owner.group_pauses[record.group]
-            budget -= RESUME_COST + (owner.settings.max_leased_per_group or 0) - 1
+            budget -= RESUME_COST + 2 * (owner.settings.max_leased_per_group or 0) - 1
         elif isinstance(record, RedriveState):
             scanned, size = step_redrive(model, meta, owner, record, budget + 1)
             budget -= max(scanned - 1, 0)

@@ -120,3 +120,11 @@ def test_a_queue_without_a_group_limit_refuses_the_pause(driver: Driver) -> None
     reply = driver.do(PauseGroup(QUEUE, "a", "pause"))
     assert isinstance(reply, Refused)
     assert "max_leased_per_group" in reply.detail
+
+
+def test_one_step_resumes_only_one_group_of_a_large_limit(driver: Driver) -> None:
+    start(driver, limit=990)
+    for group in "ab":
+        driver.do(PauseGroup(QUEUE, group, "pause", 500))
+    wait(driver, 500)
+    assert len(driver.keys(GROUP_PAUSE)) == 1
