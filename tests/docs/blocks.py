@@ -56,6 +56,7 @@ RUN_BY = {
     **dict.fromkeys(API_PAGES, "tests/docs/test_api_page.py"),
     "docs/celery.md": "tests/cluster/test_celery.py",
     "docs/cli.md": "tests/cluster/test_cli.py",
+    "docs/deploy.md": "tests/docs/test_deploy.py",
     "docs/django.md": "tests/django/test_documented.py",
     "docs/growth.md": "tests/docs/test_growth.py",
     "docs/kubernetes.md": "tests/release/test_kubernetes.py",
