@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import tomli_w
 
 from raftq import Refused
+from raftq.cli.check.scan import check_workers
 
 if TYPE_CHECKING:
     from tests.pairs.scenario import Scenario
@@ -125,6 +126,20 @@ def send_late(scenario: Scenario, queue: str) -> None:
     scenario.send([LATE])
 
 
+def check(scenario: Scenario, queue: str) -> None:
+    """`raftq check` must read every waiting message, find no fault in them, and change nothing."""
+    worker, before = scenario.worker, scenario.contents()
+    if scenario.rows["send"].startswith("Django task"):
+        from tests.pairs import django_project
+
+        worker = django_project.task_worker(scenario)
+    [report] = scenario.await_(check_workers({"worker": worker}, queues=[scenario.queue]))
+    faults = [finding for finding in report.findings if finding.level in ("error", "warning")]
+    assert not faults, faults
+    assert report.checked.get("waiting", 0) + report.checked.get("failed", 0) == scenario.depth(scenario.queue)
+    assert scenario.contents() == before, "the check has changed the queues"
+
+
 #: The steps come before the event and after it.
 FAILURE = {
     "none": Steps(),
@@ -152,5 +167,6 @@ MEANWHILE = {
     "worker": Steps(lambda scenario, _: scenario.work()),
     "producer": Steps(send_late),
     "later producer": Steps(second=send_late),
+    "check": Steps(check, check),
     "export + apply": Steps(second=export_and_apply),
 }
