@@ -107,6 +107,8 @@ def explain_toml_error(text: str, message: str) -> str:
     number = min(int(position[1]), len(lines))  # an error at the end of the text may be reported one line past the end
     line = lines[number - 1].strip()
     name, equals, value = (part.strip() for part in line.partition("="))
+    if "\xa0" in lines[number - 1]:
+        return f"line {number}, {line!r}, has a no-break space, as text from a web page may: type a plain space instead"
     if "overwrite" in message or "twice" in message:
         return f"line {number}, {line!r}, repeats a line above: delete one of them"
     if message.startswith("Invalid value") and equals and value:

@@ -177,7 +177,7 @@ class Declarations:
         raise self.error((*path, *words), f"in TOML, a dot begins a table: put the name into quotes, as [{quoted}]")
 
     def _name(self, path: KeyPath, value: Any) -> str:
-        if not isinstance(value, str):
+        if not isinstance(value, str) or not value:
             raise self.error(path, "give a name in quotes")
         try:
             identifiers.queue_key(value, "name")

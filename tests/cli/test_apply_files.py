@@ -98,6 +98,7 @@ def test_an_error_names_the_file_the_line_and_the_cause(tmp_path: Path, text: st
         (b"", "the file needs a name"),
         (b'name = "a"\n[queues.q]\nlease_seconds = 5m', "line 3"),
         (b'name = "a"\n[queues.q]\n[queues.q]', "line 3, '[queues.q]', repeats a line above"),
+        ('name =\xa0"a"'.encode(), "has a no-break space"),
         (CLEAN.encode("cp1252"), "line 7 is not UTF-8"),
     ],
 )
