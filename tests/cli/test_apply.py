@@ -22,6 +22,7 @@ from raftq.replication.commands import SetVersion
 from raftq.testing import Server
 from tests.cli.conftest import Ended, Raftq
 from tests.client.fake_nodes import IMPATIENT, Node
+from tests.docs.blocks import ROOT, of
 
 SHOP = """
 [queues.mails]
@@ -287,6 +288,17 @@ async def test_an_export_says_what_it_skips(raftq: Raftq, client: AsyncClient) -
         "it belongs to the file named 'billing'",
         "its body is encrypted",
     ]
+
+
+async def test_the_files_of_the_manual_can_be_applied(raftq: Raftq, client: AsyncClient) -> None:
+    base, staging = [block.text for block in of(ROOT / "docs" / "apply.md") if block.language == "toml"]
+    (raftq.folder / "queues.toml").write_text(base)
+    (raftq.folder / "staging.toml").write_text(staging)
+    assert (await raftq("apply", "queues.toml", "--yes")).code == 0
+    assert (await client.schedule("digest"))["time_zone"] == "Europe/Berlin"
+    assert (await raftq("apply", "queues.toml", "staging.toml", "--yes")).code == 0
+    assert (await client.schedule("digest"))["interval_seconds"] == 600
+    assert (await client.queue_settings("mails"))["rate_limit"] == 1
 
 
 def example_of(kind: inspect.Type) -> Any:
