@@ -73,6 +73,6 @@ def needs_operator(code: int) -> bool:
     """Return True if a restart after this exit code would fail in the same way, so that an operator must act."""
     return (
         Exit.USAGE <= code < Exit.COMMIT_FAILED
-        or code in (Exit.FENCED, Exit.DIVERGED)
+        or code in (Exit.FENCED, Exit.DIVERGED, Exit.CHECK_FAILED)
         or Exit.REFUSED <= code <= Exit.STUCK
     )

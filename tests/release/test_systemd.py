@@ -13,7 +13,7 @@ from raftq.node import config_sources
 from raftq.node.exit_codes import Exit, needs_operator
 
 #: Exit codes of commands only: a node never ends with them.
-COMMANDS_ONLY = range(Exit.UNAVAILABLE, Exit.STUCK + 1)
+COMMANDS_ONLY = range(Exit.UNAVAILABLE, max(Exit) + 1)
 
 
 @pytest.fixture(scope="module")
