@@ -83,6 +83,8 @@ PARSED = (
 )
 #: Name of a block -> what runs the same, or why nothing does.
 NOT_RUN = {
+    "README.md: make run": "tests/cluster/test_up.py runs its tour",
+    "README.md: make test": "this test suite",
     "README.md: pip install 'raftq[server] @ g": "tests/release",
     "README.md: docker build -t raftq URL#main": "tests/docker/test_trial.py",
     "CONTRIBUTING.md: make check                   #": "this test suite",
@@ -105,7 +107,7 @@ NOT_RUN = {
     "docs/security.md: raftq tokens first new-token.j": "needs Kubernetes. See tests/cluster/test_secret_rotation.py",
     "docs/security.md: limit_req_zone $binary_remote_": "tests/hostile/test_nginx.py",
     'docs/single-sign-on.md: provider = "oidc"': "needs oauth2-proxy and an identity provider",
-    "docs/sqs.md: docker run -p 7701:7701 raftq": "tests/docker/test_trial.py",
+    "docs/sqs.md: docker run -p 127.0.0.1:7701:7": "tests/docker/test_trial.py",
     "docs/sqs.md: from testcontainers.core.conta": "needs testcontainers. See tests/docker/test_trial.py",
     "docs/sqs.md: pip install 'raftq[server] @ g": "tests/cluster/test_trial.py",
     "docs/sqs.md: raftq tokens aws": "tests/cluster/test_secure.py",
