@@ -51,6 +51,7 @@ PROGRAM_PAGES = (
 API_PAGES = ("docs/api.md", "docs/api-queues.md")
 #: Page -> the test that runs its blocks, except those in NOT_RUN.
 RUN_BY = {
+    "docs/apply.md": "tests/cli/test_apply.py",
     "README.md": "tests/cluster/test_readme.py",
     **dict.fromkeys(PROGRAM_PAGES, "tests/docs/test_guide.py"),
     **dict.fromkeys(API_PAGES, "tests/docs/test_api_page.py"),
