@@ -204,7 +204,8 @@ def _resume_lease(meta: Meta, worker: str, queue: Queue, lease_id: int, at: int,
     lease += [Slot(unknown, meta.lease_ms, "gone") for _ in range(at + 1 - len(lease))]
     if lease[at].message.number not in (0, message.number):
         return
-    lease[at] = Slot(message, meta.lease_ms)
+    # The slot's deadline remains if the extension then fails, because the receipt has a wrong check.
+    lease[at] = Slot(message, lease[at].deadline_ms)
     queue.leases[lease_id] = lease
     queue.leases = dict(sorted(queue.leases.items()))
     message.state, message.position = "leased", None
