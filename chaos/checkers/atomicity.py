@@ -13,7 +13,7 @@ from typing import Final
 from raftq.chaos.checkers.total_queue import LEASE_SECONDS, produce, work
 from raftq.chaos.checkers.verdict import Findings, Verdict
 from raftq.chaos.checkers.workload import Op, Sleep, Steps, Workload, unique_keys
-from raftq.chaos.history_db import HistoryDb
+from raftq.chaos.history_db import CANCELLED_BATCHES, HistoryDb
 
 _ORDERS, _INVOICES = "orders", "invoices"
 _TOPIC: Final = "orders"
@@ -75,10 +75,11 @@ TOPICS: Final = Workload(
 
 #: Query with one row for each message and each ack of an operation with an unknown outcome: (operation id, whether that
 #: message or ack took effect). A message took effect if it was delivered, and an ack if its message was not delivered
-#: again.
-_PARTS: Final = """
+#: again. The parts of a cancelled batch are left out, because they may have been removed.
+_PARTS: Final = f"""
 SELECT e.op AS op, EXISTS (SELECT 1 FROM leased WHERE key = e.key AND home = e.queue) AS happened
 FROM enqueued e JOIN op ON op.id = e.op WHERE outcome = 'unknown' AND dedup_id IS NULL
+AND coalesce(batch, '') NOT IN ({CANCELLED_BATCHES})
 AND NOT EXISTS (SELECT 1 FROM enqueued other WHERE other.key = e.key AND other.queue = e.queue AND other.op <> e.op)
 UNION ALL
 SELECT settled.op, NOT EXISTS (SELECT 1 FROM leased later WHERE later.queue_number = leased.queue_number
