@@ -88,7 +88,7 @@ class AsyncClient(ReplayOperations):
 
     Example::
 
-        async with AsyncClient("http://127.0.0.1:7701") as client:
+        async with AsyncClient() as client:
             await client.queue("mails").enqueue({"to": "ada"})
     """
 

@@ -117,7 +117,7 @@ class Client(SyncClient[AsyncClient]):
 
     Example::
 
-        with Client("http://127.0.0.1:7701") as client:
+        with Client() as client:
             client.queue("mails").enqueue({"to": "ada"})
     """
 

@@ -1,6 +1,6 @@
 """`Worker`: calls functions with the messages of queues.
 
-worker = Worker("http://127.0.0.1:7701")
+worker = Worker()
 
 @worker.handler("emails", retries=5, dead_letter_queue="emails.dead")
 async def send(delivery: Delivery) -> None: ...
