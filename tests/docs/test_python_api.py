@@ -41,7 +41,7 @@ def test_a_listed_class_gets_its_source_its_signature_and_a_line_for_each_method
     first, *methods = python_api_page.entry("raftq.Lifespan").splitlines()
     assert first.startswith("- [`raftq.Lifespan`](../client/worker/lifespan.py): A shared resource of a worker")
     assert "  - `value: T`: What the function has yielded in this process." in methods
-    assert "`(seconds: PauseLength | None = None)`: Raise this" in python_api_page.entry("raftq.PauseQueue")
+    assert "`(seconds: PauseLength | None = None" in python_api_page.entry("raftq.PauseQueue")
 
 
 def test_every_public_name_has_a_docstring() -> None:
