@@ -180,9 +180,7 @@ class HandlerFunction(Protocol[P, R_co]):
         ...
 
     @overload
-    def cancel(  # type: ignore[overload-overlap] # the first one that fits counts
-        self: _Returning[_AsyncResult], message_id: str, /
-    ) -> Coroutine[Any, Any, bool]: ...
+    def cancel(self: _Returning[_AsyncResult], message_id: str, /) -> Coroutine[Any, Any, bool]: ...
     @overload
     def cancel(self: _Returning[Any], message_id: str, /) -> bool:
         """Cancel the message with this `message_id`, so that it is not delivered again. If the function is async, await

@@ -61,7 +61,7 @@ def test_a_document_is_embedded_and_stored(web: TestClient, raftq_recorder: Reco
 def test_only_the_throttled_customer_waits(
     web: TestClient, raftq_recorder: Recorder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    create, refusals = embeddings.create, []
+    create, refusals = embeddings.create, list[str]()
 
     async def throttle_acme_once(customer: str, texts: list[str]) -> list[list[float]]:
         if customer == "acme" and not refusals:

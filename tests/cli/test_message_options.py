@@ -30,6 +30,17 @@ async def test_messages_expire_after_the_time_of_their_command_or_line(raftq: Ra
     assert left == [4, 3, 1]
 
 
+async def test_a_message_says_when_it_expires_only_if_it_does(raftq: Raftq) -> None:
+    await raftq("enqueue", "jobs", "kept")
+    assert "expires" not in (await raftq("messages", "peek", "jobs")).out.lower()
+    await raftq("enqueue", "jobs", "short", "--expires", "1h")
+    assert "expires" in (await raftq("messages", "peek", "jobs")).out.lower()
+    assert "expires" not in (await raftq("messages", "show", "jobs", "1-0-1")).out
+    assert "expires" in (await raftq("messages", "show", "jobs", "1-0-2")).out
+    shown = (await raftq("messages", "show", "jobs", "1-0-2", "--json")).json
+    assert shown["expires_at_ms"] == shown["enqueued_at_ms"] + 3_600_000
+
+
 async def test_an_id_can_count_until_its_message_is_leased(raftq: Raftq) -> None:
     refresh = ("enqueue", "jobs", "refresh", "--dedup-id", "cache", "--dedup-until", "leased")
     assert [(await raftq(*refresh)).out for _ in range(2)] == ["1-0-1\n", "1-0-1  duplicate\n"]

@@ -31,7 +31,7 @@ def test_a_program_prints_what_is_shown(program: Program, raftq_server: Server, 
     ended = run(tmp_path, "-c", program.for_node(raftq_server.url))
     # On a busy machine, a client may have to wait for an answer, and says so.
     errors = re.sub(r"^waiting for the cluster until .*\n", "", ended.stderr, flags=re.MULTILINE)
-    assert (ended.returncode, errors, ended.stdout) == (0, "", program.output)
+    assert (ended.returncode, errors, ended.stdout) == (0, "", program.output or "")
 
 
 @pytest.mark.parametrize(("heading", "passed"), TEST_FILES.items())
