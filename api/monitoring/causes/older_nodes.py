@@ -26,6 +26,7 @@ TYPES_AFTER_0_5: Final[Translation] = {
     "other-cluster": "lagging-node",
     "few-voters": "lagging-node",
     "paused-group": "group-limit",
+    "cancelled-batch": "waiting-batch",
 }
 #: Each type that was added after 0.4.0 -> the closest type of 0.4.0.
 OLDER_TYPES: Final[Translation] = {
