@@ -20,7 +20,6 @@ from raftq.api.queue_copy import CopyReport, DefinitionCopier, as_new_message, m
 from raftq.api.routes.messages.copies import CopyResult
 from raftq.client.errors import Forbidden, Refused
 from raftq.client.models import NewMessage, NextMessage
-from raftq.client.transactions import unsupported_field
 from raftq.queues.features.queue_export import MessageCopy, QueueCopy
 from raftq.queues.reads import END
 
@@ -129,11 +128,6 @@ class QueueCopier:
                 )
                 return msgspec.convert(results, list[CopyResult])
             except Refused as error:
-                origins = [fields["dead_letter"] for fields in copies if "traceback" in (fields["dead_letter"] or ())]
-                if origins and unsupported_field(error) == "traceback":  # the node is older than the backup
-                    for origin in origins:
-                        del origin["traceback"]
-                    return await self._enqueue(queue, copies, request_id)
                 if error.status not in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
                     raise
                 self._sends_copies = False

@@ -161,6 +161,18 @@ async def test_a_release_with_a_reason_counts_as_a_nack_but_uses_no_retry(raftq:
     assert (ready["failures"], raftq.node.replica.stale().sums()["nacked"]) == (0, 1)
 
 
+async def test_a_dead_letter_shows_its_traceback_under_both_ids(raftq: Raftq) -> None:
+    raftq.node.replica.apply(SetVersion(VERSION_MAX))
+    await raftq("queues", "create", "jobs", "--dead-letter-queue", "dead")
+    await raftq("enqueue", "jobs", "a")
+    [leased] = (await raftq("lease", "jobs", "--json")).json["messages"]
+    await raftq("messages", "reject", "jobs", leased["receipt"], "--traceback", "outer\ninner\x1b")
+    [letter] = (await raftq("messages", "peek", "dead", "--json")).json["messages"]
+    assert letter["dead_letter"]["traceback"] == "outer\ninner\x1b"
+    for named in ("jobs", leased["id"]), ("dead", letter["id"]):
+        assert "call last):\n  outer\n  inner\\x1b\n" in (await raftq("messages", "show", *named)).out
+
+
 async def test_a_lease_is_extended(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "a")
     [leased] = (await raftq("lease", "jobs", "--lease", "5", "--json")).json["messages"]
