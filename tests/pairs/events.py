@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import tomli_w
 
-from raftq import Refused
+from raftq import DeadLetter, Refused
 from raftq.cli.check.scan import check_workers
 
 if TYPE_CHECKING:
@@ -30,9 +30,17 @@ class Steps(NamedTuple):
 
 def reject(scenario: Scenario, queue: str) -> None:
     scenario.work("reject")
+    scenario.rejected_ids += [origin.id for origin in _origins(scenario)]
+
+
+def _origins(scenario: Scenario) -> list[DeadLetter]:
+    letters = scenario.receiver.peek(scenario.dead).messages if scenario.depth(scenario.dead) else []
+    return [letter.dead_letter for letter in letters if letter.dead_letter]
 
 
 def redrive(scenario: Scenario, queue: str) -> None:
+    for origin in _origins(scenario):
+        assert "tests/pairs/program.py" in (origin.traceback or ""), f"the traceback is lost: {origin}"
     flags = []
     if queue == scenario.dead and scenario.rows["event"] == "ack + replay":  # a replayed message has no origin
         flags = ["--to", f"{scenario.queue}.0" if scenario.settings["partitions"] else scenario.queue]

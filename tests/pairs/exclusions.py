@@ -23,9 +23,9 @@ UNSUPPORTED = {
         f"{_FOLLOW_UPS}, option=dedup id|unique job|replace key|eta"
     ],
     "The message of a schedule with a `dedup_id`, an `eta`, an expiry, `then` or `batch`": [
-        "send=schedule, option=dedup id|unique job|eta|expiry|follow-up|batch part"
+        "send=schedule, option=dedup id|unique job|eta|expiry|follow-up|error callback|batch part"
     ],
-    "A publish with `then` or `batch`": ["send=topic, option=follow-up|batch part"],
+    "A publish with `then` or `batch`": ["send=topic, option=follow-up|error callback|batch part"],
     "An outbox message with `batch`": [f"{_OUTBOXES}, option=batch part"],
     "A Django task with arguments that are not JSON": [f"{_TASKS}, body=dataclass|pydantic|bytes"],
 }
@@ -47,7 +47,7 @@ INEXPRESSIBLE = [
     "send=command, option=eta|batch part",
     "send=command, body=bytes",
     # SQS and SNS have text bodies, few options and no codec, and the token decides their namespace.
-    "send=SQS|SNS, option=priority|eta|expiry|unique job|replace key|follow-up|batch part",
+    "send=SQS|SNS, option=priority|eta|expiry|unique job|replace key|follow-up|error callback|batch part",
     "send=SNS, option=delay",
     "send=SQS|SNS, body=bytes|empty",
     "send=SQS|SNS, codec=both|sender only",
@@ -66,6 +66,7 @@ INEXPRESSIBLE = [
     "handler=SQS consumer, lifespan=*",
     # A Django task has only a priority and `run_after`. One backend sends and runs it, without a codec.
     f"{_TASKS}, option=attributes|delay|expiry|dedup id|unique job|replace key|follow-up|batch part|JSON text",
+    f"{_TASKS}, option=error callback",
     f"{_TASKS}, group=two",
     f"{_TASKS}, kinds=two",
     f"{_TASKS}, failure=release with a reason",

@@ -255,6 +255,9 @@ class Program:
         def after(result: str) -> None:
             self._record("after", result)
 
+        def on_error(body: str, delivery: SyncDelivery) -> None:
+            self._record("error", delivery.failed)
+
         job.__annotations__["body"] = async_job.__annotations__["body"] = self.body_type
         first.__annotations__["return"] = self.body_type
         options = {"dead_letter_queue": self.dead, "backoff_seconds": 0.01, "concurrency": 2}
@@ -268,4 +271,5 @@ class Program:
         if kind:
             self.worker.handler(self.queue, **options)(other)
         self.first = self.sender.handler(self.first_queue, concurrency=1)(first)
-        self.after = self.worker.handler(self.after_queue)(after)
+        is_for_errors = self.rows["option"] == "error callback"
+        self.after = self.worker.handler(self.after_queue)(on_error if is_for_errors else after)

@@ -42,6 +42,8 @@ def check_delivery(scenario: Scenario) -> None:
         _check_checkpoint(scenario, call)
     follow_ups = {"follow-up": len(handled), "batch part": 1}.get(scenario.rows["option"], 0)
     expect("follow-up messages", scenario.calls("after"), [SECRET] * follow_ups)
+    if scenario.rows["option"] == "error callback":
+        _check_error_callbacks(scenario)
     if scenario.options(0).keys() & {"delay_seconds", "eta"}:
         expect("messages that kept their delay", scenario.delayed, len(scenario.sent))
     if not Recorder.running:
@@ -80,6 +82,12 @@ def _check_checkpoint(scenario: Scenario, call: dict[str, Any]) -> None:
     is_copy = rows["failure"] == "event hits dead letters" and rows["event"] not in ("none", "move and back")
     if rows["checkpoint"] != "none" and "kept_key" in call:
         expect("the checkpoint was kept", call["kept_key"], not is_copy)
+
+
+def _check_error_callbacks(scenario: Scenario) -> None:
+    """Each rejected job is named once. The callbacks after a purge or a deletion name no job."""
+    named = {tuple(failed) for failed in scenario.calls("error") if failed is not None}
+    expect("failed jobs", named, {(scenario.queue, each, f"rejected: {SECRET}") for each in scenario.rejected_ids})
 
 
 def _check_group_order(scenario: Scenario, handled: list[int]) -> None:

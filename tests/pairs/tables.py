@@ -35,6 +35,7 @@ OPTION: dict[str, Callable[[Scenario, int], dict[str, Any]]] = {
     "unique job": lambda _, n: {"dedup_id": f"k{n % 4}", "dedup_until": "done"},
     "replace key": lambda _, n: {"replace_key": f"k{n % 4}"},
     "follow-up": _follow_up,
+    "error callback": lambda scenario, n: {"then": scenario.after.message(SECRET, when="failed")},
     "batch part": lambda scenario, n: {"batch": scenario.batch},
     "JSON text": lambda _, n: {"encoding": "json"},
 }
