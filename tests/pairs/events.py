@@ -153,6 +153,7 @@ FAILURE = {
     "none": Steps(),
     "retry": Steps(second=lambda scenario, _: scenario.work("fail")),
     "pause": Steps(second=lambda scenario, _: scenario.work("pause")),
+    "pause of a group": Steps(second=lambda scenario, _: scenario.work("pause group")),
     "release with a reason": Steps(second=lambda scenario, _: scenario.work("release")),
     "redrive": Steps(second=reject_and_redrive),
     "event hits dead letters": Steps(reject, redrive),

@@ -62,7 +62,7 @@ INEXPRESSIBLE = [
     "handler=bulk|SQS consumer, checkpoint=one",
     # An SQS consumer has no codec and no worker, and can neither pause its queue nor give a reason.
     "handler=SQS consumer, codec=both|handler only",
-    "handler=SQS consumer, failure=pause|release with a reason",
+    "handler=SQS consumer, failure=pause|pause of a group|release with a reason",
     "handler=SQS consumer, lifespan=*",
     # A Django task has only a priority and `run_after`. One backend sends and runs it, without a codec.
     f"{_TASKS}, option=attributes|delay|expiry|dedup id|unique job|replace key|follow-up|batch part|JSON text",
