@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import tomli_w
 
-from raftq import DeadLetter, Refused
+from raftq import DeadLetter, NewMessage, Refused
 from raftq.cli.check.scan import check_workers
 
 if TYPE_CHECKING:
@@ -148,6 +148,19 @@ def check(scenario: Scenario, queue: str) -> None:
     assert scenario.contents() == before, "the check has changed the queues"
 
 
+def cancel_batch(scenario: Scenario, queue: str) -> None:
+    """Add a batch behind the scenario's messages, and cancel it. No handler may get a part or the success callback."""
+    callback = scenario.after.message("cancelled", when="succeeded")
+    batch = scenario.receiver.batch(f"{scenario.name}-batch-cancelled", then=callback)
+    batch.create()
+    parts = 1 if scenario.rows["queue"] == "limited" else 4
+    for number in range(parts):
+        part = NewMessage(body=number, batch=batch.name, group=scenario.options(number).get("group"))
+        scenario.receiver.enqueue(scenario.queue, [part])
+    state = batch.cancel()
+    assert (state.state, state.cancelled, state.is_cancelled) == ("done", parts, True), state
+
+
 #: The steps come before the event and after it.
 FAILURE = {
     "none": Steps(),
@@ -176,6 +189,7 @@ MEANWHILE = {
     "worker": Steps(lambda scenario, _: scenario.work()),
     "producer": Steps(send_late),
     "later producer": Steps(second=send_late),
+    "cancelled batch": Steps(second=cancel_batch),
     "check": Steps(check, check),
     "export + apply": Steps(second=export_and_apply),
 }
