@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
+from unittest import mock
 
 import tomli_w
 
-from raftq import DeadLetter, NewMessage, Refused
+from raftq import DeadLetter, Grant, NewMessage, Refused
 from raftq.cli.check.scan import check_workers
 
 if TYPE_CHECKING:
@@ -120,6 +121,15 @@ def restore(scenario: Scenario, queue: str) -> None:
 
 def export_and_apply(scenario: Scenario, queue: str) -> None:
     """Change a harmless setting of every queue through an exported file, and change it back."""
+    token = scenario.token
+    if scenario.access.is_narrow:  # lists need a grant on a prefix, which the token of the programs lacks
+        grants = [Grant(scope=scope, names=f"{scenario.name}*") for scope in ("admin", "produce")]
+        token = scenario.root.create_token(scenario.name, grants, namespace=scenario.access.token).token
+    with mock.patch.object(scenario, "token", token):
+        _change_through_file(scenario)
+
+
+def _change_through_file(scenario: Scenario) -> None:
     file = scenario.folder / "queues.toml"
     content = scenario.command("export", "--name", "pairs", "--prefix", scenario.name)
     unlimited = [settings for settings in content.get("queues", {}).values() if "max_bytes" not in settings]

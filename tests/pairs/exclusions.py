@@ -81,7 +81,7 @@ INEXPRESSIBLE = [
     "handler=Recorder, queue=*",
     "handler=Recorder, event=*",
     "handler=Recorder, failure=redrive|event hits dead letters",
-    "handler=Recorder, meanwhile=worker|check",
+    "handler=Recorder, meanwhile=worker|check|export + apply",
 ]
 
 #: The manual says what is lost here. Each has three rows or more, so other scenarios still test all of its pairs.
