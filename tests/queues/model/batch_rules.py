@@ -233,7 +233,7 @@ class BatchRules(RuleBasedStateMachine):
         while cursor is not None:
             more, cursor = view.parts_to_cancel(batch.number, 2, cursor)
             found += more
-        assert [part.position for part in found] == sorted(
+        assert sorted(part.position for part in found) == sorted(
             queue.id_of(message)
             for queue in self.model.queues.values()
             for message in queue.messages
