@@ -96,7 +96,8 @@ class _Planner:
         if after.get("group_rate_limit") and not after.get("max_leased_per_group"):
             raise self._error((*path, "group_rate_limit"), GROUP_RATE_NEEDS_GROUPS.partition(": ")[2])
         for other in partitions:
-            if other in self._declared.queues or (not state and await if_exists(self._client.queue_settings(other))):
+            existing = None if state else await if_exists(self._client.queue_settings(other))
+            if other in self._declared.queues or existing is not None:
                 raise self._error((*path, "partitions"), f"{other} is another queue, so no partition can have its name")
 
     async def _change_queue(self, name: str, state: Table) -> None:

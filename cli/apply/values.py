@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from decimal import Decimal
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -21,7 +21,7 @@ from raftq.queues.records import MAX_FAILURES
 
 #: The attribute of a schedule's message that names the file which owns the schedule.
 OWNER = "raftq_file"
-ARCHIVE_DEFAULT = "on"
+ARCHIVE_DEFAULT: Final = "on"
 
 QUEUE_KEYS = tuple(key for key in QueueRequest.__struct_fields__ if key not in ("paused", "pause"))
 SCHEDULE_KEYS = tuple(key for key in ScheduleRequest.__struct_fields__ if key != "paused")

@@ -16,6 +16,7 @@ except after `PauseQueue`, which gives each partition an empty record.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -210,7 +211,7 @@ def release_and_pause(state: State, meta: Meta, command: ReleaseAndPause) -> tup
     return reply, []
 
 
-def lease_holder(state: State, queue: QueueRecord, queue_number: int, slots: list[LeaseSlots]) -> str | None:
+def lease_holder(state: State, queue: QueueRecord, queue_number: int, slots: Sequence[LeaseSlots]) -> str | None:
     """Return the worker of the first receipt that still holds its message: "" if it has no name, and None if no receipt
     holds a message.
     """

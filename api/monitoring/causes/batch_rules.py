@@ -29,8 +29,8 @@ def find(batch: BatchState, dead_letter_queues: Sequence[str], now_ms: int) -> I
 
 def cancelled_cause(batch: BatchState, part_queue: str) -> Finding:
     """Return the cause for a cancelled batch that has a part to cancel in the queue with the key `part_queue`."""
-    names = {"batch": identifiers.queue_name(batch.key), "part_queue": identifiers.queue_name(part_queue)}
-    return make_finding("cancelled-batch", batch.key, None, **names)
+    name, queue = identifiers.queue_name(batch.key), identifiers.queue_name(part_queue)
+    return make_finding("cancelled-batch", batch.key, None, batch=name, part_queue=queue)
 
 
 def _waiting_cause(batch: BatchState, dead_letter_queues: Sequence[str]) -> Finding:
