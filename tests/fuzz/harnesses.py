@@ -42,6 +42,8 @@ from raftq.replication.raft import membership
 _LIMITS = Limits(batch_bytes=100_000, request_bytes=100_000, body_bytes=50_000)
 _ROUTES = Router(ROUTES)
 _SCHEMAS = [route.request_schema for route in ROUTES if isinstance(route.request_schema, Schema)]
+#: A cluster in which no message expires.
+_VIEW: Any = SimpleNamespace(expires_at_ms=lambda _queue_number, _message: None)
 
 
 def frame(data: bytes) -> None:
@@ -102,8 +104,8 @@ def enqueue(data: bytes) -> None:
     for one in packed or ():
         assert message_format.unpack_message(one).kind in (message_format.JSON, message_format.BINARY)
         peeked = PeekedMessage(0, 1, 0, 0, 0, one, "ready")
-        msgspec.json.decode(msgspec.json.encode(message_responses.peeked_message(1, peeked, JSON)))
-        msgspec.msgpack.encode(message_responses.peeked_message(1, peeked, MSGPACK))
+        msgspec.json.decode(msgspec.json.encode(message_responses.peeked_message(_VIEW, 1, peeked, JSON)))
+        msgspec.msgpack.encode(message_responses.peeked_message(_VIEW, 1, peeked, MSGPACK))
 
 
 def _packed(call: RequestContext) -> list[bytes]:
