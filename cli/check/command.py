@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import redirect_stdout
 from datetime import datetime
@@ -25,7 +26,6 @@ from raftq.cli.common.option_types import Number, PastTime
 from raftq.cli.common.output import Styled, echo
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.workers.worker import check_namespace, export_cluster_environment, load_worker
-from raftq.client.worker.worker import Worker
 from raftq.node.exit_codes import Exit, Fatal
 
 NOT_CHECKED = "follow-up messages that chains and batches have not sent yet, and rows of outbox tables"
@@ -75,10 +75,15 @@ def check(
       raftq check tasks:worker --prefix shop.
     """
     export_cluster_environment()
-    with redirect_stdout(sys.stderr):  # what the program prints must not mix with the result
-        loaded = {name: _load(name) for name in workers}
-        with errors_as_fatal(_HINTS):
-            reports = asyncio.run(check_workers(loaded, queues=queues, prefix=prefix, since=since, limit=limit))
+    try:
+        with redirect_stdout(sys.stderr):  # what the program prints must not mix with the result
+            loaded = {name: load_worker(name) for name in workers}
+            for worker in loaded.values():
+                check_namespace(worker)
+            with errors_as_fatal(_HINTS):
+                reports = asyncio.run(check_workers(loaded, queues=queues, prefix=prefix, since=since, limit=limit))
+    except SystemExit as error:  # from an import or a validator. Its code may be 0, which would count as a passed check
+        raise Fatal(Exit.USAGE, f"the check did not finish: the program called sys.exit({error.code!r})") from error
     findings = [finding for report in reports for finding in report.findings]
     for finding in () if details else findings:
         finding.details = None
@@ -94,15 +99,6 @@ def check(
         click.get_current_context().exit(Exit.CHECK_FAILED)
 
 
-def _load(name: str) -> Worker:
-    try:
-        worker = load_worker(name)
-    except SystemExit as error:  # its exit code may be 0, which would count as a passed check
-        raise Fatal(Exit.USAGE, f"cannot import {name}: the program called sys.exit({error.code!r})") from error
-    check_namespace(worker)
-    return worker
-
-
 def _print_reports(reports: Sequence[QueueReport]) -> None:
     width = (
         max(len(label) for report in reports for label in ["no data", *(each.level for each in report.findings)]) + 2
@@ -113,8 +109,9 @@ def _print_reports(reports: Sequence[QueueReport]) -> None:
         for line in filter(None, rest):
             echo(" " * width, " ".join(line.splitlines()))
 
+    report_counts = Counter(report.queue for report in reports)
     for report in reports:
-        is_shared = report.worker and sum(other.queue == report.queue for other in reports) > 1
+        is_shared = report.worker and report_counts[report.queue] > 1
         name = f"{report.queue} ({report.worker})" if is_shared else report.queue
         checked = _counts_text(report.checked)
         for finding in report.findings:

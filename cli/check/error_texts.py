@@ -14,6 +14,10 @@ import msgspec
 _NAME = re.compile(r"[^\W\d][\w.-]{0,199}")
 _MSGSPEC_PATH = re.compile(r"(?s)(.*?)(?: - at (?:`key` in )?`\$\.?([^`]*)`)?")
 _MSGSPEC_FIELD = re.compile(r"(?s)Object (?:(missing) required|contains (unknown)) field `(.*)`")
+#: A validator of the program may raise a `ValidationError` too, with a text that begins in the same way.
+_MSGSPEC_EXPECTED = re.compile(
+    r"Expected `[\w |]+`(, got `\w+`| (of (at \w+ )?length|[<>]=?|that's a multiple|matching regex|with (a|no) time).*)"
+)
 #: pydantic's error types whose location ends with the name of a field.
 _FIELD_ERRORS = {"missing": "missing", "extra_forbidden": "unknown", "unexpected_keyword_argument": "unknown"}
 
@@ -37,7 +41,7 @@ def describe(error: BaseException, declared: Collection[str]) -> str:
     text, path = found[1], re.sub(r"\[\d+\]", "[]", found[2] or "").replace("[...]", ".*").removeprefix(".")
     if field := _MSGSPEC_FIELD.fullmatch(text):
         return f"{field[1] or field[2]} field `{join(path, safe_name(field[3]))}`"
-    if text.startswith("Expected `"):
+    if _MSGSPEC_EXPECTED.fullmatch(text):
         return _at("e" + re.sub(r", got \d+$", "", text[1:]), path)
     return _at("invalid enum value" if text.startswith("Invalid enum value") else "invalid value", path)
 

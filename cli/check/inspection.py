@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, cast
+from collections.abc import Collection, Mapping, Sequence
+from types import NoneType, UnionType
+from typing import Any, Union, cast, get_args, get_origin
 
 from raftq.cli.check.error_texts import describe, safe_name
 from raftq.cli.check.ignored_fields import declared_names, ignored_fields
@@ -15,12 +16,11 @@ from raftq.client.worker.bulk.handler import BulkHandler
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.kind_routing import KIND, select_handler
-from raftq.client.worker.parameters import interpretations, may_pass_elsewhere
+from raftq.client.worker.parameters import interpretations, is_deterministic, may_pass_elsewhere
 from raftq.client.worker.run_loop import QueueBinding
 from raftq.client.worker.worker import Worker
 
-#: Types that say nothing about the fields of a body.
-_UNTYPED = (Any, object, dict, Mapping, dict[str, Any], dict[str, object], Mapping[str, Any], Mapping[str, object])
+_CONTAINERS = (dict, Mapping, list, Sequence, tuple)
 
 
 class _Unleased:
@@ -70,7 +70,9 @@ class Inspector:
         converter = handler.parameters.body
         if converter is None:
             return [Problem("untyped", f"`{handler.name}` takes only the delivery, so its bodies were not checked")]
-        if converter.kind in _UNTYPED:
+        if converter.kind is NoneType and message.body and not any(each is None for each in arguments):
+            return [Problem("warning", f"`{handler.name}` would ignore the body, since it has no parameter for it")]
+        if _is_untyped(converter.kind):
             return [Problem("untyped", f"`{handler.name}` declares no fields, so its bodies were not checked")]
         arguments = arguments[0] if isinstance(handler, BulkHandler) else arguments
         value = next((argument for argument in arguments if argument is not delivery), None)
@@ -85,10 +87,32 @@ class Inspector:
         reason, unless = describe(cause or error, self._declared[handler]), ""
         if self._worker._middlewares and not isinstance(handler, BulkHandler):
             unless = ", unless a middleware rewrites it"
-        elif isinstance(cause, Exception) and may_pass_elsewhere(cause):
+        elif isinstance(cause, Exception) and _may_pass(cause, self._declared[handler]):
             unless = ", unless its validator decides differently in the worker"
         text = f"`{handler.name}` would reject the body{unless}: {reason}"
         return Problem("warning" if unless else "error", text, str(error) if cause else one_line(error))
+
+
+def _is_untyped(kind: Any) -> bool:
+    """Return whether a type says nothing about the fields of a body, as `Any`, `dict | None` and `list[dict]` do."""
+    origin, arguments = get_origin(kind) or kind, [each for each in get_args(kind) if each is not ...]
+    if origin in (Union, UnionType):
+        return any(map(_is_untyped, arguments))
+    if origin in _CONTAINERS:
+        return all(map(_is_untyped, arguments[1:] if origin in (dict, Mapping) else arguments))
+    return kind in (Any, object)
+
+
+def _may_pass(error: Exception, declared: Collection[str]) -> bool:
+    """Return whether the worker might accept the body. A validator's doubtful error does not excuse a missing field.
+
+    The location of an error names the member of a union. Such an error is not final, since another member may fit.
+    """
+    details = errors() if callable(errors := getattr(error, "errors", None)) else ()
+    return may_pass_elsewhere(error) and not any(
+        is_deterministic(detail) and all(isinstance(step, int) or step in declared for step in detail["loc"])
+        for detail in details
+    )
 
 
 def _routing_text(handlers: Sequence[Handler], message: Message) -> str:

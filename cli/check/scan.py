@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from datetime import datetime
+from functools import partial
 
 from raftq.cli.check.inspection import Inspector
 from raftq.cli.check.report import Origin, Problem, QueueReport, Source
@@ -44,38 +45,58 @@ async def check_workers(
         namespaces: dict[tuple[str, str], tuple[Sources, list[QueueBinding]]] = {}
         for name, bindings in bound.items():
             by_client = {each.client: Sources(each.client, prefix, since, limit) for each in bindings if each.client}
-            for queue in dict.fromkeys(binding.queue for binding in bindings):
-                own = [binding for binding in bindings if binding.queue == queue]
+            by_queue: dict[str, list[QueueBinding]] = {}
+            for binding in bindings:
+                by_queue.setdefault(binding.queue, []).append(binding)
+            by_dead_letter_queue: dict[tuple[Sources, str], list[tuple[QueueReport, Inspect]]] = {}
+            for queue, own in by_queue.items():
                 client = own[0].client
                 assert client is not None
-                key = repr(client), await client.resolve_namespace()
-                namespaces.setdefault(key, (by_client[client], []))[1].extend(own)
+                sources, key = by_client[client], (repr(client), await client.resolve_namespace())
+                namespaces.setdefault(key, (sources, []))[1].extend(own)
                 if not queues or queue in queues:
                     reports.append(report := QueueReport(queue, client.namespace, name))
-                    await _check_handled(report, by_client[client], Inspector(workers[name], own))
+                    inspector = Inspector(workers[name], own)
+                    if dead := await _check_handled(report, sources, inspector):
+                        by_dead_letter_queue.setdefault((sources, dead), []).append((report, inspector))
+            for (sources, dead), checks in by_dead_letter_queue.items():
+                await _check_dead_letters(sources, dead, checks)
         for sources, bindings in namespaces.values() if prefix is not None else ():
             reports += await _check_unhandled(sources, bindings, prefix or "")
         return reports
 
 
-async def _check_handled(report: QueueReport, sources: Sources, inspector: Inspector) -> None:
-    queue, settings = report.queue, await sources.settings(report.queue)
+async def _check_handled(report: QueueReport, sources: Sources, inspector: Inspector) -> str | None:
+    """Check everything except the dead letters, and return the name of the dead-letter queue."""
+    settings = await sources.settings(report.queue)
     report.exists = settings is not None
     await _check_traffic(report, sources, inspector)
-    if dead := settings and settings["dead_letter_queue"]:
-        origins = {queue, *await sources.partitions(queue)}
-
-        def inspect_own(message: Message) -> list[Problem] | None:
-            return inspector(message) if message.dead_letter and message.dead_letter.queue in origins else None
-
-        await _check_source(report, "dead", dead, sources.stored(dead), inspect_own)
-    elif not any(handler.dead_letter_queue for handler in inspector.handlers):
+    dead = settings["dead_letter_queue"] if settings else None
+    if dead is None and not any(handler.dead_letter_queue for handler in inspector.handlers):
         failures = settings and settings["max_failures"]
         fate = f"discarded after {failures} failures" if failures else "retried forever"
         for handler in inspector.handlers:
             if handler.retries.maximum is not None:
                 text = f"`{handler.name}` has retries but no dead-letter queue, so a failing message is {fate}"
                 report.note("warning", f"{text}: set dead_letter_queue")
+    return dead
+
+
+async def _check_dead_letters(sources: Sources, dead: str, checks: Sequence[tuple[QueueReport, Inspect]]) -> None:
+    """Scan a dead-letter queue once, for all the queues that share it."""
+    by_origin: dict[str, list[tuple[QueueReport, Inspect]]] = {}
+    for report, inspect in checks:
+        for origin in {report.queue, *await sources.partitions(report.queue)}:
+            by_origin.setdefault(origin, []).append((report, inspect))
+
+    def check(message: Message) -> None:
+        for report, inspect in by_origin.get(message.dead_letter.queue, ()) if message.dead_letter else ():
+            if (problems := inspect(message)) is not None:
+                report.count(Origin("dead", dead, message.id), problems)
+
+    if (text := await _scan("dead", sources.stored(dead), check)) is not None:
+        for report, _ in checks:
+            report.note("incomplete", text)
 
 
 async def _check_unhandled(sources: Sources, bindings: Sequence[QueueBinding], prefix: str) -> list[QueueReport]:
@@ -85,6 +106,7 @@ async def _check_unhandled(sources: Sources, bindings: Sequence[QueueBinding], p
     listed = await sources.client.queues(prefix=prefix)
     exempt = {binding.queue for binding in bindings} | {queue["dead_letter_queue"] for queue in listed}
     exempt |= {handler.dead_letter_queue for binding in bindings for handler in binding.handlers}
+    exempt |= set((await sources.all_holding_queues()).values())
     # A schedule's queue may not exist before the first tick.
     names = {queue["name"] for queue in listed} | {each["queue"] or "" for each in await sources.schedules()}
     unhandled = set[str]()
@@ -101,27 +123,44 @@ async def _check_unhandled(sources: Sources, bindings: Sequence[QueueBinding], p
 
 async def _check_traffic(report: QueueReport, sources: Sources, inspect: Inspect) -> None:
     """Read the archive after the queue, so that a message that is acked meanwhile is in at least one of them."""
-    await _check_source(report, "waiting", report.queue, sources.stored(report.queue), inspect)
-    await _check_source(report, "recent", report.queue, sources.recent(report.queue), inspect)
-    await _check_source(report, "schedule", report.queue, sources.scheduled(report.queue), inspect)
+
+    def check(source: Source, queue: str, message: Message) -> None:
+        if (problems := inspect(message)) is not None:
+            has_failed = source == "waiting" and message.failures and report.worker is not None
+            report.count(Origin("failed" if has_failed else source, queue, message.id), problems)
+
+    async def scan(source: Source, queue: str, read: Callable[[str], AsyncIterator[Sequence[Message]]]) -> None:
+        if (text := await _scan(source, read(queue), partial(check, source, queue))) is not None:
+            report.note("incomplete", text)
+
+    await scan("waiting", report.queue, sources.stored)
+    for holding in await sources.holding_queues(report.queue):
+        try:
+            await scan("waiting", holding, sources.stored)
+        except Forbidden as error:
+            report.note("incomplete", f"cannot check the messages that wait in {holding}: {error.detail}")
+    await scan("recent", report.queue, sources.recent)
+    await scan("schedule", report.queue, sources.scheduled)
 
 
-async def _check_source(
-    report: QueueReport, source: Source, queue: str, pages: AsyncIterator[Sequence[Message]], inspect: Inspect
-) -> None:
+async def _scan(
+    source: Source, pages: AsyncIterator[Sequence[Message]], check: Callable[[Message], None]
+) -> str | None:
+    """Call `check` for each message. If the scan is incomplete, return a text that says why."""
+
     def check_page(messages: Sequence[Message]) -> None:
         for message in messages:
-            if (problems := inspect(message)) is not None:
-                has_failed = source == "waiting" and message.failures and report.worker is not None
-                report.count(Origin("failed" if has_failed else source, queue, message.id), problems)
+            check(message)
 
     try:
         async for page in pages:
-            await asyncio.to_thread(check_page, page)  # Django refuses queries in an event loop, also during an import
+            if page:  # Django refuses queries in an event loop, also during an import
+                await asyncio.to_thread(check_page, page)
     except (Incomplete, Forbidden, NotFound) as error:
         if source == "waiting" and isinstance(error, Forbidden):
             raise  # otherwise a token that can read nothing would pass every check
         reason = error if isinstance(error, Incomplete) else error.detail or error.title
         if source == "recent" and isinstance(error, NotFound):
             reason = "the node is too old to have an archive"
-        report.note("incomplete", f"cannot check all {_SOURCE_NAMES.get(source, 'schedules')}: {reason}")
+        return f"cannot check all {_SOURCE_NAMES.get(source, 'schedules')}: {reason}"
+    return None

@@ -11,11 +11,14 @@ import msgspec
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Forbidden, NotFound
 from raftq.client.models import Message
-from raftq.client.settings import QueueState, ScheduleState, SubscriptionState
+from raftq.client.settings import QueueState, ScheduleState
 
 #: Number of acked messages that are read from the archive of a queue.
 RECENT_MESSAGES = 500
 _PAGE_MESSAGES = 500
+
+#: Schedules that send to a queue, and the filter of its subscription if they send through a topic.
+_Route = tuple[list[ScheduleState], Any]
 
 
 class Incomplete(Exception):
@@ -28,8 +31,11 @@ class Sources:
     def __init__(self, client: AsyncClient, prefix: str | None, since: datetime | None, limit: int) -> None:
         self.client, self._prefix, self._since, self._limit = client, prefix, since, limit
         self._settings: dict[str, QueueState | None] = {}
-        self._subscriptions: dict[str, list[SubscriptionState]] = {}
         self._schedules: list[ScheduleState] | None = None
+        self._holding_queues: dict[str, str] | None = None
+        self._by_target: dict[str, list[_Route]] | None = None
+        #: Why the subscriptions of a schedule's topic could not be read.
+        self._topic_refusal: str | None = None
 
     async def settings(self, queue: str) -> QueueState | None:
         """Return None if the queue does not exist."""
@@ -53,6 +59,20 @@ class Sources:
             return whole if whole and number.isdigit() and queue in await self.partitions(whole) else queue
         except Forbidden:
             return queue
+
+    async def all_holding_queues(self) -> dict[str, str]:
+        """Map each quarantined queue to the queue in which its new messages wait."""
+        if self._holding_queues is None:
+            try:
+                found = await self.client.quarantines()
+            except NotFound:  # an old node
+                found = []
+            self._holding_queues = {each.name: each.holding_queue for each in found if each.holding_queue}
+        return self._holding_queues
+
+    async def holding_queues(self, queue: str) -> list[str]:
+        holding = await self.all_holding_queues()
+        return [holding[name] for name in sorted({queue, *await self.partitions(queue)}) if name in holding]
 
     async def stored(self, queue: str) -> AsyncIterator[Sequence[Message]]:
         """Yield pages of the ready, delayed and leased messages. Raises Incomplete after the limit.
@@ -97,27 +117,37 @@ class Sources:
 
     async def scheduled(self, queue: str) -> AsyncIterator[Sequence[Message]]:
         """Yield the message of each schedule that sends to the queue, with the name of the schedule as its id."""
+        if self._by_target is None:
+            self._by_target = await self._schedules_by_target()
         names = {queue, await self.shared_name(queue), *await self.partitions(queue)}
-        refusal = None
-        for schedule in await self.schedules():
-            try:
-                if schedule["queue"] in names or await self._is_subscribed(names, schedule):
-                    yield [_tick(schedule)]
-            except Forbidden as error:  # the other schedules can still be checked
-                refusal = error
-        if refusal is not None:
-            raise refusal
+        ticks = {
+            schedule["name"]: _tick(schedule)
+            for name in names
+            for schedules, conditions in self._by_target.get(name, ())
+            for schedule in schedules
+            if not conditions or _matches(conditions, _tick(schedule))
+        }
+        yield [ticks[name] for name in sorted(ticks)]
+        if self._topic_refusal is not None:
+            raise Incomplete(self._topic_refusal)
 
-    async def _is_subscribed(self, names: set[str], schedule: ScheduleState) -> bool:
-        if (topic := schedule["topic"]) is None:
-            return False
-        if topic not in self._subscriptions:
+    async def _schedules_by_target(self) -> dict[str, list[_Route]]:
+        by_target: dict[str, list[_Route]] = {}
+        by_topic: dict[str, list[ScheduleState]] = {}
+        for schedule in await self.schedules():
+            if schedule["topic"] is None:
+                by_target.setdefault(schedule["queue"] or "", []).append(([schedule], None))
+            else:
+                by_topic.setdefault(schedule["topic"], []).append(schedule)
+        for topic, schedules in by_topic.items():
             try:
-                self._subscriptions[topic] = await self.client.subscriptions(topic)
+                for each in await self.client.subscriptions(topic):
+                    by_target.setdefault(each["queue"], []).append((schedules, each["filter"]))
             except NotFound:
-                self._subscriptions[topic] = []
-        subscriptions = self._subscriptions[topic]
-        return any(each["queue"] in names and _matches(each["filter"], _tick(schedule)) for each in subscriptions)
+                pass
+            except Forbidden as error:  # the other schedules can still be checked
+                self._topic_refusal = error.detail or error.title
+        return by_target
 
 
 def _is_before(position: str, end: str | None) -> bool:

@@ -354,7 +354,12 @@ def may_pass_elsewhere(error: Exception) -> bool:
     errors = getattr(error, "errors", None)
     if errors is None:
         return error.__cause__ is not None
-    return any("url" not in detail or _NONDETERMINISTIC_ERRORS.fullmatch(detail["type"]) for detail in errors())
+    return not all(map(is_deterministic, errors()))
+
+
+def is_deterministic(detail: Mapping[str, Any]) -> bool:
+    """Return whether one of pydantic's errors depends only on the body and the type."""
+    return "url" in detail and not _NONDETERMINISTIC_ERRORS.fullmatch(detail["type"])
 
 
 def _body_or_default(getter: ArgumentGetter, default: Any, delivery: HandlerDelivery) -> Any:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, make_dataclass
 from datetime import date
 from functools import partial
 from types import ModuleType
-from typing import Any, Literal, cast
+from typing import Annotated, Any, Literal, cast
 
 import msgspec
 import pydantic
@@ -20,7 +20,7 @@ from raftq import AsyncClient, Delivery, NewMessage, SyncDelivery, Worker
 from raftq.cli.check import sources
 from raftq.client.request_retries import Patience
 from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
+from raftq.replication.commands import SetVersion, Void
 from tests.api.archive.conftest import BUDGET, Cluster, Member
 from tests.api.conftest import Client
 from tests.cli.conftest import Ended, Raftq
@@ -238,6 +238,35 @@ async def test_partitions_are_scanned_up_to_the_limit(raftq: Raftq, client: Asyn
     assert (error[2]["waiting"], incomplete[0], "--limit" in incomplete[1]) == (5, "incomplete", True)
 
 
+async def test_a_shared_dead_letter_queue_is_scanned_once(
+    raftq: Raftq, client: AsyncClient, release: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for queue, bodies in {"a": [OLD, OLD], "b": [OLD], "c": [NEW]}.items():
+        await client.define_queue(queue, {"dead_letter_queue": "dead"})
+        await enqueue(client, queue, *bodies)
+        await settle(client, "reject", queue, len(bodies))
+        handle(release.worker, queue)
+    scanned, stored = [], sources.Sources.stored
+    monkeypatch.setattr(sources.Sources, "stored", lambda self, queue: scanned.append(queue) or stored(self, queue))
+    ended = await raftq("check", "release:worker", "--json")
+    assert findings(ended) == [("warning", MISSING, {"dead": 2}), ("warning", MISSING, {"dead": 1})]
+    assert scanned == ["a", "b", "c", "dead"]
+    truncated = await raftq("check", "release:worker", "--json", "--limit=1")
+    assert [level for level, *_ in findings(truncated)] == ["warning", *["incomplete"] * 3]
+
+
+async def test_messages_that_are_held_for_a_quarantined_queue_are_checked(
+    raftq: Raftq, client: AsyncClient, release: Any
+) -> None:
+    await client.define_topic("sales")
+    await client.subscribe("sales", "mails")
+    raftq.node.replica.apply(Void(1, "queue default/mails", "KeyError", "leases.py:1"))
+    await client.publish("sales", [NewMessage(body=OLD)])
+    handle(release.worker)
+    ended = await raftq("check", "release:worker", "--json", "--prefix=mails")
+    assert findings(ended) == [("error", MISSING, {"waiting": 1})]
+
+
 async def test_producers_do_not_prolong_a_scan(client: AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sources, "_PAGE_MESSAGES", 2)
     await enqueue(client, "mails", 1, 2, 3)
@@ -269,10 +298,13 @@ async def test_groups_bulk_handlers_and_untyped_handlers(raftq: Raftq, client: A
         await enqueue(client, "mails", body, group=group)
     handle(release.worker, groups=["a"])
     handle(release.worker, kind=Refund, groups=["b"])
-    for queue in "bulk", "any", "dict", "delivery", "none":
+    for queue in "bulk", "any", "dict", "optional", "delivery", "none":
         await enqueue(client, queue, OLD, NEW | {"cc": "bob"})
     handle(release.worker, "any", Any)
     handle(release.worker, "dict", dict[str, Any])
+    handle(release.worker, "optional", dict[str, Any] | None)
+    await enqueue(client, "list", [OLD])
+    handle(release.worker, "list", list[dict[str, Any]])
     handle(release.worker, "delivery", Delivery)
     release.worker.handler("none")(lambda: None)
 
@@ -282,8 +314,8 @@ async def test_groups_bulk_handlers_and_untyped_handlers(raftq: Raftq, client: A
     queues = (await raftq("check", "release:worker", "--json")).json["queues"]
     assert {each["queue"]: [finding["level"] for finding in each["findings"]] for each in queues} == {
         "mails": [],
-        **{queue: ["untyped"] for queue in ("any", "dict", "delivery")},
-        "none": [],
+        **{queue: ["untyped"] for queue in ("any", "dict", "optional", "list", "delivery")},
+        "none": ["warning"],
         "bulk": ["error", "warning"],
     }
     assert queues[0]["checked"] == {"waiting": 2}
@@ -302,6 +334,40 @@ async def test_middlewares_and_own_validators_turn_errors_into_warnings(
     assert (ended.code, [level for level, *_ in findings(ended)]) == (0, ["warning", "warning"])
     assert "4711" not in ended.out
     assert "-4711 is negative" in (await raftq("check", "release:other", "--details")).out
+
+
+async def test_an_own_validator_does_not_excuse_a_missing_field(
+    raftq: Raftq, client: AsyncClient, release: Any
+) -> None:
+    class Checked(pydantic.BaseModel):
+        to: Annotated[str, pydantic.AfterValidator(int)]
+
+    class Translated(Checked):
+        language: str
+
+    for queue, kind in {"mails": Translated, "union": Translated | Checked}.items():
+        await enqueue(client, queue, OLD)
+        handle(release.worker, queue, kind)
+    ended = await raftq("check", "release:worker", "--json")
+    assert (ended.code, [level for level, *_ in findings(ended)]) == (40, ["error", "warning"])
+
+
+async def test_a_validator_can_neither_print_a_value_nor_end_the_check_with_success(
+    raftq: Raftq, client: AsyncClient, release: Any
+) -> None:
+    @dataclass
+    class Checked:
+        to: str
+
+        def __post_init__(self) -> None:
+            raise msgspec.ValidationError(f"Expected `address`, but got {self.to}") if self.to else SystemExit(0)
+
+    await enqueue(client, "mails", OLD)
+    handle(release.worker, kind=Checked)
+    ended = await raftq("check", "release:worker")
+    assert (ended.code, "ada@" in ended.out) == (40, False)
+    await enqueue(client, "mails", {"to": ""})
+    assert (await raftq("check", "release:worker")).code == 2
 
 
 async def test_retries_without_a_dead_letter_queue_are_a_warning(
