@@ -106,12 +106,28 @@ def explain_toml_error(text: str, message: str) -> str:
     lines = text.splitlines()
     number = min(int(position[1]), len(lines))  # an error at the end of the text may be reported one line past the end
     line = lines[number - 1].strip()
-    name, equals, value = (part.strip() for part in line.partition("="))
     if "\xa0" in lines[number - 1]:
         return f"line {number}, {line!r}, has a no-break space, as text from a web page may: type a plain space instead"
     if "overwrite" in message or "twice" in message:
         return f"line {number}, {line!r}, repeats a line above: delete one of them"
-    if message.startswith("Invalid value") and equals and value:
-        quoted = '"' + value.strip('“”"') + '"'
-        return f"line {number} is {line!r}: put text into quotes, as {name} = {quoted}"
-    return f"line {number} is {line!r}: {message}"
+    return f"line {number} is {line!r}: {_syntax_hint(line, message) or message}"
+
+
+def _syntax_hint(line: str, message: str) -> str | None:
+    """Return the fix for a line with a syntax error, if the mistake is a common one."""
+    if line.startswith(("<<<<<<<", "=======", ">>>>>>>")):
+        return "resolve the merge conflict"
+    if re.match(r"[\w-]+:(\s|$)", line):
+        return "write key = value, since the file is TOML and not YAML"
+    name, _, value = (part.strip() for part in re.sub(r'\s+#[^"]*$', "", line).partition("="))
+    if value.startswith("{") and value.count("{") > value.count("}"):
+        return "a table in braces must end on the same line. Give a long table a [header] of its own"
+    if not value or value.startswith(("{", "[", '"', "'")):
+        return None
+    if value.lower() in ("true", "false"):
+        return f"use lower case, as {name} = {value.lower()}"
+    if value.lower() in ("null", "none", "nil"):
+        return "TOML has no null: give a value, or delete the line"
+    if message.startswith("Invalid value") or re.fullmatch(r"\d+(\.\d+)? ?[A-Za-z]\w*", value):
+        return f'put text into quotes, as {name} = "' + value.strip('“”"') + '"'
+    return None
