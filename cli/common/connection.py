@@ -293,7 +293,9 @@ def errors_as_fatal(hints: ErrorHints) -> Iterator[None]:
     except OutcomeUnknown as error:
         raise Fatal(Exit.OUTCOME_UNKNOWN, complete_commands(f"{error}: {hints.unknown}")) from error
     except Unauthorized as error:
-        hint = f"set {TOKEN_VARIABLE}, or add --token-file FILE"
+        context = click.get_current_context(silent=True)
+        has_option = context is not None and any("--token-file" in each.opts for each in context.command.params)
+        hint = f"set {TOKEN_VARIABLE}" + (", or add --token-file FILE" if has_option else "")
         raise Fatal(Exit.REFUSED, f"{error.detail or error.title} ({hint})") from error
     except Refused as error:
         raise Fatal(Exit.REFUSED, complete_commands(reword(error.detail or error.title, _ROUTE_TO_COMMAND))) from error

@@ -199,9 +199,9 @@ def load_worker(name: str) -> Worker:
 
 
 def _is_framework_file(file: str) -> bool:
-    """Return whether the source file belongs to Python's import system or to raftq, and not to the application."""
+    """Return whether the source file belongs to a frozen module, the import system or raftq, and not to the application."""
     client = Path(inspect.getfile(AsyncClient)).resolve().parent
-    return "importlib" in file or client in Path(file).resolve().parents
+    return file.startswith("<frozen ") or "importlib" in file or client in Path(file).resolve().parents
 
 
 def exit_if_threads_hang() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 import ssl
 from pathlib import Path
 
@@ -230,3 +231,14 @@ async def test_a_certificate_for_another_name_needs_no_ca_but_an_extension(tmp_p
         refused = await Raftq(node, tmp_path)("stats", "--ca", str(tls.ca))
         assert (refused.code, "subjectAltName" in refused.error) == (Exit.UNAVAILABLE, True)
         assert "--ca" not in refused.error
+
+
+async def test_a_command_without_a_token_option_does_not_suggest_one(
+    raftq: Raftq, admin: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "path", sys.path.copy())
+    program = "import raftq\nworker = raftq.Worker()\n@worker.handler('jobs')\ndef run(body: int) -> None: ...\n"
+    (tmp_path / "tokenless.py").write_text(program)
+    ended = await raftq("check", "tokenless:worker")
+    del sys.modules["tokenless"]
+    assert (ended.code, ended.error.endswith("(set RAFTQ_TOKEN)\n")) == (Exit.REFUSED, True)

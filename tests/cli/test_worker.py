@@ -340,6 +340,7 @@ def test_the_text_format_names_the_time_zone(monkeypatch: pytest.MonkeyPatch) ->
         ("nowhere:worker", "cannot import nowhere: ModuleNotFoundError"),
         ("tasks:other", "tasks:other is not a raftq.Worker: tasks has no other"),
         ("wrong:worker", "cannot import wrong: ZeroDivisionError: division by zero ("),
+        ("unset:worker", "unset.py:2)"),
     ],
 )
 def test_a_wrong_name_is_one_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, says: str) -> None:
@@ -348,6 +349,7 @@ def test_a_wrong_name_is_one_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(sys, "modules", sys.modules.copy())
     Path("tasks.py").write_text(PROGRAM)
     Path("wrong.py").write_text("1 / 0")
+    Path("unset.py").write_text("import os\nos.environ['NO SUCH VARIABLE']")
     with pytest.raises(Fatal) as caught:
         load_worker(name)
     assert caught.value.code == Exit.USAGE
