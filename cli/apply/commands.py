@@ -107,5 +107,7 @@ def export(name: str, prefix: str) -> None:
         echo(f"raftq: skipped {what}", err=True)
 
     content = call_cluster(lambda client: read_cluster(client, name, prefix, skip))
+    if not any(content.get(kind) for kind in ("queues", "topics", "schedules")):
+        echo("raftq: found nothing to export: check --prefix, --namespace and --url", err=True)
     if not print_if_json(content):
         echo_exact(tomli_w.dumps(content).encode(), nl=False)

@@ -31,6 +31,7 @@ from raftq.requests import ArchiveMode
 T = TypeVar("T")
 
 _TOP_KEYS = ("name", "prefix", "queues", "topics", "schedules")
+_MESSAGE_KEYS = (*MESSAGE_KEYS, "body_json")
 #: The settings whose value may be a table. Any other table inside a queue, topic or schedule is an unquoted name.
 _TABLES = ("backoff", "subscriptions", "message")
 
@@ -118,6 +119,9 @@ class Declarations:
         return self._decode(path, self._table(path, value, TopicRequest.__struct_fields__), TopicRequest).partitions
 
     def _schedule(self, path: KeyPath, value: Any) -> Table:
+        for key in _MESSAGE_KEYS:
+            if isinstance(value, dict) and key in value:
+                raise self.error((*path, key), f"this is a field of the message: write message.{key}")
         fields = self._durations(path, self._table(path, value, SCHEDULE_KEYS))
         for first, second in (("cron", "interval_seconds"), ("queue", "topic")):
             if (first in fields) == (second in fields):
@@ -138,7 +142,7 @@ class Declarations:
         return fields | {"interval_seconds": rounded(request.interval_seconds)}
 
     def _message(self, path: KeyPath, value: Any) -> Table:
-        message = self._durations(path, self._table(path, value, (*MESSAGE_KEYS, "body_json")))
+        message = self._durations(path, self._table(path, value, _MESSAGE_KEYS))
         for first, second in (("body", "body_json"), ("encoding", "body_json"), ("dedup_until", "replace_key")):
             if first in message and second in message:
                 raise self.error((*path, second), f"give either {first} or {second}")
@@ -158,7 +162,8 @@ class Declarations:
     def _table(self, path: KeyPath, value: Any, keys: Collection[str] | None = None) -> Table:
         """Check that the value is a table, and that it has only the given keys."""
         if not isinstance(value, dict):
-            raise self.error(path, f"give a table, as [{dotted(path)}]")
+            header = f"{path[0]}.NAME" if len(path) == 1 else dotted(path)
+            raise self.error(path, f"give a table, as [{header}]")
         for key, inner in value.items():
             if len(path) == 2 and isinstance(inner, dict) and key not in _TABLES:
                 self._refuse_unquoted_name(path, key, inner, keys or ())

@@ -139,8 +139,13 @@ class _Planner:
             age = "" if oldest is None else f" (the oldest has waited {oldest:,.0f} s)"
             fate = "DISCARDS" if dead is None else f"moves to {dead}"
             change.remark = f"{fate} up to {stats['ready']:,} waiting messages{age}"
-        elif dead is None and (count := stats["leased"] + stats["delayed"]):
-            change.remark = f"also applies to {count:,} leased or delayed messages, whose age was not checked"
+        elif dead is None:
+            texts = {
+                "ready messages, which expire unless they are delivered in time": stats["ready"],
+                "leased or delayed messages, whose age was not checked": stats["leased"] + stats["delayed"],
+            }
+            if parts := [f"{count:,} {text}" for text, count in texts.items() if count]:
+                change.remark = "also applies to " + ", and to ".join(parts)
 
     async def _archive(self, name: str, *, exists: bool) -> None:
         wanted = self._declared.queues[name].archive
@@ -220,6 +225,8 @@ class _Planner:
         differences = _json_differences(before, after)
         if not differences and owner is not None:
             return
+        if "queue" in request and "queue" in differences and await self._is_unknown_queue(request["queue"]):
+            remarks.append(f"will create the queue {request['queue']}, which is not in the file")
         if state is not None and state["paused"]:
             remarks = [*(remark for remark in remarks if not remark.startswith("next run")), "stays paused"]
         run = partial(changes.define_schedule, name, request)
@@ -228,6 +235,17 @@ class _Planner:
             change.action = "create"
             change.settings = {key: pair for key, pair in differences.items() if not key.startswith("message.")}
         self._plan.changes.append(change)
+
+    async def _is_unknown_queue(self, name: str) -> bool:
+        """Return whether neither the file nor the cluster has the queue, as after a typo."""
+        if name in self._declared.queues:
+            return False
+        try:
+            return await if_exists(self._client.queue_settings(name)) is None
+        except Refused as error:
+            if error.status != 403:  # a dry run needs no grant on the target of a schedule
+                raise
+            return False
 
     def _check_times(self, path: KeyPath, expression: str, zone: str) -> tuple[str, list[str]]:
         """Return the cron expression as a node stores it, and a remark with the next run if that can be computed."""

@@ -217,7 +217,8 @@ async def test_a_shorter_retention_discards_only_with_the_flag(raftq: Raftq, nod
     await client.define_queue("mails", {"partitions": 2})
     await client.queue("mails").enqueue("old")
     node.replica.later(7200)
-    assert (await apply(raftq, '[queues.mails]\nretention_seconds = "3h"')).code == 0
+    younger = await apply(raftq, '[queues.mails]\nretention_seconds = "3h"')
+    assert (younger.code, "also applies to 1 ready messages" in younger.out) == (0, True)
     shorter = '[queues.mails]\nretention_seconds = "1h"\n'
     refused = await apply(raftq, shorter)
     assert (refused.code, "add --discard" in refused.error) == (Exit.USAGE, True)
@@ -226,6 +227,21 @@ async def test_a_shorter_retention_discards_only_with_the_flag(raftq: Raftq, nod
     moved = await apply(raftq, shorter + 'dead_letter_queue = "dead"', "--dry-run")
     assert ("moves to dead" in moved.out, moved.error) == (True, "")
     assert (await apply(raftq, shorter, "--yes", "--discard")).code == 0
+
+
+async def test_the_plan_names_the_unknown_queue_of_a_schedule(raftq: Raftq, client: AsyncClient) -> None:
+    await client.define_queue("existing", {})
+    schedules = schedule("a", "mails") + schedule("b", "existing") + schedule("c", "mail")
+    ended = await apply(raftq, "[queues.mails]\n" + schedules, "--dry-run")
+    assert [line for line in ended.out.splitlines() if "will create" in line] == [
+        "+ schedule c: interval_seconds = 1h, queue = mail; will create the queue mail, which is not in the file"
+    ]
+
+
+async def test_an_empty_export_says_so(raftq: Raftq, client: AsyncClient) -> None:
+    await client.define_queue("mails", {})
+    assert "found nothing to export" in (await raftq("export", "--name", "shop", "--prefix", "shop.")).error
+    assert (await raftq("export", "--name", "shop")).error == ""
 
 
 async def test_a_plan_that_became_outdated_during_the_question_is_not_applied(

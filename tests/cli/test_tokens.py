@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-import sys
 import ssl
+import sys
 from pathlib import Path
 
 import msgspec
