@@ -199,7 +199,7 @@ def load_worker(name: str) -> Worker:
 
 
 def _is_framework_file(file: str) -> bool:
-    """Return whether the source file belongs to a frozen module, the import system or raftq, and not to the application."""
+    """Return whether the file belongs to a frozen module, importlib or raftq, and not to the application."""
     client = Path(inspect.getfile(AsyncClient)).resolve().parent
     return file.startswith("<frozen ") or "importlib" in file or client in Path(file).resolve().parents
 
