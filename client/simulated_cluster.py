@@ -171,7 +171,7 @@ class SimulatedCluster:
         batch, sent = self._batches[name], []
         if batch.ended_at_ms is None:
             batch.is_closed = batch.is_cancelled = True
-            for job in batch.parts:  # a part comes before its follow-ups, so an error callback is sent before its turn
+            for job in batch.parts:
                 if job.outcome is None and self._jobs.get(job.message.id) is job:
                     sent += self.cancel(job)
         return sent
@@ -228,7 +228,7 @@ class SimulatedCluster:
             if batch.is_closed and batch.ended_at_ms is None and all(part.outcome for part in batch.parts):
                 batch.ended_at_ms = self.wall_ms()
                 succeeded = not batch.is_cancelled and all(part.outcome == "acked" for part in batch.parts)
-                for follower in _select_followers(batch.then or (), "always", succeeded=succeeded):
+                for follower in self._select_followers(batch.then or (), "always", succeeded=succeeded):
                     follower.attributes = {"batch": name, **_counts(batch.parts)}
                     follower.batch_results = [part.result for part in batch.parts]
                     sent.append(self._send(follower))
@@ -262,37 +262,37 @@ class SimulatedCluster:
         job.outcome = outcome
         sent = []
         succeeded = outcome == "acked" and not self.is_batch_cancelled(job.message.batch)
-        for follower in _select_followers(job.then, "succeeded", succeeded=succeeded):
+        for follower in self._select_followers(job.then, "succeeded", succeeded=succeeded):
             follower.attributes = _counts([job]) | job.failure
             sent.append(
                 self._send(follower, body=job.result if follower.message.takes_result else follower.message.body)
             )
         return sent
 
+    def _select_followers(self, then: Sequence[Job], default: When, *, succeeded: bool) -> Iterator[Job]:
+        """Yield the follow-up jobs whose `when` matches the outcome, and drop the others.
+
+        After a failure, each dropped job counts as failed too, so its own error callbacks are also yielded. The same
+        applies to a part of a cancelled batch, which is always dropped.
+
+        default: the `when` of a follow-up job that has none.
+        """
+        for follower in then:
+            when, is_cancelled = follower.message.when or default, self.is_batch_cancelled(follower.message.batch)
+            is_due = when == "always" or (when == "succeeded") == succeeded
+            if is_due and not is_cancelled:
+                yield follower
+            elif succeeded and not is_due:
+                self._drop(follower)
+            else:
+                follower.outcome = "cancelled" if is_cancelled else "lost"
+                yield from self._select_followers(follower.then, "succeeded", succeeded=False)
+
+    def _drop(self, job: Job) -> None:
+        job.outcome = "cancelled" if self.is_batch_cancelled(job.message.batch) else "lost"
+        for follower in job.then:
+            self._drop(follower)
+
 
 def _counts(parts: Sequence[Job]) -> dict[str, Attribute]:
     return {f"batch_{outcome}": sum(part.outcome == outcome for part in parts) for outcome in get_args(JobOutcome)}
-
-
-def _select_followers(then: Sequence[Job], default: When, *, succeeded: bool) -> Iterator[Job]:
-    """Yield the follow-up jobs whose `when` matches the outcome, and drop the others.
-
-    After a failure, each dropped job counts as failed too, so its own error callbacks are also yielded.
-
-    default: the `when` of a follow-up job that has none.
-    """
-    for follower in then:
-        when = follower.message.when or default
-        if when == "always" or (when == "succeeded") == succeeded:
-            yield follower
-        elif succeeded:
-            _drop(follower)
-        else:
-            follower.outcome = "lost"
-            yield from _select_followers(follower.then, "succeeded", succeeded=False)
-
-
-def _drop(job: Job) -> None:
-    job.outcome = "lost"
-    for follower in job.then:
-        _drop(follower)

@@ -74,6 +74,23 @@ async def test_a_running_part_neither_continues_nor_repeats_after_the_cancellati
     assert calls == ["running", "failed"]
 
 
+async def test_a_part_at_the_end_of_a_chain_does_not_run_after_the_cancellation(
+    client: AsyncClient, recorder: Recorder | None
+) -> None:
+    worker, calls = Worker(client), []
+
+    @worker.handler("steps")
+    async def step(name: str) -> None:
+        calls.append(name)
+
+    async with client.batch("import") as batch:
+        await step.aenqueue("fetch", then=step.message("parse", batch=batch, then=step.message("alert", when="failed")))
+    await batch.cancel()
+    await work(worker, recorder)
+    state = await batch.wait(0)
+    assert (state.state, state.cancelled, calls) == ("done", 1, ["fetch", "alert"])
+
+
 async def test_a_job_that_fills_a_cancelled_batch_is_not_retried(
     client: AsyncClient, recorder: Recorder | None
 ) -> None:

@@ -8,7 +8,7 @@ counters: it scans its parts. A message with follow-ups of its own (a chain step
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -95,7 +95,7 @@ class PendingFollowUp:
 
     def drop(self) -> None:
         if self.part is not None:
-            self.part.complete("lost")
+            self.part.complete("lost" if self.part.batch.cancelled_by is None else "cancelled")
 
 
 def _flatten(then: list[PendingFollowUp]) -> list[PendingFollowUp]:
@@ -327,6 +327,7 @@ class Batches:
             sent = [pending for pending in batch.then if pending.when != "failed"]
         else:
             sent = list(_after_failure(batch.then, default))
+        sent = list(self._without_cancelled(sent))
         dropped = [pending for pending in _flatten(batch.then) if pending not in _flatten(sent)]
         for pending in dropped:
             pending.drop()
@@ -334,6 +335,15 @@ class Batches:
             message = self._send(meta, pending.follow_up.queue, _follow_up_message(batch, pending.follow_up))
             self._attach(message, pending.part, pending.then)
         return len(sent) + len(dropped)
+
+    def _without_cancelled(self, then: Iterable[PendingFollowUp]) -> Iterator[PendingFollowUp]:
+        """Replace each part of a cancelled batch by the follow-ups that its failure sends."""
+        for pending in then:
+            batch = None if pending.part is None else pending.part.batch
+            if batch is not None and batch.cancelled_by is not None and batch in self.stored:
+                yield from self._without_cancelled(_after_failure(pending.then, "succeeded"))
+            else:
+                yield pending
 
     def _complete(self, meta: Meta, batch: Batch, state: str) -> None:
         batch.final_state = batch.info(state, meta.wall_ms)

@@ -74,8 +74,9 @@ class CloseBatch(QueueCommand, tag=45):
 class CancelBatch(CloseBatch, tag=131):
     """Close a batch, refuse all further parts, and send no follow-up that needs a success of the batch or of a part.
 
-    The command removes no part: the API cancels the parts afterwards, in steps, with `CancelMessageBy`. A batch that is
-    done stays as it is. A batch that has failed can be cancelled, because its parts are still in their queues.
+    The command removes no part: the API cancels the parts afterwards, in steps, with `CancelMessageBy`. A part that is
+    a follow-up is dropped when it would be sent. A batch that is done stays as it is. A batch that has failed can be
+    cancelled, because its parts are still in their queues.
     """
 
     since = cancellations.CANCELLATION_VERSION
@@ -129,9 +130,13 @@ class InBatch(MessageOption, tag=1):
         return InBatch(self.batch, _reserve_follow_ups(state, self.then), is_reserved=True, part=part)
 
     @override
+    def is_cancelled(self, state: State) -> bool:
+        return self.part is not None and cancellations.cancelled_by(state, self.part[0]) is not None
+
+    @override
     def on_drop(self, state: State) -> list[FollowUp]:
         if self.part is not None:
-            state.component(Batches).part_ended(self.part, 1, "lost")
+            state.component(Batches).part_ended(self.part, 1, "cancelled" if self.is_cancelled(state) else "lost")
         return self.then
 
 

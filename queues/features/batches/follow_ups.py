@@ -3,7 +3,8 @@
 By default, a chain of jobs continues only after the previous job has succeeded, and a batch sends its follow-ups
 whatever the outcome. The option `When` overrides either default. A follow-up that is not sent is dropped together with
 its own follow-ups. The exception is a failure: nested follow-ups that are meant for failures are still sent, even
-though the jobs before them are dropped.
+though the jobs before them are dropped. A follow-up that is a part of a cancelled batch is never sent, and counts as a
+failure for its own follow-ups.
 
 Invariant: when a batch completes, each of its follow-ups is either sent or dropped, exactly once.
 """
@@ -91,11 +92,12 @@ def select(state: State, then: Sequence[FollowUp], default: When, *, succeeded: 
         for option in options:
             if isinstance(option, SendCondition):
                 when = option.when
-        if when == "always" or (when == "succeeded") == succeeded:
+        is_due = when == "always" or (when == "succeeded") == succeeded
+        if is_due and not any(option.is_cancelled(state) for option in options):
             selected.append(follow_up)
             continue
         following = [dropped for option in options for dropped in option.on_drop(state)]
-        if succeeded:
+        if succeeded and not is_due:
             count += drop(state, following)
         else:
             failure_messages, more = select(state, following, "succeeded", succeeded=False)

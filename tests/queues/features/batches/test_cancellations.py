@@ -61,6 +61,20 @@ def test_the_chain_of_a_part_stops_even_if_the_part_is_acked(
     assert (state(driver).state, bodies(driver)) == ("done", [b"failed", b"always"])
 
 
+@pytest.mark.parametrize("follow_ups_per_entry", [0, 200])
+def test_a_part_that_follows_a_job_outside_the_batch_is_never_sent(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch, follow_ups_per_entry: int
+) -> None:
+    monkeypatch.setattr(follow_up_backlog, "FOLLOW_UPS_PER_ENTRY_MAX", follow_ups_per_entry)
+    create(driver)
+    enqueue(driver, b"1", option=InBatch(None, [later(b"no part"), later(b"part", InBatch(NAME, CALLBACKS))]))
+    driver.do(CancelBatch(NAME))
+    ack(driver)
+    driver.do(Expire())
+    assert (state(driver).state, state(driver).cancelled) == ("done", 1)
+    assert bodies(driver) == [b"no part", b"failed", b"always"]
+
+
 def test_a_cancelled_batch_takes_no_further_parts(driver: Driver) -> None:
     create(driver)
     enqueue(driver, b"1")
