@@ -195,7 +195,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     get("reasons", QUEUE + "/reasons", failure_reasons.of_queue, READ, failure_reasons.ReasonList, query=CONSISTENCY),
     get("groups", QUEUE + "/groups", group_stats.of_queue, READ, group_stats.GroupPage, query=PAGE),
-    get("messages", MESSAGE, job_status.read_one, READ, resp.MessageStatus, query=f"{CONSISTENCY} wait"),
+    get("messages", MESSAGE, job_status.read_one, READ, resp.MessageStatus, query=f"{CONSISTENCY} wait body"),
     get("jobs", QUEUE + "/jobs", bulk_job_status.read_many, READ, resp.JobList, query=f"{CONSISTENCY} ids wait"),
     post(
         "jobs",

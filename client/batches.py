@@ -227,11 +227,14 @@ class Batch:
             await self.close()
 
 
-async def long_poll(exchange: SendRequest, path: str, kind: type[E], wait: float) -> E:
-    """Send one request for the state of a message or a batch, which waits up to `wait` seconds for its completion."""
+async def long_poll(exchange: SendRequest, path: str, kind: type[E], wait: float, query: str = "") -> E:
+    """Send one request for the state of a message or a batch, which waits up to `wait` seconds for its completion.
+
+    `query` has further parameters, each with a leading `&`.
+    """
 
     def build_request(wait_seconds: float) -> tuple[str, None]:
-        return f"{path}?wait={wait_seconds:.3f}", None
+        return f"{path}?wait={wait_seconds:.3f}{query}", None
 
     request = ApiRequest("GET", *build_request(wait), idempotent=True, wait_seconds=wait, for_retry=build_request)
     return await exchange(request, kind)

@@ -21,11 +21,12 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from raftq.client.backups import save_backup
-from raftq.client.batches import long_poll, wait_for_completion, wait_for_jobs
+from raftq.client.batches import wait_for_completion, wait_for_jobs
 from raftq.client.body_encoding import as_new_message, encode, prepare_messages
 from raftq.client.codec import PayloadCodec
 from raftq.client.dropped_message_warnings import BodyFilterCheck, warn_of_duplicate_parts, warn_of_own_duplicate
 from raftq.client.errors import NotFound, OutcomeUnknown, Refused
+from raftq.client.job_poller import JobPoller
 from raftq.client.models import (
     Activity,
     AllManaged,
@@ -464,10 +465,7 @@ class Operations(SettleOperations):
             async for job in client.watch("exports", message_id):
                 print(job.state, job.progress)
         """
-        return Watch(partial(self._poll_job, queue, message_id))
-
-    async def _poll_job(self, queue: str, message_id: str, wait_seconds: float) -> Job:
-        return with_checkpoints(await long_poll(self._exchange, _message(queue, message_id), Job, wait_seconds))
+        return Watch(partial(job_poller(queue, message_id).poll, self._exchange))
 
     async def jobs(self, queue: str, ids: Sequence[str], *, wait_seconds: float = 0.0) -> list[Job]:
         """Return the state or final outcome of many messages, in the order of the ids. The jobs have no bodies, and
@@ -1291,3 +1289,7 @@ def _decode(data: bytes, kind: type[T]) -> T:
         # The body is unreadable, but the HTTP status was a success, so the request may have been applied.
         what = f"the answer is not from raftq ({error}), it begins with {data[:30]!r}"
         raise OutcomeUnknown(f"{what}: check that the URL is that of a node") from error
+
+
+def job_poller(queue: str, message_id: str) -> JobPoller:
+    return JobPoller(_message(queue, message_id))

@@ -101,6 +101,7 @@ QUERY: dict[str, Any] = {
         "default": "ready",
         "description": "State of the messages.",
     },
+    "body": {"type": "boolean", "default": True, "description": "Include the body of the message."},
     "stats": {"type": "boolean", "default": False, "description": "Add the counts of each queue."},
     "text": {
         "type": "string",

@@ -22,6 +22,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.codec import Codec, require_decoded
 from raftq.client.errors import JobFailed, NotFound
 from raftq.client.models import EnqueuedMessage, Job
+from raftq.client.operations import job_poller
 from raftq.client.request_retries import Patience
 from raftq.client.sync import Client
 from raftq.client.watch import JobWatch
@@ -228,8 +229,10 @@ class WorkerClient:
         return [_job_result(queue, read, job) for job in jobs]
 
     def _watch(self, queue: str, message: str) -> JobWatch:
+        poller = job_poller(queue, message)
+
         def poll(wait_seconds: float) -> Callable[[AsyncClient], Coroutine[Any, Any, Job]]:
-            return lambda client: client._poll_job(queue, message, wait_seconds)
+            return lambda client: poller.poll(client._exchange, wait_seconds)
 
         def read_blocking(wait_seconds: float) -> Any:
             if _has_loop():

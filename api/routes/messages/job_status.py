@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from msgspec import UNSET, structs
 
@@ -15,7 +15,7 @@ from raftq.api.request import auth, completion_wait
 from raftq.api.request.audit import activity_for_ids
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose
-from raftq.api.request.reads import linearizable_view, requested_view, require_queue, seconds_parameter
+from raftq.api.request.reads import bool_parameter, linearizable_view, requested_view, require_queue, seconds_parameter
 from raftq.api.routes.messages import large_json, message_content, message_responses
 from raftq.queues import commands, replies
 from raftq.queues.records import MessagePosition
@@ -67,7 +67,7 @@ def _locate(ctx: RequestContext, view: View) -> tuple[str, MessagePosition]:
 
 
 async def read_one(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}/messages/{id}?wait=&consistency=: Look at one message in its queue.
+    """GET /v1/queues/{queue}/messages/{id}?wait=&body=&consistency=: Look at one message in its queue.
 
     With `wait`, which may be 0, the response is sent when the message completes, or after that time, and reports its
     outcome. A queue stores outcomes for its `result_seconds`; the original id also finds a message that was
@@ -79,6 +79,7 @@ async def read_one(ctx: RequestContext) -> Response:
 async def _wait_for_status(ctx: RequestContext) -> MessageStatus:
     """Return the status of the message in the path. If the query has `wait`, wait for its outcome. Raises Problem."""
     wait_seconds = seconds_parameter(ctx, "wait", minimum=0, maximum=ctx.node.limits.wait_seconds) or 0.0
+    bool_parameter(ctx, "body")  # refuse an invalid value at once, even if the message has no body to show
     view = await requested_view(ctx)
     key, position = _locate(ctx, view)
     # Without `wait`, a completed message gets 404 instead of its outcome, because clients of older versions poll until
@@ -141,10 +142,17 @@ async def _find_moved(ctx: RequestContext, end: MessageOutcome) -> tuple[Message
     return None if live is None else (new_position, live)
 
 
+async def _body_fields(ctx: RequestContext, data: bytes) -> dict[str, Any] | None:
+    """Like `BodyConverter.convert`, but leave the body out if the request says so."""
+    if not bool_parameter(ctx, "body", default=True):
+        return {"body": UNSET}
+    return await large_json.BodyConverter(ctx.response_type).convert(data)
+
+
 async def _live_status(
     ctx: RequestContext, message_id: str, position: MessagePosition, live: PeekedMessage
 ) -> MessageStatus:
-    body = await large_json.BodyConverter(ctx.response_type).convert(live.data)
+    body = await _body_fields(ctx, live.data)
     view = ctx.node.replica.stale()
     fields = structs.asdict(message_responses.peeked_message(view, position[0], live, ctx.response_type, body))
     job, batch = view.job(position), view.batch_of(position)
@@ -169,7 +177,7 @@ async def _completed_status(
     if moved is not None:
         position, dead_letter = moved
         job = ctx.node.replica.stale().job(position)
-        body = await large_json.BodyConverter(ctx.response_type).convert(dead_letter.data)
+        body = await _body_fields(ctx, dead_letter.data)
         content = message_content.content_fields(dead_letter.data, ctx.response_type, body)
         if job is not None and job.progress:
             content["progress"] = message_content.response_value(job.progress, ctx.response_type)
