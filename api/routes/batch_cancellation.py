@@ -1,13 +1,15 @@
 """The route that cancels a batch: one command stops its growth, and then a scan cancels each of its parts.
 
-Parts can move behind the scan, by a redrive, as dead letters or as follow-ups. So the scan is repeated until the batch
+Parts can move behind the scan, by a redrive or as dead letters. So the scan is repeated until the batch
 is done, or until a whole pass finds nothing to cancel. The passes end because a cancelled batch gets no further parts.
+Parts in a quarantined queue cannot be cancelled. They fail the request only after all other parts are cancelled.
 """
 
 from __future__ import annotations
 
 import asyncio
 import re
+from enum import IntEnum
 from functools import partial
 from time import monotonic
 from typing import Final, NamedTuple
@@ -23,13 +25,14 @@ from raftq.api.routes.batches import to_detailed_response
 from raftq.queues import commands, keys, replies
 from raftq.queues.features.batches.batches import PARTS
 from raftq.queues.features.batches.part_reads import PendingPart
+from raftq.replication.replica import Quarantined
 
 #: Number of parts that are read and cancelled together.
 PAGE_PARTS: Final = 200
 #: A request responds with a cursor after this many pages, or after this time, which is far below a client's timeout.
 PAGES_MAX: Final = 50
 _SECONDS_MAX: Final = 2.0
-_CURSOR: Final = re.compile(rf"([01])((?:[0-9a-f]{{2}}){{{keys.POSITION_KEY_BYTES - len(PARTS)}}})?", re.ASCII)
+_CURSOR: Final = re.compile(rf"([0-3])((?:[0-9a-f]{{2}}){{{keys.POSITION_KEY_BYTES - len(PARTS)}}})?", re.ASCII)
 
 
 class BatchCancellation(ResponseStruct):
@@ -40,9 +43,20 @@ class BatchCancellation(ResponseStruct):
     cursor: str | None
 
 
+class _Pass(IntEnum):
+    """What the current pass has met so far. The highest value applies."""
+
+    NOTHING = 0
+    #: Parts in a quarantined queue. The last pass must follow.
+    QUARANTINED = 1
+    #: A part to cancel. Another pass must follow.
+    PARTS = 2
+    #: Only quarantined parts were left when this pass began. It fails at the first of them.
+    LAST = 3
+
+
 class _Cursor(NamedTuple):
-    #: Whether the current pass has found a part, so that another pass must follow.
-    has_found: bool = False
+    current: _Pass = _Pass.NOTHING
     #: Where the pass continues. None: at the beginning.
     key: bytes | None = None
 
@@ -52,10 +66,10 @@ class _Cursor(NamedTuple):
         match = _CURSOR.fullmatch(text)
         if match is None:
             raise problems.invalid("query.cursor", "give the cursor of an earlier response, unchanged")
-        return cls(match[1] == "1", PARTS + bytes.fromhex(match[2]) if match[2] else None)
+        return cls(_Pass(int(match[1])), PARTS + bytes.fromhex(match[2]) if match[2] else None)
 
     def text(self) -> str:
-        return f"{self.has_found:d}{(self.key or PARTS).removeprefix(PARTS).hex()}"
+        return f"{self.current:d}{(self.key or PARTS).removeprefix(PARTS).hex()}"
 
 
 async def cancel(ctx: RequestContext) -> Response:
@@ -86,13 +100,20 @@ async def cancel(ctx: RequestContext) -> Response:
 async def _cancel_page(ctx: RequestContext, batch: int, by: str, cursor: _Cursor) -> _Cursor | None:
     """Cancel the next parts. Return the next cursor, or None after a pass that has found nothing."""
     parts, key = await ctx.shared.scanner.step(partial(_read_page, ctx, batch, cursor.key))
+    current = cursor.current
     for error in await asyncio.gather(*[_cancel_part(ctx, part, by) for part in parts], return_exceptions=True):
-        if error is not None:
+        if error is not None and (current is _Pass.LAST or not _is_quarantined(error)):
             raise error
-    has_found = cursor.has_found or bool(parts)
+        current = max(current, _Pass.PARTS if error is None else _Pass.QUARANTINED)
     if key is not None:
-        return _Cursor(has_found, key)
-    return _Cursor() if has_found else None
+        return _Cursor(current, key)
+    if current is _Pass.NOTHING:
+        return None
+    return _Cursor(_Pass.LAST if current is _Pass.QUARANTINED else _Pass.NOTHING)
+
+
+def _is_quarantined(error: BaseException) -> bool:
+    return isinstance(error, Quarantined) or (isinstance(error, problems.Problem) and error.kind == "quarantined")
 
 
 def _read_page(ctx: RequestContext, batch: int, key: bytes | None) -> tuple[list[PendingPart], bytes | None]:

@@ -340,8 +340,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`{batch}` was cancelled, but still has parts in `{part_queue}` that the cancellation has not reached.",
         "",
         "Unless the cancellation is still running, repeat it: `raftq batches cancel {batch}`.",
-        "A cancellation removes the parts of a batch in steps. If it is interrupted, or if a part arrives later as a "
-        "follow-up of other work, parts remain, and workers may lease them.",
+        "A cancellation removes the parts of a batch in steps. If it is interrupted, parts remain, and workers may "
+        "lease them.",
     ),
     "silent-node": CauseTemplate(
         "stuck",

@@ -12,6 +12,7 @@ from raftq.queues.commands import VERSION_MAX, CancelBatch
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 from tests.api.monitoring.causes.test_batch_rules import causes
+from tests.api.routes.test_quarantines import LIFT, quarantine
 from tests.api.token_helpers import ALL, bearer, guarded
 
 BATCH = "/v1/batches/import-7"
@@ -88,6 +89,21 @@ async def test_a_part_that_moves_behind_the_scan_is_cancelled_too(client: Client
     assert ((await cancel(client, cursor))["left"], await bodies(client, "dead")) == (3, [])
 
 
+async def test_a_quarantined_queue_does_not_protect_the_parts_in_other_queues(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(batch_cancellation, "PAGE_PARTS", 2)
+    monkeypatch.setattr(batch_cancellation, "_SECONDS_MAX", 600)
+    await fill(client, 3)
+    await client("POST", "/v1/queues/other/messages", {"body": 1, "batch": "import-7"})
+    quarantine(client)
+    reply = await client("POST", f"{BATCH}/cancel")
+    assert (reply.status, await bodies(client, "other")) == (503, [])
+    assert "jobs is quarantined" in reply.json["detail"]
+    await client("DELETE", LIFT)
+    assert (await cancel(client))["cancelled"] == 4
+
+
 async def test_why_names_a_cancelled_batch_only_while_it_has_parts_to_cancel(client: Client) -> None:
     await fill(client, 2)
     await client.lease(max=1)
@@ -110,7 +126,7 @@ async def test_the_activity_log_has_the_cancellation_once(client: Client) -> Non
 
 async def test_a_bad_request_cancels_nothing(client: Client) -> None:
     await fill(client, 1)
-    for cursor in ("2", "0ab", "-1", "1" + "z" * 26):
+    for cursor in ("4", "0ab", "-1", "1" + "z" * 26):
         assert (await client("POST", f"{BATCH}/cancel?cursor={cursor}")).status == 422
     assert (await client("POST", "/v1/batches/other/cancel")).status == 404
     assert (await client("GET", BATCH)).json["cancelled_by"] is None
