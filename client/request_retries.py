@@ -32,6 +32,7 @@ from raftq.client.event_loop_binding import EventLoopBinding
 from raftq.client.lease_guard.guard import ClusterAccess
 from raftq.client.log import Log
 from raftq.client.models import Cluster
+from raftq.client.shared_probes import SharedProbes
 from raftq.client.transport import Distrusted, Exchange, Headers, Lost, NotSent, Response, Socket, Transport
 from raftq.client.validation import check_fields
 from raftq.urls import node_url, without_path
@@ -256,6 +257,7 @@ class RequestSender:
     ) -> None:
         self._loop = loop
         self.patience = patience
+        self._probe = SharedProbes(self._probe_now)
         self.discovery = Discovery(seeds, self._probe, has_token=token is not None)
         self._transport = transport
         # Nodes show the `Raftq-Worker` name in their list of a queue's consumers.
@@ -274,6 +276,7 @@ class RequestSender:
     def begin(self) -> None:
         """Reset the state that belongs to an event loop. Called when the client is first used in a loop."""
         self._discovery_task = self._warned = None
+        self._probe.reset()
         self._in_flight = 0
 
     async def close(self) -> None:
@@ -495,7 +498,7 @@ class RequestSender:
         if not self.discovery.has_responded(leader):
             self.discovery.mark_unreachable(leader)
 
-    async def _probe(self, url: str) -> Cluster | None:
+    async def _probe_now(self, url: str) -> Cluster | None:
         found = await self._get_cluster(url)
         return found if isinstance(found, Cluster) else None
 
