@@ -171,6 +171,29 @@ def cancel_batch(scenario: Scenario, queue: str) -> None:
     assert (state.state, state.cancelled, state.is_cancelled) == ("done", parts, True), state
 
 
+def watch_and_cancel(scenario: Scenario, queue: str) -> None:
+    """Add jobs behind the scenario's messages, watch them, and cancel them through the handler, which must get none."""
+
+    async def cancel_in_loop(message_id: str) -> bool:
+        return await scenario.job.cancel(message_id)
+
+    for is_async in False, True:
+        message = NewMessage(body="cancelled", group=scenario.options(0).get("group"))
+        [enqueued] = scenario.receiver.enqueue(scenario.queue, [message]).messages
+        if scenario.is_watched:
+            watch = scenario.job.watch(enqueued.id)
+            job = scenario.await_(anext(watch)) if is_async else next(watch)
+            assert (job.state, job.body) == ("ready", "cancelled"), job
+        if is_async:
+            assert scenario.await_(scenario.job.acancel(enqueued.id))
+        elif scenario.rows["handler"] == "async":
+            assert scenario.await_(cancel_in_loop(enqueued.id))
+        else:
+            assert scenario.job.cancel(enqueued.id)
+        if scenario.is_watched:
+            assert [(job.state, job.reason) for job in watch] == [("dead", "cancelled")]
+
+
 #: The steps come before the event and after it.
 FAILURE = {
     "none": Steps(),
@@ -200,6 +223,7 @@ MEANWHILE = {
     "producer": Steps(send_late),
     "later producer": Steps(second=send_late),
     "cancelled batch": Steps(second=cancel_batch),
+    "cancelled job": Steps(second=watch_and_cancel),
     "check": Steps(check, check),
     "export + apply": Steps(second=export_and_apply),
 }

@@ -166,6 +166,12 @@ class Program:
         self.worker.place = WorkerLocation("tests.pairs.handler_process", "worker")
         self._register_handlers()
 
+    @property
+    def is_watched(self) -> bool:
+        """Whether the scenario calls `job.watch`, which needs a queue that keeps results."""
+        keeps_results = self.rows["queue"] == "results" or self.rows["handler"] == "Recorder"
+        return keeps_results and self.rows["meanwhile"] == "cancelled job"
+
     def body(self, number: int) -> Any:
         return BODY[self.rows["body"]].build(number, self.body_bytes)
 
@@ -262,6 +268,8 @@ class Program:
         first.__annotations__["return"] = self.body_type
         options = {"dead_letter_queue": self.dead, "backoff_seconds": 0.01, "concurrency": 2}
         options |= HANDLER[self.rows["handler"]]
+        if self.is_watched:
+            options["result_seconds"] = 60  # as in the row `results` of QUEUE
         function, kind = async_job if self.rows["handler"] == "async" else job, KINDS[self.rows["kinds"]]
         if "size" in options:
             bulk_job.__annotations__["bodies"] = list[self.body_type]

@@ -82,6 +82,7 @@ def test_every_sending_method_has_a_row() -> None:
     found = {*python_methods(), *aws_operations(), *(WRAPPERS.get(name, name) for name in shortest_names.values())}
     tested = {method for row in SEND.values() for method in row.methods}
     tested.add("AsyncClient.enqueue_copies")  # by the rows of EVENT that restore a backup
+    tested |= {f"HandlerFunction.{name}" for name in ("watch", "cancel", "acancel")}  # by a row of MEANWHILE
     assert found == tested, "add a row to SEND in tests/pairs/sending.py"
 
 
