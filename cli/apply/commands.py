@@ -14,7 +14,7 @@ from raftq.cli.common.connection import ErrorHints, call_cluster, print_if_json,
 from raftq.cli.common.interruption import reporting_interruption
 from raftq.cli.common.option_types import FILE
 from raftq.cli.common.output import echo, echo_exact
-from raftq.client.errors import OutcomeUnknown, Unavailable
+from raftq.client.errors import OutcomeUnknown, Refused, Unavailable
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.requests import NAME_PATTERN
 
@@ -79,6 +79,8 @@ async def _run(plan: Plan, client: AsyncClient) -> None:
     except BaseException as error:
         for change in [] if wants_json() else plan.changes:
             echo(f"{change.status + ':':9} {change.action} {change.kind} {change.name}")
+        if isinstance(error, Refused):  # the node speaks only of its one request
+            error.detail = error.detail.removesuffix(" Nothing was changed.")
         if isinstance(error, Unavailable) and plan.changes[0].status == "done":
             raise OutcomeUnknown(f"a part was done, and then {error}") from error
         raise

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime
 from functools import partial
@@ -12,11 +13,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from raftq.cli.apply import changes, values
 from raftq.cli.apply.changes import Change, Plan
 from raftq.cli.apply.declarations import Declarations
-from raftq.cli.apply.reads import archive_mode, as_partition, if_exists
+from raftq.cli.apply.reads import archive_mode, as_partition, has_retry_beyond, if_exists, read_each
 from raftq.cli.apply.sources import KeyPath, Table
 from raftq.client.errors import Refused
 from raftq.queues.features.queue_options import GROUP_RATE_NEEDS_GROUPS, OPTIONS
 from raftq.queues.features.schedules import cron
+from raftq.queues.features.topics.topics import SUBSCRIPTIONS_MAX
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
@@ -46,8 +48,9 @@ class _Planner:
 
     async def _queues(self) -> None:
         queues = self._declared.queues
-        states: dict[str, Any] = {name: await if_exists(self._client.queue_settings(name)) for name in queues}
+        states: dict[str, Any] = await read_each(queues, lambda name: if_exists(self._client.queue_settings(name)))
         missing = {name for name, state in states.items() if state is None}
+        modes = await read_each([name for name in queues if name not in missing], partial(archive_mode, self._client))
         deferred = []
         for name in self._dead_letter_queues_first():
             settings, state = queues[name].settings, states[name]
@@ -65,7 +68,7 @@ class _Planner:
             else:
                 await self._change_queue(name, state)
             missing.discard(name)
-            await self._archive(name, exists=state is not None)
+            self._archive(name, modes.get(name, values.ARCHIVE_DEFAULT))
         self._plan.changes += deferred
 
     def _dead_letter_queues_first(self) -> list[str]:
@@ -121,7 +124,7 @@ class _Planner:
                 raise self._error(("queues", name, "max_leased_per_group"), cause)
         old, new = differences.get("retention_seconds", (None, None))
         if new is not None and (old is None or new < old):
-            await self._check_retention(change, new, after["dead_letter_queue"])
+            await self._check_retention(change, new, after["dead_letter_queue"], state.get("partitions") or 0)
 
     async def _refuse_partition(self, name: str) -> None:
         shared, number = as_partition(name) or ("", 0)
@@ -130,7 +133,7 @@ class _Planner:
             if state is not None and number < (state["partitions"] or 0):
                 raise self._error(("queues", name), f"this is a partition: give the settings to the queue {shared}")
 
-    async def _check_retention(self, change: Change, seconds: float, dead: str | None) -> None:
+    async def _check_retention(self, change: Change, seconds: float, dead: str | None, partitions: int) -> None:
         """Say what a shorter retention does to the messages that the queue already has."""
         stats = await self._client.stats(change.name)
         oldest = stats["oldest_ready_seconds"]
@@ -140,16 +143,20 @@ class _Planner:
             fate = "DISCARDS" if dead is None else f"moves to {dead}"
             change.remark = f"{fate} up to {stats['ready']:,} waiting messages{age}"
         elif dead is None:
+            names = [f"{change.name}.{number}" for number in range(partitions)] or [change.name]
+            is_too_old = await has_retry_beyond(self._client, names, seconds) if stats["delayed"] else False
+            unchecked = stats["leased"] + (stats["delayed"] if is_too_old is None else 0)
             texts = {
                 "ready messages, which expire unless they are delivered in time": stats["ready"],
-                "leased or delayed messages, whose age was not checked": stats["leased"] + stats["delayed"],
+                "leased or delayed messages, whose age was not checked": unchecked,
             }
-            if parts := [f"{count:,} {text}" for text, count in texts.items() if count]:
+            if is_too_old:
+                change.discards, change.remark = True, f"DISCARDS up to {stats['delayed']:,} delayed retries"
+            elif parts := [f"{count:,} {text}" for text, count in texts.items() if count]:
                 change.remark = "also applies to " + ", and to ".join(parts)
 
-    async def _archive(self, name: str, *, exists: bool) -> None:
+    def _archive(self, name: str, mode: str) -> None:
         wanted = self._declared.queues[name].archive
-        mode = await archive_mode(self._client, name) if exists else values.ARCHIVE_DEFAULT
         if wanted not in (None, mode):
             run = _request("set_archive_mode", name, wanted)
             self._plan.changes.append(Change("change", "archive", name, run, {"mode": (mode, wanted)}))
@@ -178,14 +185,22 @@ class _Planner:
         topics = {topic["name"] for topic in await self._list(self._client.topics)}
         topics |= {topic for subscriptions in wanted.values() for topic in subscriptions}
         current: dict[str, dict[str, Table]] = {queue: {} for queue in wanted}
-        for topic in sorted(topics):
-            for found in await if_exists(self._client.subscriptions(topic)) or []:
+        listed = await read_each(sorted(topics), lambda topic: if_exists(self._client.subscriptions(topic)))
+        for topic, existing in listed.items():
+            for found in existing or []:
                 current.get(found["queue"], {})[topic] = found["filter"]
+        # Deletions come last, so the subscriptions that will be removed still count.
+        per_topic = Counter(topic for queue in wanted for topic in current[queue] | wanted[queue])
         for queue, subscriptions in wanted.items():
+            count = len(current[queue] | subscriptions)
             for topic, conditions in subscriptions.items():
                 old = current[queue].pop(topic, None)
                 if old is None:
-                    await self._require_topic(("queues", queue, "subscriptions", topic), topic)
+                    path = "queues", queue, "subscriptions", topic
+                    await self._require_topic(path, topic)
+                    if max(count, per_topic[topic]) > SUBSCRIPTIONS_MAX:
+                        cause = f"a topic or a queue can have at most {SUBSCRIPTIONS_MAX} subscriptions"
+                        raise self._error(path, f"{cause}: remove some first")
                 if differences := _json_differences({"filter": old}, {"filter": conditions}):
                     run, name = _request("subscribe", topic, queue, conditions), f"of {queue} to {topic}"
                     change = Change("create" if old is None else "change", "subscription", name, run, differences)
@@ -200,11 +215,11 @@ class _Planner:
 
     async def _schedules(self) -> None:
         listed = {state["name"]: state for state in await self._list(self._client.schedules)}
+        existing = [name for name in self._declared.schedules if name in listed]
+        # A list does not have the exact text of a body.
+        states = await read_each(existing, lambda name: if_exists(self._client.schedule(name)))
         for name, request in self._declared.schedules.items():
-            # A list does not have the exact text of a body.
-            await self._schedule(
-                name, request, await if_exists(self._client.schedule(name)) if name in listed else None
-            )
+            await self._schedule(name, request, states.get(name))
         for name, state in listed.items():
             if name not in self._declared.schedules and values.owner_of(state) == self._declared.name:
                 self._delete("schedule", name, _request("delete_schedule", name))

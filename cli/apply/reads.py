@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, TypeVar
 
 from raftq.cli.apply.values import ARCHIVE_DEFAULT
-from raftq.client.errors import NotFound
+from raftq.client.errors import Forbidden, NotFound
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
 T = TypeVar("T")
+
+_CONCURRENT_READS = 16
+#: The search for old retries reads at most this many pages of each partition.
+_DELAYED_PAGES_MAX = 20
 
 
 async def if_exists(request: Awaitable[T]) -> T | None:
@@ -20,6 +25,39 @@ async def if_exists(request: Awaitable[T]) -> T | None:
         return await request
     except NotFound:
         return None
+
+
+async def read_each(names: Iterable[str], read: Callable[[str], Awaitable[T]]) -> dict[str, T]:
+    """Read several names at a time, since a CI runner may be far from the cluster. Raises the first error."""
+    pending, results = list(names), {}
+    for start in range(0, len(pending), _CONCURRENT_READS):
+        chunk = pending[start : start + _CONCURRENT_READS]
+        for name, result in zip(chunk, await asyncio.gather(*map(read, chunk), return_exceptions=True), strict=True):
+            if isinstance(result, BaseException):
+                raise result
+            results[name] = result
+    return results
+
+
+async def has_retry_beyond(client: AsyncClient, partitions: Iterable[str], retention_seconds: float) -> bool | None:
+    """Return whether a delayed retry will be beyond the retention when it is due, or None if that is unknown."""
+    result: bool | None = False
+    for partition in partitions:
+        cursor = None
+        for _ in range(_DELAYED_PAGES_MAX):
+            try:
+                page = await client.peek(partition, state="delayed", limit=500, cursor=cursor)
+            except Forbidden:
+                return None
+            # Retention begins after an initial delay, so only a message that was delivered can be too old.
+            ages_ms = [(each.due_ms or 0) - each.enqueued_at_ms for each in page.messages if each.deliveries]
+            if max(ages_ms, default=0) >= retention_seconds * 1000:
+                return True
+            if (cursor := page.cursor) is None:
+                break
+        else:
+            result = None
+    return result
 
 
 async def archive_mode(client: AsyncClient, queue: str) -> str:

@@ -18,6 +18,7 @@ from raftq.client.errors import NotFound
 from raftq.node import first_token, secret_file
 from raftq.node.exit_codes import Exit
 from raftq.queues.commands import VERSION_MAX, SubscribeDurable
+from raftq.queues.features.topics import topics
 from raftq.replication.commands import SetVersion
 from raftq.testing import Server
 from tests.cli.conftest import Ended, Raftq
@@ -242,6 +243,35 @@ async def test_an_empty_export_says_so(raftq: Raftq, client: AsyncClient) -> Non
     await client.define_queue("mails", {})
     assert "found nothing to export" in (await raftq("export", "--name", "shop", "--prefix", "shop.")).error
     assert (await raftq("export", "--name", "shop")).error == ""
+
+
+async def test_a_shorter_retention_discards_delayed_retries_only_with_the_flag(
+    raftq: Raftq, client: AsyncClient
+) -> None:
+    await client.define_queue("mails", {"partitions": 2})
+    await client.queue("mails").enqueue("retried")
+    await client.queue("mails").enqueue("next week", delay_seconds=7 * 86_400)
+    [message] = await client.lease("mails")
+    await client.nack("mails", [message.receipt], delay_seconds=7200)
+    longer = await apply(raftq, '[queues.mails]\nretention_seconds = "3h"')
+    assert (longer.code, "delayed" in longer.out) == (0, False)
+    refused = await apply(raftq, '[queues.mails]\nretention_seconds = "1h"')
+    assert (refused.code, "DISCARDS up to 2 delayed retries" in refused.out) == (Exit.USAGE, True)
+
+
+async def test_too_many_subscriptions_are_refused_and_a_partial_run_does_not_deny_its_changes(
+    raftq: Raftq, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in plan, topics:
+        monkeypatch.setattr(module, "SUBSCRIPTIONS_MAX", 1)
+    text = "[topics.t]\n[queues.a]\nsubscriptions.t = {}\n"
+    ended = await apply(raftq, text + "[queues.b]\nsubscriptions.t = {}")
+    assert (ended.code, await client.queues()) == (Exit.FILE_REFUSED, [])
+    await client.define_topic("t")
+    await client.subscribe("t", "foreign")
+    ended = await apply(raftq, text)
+    assert (ended.code, "done:     create queue a" in ended.out) == (Exit.REFUSED, True)
+    assert "Nothing was changed" not in ended.error
 
 
 async def test_a_plan_that_became_outdated_during_the_question_is_not_applied(
