@@ -65,9 +65,11 @@ def create(driver: Driver, *then: FollowUp, name: str = NAME, **options: Any) ->
     return driver.do(CreateBatch(name, list(then), **{"open_ms": HOUR_MS, "keep_ms": HOUR_MS, **options}))
 
 
-def enqueue(driver: Driver, *bodies: bytes, option: MessageOption | None = None, **options: Any) -> Any:
+def enqueue(
+    driver: Driver, *bodies: bytes, option: MessageOption | None = None, priority: int = 0, **options: Any
+) -> Any:
     chosen = [AppliedOption(raw(option or InBatch(NAME)))]
-    return driver.do(EnqueueWithOptions(QUEUE, [EnqueuePart(0, None, blob(*bodies))], options=chosen, **options))
+    return driver.do(EnqueueWithOptions(QUEUE, [EnqueuePart(priority, None, blob(*bodies))], options=chosen, **options))
 
 
 def close(driver: Driver) -> Any:

@@ -121,6 +121,15 @@ def test_the_scan_finds_each_part_that_is_not_cancelled_once(
     assert [part.position[2] for part in to_cancel(driver, limit)] == [2, 3, 5, 6]
 
 
+@pytest.mark.parametrize("limit", [1, 2, 3, 100])
+def test_the_scan_finds_the_parts_of_every_priority_once_and_the_highest_first(driver: Driver, limit: int) -> None:
+    create(driver)
+    for priority in 0, 4, 0, 9, 4:
+        enqueue(driver, b"a", b"b", priority=priority)
+    found = [part.position[1:] for part in to_cancel(driver, limit)]
+    assert found == [(9, 7), (9, 8), (4, 3), (4, 4), (4, 9), (4, 10), (0, 1), (0, 2), (0, 5), (0, 6)]
+
+
 def test_the_scope_cancel_needs_its_machine_version() -> None:
     driver, create_token = Driver(), CreateToken("0" * 12, b"\x01" * 32, "web", "*", [Grant("cancel", "*")])
     driver.do(SetVersion(CancelBatch.since - 1))
