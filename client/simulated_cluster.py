@@ -144,6 +144,8 @@ class SimulatedCluster:
             return []
         if job.message.id not in self._final_states:
             self.mark_dead(job, "cancelled")
+            if job.dead_letter is not None:  # the id from before the move reports the cancellation too
+                self._final_states[job.dead_letter.id]["reason"] = "cancelled"
         return self._complete(job, "cancelled")
 
     def end_leases(self) -> list[RecordedMessage]:

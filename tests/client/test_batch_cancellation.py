@@ -91,6 +91,42 @@ async def test_a_part_at_the_end_of_a_chain_does_not_run_after_the_cancellation(
     assert (state.state, state.cancelled, calls) == ("done", 1, ["fetch", "alert"])
 
 
+async def test_a_part_that_adds_to_its_cancelled_batch_is_not_logged_as_a_failure(
+    client: AsyncClient, caplog: pytest.LogCaptureFixture
+) -> None:
+    worker = Worker(client)
+
+    @worker.handler("parts", dead_letter_queue="dead")
+    async def part(name: str, delivery: Delivery) -> None:
+        await client.batch("import").cancel()
+        await part.aenqueue(name, batch=delivery.batch)
+
+    async with client.batch("import") as batch:
+        await part.aenqueue("running", batch=batch)
+    await work(worker, None)
+    assert (await batch.wait(0)).cancelled == 1
+    assert "it was cancelled" in caplog.text
+    assert "failed" not in caplog.text
+    assert "dead-lettered" not in caplog.text
+
+
+async def test_a_part_whose_dead_letter_is_cancelled_reports_the_cancellation(
+    client: AsyncClient, recorder: Recorder | None
+) -> None:
+    worker = Worker(client)
+
+    @worker.handler("parts", retries=0, dead_letter_queue="dead", result_seconds=60)
+    async def part(name: str) -> None:
+        raise ValueError(name)
+
+    async with client.batch("import") as batch:
+        message = await part.aenqueue("broken", batch=batch)
+    await work(worker, recorder)
+    assert (await client.job("parts", message.id)).reason == "rejected: ValueError: broken"
+    await batch.cancel()
+    assert (await client.job("parts", message.id)).reason == "cancelled"
+
+
 async def test_a_job_that_fills_a_cancelled_batch_is_not_retried(
     client: AsyncClient, recorder: Recorder | None
 ) -> None:
