@@ -740,7 +740,7 @@ class Operations(SettleOperations):
         check_seconds(seconds=seconds)
         fields: dict[str, Any] = {} if seconds in (None, math.inf) else {"seconds": seconds}
         fields |= {} if group is None else {"group": group}
-        return await self._exchange(ApiRequest("POST", _queue(queue, "/pause"), idempotent=True), QueueState, fields)
+        return await self._change_pause(_queue(queue, "/pause"), fields)
 
     async def resume(self, queue: str, *, group: str | None = None) -> QueueState:
         """Resume a paused queue, so that messages can be leased again.
@@ -754,7 +754,16 @@ class Operations(SettleOperations):
             NotFound: The queue does not exist.
         """
         fields = {} if group is None else {"group": group}
-        return await self._exchange(ApiRequest("POST", _queue(queue, "/resume"), idempotent=True), QueueState, fields)
+        return await self._change_pause(_queue(queue, "/resume"), fields)
+
+    async def _change_pause(self, path: str, fields: dict[str, Any]) -> QueueState:
+        try:
+            return await self._exchange(ApiRequest("POST", path, idempotent=True), QueueState, fields)
+        except Refused as error:
+            if not error.detail.startswith("group: there is no such field"):
+                raise
+            detail = "Pausing or resuming a group needs raftq 0.6.0: upgrade every node."
+            raise Refused(409, {"detail": detail, "reason": "version"}) from error
 
     async def redrive(
         self,

@@ -240,7 +240,6 @@ def pause(queue: str, seconds: float | None, group: str | None) -> None:
         try:
             return await client.pause(queue, seconds=seconds, group=group)
         except Refused as error:
-            _check_group_is_supported(error)
             if "seconds: there is no such field" not in error.detail:
                 raise
             advice = "upgrade the older nodes, or leave it out and resume the queue yourself"
@@ -261,25 +260,12 @@ def pause(queue: str, seconds: float | None, group: str | None) -> None:
 @queue_options
 def resume(queue: str, group: str | None) -> None:
     """Resume a paused queue or group."""
-
-    async def request(client: AsyncClient) -> QueueState:
-        try:
-            return await client.resume(queue, group=group)
-        except Refused as error:
-            _check_group_is_supported(error)
-            raise
-
-    settings = call_cluster(request, hints=_HINTS)
+    settings = call_cluster(lambda client: client.resume(queue, group=group), hints=_HINTS)
     if group is None:
         print_result(settings, f"{queue} is not paused")
     else:
         rest = f", but the whole queue is: {suggest('queues resume', queue)}" if settings["paused"] else ""
         print_result(settings, f"the group {group} of {queue} is not paused{rest}")
-
-
-def _check_group_is_supported(error: Refused) -> None:
-    if "group: there is no such field" in error.detail:
-        raise Fatal(Exit.REFUSED, "--group needs 0.6.0 on every node: upgrade the older nodes") from error
 
 
 queues.add_command(redrive)
