@@ -22,7 +22,7 @@ def main() -> None:
         define_queues(client)
         worker, web = client.create_token("import-worker", WORKER_GRANTS), client.create_token("import-web", WEB_GRANTS)
     print(f"RAFTQ_TOKEN={worker.token} raftq worker examples.imports.jobs:worker")
-    print(f"RAFTQ_TOKEN={web.token} uvicorn examples.imports.app:app --port 8080")
+    print(f"RAFTQ_TOKEN={web.token} uvicorn examples.imports.app:app --port 8080 --timeout-graceful-shutdown 5")
 
 
 if __name__ == "__main__":
