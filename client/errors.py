@@ -14,6 +14,7 @@ RaftqError
 ├── OutcomeUnknown          it may have happened or not: it is safe to repeat it with the same request id
 └── FileRefused             a file cannot be moved until a person decides; no line is lost
     └── FileInUse           another process moves the same file
+Rejected                    a handler raises it for a message that no retry can help
 
 If something may have happened, the client never raises NotApplied.
 """

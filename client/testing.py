@@ -123,7 +123,9 @@ class Server:
             raftq_server.apply("queues.toml")
         """
         command = [*RAFTQ, "apply", "--yes", f"--url={self.url}", f"--namespace={namespace}", "--", *files]
-        ended = subprocess.run(command, env=_environment(), capture_output=True, encoding="utf-8", check=False)  # noqa: S603
+        ended = subprocess.run(  # noqa: S603 - the command is a list, and no shell runs it
+            command, env=_environment(), capture_output=True, encoding="utf-8", check=False
+        )
         if ended.returncode:
             raise ValueError(ended.stderr.strip().removeprefix("raftq: "))
 

@@ -79,7 +79,7 @@ class Declarations:
             self._name((*path, "dead_letter_queue"), settings["dead_letter_queue"])
         if (backoff := settings.get("backoff")) and backoff["max_seconds"] < backoff["initial_seconds"]:
             raise self.error((*path, "backoff", "max_seconds"), "give at least initial_seconds")
-        archive = ARCHIVE_DEFAULT if table.get("archive") == DEFAULT else table.get("archive")
+        archive: Any = ARCHIVE_DEFAULT if table.get("archive") == DEFAULT else table.get("archive")
         if archive not in (None, *get_args(ArchiveMode)):
             raise self.error((*path, "archive"), "give " + " or ".join(map(json.dumps, get_args(ArchiveMode))))
         subscriptions = table.get("subscriptions")

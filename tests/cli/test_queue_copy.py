@@ -98,7 +98,7 @@ FIELDS: dict[Any, dict[str, str]] = {
     },
     message_format.UnpackedMessage: {RESTORED: "kind group attributes body", INTERNAL: "extension"},
     message_format.Extension: {
-        RESTORED: "dead",
+        RESTORED: "dead traceback",
         "attempts": "redriven nack_reason",
         "sender": "sender",
         INTERNAL: "replace_key",

@@ -83,7 +83,7 @@ def test_libraries_are_left_out_unless_the_handler_belongs_to_one() -> None:
     def installed(package: str, inner: Any) -> Any:
         names = {"__name__": f"{package}.jobs", "inner": inner}
         source = f"def {package}(): inner()"
-        exec(compile(source, f"/venv/site-packages/{package}/jobs.py", "exec"), names)  # noqa: S102
+        exec(compile(source, f"/venv/site-packages/{package}/jobs.py", "exec"), names)  # noqa: S102 - test code
         return names[package]
 
     error = error_of(installed("shop", installed("library", None)))
