@@ -71,6 +71,8 @@ class BatchPart:
         Return `self` if the batch still waits for the moved message, or None if the job or its batch has finished.
         """
         self.named_part.is_dead_letter = not is_redrive
+        if is_redrive:
+            self.failure = None
         is_counted = (
             self.named_part.batch.final_state is None and self.named_part.batch.definition.dead_letter_ends_part
         )

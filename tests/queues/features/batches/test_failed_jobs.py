@@ -15,6 +15,7 @@ from raftq.queues.commands import (
     NackWithReason,
     PurgeQueue,
     QueueSettings,
+    Redrive,
     Reject,
     Slots,
 )
@@ -73,6 +74,16 @@ def test_a_success_and_a_purge_name_no_job(driver: Driver) -> None:
     driver.do(PurgeQueue(QUEUE))
     driver.do(Expire())
     assert sent(driver) == [(b"5", counts(acked=1)), (b"2", counts(lost=1))]
+
+
+def test_the_next_step_names_no_failure_if_the_job_succeeds_after_a_redrive(driver: Driver) -> None:
+    driver.do(DefineQueue(QUEUE, QueueSettings(dead_letter_queue=DEAD)))
+    chain(driver, later(b"1"))
+    settle(driver, Reject, "no")
+    driver.do(Redrive(DEAD))
+    driver.do(Expire(1_000))
+    ack(driver, 1)
+    assert sent(driver) == [(b"1", counts(acked=1))]
 
 
 def test_a_failure_is_no_result_and_does_not_reach_the_callback_of_a_batch(driver: Driver) -> None:
