@@ -91,8 +91,9 @@ def by_command(scenario: Scenario, numbers: list[int]) -> None:
     for n in numbers:
         options = scenario.options(n)
         flags = [f"--attribute={name}={value}" for name, value in options.pop("attributes", {}).items()]
-        if options.pop("then", None):
+        if then := options.pop("then", None):
             flags += ["--then", scenario.after_queue, json_text(SECRET)]
+            flags += ["--when", then.when] if then.when else []
         flags += [f"--{name.removesuffix('_seconds').replace('_', '-')}={value}" for name, value in options.items()]
         scenario.command("enqueue", scenario.queue, "--body-json", json_text(scenario.body(n)), *flags)
 
