@@ -50,7 +50,7 @@ async def _fill(url: str, namespace: str) -> dict[str, str]:
     """Create something for each command to change, and return the facts that name it."""
     async with AsyncClient(url, namespace=namespace) as client:
         await client.define_queue("dead")
-        await client.define_queue("jobs", {"dead_letter_queue": "dead"})
+        await client.define_queue("jobs", {"dead_letter_queue": "dead", "max_leased_per_group": 1})
         await client.enqueue("jobs", [NewMessage(body="x", group="x'; y"), NewMessage(body="y"), NewMessage(body="z")])
         _, second = await client.lease("jobs", max=2)
         await client.reject("jobs", [second.receipt])
