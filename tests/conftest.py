@@ -9,11 +9,15 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 # Examples have no deadline: they must not fail on a busy machine. The seed of pyproject.toml draws them.
 # Where CI is set, Hypothesis would refuse it.
 settings.register_profile("untimed", deadline=None, derandomize=False, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
+# Hypothesis also draws literals from the source of all imported modules, and has no setting against that. The examples
+# of a seed would then depend on which tests ran before in the same process.
+providers.is_local_module_file = lambda _path: False
 
 # Without the system's CA certificates, which no test needs, aiohttp is imported faster.
 os.environ["SSL_CERT_FILE"] = os.devnull
