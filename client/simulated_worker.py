@@ -263,11 +263,11 @@ class SimulatedWorker:
                 handler.parameters.body(leased.delivery)
             except Exception as error:
                 self._conclude(handler, [(leased, Outcome(error=error), False)], len(self._messages))
-        splitter = Splitter(accepted, lambda each: each.lease.settlement is None, self._random)
+        splitter = Splitter(
+            accepted, lambda each: each.lease.settlement is None and not self._is_paused(each.job), self._random
+        )
         while call := splitter.next_call():
             yield from self._call_with_list(handler, call, splitter, breaker)
-            if any(self._is_paused(leased.job) for leased in call):
-                return
             if breaker is not None and breaker.state() == "open":
                 break
         for leased in splitter.remaining():
@@ -298,7 +298,7 @@ class SimulatedWorker:
             return
         else:
             breaker = breaker if len(call) == 1 else None
-            if not splitter.on_raise(call) and self._follow_failures and not requested_pause_seconds(error):
+            if not requested_pause_seconds(error) and not splitter.on_raise(call) and self._follow_failures:
                 call = [leased for leased in call if leased.lease.settlement is not None]  # settled by the handler
             outcomes = [Outcome(error=error)] * len(call)
         are_outages = self._record_outcomes(breaker, call, outcomes)

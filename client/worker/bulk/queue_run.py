@@ -15,7 +15,7 @@ from raftq.client.delivery import Delivery
 from raftq.client.errors import RaftqError
 from raftq.client.leases import WorkSpec
 from raftq.client.log import Log, RateLimitedLog
-from raftq.client.pauses import requested_pause_seconds
+from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
 from raftq.client.worker import circuit_breaker, kind_routing, per_job_context
 from raftq.client.worker.bulk.handler import BulkHandler, record_outcomes
 from raftq.client.worker.bulk.held_message import HeldMessage
@@ -219,10 +219,13 @@ class BulkQueueRun:
                 # If the call blocks this process, the leases of the waiting messages must end at its timeout too.
                 for message in (*call, *splitter.remaining()):
                     message.delivery.take(self._handler.work)
-            is_paused = await self._call(call, splitter)
+            pauses = await self._call(call, splitter)
             await self._replace_process()
-            if is_paused:
+            if is_paused := not all(asks_for_group_pause(error) for _, error in pauses):
                 break
+            if groups := {message.group for message, _ in pauses}:
+                self._release([message for message in splitter.remaining() if message.group in groups])
+                idle_seconds = 0.0
             if self._open_breaker() is not None:
                 self._release(splitter.remaining(), OUTAGE_RELEASE_SECONDS)
         if self._may_call() and not is_paused and (remaining := splitter.remaining()):
@@ -240,8 +243,10 @@ class BulkQueueRun:
         self._release(messages)
         return 0.0 if is_paused else idle_seconds
 
-    async def _call(self, call: list[HeldMessage], splitter: Splitter[HeldMessage]) -> bool:
-        """Make one call, and settle the messages that need no other. Return whether it has asked for a pause."""
+    async def _call(
+        self, call: list[HeldMessage], splitter: Splitter[HeldMessage]
+    ) -> list[tuple[HeldMessage, BaseException]]:
+        """Make one call, and settle the messages that need no other. Return the pauses that the call asks for."""
         handler, context, breaker = self._handler, self._context, self._breaker()
         deliveries = [message.delivery for message in call]
         for message in call:
@@ -252,8 +257,8 @@ class BulkQueueRun:
         if error is None:
             splitter.on_return(has_success=any(outcome.error is None for outcome in outcomes))
         elif splitter.split_by_group(call, error):
-            return False
-        elif splitter.on_raise(call) or is_abandoned or requested_pause_seconds(error):
+            return []
+        elif requested_pause_seconds(error) or splitter.on_raise(call) or is_abandoned:
             outcomes = [Outcome(error=error)] * len(call)
             breaker = breaker if len(call) == 1 else None
         else:
@@ -262,12 +267,16 @@ class BulkQueueRun:
                 _log.warning(
                     "%s failed with %d messages, which are split: %s", handler.name, len(call), one_line(error)
                 )
-            return False
+            return []
         for message, outcome, is_outage in zip(
             call, outcomes, record_outcomes(breaker, deliveries, outcomes), strict=True
         ):
             message.settle(partial(handler.settle, message.delivery, outcome, context, _do_nothing, is_outage))
-        return any(error is not None and requested_pause_seconds(error) for _, error in outcomes)
+        return [
+            (message, error)
+            for message, (_, error) in zip(call, outcomes, strict=True)
+            if error is not None and requested_pause_seconds(error)
+        ]
 
     def _may_call(self) -> bool:
         processes = self._context.processes

@@ -77,6 +77,23 @@ async def test_a_bulk_handler_pauses_only_the_group_for_which_it_raises(node: No
     assert list(node.replica.stale().paused_groups(f"default/{QUEUE}", 10)) == ["a"]
 
 
+async def test_a_bulk_handler_gets_each_group_of_a_split_list_once_however_many_are_paused(
+    node: Node, client: AsyncClient
+) -> None:
+    await start(node, client, keys := "abcdefghijXY")
+    worker, calls = Worker(client), []
+
+    @worker.bulk_handler(QUEUE, size=len(keys))
+    async def sync(groups: list[str]) -> None:
+        calls.append("".join(groups))
+        if not calls[-1].isupper():
+            raise PauseQueue(600, group=True)
+
+    async with at_work(worker):
+        await until(lambda: worker.counts.ended[QUEUE, "acked"] == 2 and worker.counts.ended[QUEUE, "paused"] == 10)
+    assert calls == [keys, *keys]
+
+
 @pytest.mark.parametrize("how", ["client", "stream", "delivery", "block"])
 @pytest.mark.parametrize("partitions", [None, 3])
 async def test_each_release_pauses_the_group(node: Node, client: AsyncClient, how: str, partitions: int | None) -> None:
