@@ -143,8 +143,9 @@ class Busy(Refused, Unavailable):
 
 def error_for_refusal(status: int, problem: dict[str, Any]) -> Refused:
     """Return the exception for a refused request. For a refused WebSocket handshake, only the status is known."""
-    if problem.get("reason") == "batch_ended" and " was cancelled." in str(problem.get("detail")):
-        return BatchCancelled(status, problem)
+    for refusal in (problem, *problem.get("operations", ())) if status == 409 else ():
+        if re.match(r"[Tt]he batch \S+ was cancelled", detail := str(refusal.get("detail"))):
+            return BatchCancelled(status, problem | {"detail": detail})
     kind = {401: Unauthorized, 403: Forbidden, 404: NotFound}.get(status, Refused)
     return kind(status, problem or ({} if kind is Refused else {"title": kind.__doc__}))
 

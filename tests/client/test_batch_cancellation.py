@@ -14,7 +14,8 @@ from raftq.client.batches import Batch
 from raftq.client.codec import PayloadCodec
 from raftq.client.errors import Unavailable
 from raftq.client.models import BatchCancellation, BatchState
-from raftq.queues.commands import VERSION_MAX
+from raftq.client.transactions import Enqueue
+from raftq.queues.commands import VERSION_MAX, CancelBatch
 from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
@@ -108,6 +109,33 @@ async def test_a_part_that_adds_to_its_cancelled_batch_is_not_logged_as_a_failur
     assert "it was cancelled" in caplog.text
     assert "failed" not in caplog.text
     assert "dead-lettered" not in caplog.text
+
+
+@pytest.mark.parametrize(("target", "cancelled", "dead"), [("import", 1, 0), ("other", 0, 1)])
+async def test_a_part_ahead_of_the_cancellation_is_removed_only_if_its_own_batch_is_cancelled(
+    node: Node, client: AsyncClient, target: str, cancelled: int, dead: int
+) -> None:
+    worker = Worker(client)
+
+    @worker.handler("parts", dead_letter_queue="dead")
+    async def part(name: str) -> None:
+        await part.aenqueue(name, batch=target)
+
+    await client.batch("other").create()
+    async with client.batch("import", dead="count") as batch:
+        await part.aenqueue("running", batch=batch)
+    node.replica.apply(CancelBatch(f"default/{target}"))
+    await work(worker, None)
+    assert ((await batch.wait(0)).cancelled, (await client.stats("dead"))["ready"]) == (cancelled, dead)
+
+
+async def test_a_transaction_into_a_cancelled_batch_raises_batch_cancelled(
+    client: AsyncClient, recorder: Recorder | None
+) -> None:
+    await client.batch("import").create()
+    await client.batch("import").cancel()
+    with pytest.raises(BatchCancelled, match="batch import was cancelled"):
+        await client.transact([Enqueue("parts", [NewMessage(body=1, batch="import")])])
 
 
 async def test_a_part_whose_dead_letter_is_cancelled_reports_the_cancellation(
