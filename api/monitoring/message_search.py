@@ -142,12 +142,11 @@ def _size(hit: _Hit) -> int:
 async def _describe_hits(ctx: RequestContext, hits: Iterable[_Hit]) -> list[response_schemas.PeekedMessage]:
     """Convert the hits to their form in the response."""
     bodies = large_json.BodyConverter(ctx.response_type)
-    view = ctx.node.replica.stale()
+    converted = [(hit, await bodies.convert(hit.message.data)) for hit in hits]
+    view = ctx.node.replica.stale()  # valid only until the next await
     return [
-        message_responses.peeked_message(
-            view, hit.queue_number, hit.message, ctx.response_type, await bodies.convert(hit.message.data)
-        )
-        for hit in hits
+        message_responses.peeked_message(view, hit.queue_number, hit.message, ctx.response_type, body)
+        for hit, body in converted
     ]
 
 
