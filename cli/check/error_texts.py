@@ -27,6 +27,11 @@ def safe_name(name: object) -> str:
     return name if isinstance(name, str) and _NAME.fullmatch(name) else "*"
 
 
+def unknown_name(key: object) -> str:
+    """Like `safe_name`, for a key that the type does not declare. It may be the key of a former dict, such as an id."""
+    return "*" if re.search(r"\.|\d{4}|\d\D+\d+\D+\d", str(key)[:200]) else safe_name(key)
+
+
 def join(path: str, name: str) -> str:
     return f"{path}.{name}" if path else name
 
@@ -40,7 +45,8 @@ def describe(error: BaseException, declared: Collection[str]) -> str:
         return f"a validator raised {type(error.__cause__ or error).__name__}"
     text, path = found[1], re.sub(r"\[\d+\]", "[]", found[2] or "").replace("[...]", ".*").removeprefix(".")
     if field := _MSGSPEC_FIELD.fullmatch(text):
-        return f"{field[1] or field[2]} field `{join(path, safe_name(field[3]))}`"
+        name = safe_name(field[3]) if field[1] else unknown_name(field[3])
+        return f"{field[1] or field[2]} field `{join(path, name)}`"
     if _MSGSPEC_EXPECTED.fullmatch(text):
         return _at("e" + re.sub(r", got \d+$", "", text[1:]), path)
     return _at("invalid enum value" if text.startswith("Invalid enum value") else "invalid value", path)
@@ -49,8 +55,9 @@ def describe(error: BaseException, declared: Collection[str]) -> str:
 def _pydantic_text(detail: Mapping[str, Any], declared: Collection[str]) -> str:
     path, steps, field_error = "", detail["loc"], _FIELD_ERRORS.get(detail["type"])
     for index, step in enumerate(steps, 1):
-        is_field = step in declared or (field_error is not None and index == len(steps))
-        path = f"{path}[]" if isinstance(step, int) else join(path, safe_name(step) if is_field else "*")
+        is_field = field_error is not None and index == len(steps)
+        name = safe_name(step) if step in declared else unknown_name(step) if is_field else "*"
+        path = f"{path}[]" if isinstance(step, int) else join(path, name)
     return f"{field_error} field `{path}`" if field_error else _at(safe_name(detail["type"]), path)
 
 

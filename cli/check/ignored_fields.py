@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from raftq.cli.check.error_texts import join, safe_name
+from raftq.cli.check.error_texts import join, unknown_name
 from raftq.client.worker import pydantic_types
 
 
@@ -33,12 +33,12 @@ def ignored_fields(body: Any, value: Any, declared: Collection[str], path: str =
                 item = value[key if key in value else converted_key]
                 yield from ignored_fields(sent, item, declared, join(path, key if key in declared else "*"))
             elif key not in declared:  # only a TypedDict drops keys
-                yield join(path, safe_name(key))
+                yield join(path, unknown_name(key))
     elif (attributes := _attributes(value.__class__)) is not None:
         for key, sent in body.items():
             if key not in attributes:
                 if key not in (getattr(value, "__pydantic_extra__", None) or ()):
-                    yield join(path, safe_name(key))
+                    yield join(path, unknown_name(key))
             elif isinstance(sent, dict | list) and (name := attributes[key]) is not None:
                 yield from ignored_fields(sent, getattr(value, name, None), declared, join(path, key))
 

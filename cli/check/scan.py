@@ -118,7 +118,15 @@ async def _check_unhandled(sources: Sources, bindings: Sequence[QueueBinding], p
         if exempt.isdisjoint(await sources.partitions(name)):
             reports.append(report := QueueReport(name, sources.client.namespace, None))
             await _check_traffic(report, sources, inspect)
+    for name in sorted({binding.queue for binding in bindings if binding.queue.startswith(prefix)}):
+        if all(groups := [binding.options["groups"] or () for binding in bindings if binding.queue == name]):
+            reports.append(report := QueueReport(name, sources.client.namespace, None))
+            await _check_traffic(report, sources, partial(_inspect_group, set[str]().union(*groups)))
     return [report for report in reports if report.findings]
+
+
+def _inspect_group(handled: set[str], message: Message) -> list[Problem]:
+    return [] if message.group in handled else [Problem("error", "none of the given workers handles the group")]
 
 
 async def _check_traffic(report: QueueReport, sources: Sources, inspect: Inspect) -> None:

@@ -381,7 +381,7 @@ def interpretations(body: Any) -> Iterator[Any]:
     if isinstance(body, str):
         try:
             yield msgspec.json.decode(body)
-        except msgspec.DecodeError:
+        except (msgspec.DecodeError, RecursionError):
             return
 
 

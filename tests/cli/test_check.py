@@ -321,6 +321,35 @@ async def test_groups_bulk_handlers_and_untyped_handlers(raftq: Raftq, client: A
     assert queues[0]["checked"] == {"waiting": 2}
 
 
+async def test_with_a_prefix_a_group_that_no_worker_takes_is_an_error(
+    raftq: Raftq, client: AsyncClient, release: Any
+) -> None:
+    for group in "ab":
+        await enqueue(client, "mails", NEW, group=group)
+    handle(release.worker, groups=["a"])
+    release.other = Worker()
+    handle(release.other, groups=["b"])
+    ended = await raftq("check", "release:worker", "--prefix", "mails")
+    assert (ended.code, "none of the given workers handles the group" in ended.out) == (40, True)
+    assert (await raftq("check", "release:worker", "release:other", "--prefix", "mails")).code == 0
+
+
+async def test_unknown_keys_that_look_like_data_are_not_printed(
+    raftq: Raftq, client: AsyncClient, release: Any
+) -> None:
+    handle(release.worker)
+    keys = ["ada.lovelace", "DE89370400440532013000", "cus_9s6XKz3k", "sha256"]
+    await enqueue(client, "mails", NEW | dict.fromkeys(keys))
+    ended = await raftq("check", "release:worker")
+    assert [key for key in keys if key in ended.out] == ["sha256"]
+
+
+async def test_a_text_of_many_brackets_is_only_text(raftq: Raftq, client: AsyncClient, release: Any) -> None:
+    handle(release.worker, kind=str)
+    await enqueue(client, "mails", "[" * 100_000)
+    assert (await raftq("check", "release:worker", "--strict")).code == 0
+
+
 async def test_middlewares_and_own_validators_turn_errors_into_warnings(
     raftq: Raftq, client: AsyncClient, release: Any
 ) -> None:
