@@ -204,6 +204,8 @@ class SubscriptionState(TypedDict):
 
     queue: str
     filter: dict[str, list[Attribute | Condition]]
+    #: Present if the subscription was made through SNS.
+    sns: NotRequired[bool]
 
 
 class Schedule(GenericSchedule[NewMessage], frozen=True, kw_only=True):

@@ -292,6 +292,8 @@ class Subscription(ResponseStruct):
     queue: str
     #: The filter that the subscription was defined with. An empty filter matches every message.
     filter: Filter
+    #: In a list: true if the subscription was made through SNS. Otherwise omitted.
+    sns: bool | UnsetType = UNSET
 
 
 class SubscriptionList(ResponseStruct):

@@ -122,8 +122,8 @@ def filter_text(ctx: RequestContext, payload: request_schemas.Filter) -> bytes:
     return parsed.text
 
 
-def _subscription(queue: QueueKey, text: bytes) -> Subscription:
-    return Subscription(identifiers.queue_name(queue), msgspec.json.decode(text))
+def _subscription(queue: QueueKey, text: bytes, *, is_sns: bool = False) -> Subscription:
+    return Subscription(identifiers.queue_name(queue), msgspec.json.decode(text), is_sns or UNSET)
 
 
 async def read_subscription(ctx: RequestContext) -> Response:
@@ -154,14 +154,19 @@ async def subscriptions(ctx: RequestContext) -> Response:
     """GET /v1/topics/{topic}/subscriptions?attributes=: List the subscriptions of a topic, ordered by queue. With
     `attributes`, a JSON object, list those that would get a message with these attributes."""
     topic, attributes = _topic(ctx), _attributes(ctx)
-    stored = _with_topic(await requested_view(ctx), topic).subscriptions(topic)
+    view = _with_topic(await requested_view(ctx), topic)
+    stored = view.subscriptions(topic)
     if attributes is not None:
         stored = [
             (queue, subscription)
             for queue, subscription in stored
             if filters.parse(subscription.filter).matches(attributes)
         ]
-    return ctx.respond(SubscriptionList([_subscription(queue, subscription.filter) for queue, subscription in stored]))
+    listed = [
+        _subscription(queue, subscription.filter, is_sns=bool(view.subscription_metadata(topic, queue)))
+        for queue, subscription in stored
+    ]
+    return ctx.respond(SubscriptionList(listed))
 
 
 def _attributes(ctx: RequestContext) -> bytes | None:

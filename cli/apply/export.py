@@ -27,7 +27,9 @@ async def read_cluster(client: AsyncClient, name: str, prefix: str, skip: Skip) 
     for topic in await client.topics(prefix=prefix):
         topics[topic["name"]] = {"partitions": topic["partitions"]} if topic["partitions"] else {}
         for found in await if_exists(client.subscriptions(topic["name"])) or []:
-            if found["queue"] in queues:
+            if found.get("sns"):
+                skip(f"the subscription of {found['queue']} to {topic['name']}: it was made through SNS")
+            elif found["queue"] in queues:
                 queues[found["queue"]].setdefault("subscriptions", {})[topic["name"]] = found["filter"]
     for queue, table in queues.items():
         if not _fits_toml(table.get("subscriptions", {})):

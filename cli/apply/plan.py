@@ -10,11 +10,21 @@ from functools import partial
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from raftq.api.routes.group_limit_advice import move_advice
 from raftq.cli.apply import changes, values
 from raftq.cli.apply.changes import Change, Plan
 from raftq.cli.apply.declarations import Declarations
-from raftq.cli.apply.reads import archive_mode, as_partition, has_retry_beyond, if_exists, read_each
+from raftq.cli.apply.reads import (
+    RETRY_STATES,
+    archive_mode,
+    as_partition,
+    has_retry_beyond,
+    if_exists,
+    partition_names,
+    read_each,
+)
 from raftq.cli.apply.sources import KeyPath, Table
+from raftq.cli.common.suggested_commands import complete_commands, suggest
 from raftq.client.errors import Refused
 from raftq.queues.features.queue_options import GROUP_RATE_NEEDS_GROUPS, OPTIONS
 from raftq.queues.features.schedules import cron
@@ -118,13 +128,22 @@ class _Planner:
         change = Change("change", "queue", name, _request("change_queue", name, request), differences)
         self._plan.changes.append(change)
         if None in differences.get("max_leased_per_group", ()):
-            stats = await self._client.stats(name)
-            if count := stats["ready"] + stats["leased"] + stats["delayed"]:
-                cause = f"can be added or removed only while the queue is empty, and it has {count:,} messages"
-                raise self._error(("queues", name, "max_leased_per_group"), cause)
-        old, new = differences.get("retention_seconds", (None, None))
-        if new is not None and (old is None or new < old):
-            await self._check_retention(change, new, after["dead_letter_queue"], state.get("partitions") or 0)
+            await self._check_group_limit(name, after)
+        old, new, dead = state["retention_seconds"], after["retention_seconds"], after["dead_letter_queue"]
+        if new is not None and (old is None or new < old or (dead is None and "dead_letter_queue" in differences)):
+            await self._check_retention(change, new, dead, partition_names(name, state))
+
+    async def _check_group_limit(self, name: str, after: Table) -> None:
+        """Refuse to add or remove `max_leased_per_group` if the queue has messages, or if that would end a pause."""
+        path, stats = ("queues", name, "max_leased_per_group"), await self._client.stats(name)
+        if count := stats["ready"] + stats["leased"] + stats["delayed"]:
+            cause = f"can be added or removed only while the queue is empty, and it has {count:,} messages"
+            advice = move_advice(after, {key: values.queue_default(key, after) for key in after})
+            raise self._error(path, f"{cause}. {complete_commands(advice)}")
+        for partition in partition_names(name, after) if after["max_leased_per_group"] is None else ():
+            if any(group.pause for group in await self._client.groups(partition)):
+                cause, command = "removing it would end the pause of a group", suggest("queues groups", partition)
+                raise self._error(path, f"{cause}: resume the groups that `{command}` lists")
 
     async def _refuse_partition(self, name: str) -> None:
         shared, number = as_partition(name) or ("", 0)
@@ -133,8 +152,8 @@ class _Planner:
             if state is not None and number < (state["partitions"] or 0):
                 raise self._error(("queues", name), f"this is a partition: give the settings to the queue {shared}")
 
-    async def _check_retention(self, change: Change, seconds: float, dead: str | None, partitions: int) -> None:
-        """Say what a shorter retention does to the messages that the queue already has."""
+    async def _check_retention(self, change: Change, seconds: float, dead: str | None, partitions: list[str]) -> None:
+        """Say what the retention will do to the messages that the queue already has."""
         stats = await self._client.stats(change.name)
         oldest = stats["oldest_ready_seconds"]
         if stats["ready"] and (oldest is None or oldest >= seconds):  # None: the queue is quarantined
@@ -143,17 +162,14 @@ class _Planner:
             fate = "DISCARDS" if dead is None else f"moves to {dead}"
             change.remark = f"{fate} up to {stats['ready']:,} waiting messages{age}"
         elif dead is None:
-            names = [f"{change.name}.{number}" for number in range(partitions)] or [change.name]
-            is_too_old = await has_retry_beyond(self._client, names, seconds) if stats["delayed"] else False
-            unchecked = stats["leased"] + (stats["delayed"] if is_too_old is None else 0)
-            texts = {
-                "ready messages, which expire unless they are delivered in time": stats["ready"],
-                "leased or delayed messages, whose age was not checked": unchecked,
-            }
-            if is_too_old:
-                change.discards, change.remark = True, f"DISCARDS up to {stats['delayed']:,} delayed retries"
-            elif parts := [f"{count:,} {text}" for text, count in texts.items() if count]:
-                change.remark = "also applies to " + ", and to ".join(parts)
+            for state, noun in RETRY_STATES.items():
+                is_too_old = stats[state] > 0 and await has_retry_beyond(self._client, partitions, state, seconds)
+                if is_too_old is not False:
+                    doubt = "" if is_too_old else ", unless they are younger (their age could not be read)"
+                    change.discards, change.remark = True, f"DISCARDS up to {stats[state]:,} {noun}{doubt}"
+                    return
+            if ready := stats["ready"]:
+                change.remark = f"also applies to {ready:,} ready messages, which expire unless delivered in time"
 
     def _archive(self, name: str, mode: str) -> None:
         wanted = self._declared.queues[name].archive
@@ -186,9 +202,12 @@ class _Planner:
         topics |= {topic for subscriptions in wanted.values() for topic in subscriptions}
         current: dict[str, dict[str, Table]] = {queue: {} for queue in wanted}
         listed = await read_each(sorted(topics), lambda topic: if_exists(self._client.subscriptions(topic)))
+        by_sns = set[tuple[str, str]]()
         for topic, existing in listed.items():
             for found in existing or []:
                 current.get(found["queue"], {})[topic] = found["filter"]
+                if found.get("sns"):
+                    by_sns.add((found["queue"], topic))
         # Deletions come last, so the subscriptions that will be removed still count.
         per_topic = Counter(topic for queue in wanted for topic in current[queue] | wanted[queue])
         for queue, subscriptions in wanted.items():
@@ -205,10 +224,8 @@ class _Planner:
                     run, name = _request("subscribe", topic, queue, conditions), f"of {queue} to {topic}"
                     change = Change("create" if old is None else "change", "subscription", name, run, differences)
                     self._plan.changes.append(change)
-            # The API does not say whether a subscription was made through SNS. To leave those alone, remove only the
-            # subscriptions to the file's own topics.
             for topic in current[queue]:
-                if topic in self._declared.topics:
+                if topic in self._declared.topics and (queue, topic) not in by_sns:
                     self._delete("subscription", f"of {queue} to {topic}", _request("unsubscribe", topic, queue))
                 else:
                     self._plan.kept.setdefault(queue, {}).setdefault("subscriptions", []).append(topic)
@@ -228,7 +245,7 @@ class _Planner:
         path, owner = ("schedules", name), None if state is None else values.owner_of(state)
         if owner not in (None, self._declared.name):
             raise self._error(path, f"the schedule belongs to the file named {owner!r}: choose another name for it")
-        if "topic" in request:
+        if "topic" in request and request["topic"] != (state or {}).get("topic"):
             await self._require_topic((*path, "topic"), request["topic"])
         before = {} if state is None else _flat(values.schedule_definition(state))
         after = _flat(values.schedule_definition(request))

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, TypeVar
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from time import time
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from raftq.cli.apply.values import ARCHIVE_DEFAULT
 from raftq.client.errors import Forbidden, NotFound
@@ -15,9 +16,13 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+RetryState = Literal["delayed", "leased"]
+
+#: The states from which a delivered message can become ready again, and what a plan calls such messages.
+RETRY_STATES: dict[RetryState, str] = {"delayed": "delayed retries", "leased": "leased messages that are not acked"}
 _CONCURRENT_READS = 16
 #: The search for old retries reads at most this many pages of each partition.
-_DELAYED_PAGES_MAX = 20
+_RETRY_PAGES_MAX = 20
 
 
 async def if_exists(request: Awaitable[T]) -> T | None:
@@ -39,18 +44,21 @@ async def read_each(names: Iterable[str], read: Callable[[str], Awaitable[T]]) -
     return results
 
 
-async def has_retry_beyond(client: AsyncClient, partitions: Iterable[str], retention_seconds: float) -> bool | None:
-    """Return whether a delayed retry will be beyond the retention when it is due, or None if that is unknown."""
+async def has_retry_beyond(
+    client: AsyncClient, partitions: Iterable[str], state: RetryState, retention_seconds: float
+) -> bool | None:
+    """Return whether a message will be beyond the retention when it is ready again, or None if that is unknown."""
     result: bool | None = False
+    now_ms = time() * 1000
     for partition in partitions:
         cursor = None
-        for _ in range(_DELAYED_PAGES_MAX):
+        for _ in range(_RETRY_PAGES_MAX):
             try:
-                page = await client.peek(partition, state="delayed", limit=500, cursor=cursor)
+                page = await client.peek(partition, state=state, limit=500, cursor=cursor)
             except Forbidden:
                 return None
             # Retention begins after an initial delay, so only a message that was delivered can be too old.
-            ages_ms = [(each.due_ms or 0) - each.enqueued_at_ms for each in page.messages if each.deliveries]
+            ages_ms = [(each.due_ms or now_ms) - each.enqueued_at_ms for each in page.messages if each.deliveries]
             if max(ages_ms, default=0) >= retention_seconds * 1000:
                 return True
             if (cursor := page.cursor) is None:
@@ -64,6 +72,11 @@ async def archive_mode(client: AsyncClient, queue: str) -> str:
     """Return the queue's archive mode. Nodes of old versions do not have the route."""
     settings = await if_exists(client.archive_settings(queue))
     return ARCHIVE_DEFAULT if settings is None else settings.mode
+
+
+def partition_names(name: str, settings: Mapping[str, Any]) -> list[str]:
+    """Return the names of the queue's partitions, or its own name if it has none."""
+    return [f"{name}.{number}" for number in range(settings.get("partitions") or 0)] or [name]
 
 
 def as_partition(name: str) -> tuple[str, int] | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import tomllib
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -12,7 +13,7 @@ import pytest
 from msgspec import inspect
 
 from raftq.api.http.request_schemas import QueueRequest
-from raftq.cli.apply import commands, plan
+from raftq.cli.apply import commands, plan, reads
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound
 from raftq.node import first_token, secret_file
@@ -294,6 +295,71 @@ async def test_only_subscriptions_to_the_files_topics_are_removed(
     assert "- subscription of mails to sales: no longer in the file" in ended.out
     assert 'kept, but not in the file: subscriptions = ["sns"]' in ended.out
     assert (await client.subscriptions("sales"), len(await client.subscriptions("sns"))) == ([], 1)
+
+
+async def test_an_sns_subscription_is_neither_exported_nor_removed(
+    raftq: Raftq, node: Node, client: AsyncClient
+) -> None:
+    await apply(raftq, SHOP + "[topics.sns]")
+    node.replica.apply(SubscribeDurable("default/sns", "default/mails", b"{}", {"Protocol": "sqs"}))
+    content, warnings = await export_and_plan(raftq)
+    assert (list(content["queues"]["mails"]["subscriptions"]), "made through SNS" in warnings) == (["sales"], True)
+    assert (await raftq("apply", "exported.toml", "--yes")).code == 0
+    assert await client.subscriptions("sns") == [{"queue": "mails", "filter": {}, "sns": True}]
+
+
+async def test_an_export_has_an_empty_plan_if_the_topic_of_a_schedule_is_gone(
+    raftq: Raftq, client: AsyncClient
+) -> None:
+    await apply(raftq, '[topics.news]\n[schedules.hourly]\ninterval_seconds = "1h"\ntopic = "news"')
+    await client.delete_topic("news")
+    content, _ = await export_and_plan(raftq)
+    assert content["schedules"]["hourly"]["topic"] == "news"
+
+
+async def test_a_shorter_retention_needs_the_flag_if_a_leased_message_is_too_old(
+    raftq: Raftq, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await client.queue("mails").enqueue("old")
+    [message] = await client.lease("mails")
+    monkeypatch.setattr(reads, "time", lambda: message.enqueued_at_ms / 1000 + 7200)
+    assert (await apply(raftq, '[queues.mails]\nretention_seconds = "3h"')).code == 0
+    refused = await apply(raftq, '[queues.mails]\nretention_seconds = "1h"')
+    assert (refused.code, "DISCARDS up to 1 leased messages" in refused.out) == (Exit.USAGE, True)
+
+
+async def test_removing_the_dead_letter_queue_needs_the_flag_if_a_retry_is_beyond_the_retention(
+    raftq: Raftq, client: AsyncClient
+) -> None:
+    await client.define_queue("mails", {"dead_letter_queue": "dead", "retention_seconds": 3600})
+    await client.queue("mails").enqueue("retried")
+    [message] = await client.lease("mails")
+    await client.nack("mails", [message.receipt], delay_seconds=7200)
+    refused = await apply(raftq, '[queues.mails]\ndead_letter_queue = "default"')
+    assert (refused.code, "DISCARDS up to 1 delayed retries" in refused.out) == (Exit.USAGE, True)
+
+
+async def test_the_refusal_of_a_group_limit_prints_the_commands_that_move_the_messages(
+    raftq: Raftq, client: AsyncClient
+) -> None:
+    await client.queue("mails").enqueue("waiting")
+    ended = await apply(raftq, "[queues.mails]\nmax_leased_per_group = 2", "--yes", "--namespace", "default")
+    for command in re.findall("`raftq ([^`]+)`", ended.error)[:2]:
+        assert (await raftq(*command.split())).code == 0
+    assert (await client.queue_settings("mails-limited"))["max_leased_per_group"] == 2
+    assert "`raftq move --namespace default mails --to mails-limited`" in ended.error
+
+
+@pytest.mark.parametrize("partitions", [None, 2])
+async def test_the_group_limit_is_not_removed_while_a_group_is_paused(
+    raftq: Raftq, client: AsyncClient, partitions: int | None
+) -> None:
+    await client.define_queue("crm", {"max_leased_per_group": 1, "partitions": partitions})
+    await client.pause("crm", group="acme")
+    refused = await apply(raftq, text := '[queues.crm]\nmax_leased_per_group = "default"')
+    assert (refused.code, "would end the pause" in refused.error) == (Exit.FILE_REFUSED, True)
+    await client.resume("crm", group="acme")
+    assert (await apply(raftq, text)).code == 0
 
 
 async def test_without_cronsim_an_alias_is_still_no_change(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
