@@ -19,6 +19,7 @@ import python_api  # noqa: E402 - it is next to this file
 #: The reader's questions, and the pages that answer them. A page that does not exist is left out.
 MENU = {
     "How do I write a program?": (
+        "docs/install",
         "docs/tutorial",
         "docs/guide",
         "docs/workers",
