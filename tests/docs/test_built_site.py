@@ -45,12 +45,27 @@ TERMS = {
     "AsyncClient": {"docs/python-api"},
     "enqueue_many": {"docs/python-api"},
 }
+#: What a reader searches for -> the page that answers the question, and must be the first result.
+FIRST_RESULTS = {
+    "install": "docs/install",
+    "pytest": "docs/testing",
+    "async enqueue": "docs/workers",
+    "handler timeout": "docs/workers",
+    "max message size": "docs/limits",
+    "enqueue after database commit": "docs/outbox",
+    "lost quorum": "docs/disaster-recovery",
+    "prometheus metrics": "docs/monitoring",
+    "rotate token": "docs/security",
+    "hardware requirements": "docs/machines",
+    "restart node maintenance": "docs/operations",
+    "clock skew": "docs/operations",
+}
 
 
 @pytest.fixture(scope="module")
 def results() -> dict[str, list[str]]:
     """The results of Sphinx's own search script for each term."""
-    command = ["node", Path(__file__).with_name("search.js"), SITE, *TERMS]
+    command = ["node", Path(__file__).with_name("search.js"), SITE, *TERMS, *FIRST_RESULTS]
     return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
 
 
@@ -59,6 +74,11 @@ def test_the_search_finds_the_right_page_among_its_first_three_results(
     term: str, results: dict[str, list[str]]
 ) -> None:
     assert TERMS[term] <= set(results[term][:3]), results[term][:8]
+
+
+@pytest.mark.parametrize("query", FIRST_RESULTS)
+def test_the_first_result_answers_a_common_question(query: str, results: dict[str, list[str]]) -> None:
+    assert results[query][:1] == [FIRST_RESULTS[query]], results[query][:8]
 
 
 def test_the_reference_shows_every_exported_name_with_its_members() -> None:
