@@ -183,9 +183,9 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "{queue} --for 30m`, so that the messages do not use up their retries. Python workers can also back off with "
         "`circuit_breaker_seconds`, or by raising `PauseQueue`. Afterwards, redrive any dead letters.",
         "Every job has failed for 10 seconds, including at least 5 jobs that had never failed before. Nacks, rejects, "
-        "expired leases and releases with a delay all count as failures. Workers may release messages on purpose, so "
-        "releases alone are reported only at the level `look`. This takes at least 50 releases and one minute. The "
-        "cause disappears as soon as a job is acked.",
+        "expired leases and releases with a delay all count as failures. The cause disappears as soon as a job is "
+        "acked. If workers only release messages, which may be intended, the cause has the level `look`, and appears "
+        "only after one minute and 50 releases.",
     ),
     "failing-worker": CauseTemplate(
         "look",
