@@ -47,18 +47,20 @@ def warn_of_own_duplicate(queue: str, messages: Iterable[EnqueuedMessage]) -> No
 
 
 def warn_of_duplicate_parts(queue: str, messages: Iterable[NewMessage], responses: Iterable[EnqueuedMessage]) -> None:
-    """Warn if a message that was meant to join a batch was dropped as a duplicate under `dedup_until`.
+    """Warn if a message that was meant to join a batch was dropped as a duplicate.
 
     The earlier message with that dedup id may not belong to the batch, so the batch may complete without waiting for
-    it.
+    it. An id that contains the batch's name is taken for a repetition of the same part.
     """
     for message, response in zip(messages, responses, strict=False):
         # Programs may pass plain mappings instead of `NewMessage` objects.
-        if response.duplicate and isinstance(message, NewMessage) and message.batch and message.dedup_until:
+        if not (response.duplicate and isinstance(message, NewMessage) and message.batch):
+            continue
+        if str(message.batch) not in (message.dedup_id or ""):
             _limited_log.warning(
                 f"a message for {queue} is a duplicate, so it was not added to the batch {message.batch}. Unless the "
-                "earlier message is a part, the batch can end before it has run: leave out dedup_until, or put the "
-                "name of the batch into the dedup_id"
+                "earlier message is a part, the batch can end before it has run: put the name of the batch into the "
+                "dedup_id"
             )
 
 

@@ -78,7 +78,7 @@ class Producer:
         encoded = msgspec.Raw(self._encode(message))
         coalescer = self._coalescers[queue]
         future: asyncio.Future[EnqueuedMessage] = coalescer.loop.create_future()
-        if message.batch is not None and message.dedup_until is not None:
+        if message.batch is not None and message.dedup_id is not None:
             future.add_done_callback(partial(on_part_enqueued, queue, message))
         # A timeout of 0 means a single attempt, so the call gets no deadline: it must not expire while it waits behind
         # earlier requests.

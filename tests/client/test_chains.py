@@ -61,12 +61,13 @@ def test_a_row_of_the_outbox_keeps_when() -> None:
 
 
 @pytest.mark.parametrize("way", ["single", "bulk", "transaction"])
-async def test_a_part_that_is_a_duplicate_of_a_unique_job_is_logged(
-    client: AsyncClient, caplog: pytest.LogCaptureFixture, way: str
+@pytest.mark.parametrize("until", [None, "done"])
+async def test_a_duplicate_part_is_logged_unless_its_id_names_the_batch(
+    client: AsyncClient, caplog: pytest.LogCaptureFixture, way: str, until: str | None
 ) -> None:
-    queue, batch = client.queue("pages"), client.batch(f"import-{way}")
+    queue, batch = client.queue("pages"), client.batch(f"import-{way}-{until}")
     await batch.create()
-    for options in [{"dedup_id": "window"}] * 2 + [{"dedup_id": "held", "dedup_until": "done"}] * 2:
+    for options in [{"dedup_id": f"{batch.name}-1"}] * 2 + [{"dedup_id": "page-1", "dedup_until": until}] * 2:
         assert "is a duplicate" not in caplog.text
         messages = [NewMessage(body=1, batch=batch, **options)]
         if way == "bulk":
