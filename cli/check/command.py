@@ -89,12 +89,16 @@ def check(
         finding.details = None
     failing = ("error", "warning", "incomplete") if strict else ("error",)
     has_passed = not any(finding.level in failing for finding in findings)
+    not_checked = NOT_CHECKED
+    if not all(report.has_all_schedules for report in reports):
+        not_checked = f"schedules without the prefix `{prefix}` (the token cannot list them), {NOT_CHECKED}"
     if wants_json():
         fields = "queue", "namespace", "worker", "status", "exists", "checked", "findings"
         listed = [{name: getattr(report, name) for name in fields} for report in reports]
-        print_json({"passed": has_passed, "queues": listed, "not_checked": NOT_CHECKED})
+        print_json({"passed": has_passed, "queues": listed, "not_checked": not_checked})
     else:
         _print_reports(reports)
+        echo(f"Not checked: {not_checked}.")
     if not has_passed:
         click.get_current_context().exit(Exit.CHECK_FAILED)
 
@@ -122,7 +126,6 @@ def _print_reports(reports: Sequence[QueueReport]) -> None:
         if not report.findings:
             nothing = "no waiting or recent messages" if report.exists else "the queue does not exist"
             print_entry(report.status, f"{name}: {checked or nothing}")
-    echo(f"Not checked: {NOT_CHECKED}.")
 
 
 def _counts_text(counts: Mapping[Source, int], all_recent: int | None = None, schedules: Sequence[str] = ()) -> str:

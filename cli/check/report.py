@@ -50,7 +50,7 @@ class QueueReport:
         self.queue, self.namespace, self.worker = queue, namespace, worker
         #: Number of checked messages by source.
         self.checked: dict[Source, int] = {}
-        self.exists = True
+        self.exists = self.has_all_schedules = True
         self._findings: dict[str, Finding] = {}
 
     @property

@@ -61,6 +61,8 @@ async def check_workers(
                         by_dead_letter_queue.setdefault((sources, dead), []).append((report, inspector))
             for (sources, dead), checks in by_dead_letter_queue.items():
                 await _check_dead_letters(sources, dead, checks)
+        for report in () if any(report.exists for report in reports) else reports:
+            report.note("incomplete", "none of the queues exists: check the namespace and the URL")
         for sources, bindings in namespaces.values() if prefix is not None else ():
             reports += await _check_unhandled(sources, bindings, prefix or "")
         return reports
@@ -149,6 +151,7 @@ async def _check_traffic(report: QueueReport, sources: Sources, inspect: Inspect
             report.note("incomplete", f"cannot check the messages that wait in {holding}: {error.detail}")
     await scan("recent", report.queue, sources.recent)
     await scan("schedule", report.queue, sources.scheduled)
+    report.has_all_schedules = sources.has_all_schedules
 
 
 async def _scan(

@@ -32,6 +32,7 @@ class Sources:
         self.client, self._prefix, self._since, self._limit = client, prefix, since, limit
         self._settings: dict[str, QueueState | None] = {}
         self._schedules: list[ScheduleState] | None = None
+        self.has_all_schedules = True
         self._holding_queues: dict[str, str] | None = None
         self._by_target: dict[str, list[_Route]] | None = None
         #: Why the subscriptions of a schedule's topic could not be read.
@@ -112,6 +113,7 @@ class Sources:
                 if not self._prefix:
                     raise
                 found = await self.client.schedules(prefix=self._prefix)
+                self.has_all_schedules = False
             self._schedules = [schedule for schedule in found if schedule.get("left") != 0]
         return self._schedules
 

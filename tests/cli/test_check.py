@@ -16,7 +16,7 @@ import msgspec
 import pydantic
 import pytest
 
-from raftq import AsyncClient, Delivery, NewMessage, SyncDelivery, Worker
+from raftq import AsyncClient, Delivery, Forbidden, NewMessage, SyncDelivery, Worker
 from raftq.cli.check import sources
 from raftq.client.request_retries import Patience
 from raftq.queues.commands import VERSION_MAX
@@ -342,6 +342,29 @@ async def test_unknown_keys_that_look_like_data_are_not_printed(
     await enqueue(client, "mails", NEW | dict.fromkeys(keys))
     ended = await raftq("check", "release:worker")
     assert [key for key in keys if key in ended.out] == ["sha256"]
+
+
+async def test_a_strict_check_fails_if_none_of_the_queues_exists(
+    raftq: Raftq, client: AsyncClient, release: Any
+) -> None:
+    handle(release.worker)
+    ended = await raftq("check", "release:worker", "--strict")
+    assert (ended.code, "check the namespace" in ended.out) == (40, True)
+
+
+async def test_the_output_says_that_a_narrow_token_cannot_see_all_schedules(
+    raftq: Raftq, client: AsyncClient, release: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def schedules(_client: AsyncClient, prefix: str = "") -> list[Any]:
+        if not prefix:
+            raise Forbidden(403, {})
+        return []
+
+    handle(release.worker)
+    await enqueue(client, "mails", NEW)
+    assert "schedules without" not in (await raftq("check", "release:worker", "--prefix", "m")).out
+    monkeypatch.setattr(AsyncClient, "schedules", schedules)
+    assert "schedules without the prefix `m`" in (await raftq("check", "release:worker", "--prefix", "m")).out
 
 
 async def test_a_text_of_many_brackets_is_only_text(raftq: Raftq, client: AsyncClient, release: Any) -> None:

@@ -65,6 +65,6 @@ def test_the_job_deploys_to_staging_and_stops_at_an_old_message_in_production(
                 ["/bin/sh", "-ec", script], cwd=tmp_path, env=os.environ | variables, capture_output=True, check=False
             )
             results[target] = ended.returncode, client.queue_settings("shop.mails")["rate_limit"]
-    assert results == {"staging": (0, 1), "production": (40, 100)}, ended.stderr
+    assert results == {"staging": (0, 1), "production": (40, None)}, ended.stderr
     assert b"missing field `language`" in ended.stdout
     assert (tmp_path / "deployed").read_text() == "staging\n"
