@@ -217,6 +217,7 @@ class SimulatedCluster:
             deliveries=job.deliveries,
             traceback=traceback,
         )
+        self._final_states[old.id] |= {"dead_letter": job.dead_letter, "progress": job.progress}
         job.deliveries = job.failures = 0
         dead_letter = self._send(job, queue=dead_letter_queue, delay_seconds=None)
         if job.has_failure_message or (old.batch is not None and self._batches[old.batch].counts_dead):

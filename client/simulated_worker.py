@@ -324,6 +324,7 @@ class SimulatedWorker:
             if job.is_cancelled and not is_acked:  # the message is removed when its lease ends
                 lease.settlement = "nack", {}
                 continue
+            job.progress = lease.progress
             if failure is None and lease.settlement is None:
                 try:
                     lease.settlement = "ack", {"result": _stored_result(handler, delivery, lease, result)}
@@ -340,7 +341,6 @@ class SimulatedWorker:
                     lease.settlement = "release", {"delay_seconds": release_seconds(delivery)}
                 elif lease.settlement is None:
                     self._fail(job, handler, failure, handler.traceback(delivery, failure))
-            job.progress = lease.progress
             if lease.settlement is not None:
                 self._settle(job, handler, *lease.settlement)
             lease.settlement = lease.settlement or ("nack", {})

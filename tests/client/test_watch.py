@@ -229,3 +229,18 @@ def test_the_recorder_says_when_a_message_expires(recorder: Recorder) -> None:
     note.enqueue(expires_seconds=600, delay_seconds=20)
     recorder.work(worker)
     assert lifetimes == [60, 120]
+
+
+def test_the_recorder_shows_the_traceback_and_the_progress_of_a_dead_job(recorder: Recorder) -> None:
+    worker = Worker(NOWHERE)
+
+    @worker.handler("jobs", retries=0, dead_letter_queue="dead", result_seconds=60)
+    def convert(page: int, delivery: SyncDelivery) -> None:
+        delivery.report(page)
+        raise ValueError
+
+    message = convert.enqueue(5)
+    recorder.work(worker, follow_failures=True)
+    [job] = convert.watch(message.id)
+    assert (job.state, job.progress) == ("dead", 5)
+    assert "in convert" in job.dead_letter.traceback
