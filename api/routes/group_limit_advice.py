@@ -11,14 +11,14 @@ from raftq.requests import NAME_CHARACTERS_MAX
 _NOT_OPTIONS = ("name", "paused", "pause", "stats")
 
 
-def move_advice(wanted: Mapping[str, Any], defaults: Mapping[str, Any]) -> str:
+def move_advice(wanted: Mapping[str, Any], defaults: Mapping[str, Any], archive_mode: str) -> str:
     """Return the commands that move the messages to a new queue with the `wanted` settings.
 
-    Both arguments are descriptions of a queue, as in a response.
+    `wanted` and `defaults` are descriptions of a queue, as in a response.
     """
     name, suffix = wanted["name"], "-limited" if wanted["max_leased_per_group"] else "-unlimited"
     new = name[: NAME_CHARACTERS_MAX - len(suffix)] + suffix
-    options = " ".join(_options(wanted, defaults))
+    options = " ".join(_options({**wanted, "archive": archive_mode}, {**defaults, "archive": "on"}))
 
     def command(words: str, queue: str, options: str = "") -> str:
         arguments = f"{options} -- {queue}" if queue.startswith("-") else f"{queue} {options}"

@@ -126,7 +126,8 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
 async def _add_move_advice(ctx: RequestContext, command: commands.DefineQueue, refusal: problems.Problem) -> None:
     """Append to the refusal of a definition how to get a new queue with the same messages and the wanted settings."""
     with suppress(ReplicaError):
-        if (info := (await up_to_date_view(ctx)).queue(command.queue)) is None:
+        view = await up_to_date_view(ctx)
+        if (info := view.queue(command.queue)) is None:
             return
         settings, options = command.settings, {}
         if command.only is not None:
@@ -136,7 +137,8 @@ async def _add_move_advice(ctx: RequestContext, command: commands.DefineQueue, r
         options = {name: value for name, value in {**options, **changes}.items() if value is not None}
         wanted = queue_response(command.queue, settings, options, info.partitions)
         defaults = queue_response(command.queue, QueueSettings(), {})
-        refusal.detail += " " + move_advice(msgspec.to_builtins(wanted), msgspec.to_builtins(defaults))
+        mode = view.archive_mode(command.queue).mode
+        refusal.detail += " " + move_advice(msgspec.to_builtins(wanted), msgspec.to_builtins(defaults), mode)
 
 
 def settings_activity(

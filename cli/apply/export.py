@@ -31,6 +31,8 @@ async def read_cluster(client: AsyncClient, name: str, prefix: str, skip: Skip) 
                 skip(f"the subscription of {found['queue']} to {topic['name']}: it was made through SNS")
             elif found["queue"] in queues:
                 queues[found["queue"]].setdefault("subscriptions", {})[topic["name"]] = found["filter"]
+            elif found["queue"].startswith(prefix):
+                skip(f"the subscription of {found['queue']} to {topic['name']}: a file cannot name a single partition")
     for queue, table in queues.items():
         if not _fits_toml(table.get("subscriptions", {})):
             skip(f"the subscriptions of {queue}: a filter has a value that TOML lacks, such as null")

@@ -138,7 +138,8 @@ class _Planner:
         path, stats = ("queues", name, "max_leased_per_group"), await self._client.stats(name)
         if count := stats["ready"] + stats["leased"] + stats["delayed"]:
             cause = f"can be added or removed only while the queue is empty, and it has {count:,} messages"
-            advice = move_advice(after, {key: values.queue_default(key, after) for key in after})
+            mode = self._declared.queues[name].archive or await archive_mode(self._client, name)
+            advice = move_advice(after, {key: values.queue_default(key, after) for key in after}, mode)
             raise self._error(path, f"{cause}. {complete_commands(advice)}")
         for partition in partition_names(name, after) if after["max_leased_per_group"] is None else ():
             if any(group.pause for group in await self._client.groups(partition)):

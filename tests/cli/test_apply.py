@@ -362,6 +362,13 @@ async def test_the_group_limit_is_not_removed_while_a_group_is_paused(
     assert (await apply(raftq, text)).code == 0
 
 
+async def test_an_export_says_that_it_skips_the_subscription_of_a_partition(raftq: Raftq, client: AsyncClient) -> None:
+    await apply(raftq, "[topics.news]\n[queues.mails]\npartitions = 2")
+    await client.subscribe("news", "mails.1")
+    _, warnings = await export_and_plan(raftq)
+    assert "skipped the subscription of mails.1 to news" in warnings
+
+
 async def test_without_cronsim_an_alias_is_still_no_change(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plan, "find_spec", lambda _: None)
     assert (await apply(raftq, SHOP)).code == 0

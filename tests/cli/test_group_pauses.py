@@ -59,3 +59,10 @@ async def test_the_refusal_to_change_the_limit_prints_commands_that_move_the_mes
         assert (ended := await raftq(*shlex.split(command))).code == 0, (command, ended)
     assert await show(new) == before | {"name": new, "max_leased_per_group": 4 if limit == "4" else None}
     assert (await raftq("stats", "--json", "--", new)).json["ready"] == 2
+
+
+@pytest.mark.parametrize("options", [[], ["--partitions", "2"]])
+async def test_the_printed_commands_keep_the_archive_off(raftq: Raftq, options: list[str]) -> None:
+    await raftq("queues", "create", "crm", "--archive", "off", *options)
+    await raftq("enqueue", "crm", "private")
+    assert "--archive off`" in (await raftq("queues", "set", "crm", "--max-leased-per-group", "1")).error
