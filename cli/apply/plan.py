@@ -128,20 +128,20 @@ class _Planner:
         change = Change("change", "queue", name, _request("change_queue", name, request), differences)
         self._plan.changes.append(change)
         if None in differences.get("max_leased_per_group", ()):
-            await self._check_group_limit(name, after)
+            await self._check_group_limit(name, {"name": name} | kept | settings)
         old, new, dead = state["retention_seconds"], after["retention_seconds"], after["dead_letter_queue"]
         if new is not None and (old is None or new < old or (dead is None and "dead_letter_queue" in differences)):
             await self._check_retention(change, new, dead, partition_names(name, state))
 
-    async def _check_group_limit(self, name: str, after: Table) -> None:
+    async def _check_group_limit(self, name: str, wanted: Table) -> None:
         """Refuse to add or remove `max_leased_per_group` if the queue has messages, or if that would end a pause."""
         path, stats = ("queues", name, "max_leased_per_group"), await self._client.stats(name)
         if count := stats["ready"] + stats["leased"] + stats["delayed"]:
             cause = f"can be added or removed only while the queue is empty, and it has {count:,} messages"
             mode = self._declared.queues[name].archive or await archive_mode(self._client, name)
-            advice = move_advice(after, {key: values.queue_default(key, after) for key in after}, mode)
+            advice = move_advice(wanted, {key: values.queue_default(key, wanted) for key in wanted}, mode)
             raise self._error(path, f"{cause}. {complete_commands(advice)}")
-        for partition in partition_names(name, after) if after["max_leased_per_group"] is None else ():
+        for partition in partition_names(name, wanted) if wanted["max_leased_per_group"] is None else ():
             if any(group.pause for group in await self._client.groups(partition)):
                 cause, command = "removing it would end the pause of a group", suggest("queues groups", partition)
                 raise self._error(path, f"{cause}: resume the groups that `{command}` lists")

@@ -342,11 +342,14 @@ async def test_removing_the_dead_letter_queue_needs_the_flag_if_a_retry_is_beyon
 async def test_the_refusal_of_a_group_limit_prints_the_commands_that_move_the_messages(
     raftq: Raftq, client: AsyncClient
 ) -> None:
+    await client.define_queue("mails", {"dead_letter_queue": "dead", "partitions": 2})
     await client.queue("mails").enqueue("waiting")
-    ended = await apply(raftq, "[queues.mails]\nmax_leased_per_group = 2", "--yes", "--namespace", "default")
+    text = 'max_leased_per_group = 2\ndead_letter_queue = "default"\nfair = false\nbackoff.initial_seconds = 3'
+    ended = await apply(raftq, f"[queues.mails]\n{text}", "--yes", "--namespace", "default")
     for command in re.findall("`raftq ([^`]+)`", ended.error)[:2]:
         assert (await raftq(*command.split())).code == 0
-    assert (await client.queue_settings("mails-limited"))["max_leased_per_group"] == 2
+    created = await client.queue_settings("mails-limited")
+    assert [created[key] for key in ("max_leased_per_group", "partitions", "max_failures")] == [2, 2, None]
     assert "`raftq move --namespace default mails --to mails-limited`" in ended.error
 
 
