@@ -121,14 +121,19 @@ async def _check_unhandled(sources: Sources, bindings: Sequence[QueueBinding], p
             reports.append(report := QueueReport(name, sources.client.namespace, None))
             await _check_traffic(report, sources, inspect)
     for name in sorted({binding.queue for binding in bindings if binding.queue.startswith(prefix)}):
-        if all(groups := [binding.options["groups"] or () for binding in bindings if binding.queue == name]):
-            reports.append(report := QueueReport(name, sources.client.namespace, None))
+        related = {name, await sources.shared_name(name), *await sources.partitions(name)}
+        if all(groups := [binding.options["groups"] or () for binding in bindings if binding.queue in related]):
+            report = QueueReport(name, sources.client.namespace, None)
             await _check_traffic(report, sources, partial(_inspect_group, set[str]().union(*groups)))
+            if report.status == "error":  # the report of the queue's handlers has the other findings
+                reports.append(report)
     return [report for report in reports if report.findings]
 
 
 def _inspect_group(handled: set[str], message: Message) -> list[Problem]:
-    return [] if message.group in handled else [Problem("error", "none of the given workers handles the group")]
+    if message.group in handled or message.dead_letter:
+        return []
+    return [Problem("error", "none of the given workers handles the group", f"group: {message.group}")]
 
 
 async def _check_traffic(report: QueueReport, sources: Sources, inspect: Inspect) -> None:

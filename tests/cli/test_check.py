@@ -334,6 +334,17 @@ async def test_with_a_prefix_a_group_that_no_worker_takes_is_an_error(
     assert (await raftq("check", "release:worker", "release:other", "--prefix", "mails")).code == 0
 
 
+async def test_groups_of_dead_letters_and_of_handled_partitions_need_no_handler(
+    raftq: Raftq, client: AsyncClient, release: Any
+) -> None:
+    await client.define_queue("mails", {"partitions": 2, "dead_letter_queue": "mails.dead"})
+    await enqueue(client, "mails", NEW, NEW, group="b")
+    await settle(client, "reject", "mails")
+    for queue, groups in {"mails": ["a"], "mails.dead": ["a"], "mails.0": None, "mails.1": None}.items():
+        handle(release.worker, queue, groups=groups)
+    assert (await raftq("check", "release:worker", "--prefix", "mails")).code == 0
+
+
 async def test_unknown_keys_that_look_like_data_are_not_printed(
     raftq: Raftq, client: AsyncClient, release: Any
 ) -> None:
