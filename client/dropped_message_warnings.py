@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from time import monotonic
 from typing import Any
@@ -56,7 +57,7 @@ def warn_of_duplicate_parts(queue: str, messages: Iterable[NewMessage], response
         # Programs may pass plain mappings instead of `NewMessage` objects.
         if not (response.duplicate and isinstance(message, NewMessage) and message.batch):
             continue
-        if str(message.batch) not in (message.dedup_id or ""):
+        if not re.search(rf"(?<![A-Za-z0-9]){re.escape(str(message.batch))}(?![A-Za-z0-9])", message.dedup_id or ""):
             _limited_log.warning(
                 f"a message for {queue} is a duplicate, so it was not added to the batch {message.batch}. Unless the "
                 "earlier message is a part, the batch can end before it has run: put the name of the batch into the "

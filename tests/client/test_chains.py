@@ -67,7 +67,7 @@ async def test_a_duplicate_part_is_logged_unless_its_id_names_the_batch(
 ) -> None:
     queue, batch = client.queue("pages"), client.batch(f"import-{way}-{until}")
     await batch.create()
-    for options in [{"dedup_id": f"{batch.name}-1"}] * 2 + [{"dedup_id": "page-1", "dedup_until": until}] * 2:
+    for options in [{"dedup_id": f"{batch.name}-1"}] * 2 + [{"dedup_id": f"{batch.name}0-1", "dedup_until": until}] * 2:
         assert "is a duplicate" not in caplog.text
         messages = [NewMessage(body=1, batch=batch, **options)]
         if way == "bulk":
