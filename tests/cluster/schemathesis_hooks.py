@@ -34,6 +34,8 @@ BEYOND_SCHEMAS = (
     "bytes of text",  # ids are limited in bytes, lengths in schemas are characters
     "does not fit in 64 bits",
     "groups: the queue has no max_leased_per_group",
+    "group: only a queue with max_leased_per_group",
+    "pause_group: needs pause_seconds",
     "filter: ",  # a language of its own, as these are
     "query.attributes: ",
     "cron: ",
