@@ -62,15 +62,20 @@ def delete(scenario: Scenario, queue: str) -> None:
     scenario.admin.delete_queue(queue)
 
 
+def _stable_contents(scenario: Scenario) -> dict[str, int]:
+    """Leave out the queue of follow-ups: after a purge or a deletion, the node fills it in the background."""
+    return {name: depth for name, depth in scenario.contents().items() if not name.endswith(f"/{scenario.after_queue}")}
+
+
 def undo(scenario: Scenario, queue: str) -> None:
-    before, spare = scenario.contents(), scenario.spare_queue
+    before, spare = _stable_contents(scenario), scenario.spare_queue
     try:
         scenario.count(queue, lambda: scenario.admin.undelete_queue(queue, with_parts=True).enqueued)
     except Refused as error:
         # A program has created the queue again, and the old order or partitions cannot be added to it.
         if "--to" not in str(error) or not scenario.has_fixed_settings:
             raise
-        assert scenario.contents() == before, "the refused undo has changed the queues"
+        assert _stable_contents(scenario) == before, "the refused undo has changed the queues"
         scenario.count(spare, lambda: scenario.admin.undelete_queue(queue, to=spare, with_parts=True).enqueued)
         move(scenario, queue, spare)
         delete(scenario, queue)
@@ -146,7 +151,7 @@ def send_late(scenario: Scenario, queue: str) -> None:
 
 def check(scenario: Scenario, queue: str) -> None:
     """`raftq check` must read every waiting message, find no fault in them, and change nothing."""
-    worker, before = scenario.worker, scenario.contents()
+    worker, before = scenario.worker, _stable_contents(scenario)
     if scenario.rows["send"].startswith("Django task"):
         from tests.pairs import django_project
 
@@ -155,7 +160,7 @@ def check(scenario: Scenario, queue: str) -> None:
     faults = [finding for finding in report.findings if finding.level in ("error", "warning")]
     assert not faults, faults
     assert report.checked.get("waiting", 0) + report.checked.get("failed", 0) == scenario.depth(scenario.queue)
-    assert scenario.contents() == before, "the check has changed the queues"
+    assert _stable_contents(scenario) == before, "the check has changed the queues"
 
 
 def cancel_batch(scenario: Scenario, queue: str) -> None:
