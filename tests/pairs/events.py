@@ -63,7 +63,9 @@ def delete(scenario: Scenario, queue: str) -> None:
 
 
 def _stable_contents(scenario: Scenario) -> dict[str, int]:
-    """Leave out the queue of follow-ups: after a purge or a deletion, the node fills it in the background."""
+    """Leave out the queue of error callbacks: after a purge or a deletion, the node fills it in the background."""
+    if scenario.rows["option"] != "error callback" or not scenario.rows["event"].startswith(("purge", "delete")):
+        return scenario.contents()
     return {name: depth for name, depth in scenario.contents().items() if not name.endswith(f"/{scenario.after_queue}")}
 
 
