@@ -45,7 +45,7 @@ TERMS = {
     "AsyncClient": {"docs/python-api"},
     "enqueue_many": {"docs/python-api"},
 }
-#: What a reader searches for -> the page that answers the question, and must be the first result.
+#: Search query -> the page that must be the first result.
 FIRST_RESULTS = {
     "install": "docs/install",
     "pytest": "docs/testing",
