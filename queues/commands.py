@@ -104,7 +104,7 @@ TAGS: Final[dict[type[Any], int]] = {kind: kind.__struct_config__.tag for kind i
 #: The highest machine version that this code supports. The command `SetVersion` switches all nodes to a version at the
 #: same log index. To change a rule, apply the new rule only from a new version on: until the switch, nodes with old and
 #: new code must write identical tables. A node that does not support the version stops.
-VERSION_MAX: Final = 15
+VERSION_MAX: Final = 16
 
 _decoder = msgspec.msgpack.Decoder[Command](union_of_subclasses(QueueCommand) | Control)
 
