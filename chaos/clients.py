@@ -19,10 +19,10 @@ from raftq.chaos.checkers.workload import Op, OpResult
 from raftq.chaos.clusters.cluster import Cluster, authorization
 from raftq.chaos.history import Complete, Invoke, Writer
 from raftq.client.client import AsyncClient
+from raftq.client.connection.request_retries import FORWARD_HEADERS, LEADER_HEADER, Patience
+from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, NotSent, Response, Socket
 from raftq.client.errors import NotApplied, OutcomeUnknown
 from raftq.client.models import Enqueued, NewMessage, NextMessage, Published, Settled
-from raftq.client.request_retries import FORWARD_HEADERS, LEADER_HEADER, Patience
-from raftq.client.transport import AiohttpTransport, Exchange, Lost, NotSent, Response, Socket
 
 #: Timeouts shorter than most faults, so that many operations end with an unknown outcome.
 SHORT_TIMEOUTS: Final = Patience(timeout_seconds=3.0, attempt_seconds=1.5, look_seconds=0.5, max_delay_seconds=0.2)

@@ -36,8 +36,8 @@ from raftq.chaos.nemeses.nemesis import Nemesis, NemesisContext, Restarter, Targ
 from raftq.chaos.plan import Plan, check_names, check_supported, parse_nemeses, wanted_capabilities
 from raftq.chaos.probes import Probes
 from raftq.chaos.standby_drill import StandbyDrill
+from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import NotApplied, OutcomeUnknown
-from raftq.client.request_retries import Patience
 
 #: How long clients keep running after all faults are healed.
 HEALED_SECONDS: Final = 3.0

@@ -1,6 +1,14 @@
 """The Python client of raftq, and the worker that runs a program's handlers.
 
-Start with `client.py` (`AsyncClient`) and `operations.py` (one method per API operation). `request_retries.py` retries
-requests across leader changes, `consumer.py` and `leases.py` prefetch messages and renew their leases, and `worker/`
-runs handlers. `exports.py` lists the names that `raftq` exports. DESIGN.md maps the other modules.
+Start with `client.py` (`AsyncClient`) and `operations/` (one method per API operation). `connection/` retries requests
+across leader changes, `consuming/` prefetches messages and renews their leases, and `worker/` runs handlers.
+`exports.py` lists the names that `raftq` exports. DESIGN.md maps the other modules.
 """
+
+from __future__ import annotations
+
+import sys
+
+from raftq.client.moved_modules import MovedModules
+
+sys.meta_path.append(MovedModules())

@@ -14,18 +14,19 @@ from typing import Any, Literal, Unpack
 
 import msgspec
 
-from raftq.client import environment
-from raftq.client.batches import Batch
-from raftq.client.body_encoding import encode, prepare_messages
-from raftq.client.chunked_enqueue import enqueue_in_chunks
-from raftq.client.codec import Codec, PayloadCodec
-from raftq.client.consumer import Consumer
-from raftq.client.dropped_message_warnings import warn_of_own_duplicate
+from raftq.client.connection import environment
+from raftq.client.connection.event_loop_binding import EventLoopBinding
+from raftq.client.connection.request_retries import ApiRequest, Patience, RequestSender
+from raftq.client.connection.transport import AiohttpTransport, Transport
+from raftq.client.consuming.consumer import Consumer
+from raftq.client.consuming.leases import Leases
+from raftq.client.encoding.body_encoding import encode, prepare_messages
+from raftq.client.encoding.codec import Codec, PayloadCodec
+from raftq.client.encoding.recipients import addressed, check_namespaces, named_namespaces, recipient_of
+from raftq.client.encoding.tracing import OPENTELEMETRY, producer_span
 from raftq.client.errors import Refused
-from raftq.client.event_loop_binding import EventLoopBinding
 from raftq.client.lease_guard import guard
 from raftq.client.lease_guard.guard import LeaseGuard
-from raftq.client.leases import Leases
 from raftq.client.models import (
     Attribute,
     BatchName,
@@ -38,15 +39,14 @@ from raftq.client.models import (
     following,
 )
 from raftq.client.operations import FRESH, Consistency, RequestId, reply_cache_seconds, request_fields
-from raftq.client.producer import Batching, Producer
-from raftq.client.recipients import addressed, check_namespaces, named_namespaces, recipient_of
-from raftq.client.replays import ReplayOperations
-from raftq.client.request_retries import ApiRequest, Patience, RequestSender
+from raftq.client.operations.replays import ReplayOperations
+from raftq.client.operations.stream import PROTOCOL, Stream
+from raftq.client.producing.batches import Batch
+from raftq.client.producing.chunked_enqueue import enqueue_in_chunks
+from raftq.client.producing.dropped_message_warnings import warn_of_own_duplicate
+from raftq.client.producing.producer import Batching, Producer
 from raftq.client.settings import Filter, QueueChanges, QueueSettings, QueueState
 from raftq.client.stats import Stats
-from raftq.client.stream import PROTOCOL, Stream
-from raftq.client.tracing import OPENTELEMETRY, producer_span
-from raftq.client.transport import AiohttpTransport, Transport
 from raftq.client.validation import checked_token, queue_name
 from raftq.requests import DedupUntil
 from raftq.urls import node_urls

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from raftq.client.batches import Batch
 from raftq.client.client import AsyncClient, Queue
-from raftq.client.codec import Codec
-from raftq.client.consumer import Consumer
-from raftq.client.delivery import Delivery
+from raftq.client.connection.request_retries import Patience
+from raftq.client.consuming.consumer import Consumer
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.encoding.codec import Codec
 from raftq.client.errors import (
     BatchCancelled,
     Busy,
@@ -41,8 +41,8 @@ from raftq.client.models import (
     Settled,
 )
 from raftq.client.pauses import PauseQueue
-from raftq.client.producer import Batching
-from raftq.client.request_retries import Patience
+from raftq.client.producing.batches import Batch
+from raftq.client.producing.producer import Batching
 from raftq.client.settings import Backoff, QueueSettings, Schedule
 from raftq.client.stats import Stats
 from raftq.client.sync import Client, SyncBatch, SyncDelivery, SyncQueue

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from raftq.client import environment
-from raftq.client.testing import Server
+from raftq.client.connection import environment
+from raftq.client.testing.server import Server
 
 if TYPE_CHECKING:
-    from raftq.client.recorder import Recorder
+    from raftq.client.testing.recorder import Recorder
 
 
 @pytest.fixture(scope="session")
@@ -39,7 +39,7 @@ def raftq_server(_raftq_node: Server, monkeypatch: pytest.MonkeyPatch) -> Server
 @pytest.fixture
 def raftq_recorder() -> Iterator[Recorder]:
     """Records the messages that the test enqueues, instead of sending them to a cluster."""
-    from raftq.client.recorder import Recorder  # imported lazily, since pytest loads this module at every start
+    from raftq.client.testing.recorder import Recorder  # imported lazily, since pytest loads this module at every start
 
     with Recorder() as recorder:
         yield recorder

@@ -17,7 +17,7 @@ from raftq.client.validation import batch_name, check_eta, check_seconds, check_
 from raftq.requests import MessageFields, When
 
 Attribute = str | int | float | bool
-#: Marks a progress value that contains job checkpoints. See `client/progress_record.py`.
+#: Marks a progress value that contains job checkpoints. See `client/consuming/progress_record.py`.
 CHECKPOINTS_KEY = "raftq_checkpoints"
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from typing import Any, Literal, NotRequired, TypedDict
 import msgspec
 from msgspec import structs
 
-from raftq.client.body_encoding import as_new_message
+from raftq.client.encoding.body_encoding import as_new_message
 from raftq.client.models import Attribute, NewMessage, NextMessage
 from raftq.client.validation import check_fields, check_seconds
 from raftq.requests import BackoffFields, GenericSchedule

@@ -1,6 +1,6 @@
 """The client for programs without asyncio: `Client` and the objects that it returns.
 
-Written by `make docs`: change the asynchronous classes instead. `client/sync_base.py` explains how it works.
+Written by `make docs`: change the asynchronous classes instead. `client/blocking/sync_base.py` explains how it works.
 """
 
 # ruff: noqa: A002 - the words of the API
@@ -14,12 +14,13 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, BinaryIO, Literal, Unpack
 
-from raftq.client.archive import ArchivedPurges, ArchiveForgotten, ArchiveOverview, ArchivePage, ArchiveSettings
-from raftq.client.batches import Batch
+from raftq.client.blocking.sync_base import LoopThread, SyncClient, SyncObject
 from raftq.client.client import AsyncClient, Queue
-from raftq.client.codec import Codec
-from raftq.client.consumer import Consumer
-from raftq.client.delivery import Delivery
+from raftq.client.connection.request_retries import Patience
+from raftq.client.connection.transport import Transport
+from raftq.client.consuming.consumer import Consumer
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.encoding.codec import Codec
 from raftq.client.models import (
     Activity,
     Attribute,
@@ -59,10 +60,18 @@ from raftq.client.models import (
     Transacted,
 )
 from raftq.client.operations import FRESH, Consistency, RequestId, RequestOptions, T
+from raftq.client.operations.archive import (
+    ArchivedPurges,
+    ArchiveForgotten,
+    ArchiveOverview,
+    ArchivePage,
+    ArchiveSettings,
+)
+from raftq.client.operations.replays import ReplayProgress, UndoProgress
+from raftq.client.operations.stream import Stream, Subscription
 from raftq.client.pauses import PauseLength
-from raftq.client.producer import Batching
-from raftq.client.replays import ReplayProgress, UndoProgress
-from raftq.client.request_retries import Patience
+from raftq.client.producing.batches import Batch
+from raftq.client.producing.producer import Batching
 from raftq.client.settings import (
     Filter,
     QueueChanges,
@@ -74,10 +83,7 @@ from raftq.client.settings import (
     TopicState,
 )
 from raftq.client.stats import Stats
-from raftq.client.stream import Stream, Subscription
-from raftq.client.sync_base import LoopThread, SyncClient, SyncObject
 from raftq.client.transactions import Operation
-from raftq.client.transport import Transport
 from raftq.requests import ArchiveMode, ArchiveOutcome, DedupUntil
 
 

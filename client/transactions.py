@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from raftq.client.body_encoding import as_new_message, prepare_messages
+from raftq.client.encoding.body_encoding import as_new_message, prepare_messages
 from raftq.client.errors import Refused
 from raftq.client.models import NewMessage, NextMessage
 from raftq.requests import WORKER_PAUSE_SECONDS_MAX, NackOperation, RejectOperation, ReleaseOperation, SettleOperation

@@ -21,11 +21,11 @@ FILE = FOLDER / "sync.py"
 CLASSES = {
     ("client", "AsyncClient"): "Client",
     ("client", "Queue"): "SyncQueue",
-    ("batches", "Batch"): "SyncBatch",
-    ("consumer", "Consumer"): "SyncConsumer",
-    ("delivery", "Delivery"): "SyncDelivery",
-    ("stream", "Stream"): "SyncStream",
-    ("stream", "Subscription"): "SyncSubscription",
+    ("producing.batches", "Batch"): "SyncBatch",
+    ("consuming.consumer", "Consumer"): "SyncConsumer",
+    ("consuming.delivery", "Delivery"): "SyncDelivery",
+    ("operations.stream", "Stream"): "SyncStream",
+    ("operations.stream", "Subscription"): "SyncSubscription",
 }
 SYNC_NAMES = {name: sync for (_, name), sync in CLASSES.items()} | {
     "AsyncIterator": "Iterator",
@@ -58,7 +58,7 @@ INTERNAL = (
 
 HEAD = '''"""The client for programs without asyncio: `Client` and the objects that it returns.
 
-Written by `make docs`: change the asynchronous classes instead. `client/sync_base.py` explains how it works.
+Written by `make docs`: change the asynchronous classes instead. `client/blocking/sync_base.py` explains how it works.
 """
 
 # ruff: noqa: A002 - the words of the API
@@ -67,7 +67,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from raftq.client.sync_base import LoopThread, SyncClient, SyncObject
+from raftq.client.blocking.sync_base import LoopThread, SyncClient, SyncObject
 '''
 
 Method = ast.FunctionDef | ast.AsyncFunctionDef
@@ -94,13 +94,15 @@ def _with_bases(module: str, name: str, imports: dict[str, str]) -> Iterator[ast
 
     Adds an import to `imports` for every global name of their modules; `_tidy` later removes the unused imports.
     """
-    tree = ast.parse((FOLDER / f"{module}.py").read_text(encoding="utf-8"))
+    path = FOLDER.joinpath(*module.split("."))
+    file = path / "__init__.py" if path.is_dir() else path.with_suffix(".py")
+    tree = ast.parse(file.read_text(encoding="utf-8"))
     body = next(node for node in tree.body if isinstance(node, ast.ClassDef) and node.name == name)
     lines = _import_lines(tree, f"raftq.client.{module}")
     imports |= lines | imports
     yield body
     for base in map(ast.unparse, body.bases):
-        if found := re.fullmatch(rf"from raftq\.client\.(\w+) import {base}", lines.get(base, "")):
+        if found := re.fullmatch(rf"from raftq\.client\.([\w.]+) import {base}", lines.get(base, "")):
             yield from _with_bases(found[1], base, imports)
 
 

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from raftq.client.environment import Access
-from raftq.client.transport import Headers
+from raftq.client.connection.environment import Access
+from raftq.client.connection.transport import Headers
 
 #: The kinds of fault that a cluster may be able to inject:
 #: - links: cut network links, also in one direction.

@@ -12,10 +12,10 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from raftq.chaos.clusters.cluster import Capability, Cluster, DirectedLinks, LinkDegradation, NodeExit, Unsupported
-from raftq.client import environment
 from raftq.client.client import AsyncClient
+from raftq.client.connection import environment
+from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import NotApplied, OutcomeUnknown
-from raftq.client.request_retries import Patience
 from raftq.node_process import last_line
 
 #: Capability -> the command-line options whose commands inject and undo that fault.

@@ -21,8 +21,8 @@ from raftq.chaos.alarms import Alarm
 from raftq.chaos.clusters.cluster import NodeExit
 from raftq.chaos.nemeses.nemesis import Nemesis, NemesisContext, nemesis
 from raftq.client.client import AsyncClient
+from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import NotApplied, OutcomeUnknown
-from raftq.client.request_retries import Patience
 
 #: Exit codes of a node whose data folder is damaged (13), and of a node that the cluster refuses as a member (21).
 EXIT_CODES: Final = (13, 21)

@@ -14,7 +14,7 @@ from raftq.chaos.alarms import Alarm
 from raftq.chaos.clients import Client
 from raftq.chaos.clusters.cluster import Capability, Cluster, NodeExit
 from raftq.chaos.probes import Probes
-from raftq.client.request_retries import Patience
+from raftq.client.connection.request_retries import Patience
 
 Target = Literal["one", "leader", "minority", "majority", "all"]
 TARGETS: Final[tuple[Target, ...]] = ("one", "leader", "minority", "majority", "all")

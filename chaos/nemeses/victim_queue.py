@@ -10,8 +10,8 @@ from typing import Any, Final
 from raftq.chaos.checkers.workload import VICTIM, Op, unique_keys
 from raftq.chaos.clients import Client, drain_queue
 from raftq.chaos.nemeses.nemesis import NemesisContext
+from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import NotApplied, OutcomeUnknown
-from raftq.client.request_retries import Patience
 
 #: Timeout for each step of a fault and of the recovery from it.
 STEP_SECONDS: Final = 180.0

@@ -11,8 +11,8 @@ from raftq.cli.apply import values
 from raftq.cli.apply.reads import archive_mode, as_partition, if_exists
 from raftq.cli.apply.sources import Table
 from raftq.cli.queues.queue_setting_options import DEFAULT, SETTINGS
-from raftq.client.body_encoding import JsonText
-from raftq.client.codec import is_encoded
+from raftq.client.encoding.body_encoding import JsonText
+from raftq.client.encoding.codec import is_encoded
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient

@@ -15,7 +15,7 @@ import msgspec
 from raftq.api.http.request_schemas import QueueRequest, ScheduleRequest, milliseconds
 from raftq.api.http.response_schemas import ScheduledMessage
 from raftq.cli.apply.sources import Table
-from raftq.client.body_encoding import encode_json
+from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.settings import QueueSettings
 from raftq.queues.records import MAX_FAILURES
 

@@ -23,8 +23,8 @@ from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_duration, format_period, format_utc, print_table
 
 if TYPE_CHECKING:
-    from raftq.client.archive import ArchivedMessage, ArchivePage
     from raftq.client.client import AsyncClient
+    from raftq.client.operations.archive import ArchivedMessage, ArchivePage
 
 _QUEUES_SHOWN = 20
 

@@ -14,8 +14,8 @@ from raftq.cli.common.table_output import format_duration, format_utc, format_va
 from raftq.client.errors import Forbidden, NotFound, RaftqError, Refused
 
 if TYPE_CHECKING:
-    from raftq.client.archive import ArchiveCompleteness, ArchivedMessage, ArchivePage
     from raftq.client.client import AsyncClient
+    from raftq.client.operations.archive import ArchiveCompleteness, ArchivedMessage, ArchivePage
     from raftq.requests import ArchiveMode
 
 OFF = "the archive is off: to keep finished messages, start the nodes with RAFTQ_ARCHIVE_SECONDS=1d"

@@ -28,7 +28,7 @@ from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
-    from raftq.client.replays import RunProgress
+    from raftq.client.operations.replays import RunProgress
 
 P = TypeVar("P", bound="RunProgress")
 

@@ -33,9 +33,9 @@ from raftq.cli.common.option_types import FILE_OR_STREAM, FOLDER, Number
 from raftq.cli.common.output import echo, echo_exact
 from raftq.cli.common.progress import with_byte_count
 from raftq.cli.common.suggested_commands import suggest
-from raftq.client.backups import copy_mode, sync_folder
-from raftq.client.body_encoding import encode_json
+from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.models import BackedUp
+from raftq.client.operations.backups import copy_mode, sync_folder
 from raftq.node import config_sources, http_probe
 from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal

@@ -9,7 +9,7 @@ from typing import Any, Union, cast, get_args, get_origin
 from raftq.cli.check.error_texts import describe, safe_name
 from raftq.cli.check.ignored_fields import declared_names, ignored_fields
 from raftq.cli.check.report import Problem
-from raftq.client.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import one_line
 from raftq.client.models import Message
 from raftq.client.worker.bulk.handler import BulkHandler

@@ -19,7 +19,7 @@ from raftq import terminals, text_files, units
 from raftq.cli.common.option_types import FILE
 from raftq.cli.common.output import echo, echo_exact
 from raftq.cli.common.suggested_commands import complete_commands
-from raftq.client.body_encoding import encode_json
+from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.errors import (
     OLDER_NODE_HINT,
     Busy,
@@ -237,8 +237,8 @@ def call_cluster(
 
     `attempt_seconds` is the timeout for one node, after which the client tries another. `url` defaults to --url.
     """
+    from raftq.client.connection.request_retries import Patience
     from raftq.client.json_text_client import JsonTextClient
-    from raftq.client.request_retries import Patience
 
     token, ca_file = resolve_credentials(url)
     namespace = click.get_current_context().meta.get("raftq.namespace")

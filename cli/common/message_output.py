@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from raftq.cli.common.output import echo, echo_exact
-from raftq.client.body_encoding import encode_json
+from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.models import Message
 from raftq.terminals import escape_unprintable
 

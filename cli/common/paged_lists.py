@@ -10,7 +10,7 @@ from raftq.cli.common.connection import call_cluster, wants_json
 from raftq.cli.common.output import echo, echo_exact
 from raftq.cli.common.suggested_commands import complete_commands
 from raftq.cli.common.table_output import Table
-from raftq.client.body_encoding import encode_json
+from raftq.client.encoding.body_encoding import encode_json
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient

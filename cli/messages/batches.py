@@ -21,7 +21,7 @@ from raftq.cli.common.paged_lists import Columns, print_list
 from raftq.cli.common.progress import progress_bar
 from raftq.cli.common.table_output import format_utc, format_value, print_table
 from raftq.cli.messages.chain_options import chain_options, next_messages
-from raftq.client.body_encoding import JsonText, encode_json
+from raftq.client.encoding.body_encoding import JsonText, encode_json
 from raftq.client.errors import NotFound
 from raftq.client.models import PendingParts
 

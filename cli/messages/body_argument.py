@@ -15,7 +15,7 @@ import msgspec
 from raftq import text_files, units
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
-from raftq.client.body_encoding import JsonText
+from raftq.client.encoding.body_encoding import JsonText
 
 #: Maximum size of standard input: the largest body that a node can be configured to accept.
 _INPUT_BYTES_MAX = 32 * 1024 * 1024

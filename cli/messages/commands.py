@@ -40,8 +40,8 @@ from raftq.requests import WORKER_PAUSE_SECONDS_MAX
 from raftq.terminals import escape_unprintable
 
 if TYPE_CHECKING:
-    from raftq.client.archive import ArchivedMessage
     from raftq.client.client import AsyncClient
+    from raftq.client.operations.archive import ArchivedMessage
 
 STATES = ("ready", "delayed", "leased")
 _PAGE_MESSAGES = 500

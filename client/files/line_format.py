@@ -20,7 +20,7 @@ from typing import Any, Literal
 import msgspec
 from msgspec import structs
 
-from raftq.client.body_encoding import encode_json
+from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.models import Attribute, LeasedMessage, NewMessage
 from raftq.requests import MessageFields
 

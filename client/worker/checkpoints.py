@@ -1,7 +1,7 @@
 """Job checkpoints: `checkpoint` and `acheckpoint` save a function's result with the message, for later attempts.
 
 This module runs where the handler runs: in the event loop, a thread or a child process. It calls the function and
-converts its result. The worker's event loop owns the saved results (`client/progress_record.py`).
+converts its result. The worker's event loop owns the saved results (`client/consuming/progress_record.py`).
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from typing import Any, ParamSpec, TypeVar, overload
 
 import msgspec
 
-from raftq.client.body_encoding import encode_limited
-from raftq.client.codec import CodecFailure
-from raftq.client.current_delivery import current_delivery, in_bulk_call
-from raftq.client.delivery import Delivery
+from raftq.client.consuming.current_delivery import current_delivery, in_bulk_call
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.encoding.body_encoding import encode_limited
+from raftq.client.encoding.codec import CodecFailure
 from raftq.client.errors import Refused
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
 from raftq.client.worker.parameters import check_intact, result_converter

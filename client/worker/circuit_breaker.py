@@ -18,7 +18,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator
 from typing import Literal
 
-from raftq.client.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import Refused
 from raftq.client.log import Log
 from raftq.client.pauses import requested_pause_seconds

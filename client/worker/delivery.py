@@ -14,10 +14,10 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from concurrent.futures import Future
 from typing import Any, NoReturn, TypeVar
 
-from raftq.client.delivery import Delivery
+from raftq.client.blocking.sync_base import LoopThread
+from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import Rejected as Rejected
 from raftq.client.sync import SyncDelivery
-from raftq.client.sync_base import LoopThread
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ import logging
 from dataclasses import dataclass
 
 from raftq.client import errors
-from raftq.client.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import LeaseLost, RaftqError
 from raftq.client.log import Log
 from raftq.client.worker.delivery import Rejected

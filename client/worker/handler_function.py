@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, TypedDic
 
 from msgspec import UNSET, structs
 
-from raftq.client.codec import LOOKS_ENCODED, is_encoded
-from raftq.client.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.encoding.codec import LOOKS_ENCODED, is_encoded
+from raftq.client.encoding.recipients import Recipient, addressed, recipient_of
 from raftq.client.models import Attribute, BatchName, EnqueuedMessage, NewMessage, NextMessage, Then
-from raftq.client.recipients import Recipient, addressed, recipient_of
+from raftq.client.producing.watch import JobWatch
 from raftq.client.sync import SyncDelivery
-from raftq.client.watch import JobWatch
 from raftq.client.worker.kind_routing import with_kind
 from raftq.client.worker.parameters import RESULT_MARK, BodyConverter
 from raftq.requests import DedupUntil, When

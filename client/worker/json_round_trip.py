@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from raftq.client.body_encoding import encode_hook
+from raftq.client.encoding.body_encoding import encode_hook
 
 #: The types that survive JSON unchanged, even without a type annotation.
 _JSON_TYPES = (dict[str, Any], list[Any], str, int, float, NoneType)

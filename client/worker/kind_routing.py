@@ -16,8 +16,8 @@ from typing import Annotated, Any, Protocol, TypeVar, Union, get_args, get_origi
 
 import msgspec
 
-from raftq.client.body_encoding import ATTRIBUTES_BYTES_MAX, ATTRIBUTES_MAX
-from raftq.client.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.encoding.body_encoding import ATTRIBUTES_BYTES_MAX, ATTRIBUTES_MAX
 from raftq.client.models import Attribute
 from raftq.client.worker.delivery import Rejected
 

@@ -17,7 +17,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from raftq.client.background_loop import BackgroundLoop
+from raftq.client.blocking.background_loop import BackgroundLoop
 from raftq.client.log import Log
 from raftq.client.worker.thread_pool import Escaped, ThreadPool, cancel_and_wait, name_of
 

@@ -17,8 +17,8 @@ from typing import Annotated, Any
 
 import msgspec
 
-from raftq.client.body_encoding import encode_hook
-from raftq.client.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.encoding.body_encoding import encode_hook
 from raftq.client.log import Log
 from raftq.client.sync import SyncDelivery
 from raftq.client.worker.delivery import HandlerDelivery, Rejected

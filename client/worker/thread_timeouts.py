@@ -7,8 +7,8 @@ the thread is still running.
 from __future__ import annotations
 
 from raftq.client.client import AsyncClient
+from raftq.client.consuming.leases import WorkSpec
 from raftq.client.errors import RaftqError
-from raftq.client.leases import WorkSpec
 from raftq.client.log import Log
 
 _log = Log("raftq.worker")

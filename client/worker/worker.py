@@ -18,11 +18,11 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, asyn
 from functools import partial
 from typing import Any, ParamSpec, TypeVar, cast, overload
 
-from raftq.client import environment
 from raftq.client.client import AsyncClient
-from raftq.client.codec import Codec, PayloadCodec
+from raftq.client.connection import environment
+from raftq.client.connection.request_retries import Patience
+from raftq.client.encoding.codec import Codec, PayloadCodec
 from raftq.client.log import Log
-from raftq.client.request_retries import Patience
 from raftq.client.validation import (
     check_attempts,
     check_circuit_breaker,

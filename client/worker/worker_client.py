@@ -17,15 +17,15 @@ from typing import Any, NoReturn
 
 import msgspec
 
-from raftq.client import environment
 from raftq.client.client import AsyncClient
-from raftq.client.codec import Codec, require_decoded
+from raftq.client.connection import environment
+from raftq.client.connection.request_retries import Patience
+from raftq.client.encoding.codec import Codec, require_decoded
 from raftq.client.errors import JobFailed, NotFound
 from raftq.client.models import EnqueuedMessage, Job
 from raftq.client.operations import job_poller
-from raftq.client.request_retries import Patience
+from raftq.client.producing.watch import JobWatch
 from raftq.client.sync import Client
-from raftq.client.watch import JobWatch
 from raftq.client.worker.delivery import CompletedAwaitable, WorkerLoop
 from raftq.client.worker.handler_function import EnqueueTarget
 from raftq.client.worker.handler_methods import NAMES, HandlerMethod

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from raftq.client.recorded_message import RecordedMessage
-from raftq.client.recorder import Recorder
-from raftq.client.testing import Server
+from raftq.client.testing.recorded_message import RecordedMessage
+from raftq.client.testing.recorder import Recorder
+from raftq.client.testing.server import Server
 
 __all__ = ["RecordedMessage", "Recorder", "Server"]

@@ -51,7 +51,9 @@ class Raftq:
             mock.patch(
                 "raftq.cli.messages.file_transfer._stop_on_signal", lambda moving, _stop: moving
             ),  # signals need the main thread
-            mock.patch("raftq.client.request_retries.SLOW_SECONDS", 25.0),  # a busy machine causes no warnings
+            mock.patch(
+                "raftq.client.connection.request_retries.SLOW_SECONDS", 25.0
+            ),  # a busy machine causes no warnings
             CliRunner().isolation(stdin) as (out, error, _),
         ):
             os.chdir(self.folder)

@@ -18,7 +18,7 @@ import pytest
 
 from raftq import AsyncClient, Delivery, Forbidden, NewMessage, SyncDelivery, Worker
 from raftq.cli.check import sources
-from raftq.client.request_retries import Patience
+from raftq.client.connection.request_retries import Patience
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion, Void
 from tests.api.archive.conftest import BUDGET, Cluster, Member

@@ -16,7 +16,7 @@ from typing_extensions import TypedDict
 from raftq import Worker
 from raftq.cli.check.inspection import Inspector
 from raftq.cli.check.report import FINDINGS_MAX, Origin, Problem, QueueReport
-from raftq.client.codec import PayloadCodec
+from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.models import Message
 
 

@@ -4,8 +4,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from raftq.client import request_retries
 from raftq.client.client import AsyncClient
+from raftq.client.connection import request_retries
 from tests.client.fake_nodes import Node, client_of, running
 
 

@@ -29,7 +29,8 @@ from raftq.api.monitoring import (
 from raftq.api.monitoring.causes import cause_types
 from raftq.api.routes import quarantines
 from raftq.api.routes.batch_cancellation import BatchCancellation
-from raftq.client import archive, models, replays, settings, stats, transactions
+from raftq.client import models, settings, stats, transactions
+from raftq.client.operations import archive, replays
 from raftq.client.worker.handler_function import Options
 
 #: Fields that only a message in its queue has.

@@ -8,9 +8,9 @@ from decimal import Decimal
 import pytest
 
 from raftq.client.client import AsyncClient
+from raftq.client.connection.request_retries import Patience
 from raftq.client.models import EnqueuedMessage, NewMessage
-from raftq.client.producer import Batching
-from raftq.client.request_retries import Patience
+from raftq.client.producing.producer import Batching
 from raftq.client.settings import Backoff, QueueSettings, Schedule
 from raftq.client.validation import check_seconds
 from raftq.client.worker.worker import Worker

@@ -14,9 +14,9 @@ from collections.abc import Awaitable, Iterator, Sequence
 from typing import NamedTuple, TypeVar
 
 from raftq.client.client import AsyncClient
+from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import NotFound, RaftqError
 from raftq.client.models import LeasedMessage, NewMessage
-from raftq.client.request_retries import Patience
 from raftq.node.polling import wait_until
 
 QUEUE = "jobs"

@@ -19,9 +19,9 @@ import pytest
 from botocore.exceptions import ClientError
 
 from raftq.client.client import AsyncClient
+from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import RaftqError, Unauthorized, Unavailable
 from raftq.client.models import Grant, NewMessage
-from raftq.client.request_retries import Patience
 from raftq.node.exit_codes import Exit
 from raftq.node.http_probe import Credentials, request
 from raftq.node.local_credentials import ca_file_path

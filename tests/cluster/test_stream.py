@@ -16,7 +16,7 @@ from raftq.bench import system_stats
 from raftq.client.client import AsyncClient
 from raftq.client.errors import OutcomeUnknown, Unavailable
 from raftq.client.models import NewMessage
-from raftq.client.stream import Stream
+from raftq.client.operations.stream import Stream
 from raftq.node.local_cluster import LocalCluster
 from tests.cluster.client import drain, enqueue
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftq import NextMessage, Worker
-from raftq.client import tracing
+from raftq.client.encoding import tracing
 from raftq.outbox.message_json import build_message, from_json, to_json
 
 worker = Worker()

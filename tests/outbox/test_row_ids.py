@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from raftq import AsyncClient, Client, Worker, outbox
-from raftq.client.request_retries import RequestSender
+from raftq.client.connection.request_retries import RequestSender
 from raftq.outbox import table_discovery
 from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay
 from raftq.outbox.schema import insert_statement

@@ -16,9 +16,9 @@ from raftq.api.http.request_schemas import QueueRequest
 from raftq.api.sqs import sending
 from raftq.api.sqs.sns import publishing
 from raftq.cli.commands import raftq
-from raftq.client.batches import Batch
 from raftq.client.client import Queue
-from raftq.client.stream import Stream
+from raftq.client.operations.stream import Stream
+from raftq.client.producing.batches import Batch
 from raftq.client.worker.handler_function import HandlerFunction, Options
 from tests.pairs import plan
 from tests.pairs.exclusions import DOCUMENTED_LOSSES, UNSUPPORTED

@@ -11,7 +11,8 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
-from raftq.client import archive, models, replays, settings
+from raftq.client import models, settings
+from raftq.client.operations import archive, replays
 
 _KINDS = {
     inspect.AnyType: {"any"},

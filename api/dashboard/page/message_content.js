@@ -23,7 +23,7 @@ const body = (message) => {
   return [h("div", { class: "choice", role: "group", "aria-label": "Show as" }, tabs), output];
 };
 
-/** Split a stored progress value into the reported progress and the names of the job checkpoints. See `client/progress_record.py`. */
+/** Split a stored progress value into the reported progress and the names of the job checkpoints. See `client/consuming/progress_record.py`. */
 const progressFacts = (stored) => {
   const members = rawMembersOf(stored);
   const checkpoints = members.get("raftq_checkpoints");

@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from raftq.client.models import EnqueuedMessage, NextMessage
-from raftq.client.watch import JobWatch
+from raftq.client.producing.watch import JobWatch
 from raftq.client.worker.handler_function import EnqueueManyOptions, NextOptions, Options
 
 if TYPE_CHECKING:

@@ -12,12 +12,12 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from raftq.client import tracing
 from raftq.client.client import AsyncClient
-from raftq.client.current_delivery import bulk_call
-from raftq.client.delivery import Delivery
+from raftq.client.consuming.current_delivery import bulk_call
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.leases import WorkSpec
+from raftq.client.encoding import tracing
 from raftq.client.errors import LeaseLost
-from raftq.client.leases import WorkSpec
 from raftq.client.settings import QueueState
 from raftq.client.validation import check_count, check_seconds
 from raftq.client.worker import per_job_context, queue_setup, unawaited_coroutines

@@ -6,7 +6,7 @@ import asyncio
 import pickle
 from collections.abc import Awaitable, Callable
 
-from raftq.client.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import RaftqError
 from raftq.client.worker import log_fields
 from raftq.client.worker.failure_log import log_failed_settlement

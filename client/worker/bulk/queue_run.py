@@ -10,10 +10,10 @@ from functools import partial
 from random import Random
 from typing import Any, NamedTuple
 
-from raftq.client.consumer import Consumer
-from raftq.client.delivery import Delivery
+from raftq.client.consuming.consumer import Consumer
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.leases import WorkSpec
 from raftq.client.errors import RaftqError
-from raftq.client.leases import WorkSpec
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
 from raftq.client.worker import circuit_breaker, kind_routing, per_job_context

@@ -9,7 +9,7 @@ from functools import reduce
 from types import NoneType, UnionType
 from typing import Any, Union, get_args, get_origin
 
-from raftq.client.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery
 from raftq.client.sync import SyncDelivery
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
 from raftq.client.worker.parameters import BodyConverter, Parameters, resolve_annotation, signature_of

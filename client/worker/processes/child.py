@@ -27,13 +27,13 @@ from typing import IO, Any, cast
 
 import msgspec
 
-from raftq.client import tracing
-from raftq.client.codec import for_another_process
-from raftq.client.current_delivery import bulk_call
-from raftq.client.leases import WorkSpec
+from raftq.client.blocking.sync_base import LoopThread
+from raftq.client.consuming.current_delivery import bulk_call
+from raftq.client.consuming.leases import WorkSpec
+from raftq.client.encoding import tracing
+from raftq.client.encoding.codec import for_another_process
 from raftq.client.log import Log
 from raftq.client.sync import SyncDelivery
-from raftq.client.sync_base import LoopThread
 from raftq.client.worker import log_fields, per_job_context, signals, unawaited_coroutines
 from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.kind_routing import select_handler

@@ -11,8 +11,8 @@ import traceback
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from raftq.client.leases import WorkSpec
-from raftq.client.tracebacks import Frame, RemoteCause, stacks_of
+from raftq.client.consuming.leases import WorkSpec
+from raftq.client.encoding.tracebacks import Frame, RemoteCause, stacks_of
 from raftq.client.worker.delivery import Rejected
 
 #: Identifies a handler: its queue, and the group keys that it consumes.

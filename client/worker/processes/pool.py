@@ -22,9 +22,9 @@ from multiprocessing import resource_tracker
 from time import monotonic
 from typing import Any
 
-from raftq.client import tracing
-from raftq.client.delivery import Delivery
-from raftq.client.leases import WorkSpec
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.leases import WorkSpec
+from raftq.client.encoding import tracing
 from raftq.client.log import Log
 from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.processes import child

@@ -15,11 +15,11 @@ from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
-from raftq.client import environment
 from raftq.client.client import AsyncClient
+from raftq.client.connection import environment
+from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import NotFound
 from raftq.client.models import EnqueuedMessage
-from raftq.client.request_retries import Patience
 from raftq.client.sync import Client
 from raftq.client.validation import check_circuit_breaker
 from raftq.django.jobs import Job, new_result, result_from_message, update_result

@@ -19,7 +19,7 @@ from msgspec import structs
 
 import raftq
 from raftq.client import models
-from raftq.client.body_encoding import encode_limited
+from raftq.client.encoding.body_encoding import encode_limited
 from raftq.client.errors import one_line
 from raftq.client.models import NewMessage
 from raftq.client.worker.delivery import Rejected

@@ -14,7 +14,7 @@ from django.core.exceptions import ValidationError
 from django.db import connections, router, transaction
 from django.utils import timezone
 
-from raftq.client import tracing
+from raftq.client.encoding import tracing
 from raftq.django.jobs import Job, new_result
 from raftq.django.models import OutboxTask
 from raftq.django.tasks_api import TaskError, TaskResult, TaskResultDoesNotExist, TaskResultStatus

@@ -10,8 +10,8 @@ from typing import Any
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
-from raftq.client.delivery import Delivery
-from raftq.client.leases import WorkSpec
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.leases import WorkSpec
 from raftq.client.pauses import requested_pause_seconds
 from raftq.client.worker import queue_setup
 from raftq.client.worker.circuit_breaker import LastAttemptFailed

@@ -14,7 +14,7 @@ from typing import Any, Protocol, Unpack, overload
 
 from msgspec import UNSET
 
-from raftq.client.recipients import named_namespaces
+from raftq.client.encoding.recipients import named_namespaces
 from raftq.client.worker.bulk.function_types import BulkTarget
 from raftq.client.worker.handler_function import HandlerFunction, Options
 from raftq.outbox import message_json, row_ids, sqlalchemy_sessions
@@ -70,7 +70,7 @@ def enqueue(connection: Any, to: Any, body: Any = UNSET, **options: Any) -> Any:
             raise TypeError(f"{error}. If the database makes an id in it, call session.flush() before") from None
         raise
     text, key = message_json.to_json(message), row_ids.new_id(message)
-    tests = sys.modules.get("raftq.client.recorder")
+    tests = sys.modules.get("raftq.client.testing.recorder")
     if tests is not None and tests.Recorder.running is not None:
         namespace = min(named_namespaces(message), default=None)
         tests.Recorder.running.record(queue, message_json.from_json(text, 0.0), namespace)

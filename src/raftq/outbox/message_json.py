@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import structs
 
-from raftq.client.body_encoding import (
+from raftq.client.encoding.body_encoding import (
     ATTRIBUTES_BYTES_MAX,
     ATTRIBUTES_MAX,
     DEPTH_MAX,

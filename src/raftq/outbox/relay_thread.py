@@ -21,11 +21,11 @@ from contextlib import AbstractContextManager
 from itertools import groupby
 from typing import Any, NamedTuple
 
-from raftq.client.codec import CodecFailure
+from raftq.client.connection.request_retries import Patience
+from raftq.client.encoding.codec import CodecFailure
 from raftq.client.errors import Busy, NotFound, OutcomeUnknown, RaftqError, Refused, Unavailable, one_line
 from raftq.client.log import Log
 from raftq.client.models import NewMessage
-from raftq.client.request_retries import Patience
 from raftq.client.sync import Client
 from raftq.client.validation import checked_namespace
 

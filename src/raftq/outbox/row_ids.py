@@ -18,8 +18,15 @@ import re
 from collections.abc import Iterator
 from uuid import uuid4
 
+from raftq.client.encoding.recipients import (
+    PLAIN,
+    Recipient,
+    addressed,
+    check_namespaces,
+    named_namespaces,
+    recipient_of,
+)
 from raftq.client.models import NewMessage, following
-from raftq.client.recipients import PLAIN, Recipient, addressed, check_namespaces, named_namespaces, recipient_of
 from raftq.client.validation import checked_namespace
 from raftq.requests import ID_BYTES_MAX
 

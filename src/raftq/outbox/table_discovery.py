@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from raftq.client import environment
+from raftq.client.connection import environment
 from raftq.outbox import urls
 from raftq.outbox.connections import Connection, PostgresConnection, SqliteConnection
 from raftq.outbox.message_table import MessageTable

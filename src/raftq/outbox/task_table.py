@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
+from raftq.client.encoding.recipients import PLAIN, addressed
 from raftq.client.models import NewMessage
-from raftq.client.recipients import PLAIN, addressed
 from raftq.outbox import task_rows
 from raftq.outbox.connections import Connection
 from raftq.outbox.relay_thread import Outcomes, Row, Table

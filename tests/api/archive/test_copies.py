@@ -238,7 +238,7 @@ async def test_a_replay_waits_until_a_purge_is_archived(
     async def sleep(_seconds: float) -> None:
         cluster.expire()
 
-    monkeypatch.setattr("raftq.client.replays.asyncio", type("Clock", (), {"sleep": staticmethod(sleep)}))
+    monkeypatch.setattr("raftq.client.operations.replays.asyncio", type("Clock", (), {"sleep": staticmethod(sleep)}))
     assert (await library.replay_archived("jobs", outcomes=["purged"])).enqueued == 1
 
 

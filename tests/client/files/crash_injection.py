@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from raftq.client.client import AsyncClient
+from raftq.client.connection.transport import AiohttpTransport, Exchange, Response
 from raftq.client.files import output_file, sidecar
-from raftq.client.transport import AiohttpTransport, Exchange, Response
 from tests.client.fake_nodes import IMPATIENT
 
 

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from raftq.client.connection.transport import Exchange
 from raftq.client.files.file_to_queue import FileWriter
 from raftq.client.files.queue_to_file import FileReader
-from raftq.client.transport import Exchange
 from tests.client.fake_nodes import Fault, client_of
 from tests.client.files.conftest import LIMITS, Mover
 from tests.client.files.crash_injection import Crash, Crasher

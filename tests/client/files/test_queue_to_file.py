@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from raftq.client.client import AsyncClient
+from raftq.client.connection.transport import AiohttpTransport, Exchange, Response
 from raftq.client.errors import FileInUse, FileRefused
 from raftq.client.files.queue_to_file import CHECK_SECONDS, FileReader, ReadState
 from raftq.client.files.sidecar import Sidecar
 from raftq.client.models import NewMessage
-from raftq.client.transport import AiohttpTransport, Exchange, Response
 from tests.client.fake_nodes import client_of
 from tests.client.files.conftest import CONTENT, LINES, SHORT, SHORT_LINES, Mover, crashed
 from tests.client.files.crash_injection import Crash, Crasher

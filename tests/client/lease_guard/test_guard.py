@@ -17,13 +17,13 @@ from unittest.mock import AsyncMock
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.leases import Leases, WorkSpec
 from raftq.client.lease_guard import guard as guard_module
 from raftq.client.lease_guard.guard import ClusterAccess, LeaseGuard, SharedLeases, shared_file
 from raftq.client.lease_guard.process import MEMORY_BYTES, RECORDS, SILENT_SECONDS_MAX, overdue_leases
-from raftq.client.leases import Leases, WorkSpec
 from raftq.client.models import LeasedMessage, NewMessage
-from raftq.client.testing import Server
+from raftq.client.testing.server import Server
 from raftq.queues import commands
 from tests.client.fake_nodes import Node
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import LeaseLost
 from raftq.client.sync import SyncDelivery
 from raftq.client.worker import thread_pool
@@ -20,8 +20,8 @@ from raftq.client.worker.delivery import WorkerLoop
 from raftq.client.worker.worker import Worker
 from raftq.queues.commands import DefineQueueWithOptions
 from raftq.replication.commands import SetVersion
+from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
-from tests.client.test_consumer import until
 from tests.client.worker.test_signals import ended
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
 

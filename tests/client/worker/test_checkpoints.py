@@ -30,8 +30,8 @@ from raftq import (
     checkpoint,
 )
 from raftq.api.routes.messages import settlements
-from raftq.client import consumer, progress_record
-from raftq.client.current_delivery import in_bulk_call
+from raftq.client.consuming import consumer, progress_record
+from raftq.client.consuming.current_delivery import in_bulk_call
 from raftq.client.models import Job
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion

@@ -12,8 +12,8 @@ from raftq.client.worker import circuit_breaker
 from raftq.queues.commands import VERSION_MAX, ReleaseLater, ReleaseWithReason
 from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
+from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
-from tests.client.test_consumer import until
 from tests.client.worker.processes.test_pool import Load, load  # noqa: F401 - a fixture
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
 

@@ -6,14 +6,14 @@ import asyncio
 
 import pytest
 
-from raftq.client import consumer
 from raftq.client.client import AsyncClient
-from raftq.client.delivery import Delivery
+from raftq.client.consuming import consumer
+from raftq.client.consuming.delivery import Delivery
 from raftq.client.models import NewMessage
 from raftq.client.worker import concurrency_limit
 from raftq.client.worker.concurrency_limit import ConcurrencyLimit
 from raftq.client.worker.worker import Worker
-from tests.client.test_consumer import until
+from tests.client.consuming.test_consumer import until
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
 
 QUEUES = ["a", "b", "c", "d"]

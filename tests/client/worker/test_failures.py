@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from raftq import AsyncClient, Delivery, NewMessage, SyncDelivery, Worker
-from raftq.client import dropped_message_warnings
 from raftq.client.lease_guard.guard import SharedLeases
+from raftq.client.producing import dropped_message_warnings
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
 from tests.client.fake_nodes import Node

@@ -19,15 +19,15 @@ import msgspec
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import LeaseLost
 from raftq.client.models import NewMessage
 from raftq.client.sync import SyncDelivery
 from raftq.client.transactions import Enqueue
 from raftq.client.worker import failure_log, unawaited_coroutines
 from raftq.client.worker.worker import Worker
+from tests.client.consuming.test_consumer import for_ever, until
 from tests.client.fake_nodes import Node
-from tests.client.test_consumer import for_ever, until
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
 
 

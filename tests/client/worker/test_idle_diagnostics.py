@@ -8,12 +8,12 @@ from collections.abc import Callable
 import pytest
 
 from raftq.client.client import AsyncClient
+from raftq.client.connection.transport import AiohttpTransport, Exchange, Response
 from raftq.client.models import NewMessage
-from raftq.client.transport import AiohttpTransport, Exchange, Response
 from raftq.client.worker import idle_diagnostics
 from raftq.client.worker.metrics import DeliveryCounts
+from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import IMPATIENT, Node, answer
-from tests.client.test_consumer import until
 
 
 @pytest.fixture

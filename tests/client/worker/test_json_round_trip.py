@@ -22,8 +22,8 @@ from pydantic import BaseModel, ConfigDict, Field, SecretStr
 from pydantic.alias_generators import to_camel
 
 from raftq import AsyncClient, Delivery, NextMessage, Worker
-from raftq.client.body_encoding import encode_hook
-from raftq.client.codec import MARK
+from raftq.client.encoding.body_encoding import encode_hook
+from raftq.client.encoding.codec import MARK
 from raftq.client.worker import json_round_trip
 from raftq.client.worker.parameters import BodyConverter
 from raftq.client.worker.type_conversion import result_reader

@@ -18,8 +18,8 @@ from raftq.client.worker import kind_routing as kinds_module
 from raftq.queues.commands import VERSION_MAX, ReleaseLater
 from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
+from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
-from tests.client.test_consumer import until
 from tests.client.worker.test_worker import at_work
 
 QUEUE = "payments"

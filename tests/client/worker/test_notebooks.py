@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftq import AsyncClient, Worker
-from tests.client.test_consumer import until
+from tests.client.consuming.test_consumer import until
 from tests.client.worker.test_worker import at_work
 
 CELL = """

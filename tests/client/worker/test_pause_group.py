@@ -11,8 +11,8 @@ from raftq.client import pauses
 from raftq.queues.commands import PauseGroup
 from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
+from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
-from tests.client.test_consumer import until
 from tests.client.worker.processes.test_pool import Load, load  # noqa: F401 - a fixture
 from tests.client.worker.test_worker import QUEUE, at_work
 

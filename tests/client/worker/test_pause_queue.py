@@ -18,8 +18,8 @@ from raftq.client.worker.circuit_breaker import FAILURES_TO_OPEN
 from raftq.queues.commands import ReleaseAndPause, ReleaseLater
 from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
+from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
-from tests.client.test_consumer import until
 from tests.client.worker import virtual_time
 from tests.client.worker.processes.test_pool import Load, load  # noqa: F401 - a fixture
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued

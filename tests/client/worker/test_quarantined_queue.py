@@ -7,8 +7,8 @@ import pytest
 from raftq import AsyncClient, Worker
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion, Void
+from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
-from tests.client.test_consumer import until
 from tests.client.worker.test_worker import at_work
 
 
@@ -16,7 +16,7 @@ async def test_a_queue_that_cannot_be_set_up_does_not_delay_the_others(
     node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftq.client.worker.run_loop.SET_UP_SECONDS", 0.01)
-    monkeypatch.setattr("raftq.client.request_retries._retry_after_seconds", lambda _response: 0.0)
+    monkeypatch.setattr("raftq.client.connection.request_retries._retry_after_seconds", lambda _response: 0.0)
     worker, done = Worker(client), list[str]()
 
     async def handle(body: str) -> None:

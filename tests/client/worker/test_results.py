@@ -13,19 +13,20 @@ from typing import Any
 import pytest
 
 from raftq.api.routes.messages import value_conversion
-from raftq.client import batches, body_encoding
 from raftq.client.client import AsyncClient
-from raftq.client.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.encoding import body_encoding
 from raftq.client.errors import JobFailed, NotFound
 from raftq.client.models import Job, NewMessage
+from raftq.client.producing import batches
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.worker import Worker
 from raftq.queues.commands import DefineQueue, DefineQueueWithOptions, DeleteQueue
 from raftq.queues.records import QueueSettings
 from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
+from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
-from tests.client.test_consumer import until
 from tests.client.worker.test_worker import at_work
 
 

@@ -7,8 +7,8 @@ import pytest
 from raftq import AsyncClient, Worker
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
+from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
-from tests.client.test_consumer import until
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
 
 

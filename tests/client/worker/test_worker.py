@@ -17,20 +17,20 @@ import msgspec
 import pytest
 
 from raftq.api.routes.messages.message_content import ATTRIBUTES_BYTES_MAX, ATTRIBUTES_MAX
-from raftq.client import tracing
 from raftq.client.client import AsyncClient
-from raftq.client.delivery import Delivery
+from raftq.client.connection.transport import Exchange, NotSent, Response
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.encoding import tracing
 from raftq.client.errors import Unauthorized
 from raftq.client.models import Attribute, NewMessage
 from raftq.client.transactions import Enqueue
-from raftq.client.transport import Exchange, NotSent, Response
 from raftq.client.worker import run_loop
 from raftq.client.worker.handler import Rejected, Retries
 from raftq.client.worker.worker import Worker
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
+from tests.client.consuming.test_consumer import for_ever, until
 from tests.client.fake_nodes import Node, ScriptedTransport, client_of
-from tests.client.test_consumer import for_ever, until
 
 QUEUE = "jobs"
 

@@ -18,12 +18,12 @@ from typing import Any
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.delivery import Delivery
+from raftq.client.connection.request_retries import Patience
+from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import Unavailable
 from raftq.client.models import EnqueuedMessage
-from raftq.client.recorder import Recorder
-from raftq.client.request_retries import Patience
 from raftq.client.sync import SyncDelivery
+from raftq.client.testing.recorder import Recorder
 from raftq.client.worker.worker import Worker
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import QUEUE

@@ -17,13 +17,13 @@ from typing import Any
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery
 from raftq.client.worker import handler, shared_timer
 from raftq.client.worker.worker import Worker
 from raftq.queues.commands import VERSION_MAX, DefineQueueWithOptions
 from raftq.replication.commands import SetVersion
+from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
-from tests.client.test_consumer import until
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
 
 PROGRAM = """

@@ -1,0 +1,371 @@
+"""Runs an asyncio event loop in a background thread, so that the blocking `Client` can call coroutines from any thread.
+
+A signal handler, a log handler or a destructor can interrupt a calling thread at any point and call the client again.
+To avoid deadlocks, the loop's thread never waits for a lock that a caller may hold, and no caller waits for another
+caller.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import os
+import sys
+import threading
+from collections import deque
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import copy_context
+from typing import Any, Generic, Protocol, TypeVar
+
+from raftq.client.connection.event_loop_binding import CLOSED, FORKED
+from raftq.client.errors import OutcomeUnknown
+from raftq.client.log import LogForwarder
+
+T = TypeVar("T")
+Shutdown = Callable[[], Coroutine[Any, Any, None]]
+
+#: How often a calling thread wakes up while it waits for its result. Waking up lets the thread detect a blocked event
+#: loop, and notice a Ctrl-C that arrived just before the wait or was delivered to another thread.
+WAKE_SECONDS = 0.5
+
+#: All running loops. They are stopped after the program's own exit handlers, which may still use their clients.
+_running: set[BackgroundLoop] = set()
+
+
+class BackgroundLoop:
+    """An event loop whose thread starts lazily, with the first call. Threads do not survive a fork: if the thread was
+    started before a fork, calls in the child process raise RuntimeError.
+
+    blocked_timeout_seconds: how long a caller waits for a loop that is blocked.
+    at_exit: returns the last coroutine to run in the loop when the program exits.
+    """
+
+    def __init__(self, blocked_timeout_seconds: float, at_exit: Shutdown) -> None:
+        self._blocked_timeout_seconds, self._at_exit = blocked_timeout_seconds, at_exit
+        self._log = LogForwarder()
+        #: Submitted calls that the loop has not started yet.
+        self._calls: deque[_Call[Any]] = deque()
+        self._threads: list[RealThread] = []
+        #: Held by the thread that runs the event loop. Concurrent first calls may each start a thread, and only the
+        #: thread that gets this lock runs the loop.
+        self._runner_lock = threading.Lock()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._stopped: asyncio.Event
+        self._shutdown_task: asyncio.Task[None] | None = None
+        #: Id of the process in which the loop's thread was started.
+        self._pid: int | None = None
+        #: True once the program is exiting. Calls then run in their callers' threads, one at a time.
+        self._is_exiting = False
+        self._inline_lock = threading.RLock()
+
+    def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Run the coroutine in the background loop and return its result. Ctrl-C cancels the coroutine."""
+        try:
+            self._start_if_needed()
+        except BaseException:
+            coroutine.close()
+            raise
+        if self._is_exiting:
+            with self._inline_lock:
+                return _run_loop(coroutine)
+        call = _Call(coroutine)
+        try:
+            self._add(call)
+            while not call.is_done(WAKE_SECONDS):
+                self._check_responsive(call)
+            return call.result()
+        finally:
+            if not call.is_finished:
+                self._cancel(call)
+
+    async def acall(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Like `call`, for a task of another event loop. No thread waits, and cancelling the task cancels the
+        coroutine.
+        """
+        try:
+            self._start_if_needed()
+        except BaseException:
+            coroutine.close()
+            raise
+        if self._is_exiting:  # the background loop has stopped, so the caller's loop takes its place
+            return await coroutine
+        call = _AwaitedCall(coroutine)
+        try:
+            self._add(call)
+            while not (await asyncio.wait([call.done], timeout=WAKE_SECONDS))[0]:
+                self._check_responsive(call)
+            return call.result()
+        finally:
+            if not call.is_finished:
+                self._cancel(call)
+
+    def stop_soon(self, shutdown: Shutdown) -> None:
+        """Run `shutdown`, then stop the loop.
+
+        Does not block, since the garbage collector may call this method anywhere.
+        """
+        if self._is_running:
+            self._add(_Call(self._shut_down(shutdown)))
+
+    def stop(self, shutdown: Shutdown) -> None:
+        """Run `shutdown`, stop the loop, and wait until its thread has exited."""
+        if self._is_running:
+            self._refuse_own_thread()
+            with suppress(RuntimeError):  # another thread has just stopped the loop
+                self.call(self._shut_down(shutdown))
+            for thread in self._threads:
+                thread.join(min(self._blocked_timeout_seconds, threading.TIMEOUT_MAX))
+
+    def stop_at_exit(self) -> None:
+        try:
+            self.stop(self._at_exit)
+        finally:
+            self._is_exiting = True
+
+    @property
+    def _is_running(self) -> bool:
+        """Whether the loop's thread was started in this process and has not exited."""
+        has_ended = self._loop is not None and self._loop.is_closed()
+        return self._pid == os.getpid() and self._runner_lock.locked() and not has_ended
+
+    def _refuse_own_thread(self) -> None:
+        if threading.get_native_id() in self._log.threads:
+            raise RuntimeError(
+                "the client cannot wait for its own thread: a log handler or destructor has called it from there"
+            )
+
+    def _start_if_needed(self) -> None:
+        if self._pid not in (None, os.getpid()):
+            raise RuntimeError(FORKED)
+        self._refuse_own_thread()
+        if self._loop is not None or self._is_exiting or self._runner_lock.locked():
+            return
+        self._pid = os.getpid()
+        try:
+            self._threads.append(start_real_thread(self._run, "raftq"))
+        except RuntimeError:
+            if threading.main_thread().is_alive():
+                raise
+            self._is_exiting = True  # Python 3.12 and later cannot start threads during interpreter shutdown
+
+    def _add(self, call: _Call[Any]) -> None:
+        self._calls.append(call)
+        if self._loop is not None:  # otherwise the loop starts all queued calls as soon as it runs
+            self._call_soon(self._begin_calls)
+
+    def _check_responsive(self, call: _Call[Any]) -> None:
+        """Check that the event loop responds, by scheduling a callback that resets the call's count of missed
+        heartbeats.
+
+        Raises OutcomeUnknown if the loop has been blocked for too long.
+        """
+        call.missed_heartbeats += 1
+        if call.missed_heartbeats * WAKE_SECONDS >= self._blocked_timeout_seconds:
+            raise OutcomeUnknown(
+                "it may have happened or not: the client's thread has been blocked for "
+                f"{self._blocked_timeout_seconds:g} s"
+            )
+        self._start_if_needed()
+        if self._loop is not None:
+            self._call_soon(call.on_heartbeat)
+
+    def _call_soon(self, work: Callable[[], object]) -> None:
+        assert self._loop is not None
+        try:
+            self._loop.call_soon_threadsafe(work)
+        except RuntimeError:
+            raise RuntimeError(CLOSED) from None
+
+    def _cancel(self, call: _Call[Any]) -> None:
+        with suppress(ValueError):
+            self._calls.remove(call)
+        if self._loop is None:
+            call.coroutine.close()
+        else:  # the loop may already have started the call
+            with suppress(RuntimeError):
+                self._call_soon(call.cancel)
+
+    def _run(self) -> None:
+        """Run the event loop in this thread, unless another thread already runs it."""
+        if not self._runner_lock.acquire(blocking=False):
+            return
+        _running.add(self)
+        error: Exception = RuntimeError(CLOSED)
+        try:
+            with self._log:
+                _run_loop(self._run_until_stopped())
+        except Exception as failure:  # for example, the process is out of file descriptors
+            error = failure
+        _running.discard(self)
+        while self._calls:
+            self._calls.popleft().fail(error)
+        if self._loop is None:
+            self._runner_lock.release()
+
+    async def _run_until_stopped(self) -> None:
+        self._stopped = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        self._begin_calls()
+        await self._stopped.wait()
+
+    def _begin_calls(self) -> None:
+        while self._calls:
+            self._calls.popleft().begin()
+
+    async def _shut_down(self, shutdown: Shutdown) -> None:
+        """Run `shutdown` once, then stop the loop. Several threads may request this concurrently."""
+        self._shutdown_task = self._shutdown_task or asyncio.create_task(shutdown())
+        try:
+            await asyncio.shield(self._shutdown_task)
+        finally:
+            self._stopped.set()
+
+
+class _Call(Generic[T]):
+    """One coroutine submitted to the loop. The calling thread waits on a lock that the loop releases on completion."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
+        self.coroutine, self._context = coroutine, copy_context()
+        self._task: asyncio.Task[T] | None = None
+        self._error: Exception | None = None
+        self._waiting = threading.Lock()
+        self._waiting.acquire()
+        #: Number of times that the waiting caller has woken up since the event loop last ran `on_heartbeat`. A high
+        #: count means that the loop is blocked.
+        self.missed_heartbeats = 0
+
+    def begin(self) -> None:
+        self._task = asyncio.get_running_loop().create_task(self.coroutine, context=self._context)
+        self._task.add_done_callback(lambda _: self._wake_caller())
+
+    def cancel(self) -> None:
+        if self._task is None:
+            self.coroutine.close()
+        else:
+            self._task.cancel()
+
+    def fail(self, error: Exception) -> None:
+        """Fail a call that the loop has not started."""
+        self.coroutine.close()
+        self._error = error
+        self._wake_caller()
+
+    def _wake_caller(self) -> None:
+        self._waiting.release()
+
+    def on_heartbeat(self) -> None:
+        self.missed_heartbeats = 0
+
+    def is_done(self, seconds: float) -> bool:
+        """Wait up to `seconds` for the call to complete, and return whether it did."""
+        return self._waiting.acquire(timeout=seconds)
+
+    @property
+    def is_finished(self) -> bool:
+        return self._error is not None or (self._task is not None and self._task.done())
+
+    def result(self) -> T:
+        if self._error is not None:
+            raise self._error
+        assert self._task is not None
+        try:
+            return self._task.result()
+        except asyncio.CancelledError:
+            raise OutcomeUnknown("it may have happened or not: the client was closed before the answer came") from None
+
+
+class _AwaitedCall(_Call[T]):
+    """A call whose caller is a task of another event loop, and waits for the future `done`."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
+        super().__init__(coroutine)
+        self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    def _wake_caller(self) -> None:
+        with suppress(RuntimeError):  # the caller's event loop is already closed
+            self.done.get_loop().call_soon_threadsafe(self.done.set_result, None)
+
+
+class _Executor(ThreadPoolExecutor):
+    """The event loop's executor, used for DNS lookups.
+
+    No thread can start during interpreter shutdown, so the executor then runs each function directly in the loop's
+    thread.
+    """
+
+    def submit(self, function: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
+        try:
+            return super().submit(function, *args, **options)
+        except RuntimeError:
+            done: Future[T] = Future()
+            try:
+                done.set_result(function(*args, **options))
+            except Exception as error:
+                done.set_exception(error)
+            return done
+
+
+def _run_loop(main: Coroutine[Any, Any, T]) -> T:
+    """Run the coroutine in a new event loop in this thread."""
+    try:
+        runner = asyncio.Runner()
+        runner.get_loop().set_default_executor(_Executor())
+        return runner.run(main)
+    finally:
+        main.close()
+        # `runner.close` starts a thread to join the executor's threads. During interpreter shutdown no thread can
+        # start, so it raises RuntimeError.
+        with suppress(RuntimeError):
+            runner.close()
+
+
+class RealThread(Protocol):
+    def join(self, timeout: float | None = None) -> object: ...
+
+
+def start_real_thread(work: Callable[[], None], name: str) -> RealThread:
+    """Call `work` in a new daemon OS thread, even if gevent has replaced threads with greenlets. Raises RuntimeError if
+    that is impossible, as with eventlet.
+
+    asyncio tracks one running event loop per OS thread. If the loop ran in a greenlet, all other greenlets would appear
+    to run inside the loop too, and Django, for example, would refuse database access there.
+    """
+    patcher: Any = sys.modules.get("eventlet.patcher")
+    if patcher is not None and patcher.is_monkey_patched("thread"):
+        raise RuntimeError("raftq.Client does not work with eventlet: use gevent or threads")
+    monkey: Any = sys.modules.get("gevent.monkey")
+    if monkey is not None and monkey.is_module_patched("threading"):
+        return _NativeThread(work, monkey.get_original("_thread", "start_new_thread"))
+    thread = threading.Thread(target=work, name=name, daemon=True)
+    thread.start()
+    return thread
+
+
+class _NativeThread:
+    def __init__(self, work: Callable[[], None], start_new_thread: Callable[..., object]) -> None:
+        self._work, self._hub = work, sys.modules["gevent"].get_hub
+        # Create this thread's gevent hub (gevent's event loop) before the new thread creates its own. gevent can
+        # deadlock on an import if two threads create their first hubs concurrently.
+        self._hub()
+        self._running = threading.Lock()
+        self._running.acquire()
+        start_new_thread(self._run, ())
+
+    def _run(self) -> None:
+        try:
+            self._work()
+        finally:
+            self._hub().destroy(destroy_loop=True)
+            self._running.release()
+
+    def join(self, timeout: float | None = None) -> None:
+        if self._running.acquire(timeout=-1 if timeout is None else timeout):
+            self._running.release()
+
+
+@atexit.register
+def _stop_all() -> None:
+    for loop in list(_running):
+        loop.stop_at_exit()

@@ -1,0 +1,596 @@
+"""Sends an API request and retries it across lost connections, leader changes and overloaded nodes.
+
+A request that was certainly not applied is retried until the deadline. A request that may have been applied is retried
+only if that is safe: either its request id is still in the nodes' reply cache, or it is idempotent. Otherwise
+OutcomeUnknown is raised at once. After an attempt that may have been applied, only a success is certain: timeouts and
+refusals are then raised as OutcomeUnknown too.
+
+The error at the deadline reports the most recent failure that was not a redirect. No attempt is started if too little
+time is left for its response: its outcome would be unknown, while the outcome of all earlier attempts is certain.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import random
+import socket
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from contextvars import Context
+from pathlib import Path
+from typing import Any, NamedTuple, NoReturn
+
+import msgspec
+from msgspec import structs
+
+from raftq.client.connection.discovery import Discovery
+from raftq.client.connection.event_loop_binding import EventLoopBinding
+from raftq.client.connection.shared_probes import SharedProbes
+from raftq.client.connection.transport import Distrusted, Exchange, Headers, Lost, NotSent, Response, Socket, Transport
+from raftq.client.errors import Busy, OutcomeUnknown, Refused, Unavailable, error_for_refusal
+from raftq.client.lease_guard.guard import ClusterAccess
+from raftq.client.log import Log
+from raftq.client.models import Cluster
+from raftq.client.validation import check_fields
+from raftq.urls import node_url, without_path
+
+MSGPACK = "application/msgpack"
+#: Response header in which a node that forwarded the request names the leader.
+LEADER_HEADER = "Raftq-Leader"
+#: Request header that tells a follower to serve the request instead of redirecting it to the leader.
+FORWARD_HEADERS = {"Raftq-Forward": "proxy"}
+#: Up to this many concurrent requests go to the leader, which has the lowest latency. Further requests go to all nodes
+#: round robin, for higher throughput. `make nodes` measures the break-even point.
+LEADER_ONLY_REQUESTS_MAX = 16
+#: A request with a larger body may have to queue behind other large requests at the leader, so it gets more time.
+LARGE_BYTES = 512 * 1024
+#: A warning is logged when an operation takes longer than this and has more than a second of its timeout left.
+SLOW_SECONDS = 2.0
+_REMAINING_SECONDS_MIN = 1.0
+#: If a timer fires more than this many seconds late, the program's event loop is assumed to have been blocked.
+_BLOCKED_SECONDS = 1.0
+#: Nodes deduplicate retries only while they remember the request id. A request is retried for this fraction of that
+#: time, and the rest is a margin for the last attempt.
+RETRY_WINDOW_FRACTION = 0.9
+#: Time reserved for the response to the last attempt: this many seconds, or this fraction of a shorter timeout.
+_LAST_ATTEMPT_SECONDS = 1.0
+_LAST_ATTEMPT_FRACTION = 0.25
+
+_log = Log("raftq.client")
+
+
+class Patience(msgspec.Struct, frozen=True, kw_only=True):
+    """The timeouts and retry delays of the client's operations.
+
+    Args:
+        timeout_seconds: Timeout of the whole operation, including all attempts. The waiting time of a long poll is
+            added. The last attempt starts one second before the deadline, or after three quarters of a shorter
+            timeout. 0 allows a single attempt.
+        attempt_seconds: Timeout of one attempt. Choose more than a busy node needs, and less than you want to wait
+            for a frozen node. A request over 512 KiB may take longer, as long as its node responds to other
+            requests.
+        look_seconds: Timeout of a request that asks a node for the current leader.
+        first_delay_seconds, max_delay_seconds: The exponential backoff between attempts. The delay doubles each
+            time, with jitter.
+        waits_for_queue: Retry while the queue is full or quarantined. If false, the operation raises `Busy` at once.
+
+    Example::
+
+        Client(patience=Patience(timeout_seconds=2))
+    """
+
+    timeout_seconds: float = 30.0
+    attempt_seconds: float = 5.0
+    look_seconds: float = 1.0
+    first_delay_seconds: float = 0.02
+    max_delay_seconds: float = 1.0
+    waits_for_queue: bool = True
+
+    def __post_init__(self) -> None:
+        check_fields(structs.asdict(self))
+
+    def delays(self) -> Iterator[float]:
+        delay = self.first_delay_seconds
+        while True:
+            yield delay * random.uniform(0.5, 1.0)  # noqa: S311 - jitter, not a secret
+            delay = min(delay * 2, self.max_delay_seconds)
+
+
+class ApiRequest(NamedTuple):
+    method: str
+    path: str
+    body: bytes | None = None
+    #: Applying the request twice has the same effect as applying it once.
+    idempotent: bool = False
+    #: How long the nodes remember the request id, and so deduplicate retries. 0 if the request has no id.
+    reply_cache_seconds: float = 0.0
+    #: How long the node may wait before it responds (long poll).
+    wait_seconds: float = 0.0
+    timeout_seconds: float | None = None
+    #: Any node can serve the request, not only the leader.
+    any_node: bool = False
+    #: Whether to retry while the queue is full. If false, Busy is raised at once.
+    waits_if_full: bool = True
+    #: Builds the path and body for a retry of a long poll, given the remaining `wait_seconds`.
+    for_retry: Callable[[float], tuple[str, bytes | None]] | None = None
+    content_type: str = MSGPACK
+    accept: str = MSGPACK
+
+    @property
+    def is_read(self) -> bool:
+        return self.method == "GET"
+
+    def safe_retry_deadline(self, began_at: float) -> float:
+        """Return the wall time until which a retry is safe, after an attempt that began at `began_at` and may have been
+        applied.
+        """
+        if self.idempotent:
+            return math.inf
+        return began_at + RETRY_WINDOW_FRACTION * self.reply_cache_seconds if self.reply_cache_seconds else -math.inf
+
+    def with_wait(self, seconds: float) -> ApiRequest:
+        """Return the request for a retry of a long poll that has `seconds` of its waiting time left."""
+        if self.for_retry is None:
+            return self
+        path, body = self.for_retry(seconds)
+        return self._replace(path=path, body=body, wait_seconds=seconds)
+
+
+class AttemptFailure(NamedTuple):
+    """A failed attempt that may be retried."""
+
+    reason: str
+    #: The request may have been applied despite the failure.
+    maybe_applied: bool
+    #: URL of the leader, if a node redirected the request.
+    leader: str | None = None
+    retry_after_seconds: float = 0.0
+    #: Set if the leader received the request but refused it because it is overloaded or the queue is full.
+    busy: Busy | None = None
+    #: The server's TLS certificate is not trusted. Retrying will not help.
+    untrusted: bool = False
+    connected: bool = True
+    #: True if `reason` comes from a node's response, which makes it more informative than a connection error.
+    from_node: bool = False
+
+
+_CLOSED = AttemptFailure("the client was closed", maybe_applied=False)
+
+
+class _RetryState:
+    """The retry state of one operation: decides whether another attempt is allowed, and which error to raise if not.
+
+    At first, the operation was certainly not applied. It may be retried until the deadline, and its error says that it
+    did not happen. Once the response to a write is lost, the operation stays in doubt: it may be retried only while
+    that is safe, and every error becomes OutcomeUnknown.
+    """
+
+    def __init__(self, request: ApiRequest, timeout: float, *, waits_for_queue: bool = True) -> None:
+        """`timeout` is the number of seconds for all attempts, not counting the waiting time of a long poll."""
+        self._request, self._waits_for_queue = request, waits_for_queue
+        last_attempt_seconds = min(_LAST_ATTEMPT_SECONDS, timeout * _LAST_ATTEMPT_FRACTION)
+        #: In event loop time: when the long poll ends, and the latest time at which an attempt may start.
+        self._polls_until = _now() + request.wait_seconds
+        self.last_start = self._polls_until + timeout - last_attempt_seconds
+        #: Time reserved for the last attempt. With a timeout of 0, only `Patience.attempt_seconds` limits the single
+        #: attempt.
+        self._last_attempt_seconds = last_attempt_seconds or math.inf
+        #: Start of the first attempt that may have been applied. None if there was no such attempt. This is wall time,
+        #: because the monotonic clock stops while the computer sleeps, but the nodes' memory of the request id still
+        #: expires.
+        self._in_doubt_since: float | None = None
+        #: The most recent failure, for the final error. A redirect to the leader does not replace an earlier failure.
+        self._last_failure: AttemptFailure | None = None
+        #: Number of consecutive attempts that failed because of an untrusted TLS certificate.
+        self._untrusted_count = 0
+        #: Reason shown in the warning about a slow operation. A reason from a node is preferred to a connection error.
+        self.reason: str | None = None
+        #: Timer that logs the warning about a slow operation.
+        self.timer: asyncio.TimerHandle | None = None
+
+    def attempt_timeout(self) -> float:
+        """Return the maximum duration of the next attempt, in seconds."""
+        return self.seconds_to_last_start() + self._last_attempt_seconds
+
+    def seconds_to_last_start(self) -> float:
+        return max(0.0, self.last_start - _now())
+
+    def next_request(self) -> ApiRequest:
+        return self._request.with_wait(max(0.0, self._polls_until - _now()))
+
+    def record_failure(self, failure: AttemptFailure, began_at: float) -> None:
+        """Record the failure of an attempt that began at wall time `began_at`."""
+        if failure.maybe_applied and self._in_doubt_since is None and not self._request.is_read:
+            self._in_doubt_since = began_at
+        if self._last_failure is None or failure.leader is None:
+            self._last_failure = failure
+        if self.reason is None or failure.from_node:
+            self.reason = failure.reason
+        self._untrusted_count = self._untrusted_count + 1 if failure.untrusted else 0
+
+    def raise_if_exhausted(self, nodes: int) -> None:
+        """Raise the operation's final error if no further attempt is allowed. `nodes` is the number of known nodes."""
+        self.raise_if_unsafe()
+        assert self._last_failure is not None
+        busy, is_refused = self._last_failure.busy, False
+        if busy is not None and self._in_doubt_since is None:
+            if self._waits_for_queue:
+                is_refused = busy.is_queue_full and not self._request.waits_if_full
+            else:
+                is_refused = busy.is_queue_full or busy.type.endswith("/quarantined")
+        if is_refused or _now() >= self.last_start or self._untrusted_count > nodes:
+            self.give_up(self._last_failure)
+
+    def raise_if_unsafe(self) -> None:
+        """Raise OutcomeUnknown if another attempt could apply the operation twice."""
+        if self._in_doubt_since is not None and time.time() >= self._request.safe_retry_deadline(self._in_doubt_since):
+            assert self._last_failure is not None
+            raise OutcomeUnknown(f"the answer was lost, it may have happened or not ({self._last_failure.reason})")
+
+    def give_up(self, failure: AttemptFailure) -> NoReturn:
+        """Raise the operation's final error, given the failure of its last attempt."""
+        if failure.busy is not None:
+            self.refuse(failure.busy)
+        if self._in_doubt_since is not None:
+            raise OutcomeUnknown(f"it may have happened or not: no answer in time ({failure.reason})")
+        raise Unavailable(f"no node accepted the request in time ({failure.reason})")
+
+    def refuse(self, refused: Refused) -> NoReturn:
+        """Raise the operation's final error after a node refused its last attempt."""
+        if self._in_doubt_since is not None:
+            raise OutcomeUnknown(f"it may have happened or not: an answer was lost, then: {refused}") from refused
+        raise refused
+
+
+class RequestSender:
+    def __init__(
+        self,
+        loop: EventLoopBinding,
+        seeds: list[str],
+        transport: Transport,
+        patience: Patience,
+        namespace: str | None = None,
+        token: str | None = None,
+    ) -> None:
+        self._loop = loop
+        self.patience = patience
+        self._probe = SharedProbes(self._probe_now)
+        self.discovery = Discovery(seeds, self._probe, has_token=token is not None)
+        self._transport = transport
+        # Nodes show the `Raftq-Worker` name in their list of a queue's consumers.
+        self._headers = Headers({"Accept": MSGPACK, "Raftq-Worker": f"{socket.gethostname()}:{os.getpid()}"})
+        if namespace is not None:
+            self._headers["Raftq-Namespace"] = namespace
+        if token is not None:
+            self._headers["Authorization"] = f"Bearer {token}"
+        self._body_headers = Headers({**self._headers, "Content-Type": MSGPACK})
+        self._discovery_task: asyncio.Task[None] | None = None
+        #: Number of requests in flight, not counting long polls.
+        self._in_flight = 0
+        #: The slow operation for which a warning was logged, until it completes.
+        self._warned: _RetryState | None = None
+
+    def begin(self) -> None:
+        """Reset the state that belongs to an event loop. Called when the client is first used in a loop."""
+        self._discovery_task = self._warned = None
+        self._probe.reset()
+        self._in_flight = 0
+
+    async def close(self) -> None:
+        discovery_task, self._discovery_task = self._discovery_task, None
+        if discovery_task is not None:
+            discovery_task.cancel()
+            await asyncio.wait([discovery_task])
+
+    def access(self, ca_file: str | Path | None) -> ClusterAccess:
+        """Return the URLs, headers and CA file for the helper process that extends leases while this process is
+        blocked.
+        """
+        headers = {**self._headers, **FORWARD_HEADERS, "Content-Type": "application/json", "Accept": "application/json"}
+        return ClusterAccess(
+            self.discovery.best_first(), headers, None if ca_file is None else str(Path(ca_file).absolute())
+        )
+
+    async def call(self, request: ApiRequest) -> bytes:
+        """Send the request, with retries, and return the body of the successful response.
+
+        Raises Refused, Unavailable or OutcomeUnknown.
+        """
+        self._loop.enter()
+        timeout = request.timeout_seconds or self.patience.timeout_seconds
+        attempts = _RetryState(request, timeout, waits_for_queue=self.patience.waits_for_queue)
+        self._warn_later(request.wait_seconds + SLOW_SECONDS, attempts, timeout)
+        is_counted = not request.wait_seconds
+        self._in_flight += is_counted
+        try:
+            return await self._send_with_retries(request, attempts)
+        finally:
+            self._in_flight -= is_counted
+            if attempts.timer is not None:
+                attempts.timer.cancel()
+            if self._warned is attempts:
+                self._warned = None
+
+    def _warn_later(self, seconds: float, attempts: _RetryState, timeout: float) -> None:
+        due = _now() + seconds
+        attempts.timer = asyncio.get_running_loop().call_later(seconds, self._warn, attempts, timeout, due)
+
+    def _warn(self, attempts: _RetryState, timeout: float, due: float) -> None:
+        """Log why an operation is slow. At most one of several concurrent operations is logged."""
+        if _now() - due > _BLOCKED_SECONDS:  # the event loop was blocked, so the response may already have arrived
+            self._warn_later(SLOW_SECONDS, attempts, timeout)
+            return
+        left = timeout - SLOW_SECONDS
+        if self._warned is not None or left <= _REMAINING_SECONDS_MIN:
+            return
+        self._warned = attempts
+        until = "it answers" if left == math.inf else time.strftime("%H:%M:%S", time.localtime(time.time() + left))
+        reason = attempts.reason or f"{self.discovery.leader or self.discovery.seeds[0]} has not answered yet"
+        _log.warning("waiting for the cluster until %s: %s", until, reason)
+
+    async def _send_with_retries(self, request: ApiRequest, attempts: _RetryState) -> bytes:
+        """Retry the request until it succeeds or fails for good. Raises the same errors as `call`."""
+        if self.discovery.is_update_due and (self._discovery_task is None or self._discovery_task.done()):
+            self._discovery_task = asyncio.create_task(self.discovery.update_members(), context=Context())
+        for attempt, delay in enumerate(self.patience.delays()):
+            spread = self._in_flight > LEADER_ONLY_REQUESTS_MAX
+            url = await self.discovery.next_node() if request.any_node else self.discovery.choose(spread=spread)
+            began_at = time.time()
+            outcome = await self._attempt(request, url, attempts.attempt_timeout(), spread=spread)
+            if isinstance(outcome, Response):
+                return outcome.body
+            if isinstance(outcome, Refused):
+                attempts.refuse(outcome)
+            attempts.record_failure(outcome, began_at)
+            if self._loop.is_closed:
+                attempts.give_up(_CLOSED)
+            attempts.raise_if_exhausted(len(self.discovery.nodes()))
+            await self._find_leader(outcome, url, attempts.last_start)
+            # Follow the first redirect without a delay. Later redirects may be a loop between two nodes that name each
+            # other as the leader.
+            if attempt or outcome.leader is None:
+                # Add jitter, so that clients that got the same Retry-After do not all retry at the same time.
+                after = outcome.retry_after_seconds * random.uniform(1.0, 2.0)  # noqa: S311 - not a secret
+                await asyncio.sleep(min(max(delay, after), attempts.seconds_to_last_start()))
+            attempts.raise_if_unsafe()
+            request = attempts.next_request()
+        raise AssertionError("delays never end")
+
+    async def download(
+        self, path: str, read_timeout_seconds: float, on_chunk: Callable[[bytes], Awaitable[None]]
+    ) -> tuple[str, Response]:
+        """Send a GET request, and stream the response body to `on_chunk`.
+
+        The URLs that the client was created with are tried in order, until a node responds and does not refuse the
+        request. Returns that node's URL and the response. A download that has started is not retried. Raises Refused or
+        Unavailable.
+        """
+        self._loop.enter()
+        error: Refused | Unavailable | None = None
+        for url in self.discovery.seeds:
+            found = await self._get_cluster(url)
+            if isinstance(found, AttemptFailure | Refused):
+                error = error or (found if isinstance(found, Refused) else Unavailable(found.reason))
+                continue
+            # `_get_cluster` may have found that the configured URL has a wrong path, and removed that path
+            url = url if url in self.discovery.seeds else without_path(url)
+            try:
+                exchange = Exchange("GET", url + path, self._headers, None, read_timeout_seconds)
+                response = await self._transport.receive(exchange, on_chunk)
+            except (NotSent, Lost) as failure:
+                raise Unavailable(f"{url}: {failure}") from failure
+            outcome = _classify_response(response, url)
+            if isinstance(outcome, Response):
+                return url, outcome
+            error = outcome if isinstance(outcome, Refused) else Unavailable(outcome.reason)
+        assert error is not None
+        raise error
+
+    async def connect(self, path: str, protocol: str) -> Socket:
+        """Open a WebSocket to the leader, or to a node that knows the leader. Raises Refused or Unavailable."""
+        self._loop.enter()
+        timeout, reason = self.patience.timeout_seconds, "no answer"
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout if 0 < timeout < math.inf else None):
+                # A WebSocket stays connected to one node for a long time, so look up the current leader first.
+                await self.discovery.refresh()
+                for delay in self.patience.delays():
+                    if self._loop.is_closed:
+                        reason = "the client was closed"
+                        break
+                    url = self.discovery.choose()
+                    try:
+                        found = await self._transport.connect(url + path, self._headers, protocol)
+                        outcome = _classify_response(found, url) if isinstance(found, Response) else found
+                    except (NotSent, Lost) as error:
+                        outcome = AttemptFailure(str(error), maybe_applied=False)
+                    if isinstance(outcome, Refused):
+                        raise outcome
+                    if not isinstance(outcome, Response | AttemptFailure):
+                        return outcome
+                    reason = (
+                        outcome.reason if isinstance(outcome, AttemptFailure) else f"{url} answered {outcome.status}"
+                    )
+                    if not timeout:
+                        break
+                    self.discovery.record_failure(url)
+                    await self.discovery.refresh()
+                    await asyncio.sleep(delay)
+        raise Unavailable(f"no node accepted the connection in time ({reason})")
+
+    async def _attempt(
+        self, request: ApiRequest, url: str, seconds: float, *, spread: bool = False
+    ) -> Response | Refused | AttemptFailure:
+        """Send the request once. The timeout is the smaller of `seconds` and `Patience.attempt_seconds`.
+
+        spread: ask the node to serve the request even if it is not the leader.
+        """
+        if self._loop.is_closed:
+            return _CLOSED
+        timeout = min(self.patience.attempt_seconds + request.wait_seconds, seconds)
+        headers = self._headers if request.body is None else self._body_headers
+        if spread or self.discovery.needs_forwarding:
+            headers = Headers({**headers, **FORWARD_HEADERS})
+        if request.content_type != MSGPACK or request.accept != MSGPACK:
+            headers = Headers({**headers, "Content-Type": request.content_type, "Accept": request.accept})
+        exchange = Exchange(request.method, url + request.path, headers, request.body, timeout)
+        try:
+            if timeout < seconds and request.body is not None and len(request.body) > LARGE_BYTES:
+                response = await self._send_large(exchange, url, seconds)
+            else:
+                response = await self._transport.send(exchange)
+        except NotSent as error:
+            reason = str(error) if url in self.discovery.seeds else f"{error} (the api_url of a node)"
+            return AttemptFailure(reason, maybe_applied=False, untrusted=isinstance(error, Distrusted), connected=False)
+        except Lost as error:
+            is_plain = url.startswith("http:") and not self.discovery.has_responded(url)
+            hint = " (if the node has a certificate, write https://)" if is_plain else ""
+            return AttemptFailure(f"{url}: {error}{hint}", maybe_applied=True)
+        # Followers serve some reads but no writes, so only a successful write identifies the leader.
+        leads = response.status < 300 and not request.is_read
+        self.discovery.record_response(url, response.headers.get(LEADER_HEADER), leads=leads)
+        if (corrected := _corrected_url(response, url)) is not None:
+            self.discovery.replace_seed(url, corrected)
+            return AttemptFailure(f"{url} must not have a path", maybe_applied=False, leader=corrected)
+        return _classify_response(response, url)
+
+    async def _send_large(self, exchange: Exchange, url: str, seconds: float) -> Response:
+        """Send a large request, which can take long if the links between the nodes are slow. Raises NotSent or Lost.
+
+        When the normal timeout of an attempt has passed, keep waiting, for `seconds` in total, as long as the node
+        responds to probes and knows a leader. In that case the request is still being transferred, and a retry would
+        only add to the leader's load.
+        """
+        sending = asyncio.ensure_future(self._transport.send(exchange._replace(timeout_seconds=seconds)))
+        try:
+            while not (await asyncio.wait([sending], timeout=exchange.timeout_seconds))[0]:
+                cluster = await self._probe(url)
+                if (cluster is None or cluster.leader is None) and not sending.done():
+                    raise Lost("TimeoutError")
+            return await sending
+        finally:
+            sending.cancel()
+
+    async def _find_leader(self, failure: AttemptFailure, url: str, until: float) -> None:
+        """Find the node for the next attempt after `url` has failed. Gives up at event loop time `until`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(until):
+                if failure.leader is None or not await self.discovery.follow_redirect(failure.leader):
+                    if failure.busy is not None:  # an overloaded leader is still the leader
+                        return
+                    self.discovery.record_failure(url, connected=failure.connected)
+                    await self.discovery.refresh()
+                await self.probe_leader()
+
+    async def probe_leader(self) -> None:
+        """If the leader has never responded to this client, check that it is reachable, so that no request has to time
+        out on it.
+
+        The `api_url` that the leader advertises may be reachable only by the other nodes.
+        """
+        leader = self.discovery.leader
+        if leader is None or self.discovery.has_responded(leader):
+            return
+        await self._probe(leader)
+        if not self.discovery.has_responded(leader):
+            self.discovery.mark_unreachable(leader)
+
+    async def _probe_now(self, url: str) -> Cluster | None:
+        found = await self._get_cluster(url)
+        return found if isinstance(found, Cluster) else None
+
+    async def _get_cluster(self, url: str) -> Cluster | Refused | AttemptFailure:
+        if self._loop.is_closed:
+            return _CLOSED
+        exchange = Exchange("GET", url + "/v1/cluster", self._headers, None, self.patience.look_seconds)
+        try:
+            response = await self._transport.send(exchange)
+            self.discovery.record_response(url, None, leads=False)
+            if (corrected := _corrected_url(response, url)) is not None:
+                self.discovery.replace_seed(url, corrected)
+                return await self._get_cluster(corrected)
+            outcome = _classify_response(response, url)
+            return outcome if not isinstance(outcome, Response) else msgspec.msgpack.decode(outcome.body, type=Cluster)
+        except Distrusted as error:
+            return AttemptFailure(str(error), maybe_applied=False, untrusted=True)
+        except NotSent:
+            await self.discovery.fall_back(url)
+            return AttemptFailure(f"{url} does not answer", maybe_applied=False)
+        # Catch every error, because this may run in a background task, where an exception would go unnoticed.
+        except Exception:
+            return AttemptFailure(f"{url} does not answer", maybe_applied=False)
+
+
+def _classify_response(response: Response, url: str) -> Response | Refused | AttemptFailure:
+    if response.status < 300:
+        return response
+    if response.status in (307, 308):
+        return AttemptFailure(f"{url} does not lead", maybe_applied=False, leader=_location(response))
+    problem = _problem(response) or _foreign_problem(response, url)
+    reason = f"{url} answered {response.status}: {problem.get('detail') or problem.get('title') or ''}".rstrip(": ")
+    if response.status == 429:
+        busy = Busy(response.status, problem)
+        return AttemptFailure(
+            reason, maybe_applied=False, retry_after_seconds=_retry_after_seconds(response), busy=busy, from_node=True
+        )
+    if response.status >= 500 and response.status != 507:
+        return AttemptFailure(reason, maybe_applied=problem.get("applied") != "no", from_node=True)
+    return error_for_refusal(response.status, problem)
+
+
+def _corrected_url(response: Response, url: str) -> str | None:
+    """Return the URL without its path if a raftq node responded with "not found" to a request under that path.
+
+    Otherwise return None. The URL then has no path, or its path is assumed to be a proxy's prefix.
+    """
+    corrected = without_path(url)
+    if response.status != 404 or url == corrected or not str(_problem(response).get("type")).endswith("/not-found"):
+        return None
+    return corrected
+
+
+def _problem(response: Response) -> dict[str, Any]:
+    """Return the response's problem document (RFC 9457), or an empty dict if it has none, for example if the server is
+    not raftq.
+    """
+    kind = response.headers.get("Content-Type", "")
+    decode = msgspec.msgpack.decode if "msgpack" in kind else msgspec.json.decode
+    try:
+        document = decode(response.body)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return {}
+    return document if isinstance(document, dict) else {}
+
+
+def _foreign_problem(response: Response, url: str) -> dict[str, Any]:
+    """Build a problem document for an error response from a server that is not raftq, such as a proxy."""
+    server, to = response.headers.get("Server", "another program"), response.headers.get("Location")
+    if response.status in (502, 503, 504):
+        did = "refuses requests for now" if response.status == 503 else "got no answer from a node"
+        return {"title": f"a proxy ({server}) {did}"}
+    if not response.body:  # for example, the response to a refused WebSocket handshake
+        return {}
+    redirects = f" with a redirect to {to}" if to else ""
+    return {"title": f"{url} is not a raftq node: {server} answered {response.status}{redirects}. Correct the URL"}
+
+
+def _location(response: Response) -> str | None:
+    location = response.headers.get("Location", "")
+    try:
+        return node_url(location) if "://" in location else None
+    except ValueError:
+        return None
+
+
+def _retry_after_seconds(response: Response) -> float:
+    try:
+        return float(response.headers.get("Retry-After", 0))
+    except ValueError:
+        return 0.0
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()

@@ -1,0 +1,458 @@
+"""`Consumer`: an async iterator over the messages of a queue, with prefetching. Many tasks may share it.
+
+The prefetcher leases messages before the tasks ask for them. It has one lease request in flight at a time, sized to the
+free space in its buffer. Retries use the same request id until a response arrives. So the messages of a lost response
+are returned again, instead of staying leased with no one working on them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple, NoReturn, Protocol
+
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.leases import CLOSE_SECONDS, Leases, WorkSpec
+from raftq.client.consuming.settlements import REQUEST_SECONDS
+from raftq.client.encoding.codec import encoded_checkpoints
+from raftq.client.errors import OutcomeUnknown, RaftqError, Unavailable
+from raftq.client.log import Log, RateLimitedLog
+from raftq.client.models import LeasedMessage
+from raftq.client.validation import check_list, check_seconds, queue_name
+
+#: Maximum number of messages per lease request.
+MESSAGES_MAX = 1000
+#: A long poll waits for WAIT_SECONDS, but for at most WAIT_FRACTION of the lease duration. The client measures a lease
+#: from when it sent the request, so a longer wait would leave too little of the lease.
+WAIT_SECONDS = 20.0
+WAIT_FRACTION = 0.3
+#: A lease response is late if it arrives after this fraction of the lease duration. The leases of a late response are
+#: extended before any task gets the messages.
+LATE_FRACTION = 0.5
+#: Adaptive prefetch: the consumption rate is measured over at least RATE_WINDOW_SECONDS, and the buffer holds about
+#: PREFETCH_SECONDS of messages at that rate.
+RATE_WINDOW_SECONDS = 0.05
+PREFETCH_SECONDS = 0.1
+#: If lease requests are slow, the buffer lasts for this many of them instead, but at most for PREFETCH_SECONDS_MAX. A
+#: buffer that runs empty during each request lowers the measured rate, and would shrink until nothing is prefetched.
+PREFETCH_REQUESTS = 3
+PREFETCH_SECONDS_MAX = 1.0
+#: If no task takes a message for this long, the prefetched messages are released to the queue.
+IDLE_SECONDS = 2.0
+#: Redelivery delay of a message that the client's codec cannot decode.
+UNDECODABLE_DELAY_SECONDS = 30.0
+#: Initial and maximum backoff after a lease request has timed out. The pause doubles each time.
+PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.2, 5.0
+
+_log = RateLimitedLog(Log("raftq.client"))
+
+
+class LeasingClient(Protocol):
+    """The part of `AsyncClient` that a consumer uses."""
+
+    @property
+    def lease(self) -> Callable[..., Awaitable[list[LeasedMessage]]]: ...
+
+    @property
+    def leases(self) -> Leases: ...
+
+
+class Consumer:
+    """An iterator over the messages of one queue, as they arrive. The `consume` method of a queue returns it, and
+    describes its options.
+
+    Prefetched messages that no task takes within 2 s are released. The leases of prefetched messages are extended
+    too. Nothing is prefetched from a queue with a rate limit or `max_leased`, so that no worker uses up the limit
+    with messages that it cannot start.
+
+    Unhandled messages are released when the iteration ends: when this object is garbage collected, as after
+    `break`, or when it or the client is closed. `async with` waits for the release.
+
+    The iteration continues across leader changes and broken connections. If a node refuses a request, the iteration
+    ends and raises the error: `NotFound`, `Unauthorized` or `Forbidden`.
+    """
+
+    def __init__(
+        self,
+        client: LeasingClient,
+        queue: str,
+        *,
+        prefetch: int | None = None,
+        lease_seconds: float = 30.0,
+        groups: Sequence[str] | None = None,
+    ) -> None:
+        check_seconds(lease_seconds=lease_seconds)
+        check_list("groups", groups, '["ada"]')
+        if not isinstance(prefetch, int | None):
+            raise TypeError(f"prefetch is a number of messages, not {prefetch!r}")
+        if (prefetch or 0) < 0 or lease_seconds <= 0:
+            raise ValueError("prefetch must be 0 or more, and lease_seconds more than 0")
+        self._prefetcher = _Prefetcher(client, queue_name(queue), prefetch, lease_seconds, groups)
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def __aiter__(self) -> Consumer:
+        return self
+
+    def __iter__(self) -> NoReturn:
+        raise TypeError("write `async for message in queue.consume():`, or use raftq.Client, which needs no asyncio")
+
+    async def __anext__(self) -> Delivery:
+        loop = asyncio.get_running_loop()
+        if self._loop is None:
+            self._loop = loop
+        elif self._loop is not loop:
+            raise RuntimeError("the consumer was started in another event loop: call consume() in each loop")
+        delivery = await self._prefetcher.next()
+        if delivery is None:
+            raise StopAsyncIteration
+        return delivery
+
+    def serve(self, work: WorkSpec, *, is_shared: bool = False) -> None:
+        """Called by a worker to set the name and timeout of the handler that processes the messages.
+
+        is_shared: the worker's concurrency limit is shared with other consumers, whose messages may keep the tasks
+        busy. This consumer then releases all prefetched messages that would have to wait.
+        """
+        self._prefetcher.work, self._prefetcher.is_shared = work, is_shared
+
+    def next_prefetched(self) -> Delivery | None:
+        """Called by a worker to take the next message, if that needs no waiting."""
+        return self._prefetcher.next_prefetched()
+
+    async def next_of_many(self, count: int) -> Delivery:
+        """Called by a worker that collects a list. Like `anext`, but a lease request asks for `count` messages."""
+        self._prefetcher.request_size_min = count
+        return await anext(self)
+
+    @property
+    def max_leased(self) -> int | None:
+        """The queue's `max_leased`, as of the last lease response. Only the worker reads this."""
+        return self._prefetcher.max_leased
+
+    def suspend_prefetch(self) -> None:
+        """Release the prefetched messages except the next one, and lease only for waiting tasks until
+        `resume_prefetch`.
+
+        Called by a worker whose circuit breaker has slowed down the handler.
+        """
+        self._prefetcher.suspend()
+
+    def release_prefetched(self) -> None:
+        """Release all prefetched messages.
+
+        Called by a worker that has paused the queue, so that no job starts during the pause.
+        """
+        self._prefetcher.release_all()
+
+    def resume_prefetch(self) -> None:
+        """Called by a worker to undo `suspend_prefetch`."""
+        self._prefetcher.is_suspended = False
+
+    async def close(self) -> None:
+        """End the iteration and release the prefetched messages.
+
+        Deliveries that tasks already have stay leased until they are settled.
+        """
+        await asyncio.shield(self.close_soon())
+
+    def close_soon(self) -> asyncio.Task[None]:
+        """Start `close` in a task, and return the task without waiting for it."""
+        self._loop = None
+        return self._prefetcher.close_soon()
+
+    async def __aenter__(self) -> Consumer:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def __del__(self) -> None:
+        """Close the consumer when it is dropped, for example after a `break` out of `async for`.
+
+        The garbage collector may call this in any thread.
+        """
+        loop = getattr(self, "_loop", None)
+        if loop is not None:
+            with suppress(RuntimeError):  # the event loop is already closed
+                loop.call_soon_threadsafe(self._prefetcher.close_soon)
+
+
+class _Request(NamedTuple):
+    #: Arguments of `AsyncClient.lease`, including the request id.
+    arguments: dict[str, Any]
+    #: Event loop time at which the request was first sent. Its leases begin no earlier than this.
+    sent_at: float
+
+
+class _Prefetcher:
+    """Leases and buffers messages for a `Consumer`.
+
+    The prefetcher must not refer to its `Consumer`. After a `break` out of `async for`, the `Consumer` has to be
+    garbage collected, because its `__del__` releases the buffered messages.
+    """
+
+    def __init__(
+        self,
+        client: LeasingClient,
+        queue: str,
+        prefetch: int | None,
+        lease_seconds: float,
+        groups: Sequence[str] | None,
+    ) -> None:
+        self._client, self._queue = client, queue
+        self._lease_seconds, self._groups = lease_seconds, groups
+        self.work, self.is_shared = WorkSpec(f"the work on {queue}"), False
+        #: Configured number of messages to prefetch. None: adapt to the consumption rate.
+        self._prefetch = prefetch
+        #: Number of messages to prefetch at present, and whether the queue has a rate limit or `max_leased`. Nothing is
+        #: prefetched until a lease response has shown that the queue has neither.
+        self._prefetch_target, self._is_rate_limited = 0, False
+        #: True while prefetching is switched off by `Consumer.suspend_prefetch`.
+        self.is_suspended = False
+        #: See `Consumer.next_of_many` and `Consumer.max_leased`.
+        self.request_size_min = 1
+        self.max_leased: int | None = None
+        #: Number of messages that tasks have taken; that number at the last rate measurement; and the time of that
+        #: measurement.
+        self._taken, self._measured, self._measured_at = 0, 0, 0.0
+        #: The durations of the last two lease requests. A request that got fewer messages than it asked for counts as
+        #: 0, since it may have waited for them. Only the shorter duration is used, so a single delay has no effect.
+        self._request_seconds = 0.0, 0.0
+        #: True while a call of `_release_idle` is scheduled.
+        self._idle_timer_set = False
+        #: Buffer of prefetched messages. After the iteration has ended, it holds an end marker: None after a normal
+        #: close, or the error that ended the iteration.
+        self._ready: asyncio.Queue[Delivery | Exception | None] = asyncio.Queue()
+        #: Number of tasks that wait for a message.
+        self._waiting = 0
+        self._needs_messages = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        self._closing: asyncio.Task[None] | None = None
+        #: The lease request in flight, if any.
+        self._request: _Request | None = None
+
+    async def next(self) -> Delivery | None:
+        """Wait for the next delivery.
+
+        Return None once the consumer is closed. Raises the error that ended the iteration.
+        """
+        while True:
+            self._waiting += 1
+            try:
+                # While a lease request is in flight, `_run` makes this check when the response arrives.
+                if self._request is None:
+                    self._fetch_if_needed()
+                item = await self._ready.get() if self._ready.empty() else self._ready.get_nowait()
+            finally:
+                self._waiting -= 1
+            if isinstance(item, Delivery):
+                if item.take(self.work):
+                    self._taken += 1
+                    return item
+                continue
+            self._ready.put_nowait(item)  # put the end marker back for the next caller
+            if item is not None:
+                raise item
+            return None
+
+    def next_prefetched(self) -> Delivery | None:
+        """Like `next`, but return None instead of waiting, and at the end of the iteration."""
+        while not self._ready.empty():
+            item = self._ready.get_nowait()
+            if not isinstance(item, Delivery):
+                self._ready.put_nowait(item)  # nothing follows the end marker, so the order is kept
+                return None
+            if self._request is None:
+                self._fetch_if_needed()
+            if item.take(self.work):
+                self._taken += 1
+                return item
+        return None
+
+    def suspend(self) -> None:
+        self.is_suspended, self._prefetch_target = True, 0
+        self._release_buffered(keep_count=self._waiting + 1)
+
+    def release_all(self) -> None:
+        self._release_buffered(keep_count=0)
+
+    def close_soon(self) -> asyncio.Task[None]:
+        if self._closing is None:
+            self._closing = asyncio.create_task(self._close())
+        return self._closing
+
+    async def close(self) -> None:
+        await self.close_soon()
+
+    async def _close(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+        with suppress(Exception):  # on failure, the messages are redelivered after their leases expire
+            async with asyncio.timeout(CLOSE_SECONDS):
+                # The cancelled request may have leased messages. Repeat it with the same request id to get their
+                # receipts, so that they are released below.
+                if self._request is not None:
+                    await self._buffer(self._request, await self._lease(self._request, wait_seconds=0))
+        left = [self._ready.get_nowait() for _ in range(self._ready.qsize())]
+        self._ready.put_nowait(None)
+        if released := self._client.leases.release(item for item in left if isinstance(item, Delivery)):
+            await asyncio.wait(released, timeout=CLOSE_SECONDS)
+        self._client.leases.close_consumers.discard(self.close)
+
+    def _fetch_if_needed(self) -> None:
+        """Trigger a lease request if the prefetch buffer is at least half empty or a task is waiting.
+
+        Refilling the buffer earlier would cause many small, inefficient requests.
+        """
+        free = self._free_capacity()
+        if free > 0 and (free * 2 >= self._prefetch_target or self._ready.empty()):
+            self._needs_messages.set()
+            if self._task is None and self._closing is None:
+                self._client.leases.close_consumers.add(self.close)
+                self._task = asyncio.create_task(self._run())
+
+    def _adapt_prefetch(self) -> None:
+        """Set the prefetch size to the number of messages that the tasks consume in PREFETCH_SECONDS, or during
+        PREFETCH_REQUESTS lease requests if that is longer.
+
+        With short jobs that is many messages. With long jobs it is none, which leaves the messages in the queue for
+        other workers.
+        """
+        now = asyncio.get_running_loop().time()
+        if now - self._measured_at > RATE_WINDOW_SECONDS:
+            seconds = max(PREFETCH_SECONDS, min(PREFETCH_REQUESTS * min(self._request_seconds), PREFETCH_SECONDS_MAX))
+            self._prefetch_target = int((self._taken - self._measured) * seconds / (now - self._measured_at))
+            self._measured, self._measured_at = self._taken, now
+
+    def _free_capacity(self) -> int:
+        return self._prefetch_target + self._waiting - self._ready.qsize()
+
+    async def _run(self) -> None:
+        try:
+            while True:
+                await self._needs_messages.wait()
+                self._needs_messages.clear()
+                if self._prefetch is None and not (self._is_rate_limited or self.is_suspended):
+                    self._adapt_prefetch()
+                if (free := self._free_capacity()) > 0:
+                    await self._fetch(min(max(free, self.request_size_min), MESSAGES_MAX))
+                    self._fetch_if_needed()
+        except Exception as error:
+            self._ready.put_nowait(error)
+
+    async def _fetch(self, count: int) -> None:
+        """Lease up to `count` messages, retrying with the same request id until a node responds. Raises Refused."""
+        arguments = {
+            "max": count,
+            "lease_seconds": self._lease_seconds,
+            "groups": self._groups,
+            "request_id": secrets.token_hex(16),
+            "request_seconds": REQUEST_SECONDS,
+        }
+        request = self._request = _Request(arguments, asyncio.get_running_loop().time())
+        wait_seconds = min(WAIT_SECONDS, self._lease_seconds * WAIT_FRACTION)
+        pause_seconds = PAUSE_SECONDS
+        with self._client.leases.guard_request(self._queue, request.sent_at, arguments):
+            while True:
+                try:
+                    messages = await self._lease(request, wait_seconds=wait_seconds)
+                    break
+                except (Unavailable, OutcomeUnknown) as error:
+                    _log.warning(f"cannot lease messages of {self._queue}, retrying: {error}")
+                    await asyncio.sleep(pause_seconds)
+                    pause_seconds = min(pause_seconds * 2, PAUSE_SECONDS_MAX)
+        seconds = asyncio.get_running_loop().time() - request.sent_at if len(messages) == count else 0.0
+        self._request_seconds = self._request_seconds[1], seconds
+        await self._buffer(request, messages)
+        self._request = None
+
+    async def _lease(self, request: _Request, *, wait_seconds: float) -> list[LeasedMessage]:
+        return await self._client.lease(self._queue, wait_seconds=wait_seconds, **request.arguments)
+
+    async def _buffer(self, request: _Request, messages: Sequence[LeasedMessage]) -> None:
+        """Add leased messages to the prefetch buffer.
+
+        If the response was late, the leases may have expired or be about to, so they are extended first.
+        """
+        leases, now = self._client.leases, asyncio.get_running_loop().time()
+        is_late = now - request.sent_at > self._lease_seconds * LATE_FRACTION
+        until = (now if is_late else request.sent_at) + self._lease_seconds
+        # True if this request leased extra messages to prefetch, but the response shows that `max_leased` has been set
+        # on the queue meanwhile. The extra messages would use up that limit, so they are released below.
+        has_surplus = False
+        if messages:
+            has_surplus = self._prefetch_target > 0 and messages[0].max_leased is not None
+            self._is_rate_limited, self.max_leased = messages[0].rate_limited, messages[0].max_leased
+            if self._is_rate_limited or self.is_suspended:
+                self._prefetch_target = 0
+            elif self._prefetch is not None:
+                self._prefetch_target = self._prefetch
+        deliveries = [Delivery(message, leases, self._queue, self._lease_seconds, until) for message in messages]
+        leases.hold(deliveries)
+        if is_late and deliveries:
+            try:
+                await leases.extend(deliveries)
+            except RaftqError:
+                leases.release(deliveries)
+                return
+        for delivery in deliveries:
+            decode_error = leases.coding.decode_error(delivery.body)
+            if decode_error is None and delivery.progress is not None:
+                decode_error = leases.coding.decode_error(encoded_checkpoints(delivery.progress))
+            if decode_error is None:
+                self._ready.put_nowait(delivery)
+            else:
+                self._release_undecodable(delivery, decode_error)
+        if has_surplus:
+            self._release_buffered(keep_count=self._waiting)
+        if not self._idle_timer_set:
+            self._start_idle_timer()
+
+    def _release_undecodable(self, delivery: Delivery, decode_error: str) -> None:
+        """Release a message that this client cannot decode, so that another consumer can take it.
+
+        No failure is counted.
+        """
+        _log.warning(
+            f"cannot decode messages of {self._queue}: {decode_error}. They stay in the queue, and are tried again "
+            f"every {UNDECODABLE_DELAY_SECONDS:g} s: give this program the codec and the key with which they were sent"
+        )
+        self._client.leases.release([delivery], UNDECODABLE_DELAY_SECONDS)
+
+    def _start_idle_timer(self) -> None:
+        self._idle_timer_set = True
+        asyncio.get_running_loop().call_later(IDLE_SECONDS, self._release_idle, self._taken)
+
+    def _release_idle(self, taken: int) -> None:
+        """Timer callback that releases prefetched messages if no task has taken one for IDLE_SECONDS, since another
+        worker may be free.
+
+        As many messages as an explicit `prefetch` asks for are kept. If the tasks also serve other consumers, only as
+        many are kept as the tasks took during that time.
+
+        taken: the total number of messages that tasks had taken when the timer was set.
+        """
+        self._idle_timer_set = False
+        newly_taken, left = self._taken - taken, self._ready.qsize()
+        if self._closing is not None or not left:
+            return
+        if self._waiting or (newly_taken and not (self.is_shared and newly_taken < left)):
+            self._start_idle_timer()  # tasks are still taking the messages, so release none and check again later
+            return
+        keep_count = newly_taken if self.is_shared else 0 if self._prefetch is None else self._prefetch_target
+        self._release_buffered(keep_count)
+        if newly_taken:
+            self._start_idle_timer()
+
+    def _release_buffered(self, keep_count: int) -> None:
+        """Release all prefetched messages after the first `keep_count`."""
+        waiting = [self._ready.get_nowait() for _ in range(self._ready.qsize())]
+        deliveries = [item for item in waiting if isinstance(item, Delivery)]
+        for item in [*deliveries[:keep_count], *(item for item in waiting if not isinstance(item, Delivery))]:
+            self._ready.put_nowait(item)
+        self._client.leases.release(deliveries[keep_count:])
+        if self._waiting and self._request is None:
+            self._fetch_if_needed()  # a task that was about to wake up for a released message goes on waiting

@@ -1,0 +1,494 @@
+"""`Delivery`: a leased message in the hands of a program, with the methods to ack, nack, release or reject it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from types import TracebackType
+from typing import Any, NoReturn
+
+import msgspec
+
+from raftq.client.consuming.leases import Leases, WorkSpec
+from raftq.client.consuming.progress_record import ProgressRecord
+from raftq.client.consuming.settlements import Action, Verb
+from raftq.client.encoding import tracebacks
+from raftq.client.errors import LeaseLost, OutcomeUnknown, RaftqError, Refused, Unavailable, one_line
+from raftq.client.lease_guard.guard import GuardSlot
+from raftq.client.models import Attribute, DeadLetter, FailedJob, LeasedMessage, Parts, Transacted, split_progress
+from raftq.client.pauses import (
+    PauseLength,
+    asks_for_group_pause,
+    pause_fields,
+    pause_length_seconds,
+    requested_pause_seconds,
+)
+from raftq.client.transactions import Operation
+from raftq.client.validation import check_list, check_seconds
+from raftq.requests import FAILURE_ATTRIBUTE, REASON_BYTES_MAX
+
+#: How long a worker's ack waits for further acks, so that they share a request.
+LINGER_SECONDS = 0.01
+
+
+class Delivery:
+    """A leased message, with methods to settle it.
+
+    `async with delivery:` acks the message at the end of the block. If the block raises, the message is nacked with the
+    error as the reason, and the error propagates. If the task is cancelled, the message is released. Nothing is done if
+    the block has settled the message itself. `PauseQueue` propagates too, after a release that pauses the queue.
+
+    The lease is extended automatically while this object exists. If the lease is lost anyway, the block is cancelled
+    and raises LeaseLost, since another program may have the message. (A thread cannot be cancelled: its block raises
+    LeaseLost at the end.)
+    """
+
+    #: Name of the queue from which the message was leased.
+    queue: str
+    #: The id that the enqueue returned.
+    id: str
+    #: Any JSON value, or bytes.
+    body: Any
+    #: Named values that the producer sent with the body.
+    attributes: dict[str, Attribute]
+    #: The group key, or None.
+    group: str | None
+    #: From 0 to 9. Messages with a higher priority are delivered first.
+    priority: int
+    #: Number of times the message was delivered, including this delivery.
+    deliveries: int
+    #: Number of earlier deliveries that were nacked or whose lease expired.
+    failures: int
+    #: When the message was enqueued, in milliseconds since the Unix epoch.
+    enqueued_at_ms: int
+    #: When the message expires, by its `expires_seconds` or its queue's retention, or None. After that time, this
+    #: delivery can still be acked, but there is no retry.
+    expires_at_ms: int | None
+    #: Where the message came from and why, if it is a dead letter from another queue. Otherwise None.
+    dead_letter: DeadLetter | None
+    #: The reason of the last nack, if it gave one.
+    nack_reason: str | None
+    #: The last progress that an earlier attempt sent with `report`, or None.
+    progress: Any
+    #: Fencing token. It increases with every lease, so a store that remembers the highest value can refuse stale
+    #: workers.
+    fence: int
+    #: Name of the batch that the message is a part of. Pass it to `enqueue` to add more parts.
+    batch: str | None
+    #: True if a batch or a follow-up message needs the job's result. A worker then always sends the result with the
+    #: ack.
+    needs_result: bool
+    #: True after `ack` or `transact` has acked the message without a result. Only the worker reads this.
+    acked_without_result = False
+    #: True after a node has confirmed the ack. Only the worker reads this.
+    acked = False
+    #: True if the handler's circuit breaker was open, or still protected this message, when the job began. If the job
+    #: then raises, its message is released without counting a failure. Only the worker reads this.
+    circuit_breaker_open = False
+    #: True while the program has the message and has done nothing that might settle it. If the delivery is garbage
+    #: collected in this state, a warning is logged.
+    _is_open = False
+    #: Hook that a worker sets to turn a nack into a reject when the message has no retries left.
+    _nack_interceptor: Callable[[str | None, str | None], Awaitable[bool]] | None = None
+    #: The reason of a nack for which the program gives none.
+    _default_nack_reason: str | None = None
+    #: The reported progress and the job checkpoints. None while the message has neither.
+    _record: ProgressRecord | None = None
+    #: The value of `failed`. It is decoded at once, because a handler's process has no access to the codec.
+    _failed: FailedJob | None = None
+
+    def __init__(self, message: LeasedMessage, leases: Leases, queue: str, lease_seconds: float, until: float) -> None:
+        self.queue = queue
+        self.id, self.body, self.attributes = message.id, message.body, message.attributes
+        self.group, self.priority = message.group, message.priority
+        self.deliveries, self.failures = message.deliveries, message.failures
+        self.enqueued_at_ms, self.dead_letter = message.enqueued_at_ms, message.dead_letter
+        self.expires_at_ms = message.expires_at_ms
+        self.nack_reason, self.progress, self.fence = message.nack_reason, message.progress, message.fence
+        if self.progress is not None:
+            self._record, self.progress = ProgressRecord(leases, self.progress), split_progress(self.progress)[1]
+        self.batch, self.needs_result = message.batch, message.needs_result
+        if FAILURE_ATTRIBUTE in message.attributes:
+            self._failed = _failed_job(message.attributes, leases)
+        #: The receipt, for the client's own use. When the program reads the public `receipt`, it may settle the message
+        #: elsewhere, so that disables the warning about an unsettled message. Reading this attribute does not.
+        self.own_receipt = message.receipt
+        #: Duration of the lease, and the earliest event loop time at which the lease may expire.
+        self.lease_seconds, self.until = lease_seconds, until
+        self._leases = leases
+        #: Where this lease is stored in the memory shared with the helper process that extends leases while this
+        #: process is blocked. None if the helper process does not know the lease.
+        self.place: GuardSlot | None = None
+        self._settling = False
+        #: True once a node has confirmed the settlement.
+        self._settled = False
+        #: The ack or release to retry in the background after the block, if the last settlement got no response.
+        self._unanswered: tuple[Verb, Mapping[str, Any]] | None = None
+        self._lost: str | None = None
+        #: The task that runs the innermost `async with delivery` block.
+        self._task: asyncio.Task[Any] | None = None
+        #: The task's number of pending cancellations (`Task.cancelling()`) when it entered `async with delivery`, and
+        #: whether `lose` has cancelled the task since. Together they tell a lost lease from other cancellations.
+        self._cancelling, self._cancelled = 0, False
+        #: The saved `_task` and `_cancelling` of each enclosing `async with delivery` block. These blocks can nest,
+        #: because a handler may open its own inside the one that the worker has opened.
+        self._outer_blocks: list[tuple[asyncio.Task[Any] | None, int]] = []
+
+    def __repr__(self) -> str:
+        return f"<Delivery {self.id} of {self.queue}, number {self.deliveries}>"
+
+    def __del__(self) -> None:
+        """Warn if the program has dropped the message without settling it.
+
+        The garbage collector may call this in any thread.
+        """
+        if self._is_open:
+            self._leases.report_unsettled(self.queue, self.id)
+        if (slot := getattr(self, "place", None)) is not None:
+            self._leases.abandon(slot)
+
+    def take(self, work: WorkSpec) -> bool:
+        """Called when the delivery is handed to the program. Return False if its lease is already lost."""
+        self._is_open = self._lost is None and self._leases.take(self, work)
+        return self._is_open
+
+    @property
+    def receipt(self) -> str:
+        """Proof of this lease. With it, any client can settle the message."""
+        self._is_open = False
+        return self.own_receipt
+
+    @property
+    def parts(self) -> Parts | None:
+        """The outcome counts of the batch, or of the single message, that this message follows.
+
+        None if it is not a follow-up message.
+        """
+        attributes: dict[str, Any] = self.attributes
+        if "batch_acked" not in attributes:
+            return None
+        counts = [attributes.get(f"batch_{outcome}", 0) for outcome in ("acked", "cancelled", "lost")]
+        return Parts(attributes.get("batch"), *counts)
+
+    @property
+    def failed(self) -> FailedJob | None:
+        """For the error callback of a chain: the queue, id and reason of the job that has failed.
+
+        None for all other messages, including the callbacks of a batch, and if the job's queue was purged or deleted.
+        """
+        return self._failed
+
+    async def results(self) -> list[Any]:
+        """Return the result of each part of the batch that this message follows, in the order of the parts.
+
+        Raises:
+            ValueError: The message follows no batch.
+        """
+        if self.parts is None or self.parts.batch is None:
+            raise ValueError(f"message {self.id} of {self.queue} follows no batch")
+        return await self._leases.results(self.parts.batch)
+
+    @property
+    def lost(self) -> bool:
+        """Whether the lease has expired or may have expired, so that another program may have the message."""
+        return self._lost is not None
+
+    @property
+    def settling(self) -> bool:
+        """Whether `ack`, `nack`, `release` or `reject` was called."""
+        return self._settling
+
+    async def ack(self, *, result: Any = None) -> None:
+        """Ack the message: its work is done.
+
+        Args:
+            result: The job's result, a JSON value of up to 64 KiB. A queue with `result_seconds` stores it.
+
+        Raises:
+            LeaseLost: The lease has expired, so another program may have the message.
+            Unavailable: No node accepted the request in time.
+            OutcomeUnknown: The response was lost.
+        """
+        try:
+            await self._ack(result)
+        except (Unavailable, OutcomeUnknown):
+            if self._unanswered is not None:  # the caller may now rely on another delivery
+                self._unanswered = "release", {}
+            raise
+        self.acked_without_result = result is None
+
+    async def ack_with_others(self, *, result: Any = None) -> None:
+        """Like `ack`, but wait briefly so that the acks of several messages share a request.
+
+        Use it when latency does not matter. If it raises Unavailable in an `async with` block, the client keeps
+        trying in the background.
+        """
+        await self._ack(result, LINGER_SECONDS)
+
+    async def _ack(self, result: Any, linger_seconds: float = 0.0) -> None:
+        options = {} if result is None else {"result": self._encode_result(result)}
+        await self._settle("ack", options, linger_seconds)
+        self.acked = True
+
+    def _encode_result(self, result: Any) -> bytes:
+        return self._leases.coding.encode_result(result, is_needed=self.needs_result)
+
+    async def nack(
+        self, *, delay_seconds: float | None = None, reason: str | None = None, traceback: str | None = None
+    ) -> None:
+        """Return the message to the queue and count a failure. Raises the same errors as `ack`.
+
+        Args:
+            delay_seconds: Time until the message is ready again. The default is the queue's `backoff`.
+            reason: Why the work failed. The first 1,024 bytes are stored with the message until its next failure.
+            traceback: Where the work failed. If this nack dead-letters the message, the last 1,024 bytes are stored.
+        """
+        check_seconds(delay_seconds=delay_seconds)
+        reason = self._default_nack_reason if reason is None else reason
+        if (interceptor := self._nack_interceptor) is not None and not self._settling:
+            # Set `_settling` first, so that the worker does not ack the message while the interceptor runs.
+            self._nack_interceptor, self._settling = None, True
+            try:
+                if await interceptor(reason, traceback):
+                    return
+            except Refused:  # the request was refused, so the message is still unsettled
+                self._settling = False
+                raise
+        await self._settle("nack", {"delay_seconds": delay_seconds, **_failure_fields(reason, traceback)})
+
+    async def release(
+        self,
+        *,
+        delay_seconds: float | None = None,
+        pause_seconds: PauseLength | None = None,
+        pause_group: bool = False,
+        reason: str | None = None,
+    ) -> None:
+        """Return the message to the queue without counting a failure. Raises the same errors as `ack`.
+
+        Args:
+            delay_seconds: Time until the message is ready again.
+            pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
+            pause_group: With `pause_seconds`, pause only the message's group.
+            reason: Why the work failed, if it did. No retry is used, but statistics and `raftq why` show the failure.
+        """
+        check_seconds(delay_seconds=delay_seconds)
+        pause = None if pause_seconds is None else pause_length_seconds(pause_seconds)
+        reason = None if reason is None else _truncate_reason(reason)
+        options = pause_fields(self.queue, self.group, delay_seconds, pause, pause_group=pause_group)
+        await self._settle("release", options | {"reason": reason})
+
+    async def reject(self, *, reason: str | None = None, traceback: str | None = None) -> None:
+        """Dead-letter the message at once. Without a dead-letter queue it is discarded. Raises the same errors as
+        `ack`.
+
+        Args:
+            reason: Why the message is rejected. The first 1,024 bytes are stored with the dead letter.
+            traceback: Where the work failed. The last 1,024 bytes are stored with the dead letter.
+        """
+        await self._settle("reject", _failure_fields(reason, traceback))
+
+    async def extend(self) -> None:
+        """Extend the lease now. The client does this periodically, so call it only to confirm the lease before an
+        important step. Raises the same errors as `ack`.
+        """
+        await self._leases.extend([self])
+        if self._lost is not None:
+            raise LeaseLost(self._lost)
+
+    async def report(self, progress: Any) -> None:
+        """Report the job's progress, and extend the lease. Raises the same errors as `ack`.
+
+        Args:
+            progress: A JSON value, which shares 16 KiB with the job's checkpoints. The client's `job` method shows it,
+                and the next attempt gets it as `progress`.
+
+        Raises:
+            LeaseLost: The message was cancelled, or the lease has expired.
+
+        Example::
+
+            await delivery.report({"rows": 500})
+        """
+        await self._progress_record().report(self, progress)
+        if self._lost is not None:
+            raise LeaseLost(self._lost)
+
+    async def _load_checkpoint(self, name: str) -> bytes | None:
+        self._check_held()
+        return await self._progress_record().result_of(self, name)
+
+    async def _save_checkpoint(self, name: str, result: bytes) -> None:
+        await self._progress_record().save(self, name, result)
+
+    def _progress_record(self) -> ProgressRecord:
+        if self._record is None:
+            self._record = ProgressRecord(self._leases)
+        return self._record
+
+    def _check_held(self) -> None:
+        """Raises LeaseLost if the lease is lost, or the message is settled."""
+        if self._lost is not None or self._settling:
+            raise LeaseLost(self._lost or f"message {self.id} of {self.queue} is settled, so it can save no checkpoint")
+
+    async def transact(self, operations: Sequence[Operation], *, result: Any = None) -> Transacted:
+        """Ack the message and apply further operations in one atomic transaction. Raises the same errors as `ack`.
+
+        Args:
+            operations: The operations, such as `Enqueue`, or messages from `handler.message(body)`.
+            result: As for `ack`.
+
+        Raises:
+            Refused: An operation is not possible. The message then stays unsettled.
+
+        Example::
+
+            await delivery.transact([Enqueue("invoices", [NewMessage(body=1)])])
+        """
+        check_list("operations", operations, '[Enqueue("invoices", [NewMessage(body=1)])]')
+        results = {} if result is None else {"results": [msgspec.Raw(self._encode_result(result))]}
+        self._settling, self._is_open = True, False
+        try:
+            ack = {"ack": {"queue": self.queue, "receipts": [self.own_receipt], **results}}
+            response = await self._leases.transact([ack, *operations])
+        except OutcomeUnknown:
+            self._unanswered = "release", {}
+            raise
+        except Exception as error:  # the transaction was not applied, so the message is still unsettled
+            self._settling = False
+            if _is_too_late(error):
+                raise LeaseLost(self._too_late_message("ack")) from error
+            raise
+        self._leases.drop(self)
+        self._settled, self.acked, self.acked_without_result = True, True, result is None
+        return response
+
+    async def _settle(self, verb: Verb, options: Mapping[str, Any], linger_seconds: float = 0.0) -> None:
+        self._settling, self._is_open = True, False
+        if self._record is not None and verb != "ack" and self._lost is None:
+            await self._record.flush(self)
+        try:
+            status = await self._leases.settle(self, verb, options, linger_seconds)
+        except Refused:  # the request was refused, so the message is still unsettled
+            self._settling = False
+            raise
+        except (Unavailable, OutcomeUnknown):
+            self._unanswered = (verb, options) if verb in ("ack", "release") else None
+            raise
+        self._unanswered = None
+        self._leases.drop(self)
+        if status != "done":
+            raise LeaseLost(self._too_late_message(verb))
+        self._settled = True
+
+    def _too_late_message(self, verb: str) -> str:
+        why = "it was settled before" if self._settled else f"its lease had expired{self._leases.cause()}"
+        return f"message {self.id} of {self.queue}: too late to {verb} it, {why}"
+
+    def lose(self, why: str) -> None:
+        """Mark the lease as lost, and cancel the task that handles the message."""
+        self._lost = f"message {self.id} of {self.queue}: {why}"
+        self._is_open = False
+        if self._task is not None and self._task is not asyncio.current_task():
+            self._cancelled = True
+            self._task.cancel()
+
+    def work_in(self, task: asyncio.Task[Any] | None) -> None:
+        """Set the task that is cancelled if the lease is lost.
+
+        Called by a worker inside its own `async with delivery` block. Any such blocks that the handler has left open
+        are forgotten.
+        """
+        self._task, self._cancelling, self._cancelled = task, 0, False
+        del self._outer_blocks[1:]
+
+    def __enter__(self) -> NoReturn:
+        raise TypeError("write `async with message:`. A worker's handler needs no block")
+
+    def __exit__(self, *_: object) -> None: ...
+
+    async def __aenter__(self) -> Delivery:
+        self._is_open = False
+        if self._lost is not None:
+            raise LeaseLost(self._lost)
+        self._outer_blocks.append((self._task, self._cancelling))
+        self._task = asyncio.current_task(self._leases.loop)
+        assert self._task is not None
+        self._cancelling = self._task.cancelling()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if not self._outer_blocks:
+            # The worker has abandoned this task because it ignored its cancellation, and has taken over the message.
+            raise LeaseLost(self._too_late_message("ack")) from error
+        task, cancelling = self._task, self._cancelling
+        assert task is not None
+        self._task, self._cancelling = self._outer_blocks.pop()
+        try:
+            await self._settle_on_exit(error, task, cancelling)
+        finally:
+            if self._task is None and not self._settled:
+                self._leases.drop(self)  # a message that could not be settled is redelivered after its lease expires
+                if self._unanswered is not None:
+                    verb, options = self._unanswered
+                    action = Action(self.queue, verb, tuple(item for item in options.items() if item[0] != "result"))
+                    self._leases.settle_after_outage(action, self.own_receipt, options.get("result", b""))
+
+    async def _settle_on_exit(self, error: BaseException | None, task: asyncio.Task[Any], cancelling: int) -> None:
+        """Settle the message when `task` leaves an `async with delivery` block, unless the message is already settled
+        or an outer block will settle it.
+
+        cancelling: the value of `task.cancelling()` when the task entered the block.
+        """
+        if self._lost is not None:
+            by_others = (task.uncancel() if self._cancelled else task.cancelling()) > cancelling
+            self._cancelled = False
+            if error is None or isinstance(error, Exception) or not by_others:
+                raise LeaseLost(self._lost) from error
+        elif self._settling:
+            return
+        elif error is None:
+            await self._ack(None)
+        elif self._task is not None:
+            return  # the error propagates to the outer block, which settles the message
+        elif isinstance(error, Exception):
+            pause_seconds = requested_pause_seconds(error)
+            try:
+                if pause_seconds:
+                    await self.release(pause_seconds=pause_seconds, pause_group=asks_for_group_pause(error))
+                else:
+                    await self.nack(reason=one_line(error), traceback=tracebacks.traceback_of(error))
+            except RaftqError as lost:
+                verb = "released" if pause_seconds else "nacked"
+                error.add_note(f"The message was not {verb}. It comes again after its lease has expired: {lost}")
+        else:
+            # The task was cancelled, so release the message without waiting for the response.
+            self._settling, self._is_open = True, False
+            self._leases.release([self])
+
+
+def _failed_job(attributes: Mapping[str, Attribute], leases: Leases) -> FailedJob | None:
+    fields = str(attributes[FAILURE_ATTRIBUTE]).split(" ", 2)
+    if len(fields) < 3 or "batch_acked" not in attributes:  # the producer has chosen the same name
+        return None
+    return FailedJob(fields[0], fields[1], leases.coding.decode_reason(fields[2]))
+
+
+def _failure_fields(reason: str | None, traceback: str | None) -> dict[str, str | None]:
+    return {
+        "reason": None if reason is None else _truncate_reason(reason),
+        "traceback": tracebacks.truncate(traceback) if traceback else None,
+    }
+
+
+def _truncate_reason(reason: str) -> str:
+    """Truncate a nack or reject reason to the number of bytes that a node stores."""
+    return reason.encode(errors="replace")[:REASON_BYTES_MAX].decode(errors="ignore")
+
+
+def _is_too_late(error: Exception) -> bool:
+    """Return whether a transaction was refused because the lease of its first operation, the ack, was gone."""
+    refusals = error.fields.get("operations", []) if isinstance(error, Refused) else []
+    return any(refusal.get("operation") == 0 and refusal.get("type") == "gone" for refusal in refusals)

@@ -1,0 +1,414 @@
+"""Renews and settles the leases of all deliveries that a client holds. One background task extends them in bulk.
+
+The cluster counts a lease from when it handles the request. The client counts from when it SENT the request, which is
+earlier. So the client never works on a message that another program may already have, even if a response was slow. A
+delivery that is garbage collected is no longer extended, and its lease expires.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from time import monotonic
+from typing import Any, NamedTuple, Protocol
+from weakref import WeakSet
+
+import msgspec
+
+from raftq.client.consuming.settlements import Action, Settle, Settlements, Verb
+from raftq.client.encoding.codec import PayloadCodec
+from raftq.client.errors import OutcomeUnknown, RaftqError, Unavailable
+from raftq.client.lease_guard.guard import GuardSlot, LeaseGuard
+from raftq.client.log import Log, RateLimitedLog
+from raftq.client.models import Transacted
+
+#: Leases are checked CHECKS_PER_LEASE times per duration of the shortest lease. With 6 checks, a lease is extended when
+#: less than EXTEND_AT sixths of its duration remain, and counts as lost when less than one sixth remains.
+CHECKS_PER_LEASE = 6
+EXTEND_AT = 4.5
+#: While this process is blocked, a helper process extends its leases. For a prefetched message that no task has
+#: started, the helper process gives up after this many lease durations.
+PREFETCHED_LEASES_MAX = 10
+#: Suffix of the error message about a lost lease.
+LOST_LEASE_SUFFIX = "; another program may have it"
+#: How long `close` waits for the cluster to confirm pending releases and other settlements.
+CLOSE_SECONDS = 5.0
+#: Pause before an ack or release that no node has accepted is sent again.
+REPEAT_PAUSE_SECONDS = 0.5
+
+_logger = Log("raftq.client")
+_log = RateLimitedLog(_logger)
+
+
+class WorkSpec(NamedTuple):
+    """Describes the code that processes a consumer's messages: its name for the log, and its timeout."""
+
+    name: str
+    #: Time after which a job is cancelled. None: no timeout.
+    timeout_seconds: float | None = None
+
+    def timeout_error(self) -> TimeoutError:
+        return TimeoutError(f"it took longer than timeout_seconds={self.timeout_seconds:g}")
+
+
+class LeaseHolder(Protocol):
+    """The part of a delivery that `Leases` uses."""
+
+    queue: str
+    own_receipt: str
+    lease_seconds: float
+    #: The earliest event loop time at which the lease may expire.
+    until: float
+    #: The lease's record in the memory shared with the helper process that extends leases while this process is
+    #: blocked, or None if the lease has no record there.
+    place: GuardSlot | None
+
+    @property
+    def settling(self) -> bool: ...
+
+    def lose(self, why: str) -> None:
+        """Called when the lease is lost, or the message was cancelled."""
+
+
+class Leases:
+    """Tracks the deliveries that a client holds, extends their leases, and sends their acks, nacks, releases and
+    rejects.
+
+    settle: sends one bulk request for `Settlements`.
+    transact: `AsyncClient.transact`, for deliveries that are acked in a transaction.
+    results: reads the results of a batch.
+    start_guard: starts the helper process that extends leases while this process is blocked. Called before the program
+    gets its first message.
+    coding: the client's payload codec.
+    """
+
+    def __init__(
+        self,
+        settle: Settle,
+        transact: Callable[..., Awaitable[Transacted]],
+        results: Callable[[str], Awaitable[list[Any]]],
+        start_guard: Callable[[], LeaseGuard | None],
+        coding: PayloadCodec = PayloadCodec(),  # noqa: B008 - it never changes
+    ) -> None:
+        self.transact, self.results, self.coding = transact, results, coding
+        self._settlements = Settlements(settle)
+        self._held: WeakSet[LeaseHolder] = WeakSet()
+        #: The event loop of the deliveries, cached because `asyncio.get_running_loop` is slow.
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self._renewal_task: asyncio.Task[None] | None = None
+        #: Length of the shortest lease that the renewal task currently covers.
+        self._shortest_seconds = math.inf
+        self._extending: asyncio.Task[None] | None = None
+        #: How long the event loop was blocked before the last renewal check.
+        self._blocked_seconds = 0.0
+        #: Callbacks that close the running consumers.
+        self.close_consumers: set[Callable[[], Awaitable[None]]] = set()
+        #: Queues for which the warning about an unsettled message has been logged.
+        self._warned_queues: set[str] = set()
+        self._is_closing = False
+        self._process = os.getpid()
+        self._start_guard: Callable[[], LeaseGuard | None] | None = start_guard
+        self._guard: LeaseGuard | None = None
+        #: Add this to event loop time to get `time.monotonic()`, the clock of the helper process that extends leases
+        #: while this process is blocked.
+        self._clock_offset_seconds = 0.0
+        #: Name and timeout of the job that is working on each lease, keyed by the lease's record in the memory shared
+        #: with the lease-extending helper process. Used to log which jobs blocked this process.
+        self._work: dict[GuardSlot, WorkSpec] = {}
+        #: Number of lease requests in flight that `guard_request` has registered with the lease-extending helper
+        #: process.
+        self._pending_requests = 0
+        #: The progress reports that have no response yet.
+        self._reports: dict[LeaseHolder, asyncio.Future[str]] = {}
+
+    def hold(self, deliveries: Sequence[LeaseHolder]) -> None:
+        """Extend the leases of these deliveries from now on, until `drop`."""
+        self.loop = asyncio.get_running_loop()
+        if deliveries and self._start_guard is not None:
+            self._guard, self._start_guard = self._start_guard(), None
+            self._clock_offset_seconds = monotonic() - self.loop.time()
+        if self._guard is not None:
+            self._guard.leases.heartbeat()
+            for delivery in deliveries:
+                until = delivery.until + self._clock_offset_seconds
+                limit = until + PREFETCHED_LEASES_MAX * delivery.lease_seconds
+                delivery.place = self._guard.add(
+                    f"{delivery.queue} {delivery.own_receipt}", delivery.lease_seconds, until, limit
+                )
+        self._held.update(deliveries)
+        self._ensure_renewal_task(min((holder.lease_seconds for holder in deliveries), default=math.inf))
+
+    def _ensure_renewal_task(self, shortest: float) -> None:
+        """Start or restart the renewal task if it does not yet check often enough for leases of `shortest` seconds."""
+        if shortest < self._shortest_seconds:
+            if self._renewal_task is not None:
+                self._renewal_task.cancel()
+            self._shortest_seconds = shortest
+            self._renewal_task = asyncio.create_task(self._renewal_loop(shortest))
+
+    def take(self, delivery: LeaseHolder, work: WorkSpec) -> bool:
+        """Called when the delivery is handed to the program. Return False if its lease has expired."""
+        now = asyncio.get_running_loop().time()
+        if delivery.until <= now:
+            self._sync_with_guard()
+        if delivery.until <= now:
+            self._lose(delivery, f"its lease has expired{self.cause()}{LOST_LEASE_SUFFIX}")
+            return False
+        if delivery.place is not None and self._guard is not None:
+            limit = 0.0 if work.timeout_seconds is None else now + self._clock_offset_seconds + work.timeout_seconds
+            self._guard.leases.set_limit(delivery.place, limit)
+            self._work[delivery.place] = work
+        return True
+
+    def finish(self, delivery: LeaseHolder) -> None:
+        """Keep the lease alive past the job's timeout, now that the job has returned. May be called in any thread.
+
+        While this process is blocked, a helper process extends the lease, but normally only until the job's timeout.
+        This method clears that limit (0.0), because other work may block this process before the finished job is acked.
+        """
+        if (slot := delivery.place) is not None and self._guard is not None:
+            self._guard.leases.set_limit(slot, 0.0)
+
+    @contextmanager
+    def guard_request(self, queue: str, sent_at: float, request: Mapping[str, Any]) -> Iterator[None]:
+        """Register a pending lease request with the helper process that watches leases while this process is blocked.
+
+        If this process is blocked and cannot read the response, the helper process releases the leased messages.
+        """
+        if self._guard is None:
+            yield
+            return
+        lease_seconds = request["lease_seconds"]
+        text = f"{queue} {msgspec.json.encode(request).decode()}"
+        slot = self._guard.add(text, lease_seconds, sent_at + self._clock_offset_seconds + lease_seconds, 0.0)
+        self._pending_requests += 1
+        self._ensure_renewal_task(lease_seconds)
+        try:
+            yield
+        finally:
+            self._pending_requests -= 1
+            if slot is not None:
+                self._free_slot(slot)
+
+    def drop(self, delivery: LeaseHolder) -> None:
+        """Stop extending the lease."""
+        self._held.discard(delivery)
+        if delivery.place is not None:
+            self._free_slot(delivery.place)
+            delivery.place = None
+
+    def abandon(self, slot: GuardSlot) -> None:
+        """Tell the lease-extending helper process to forget the lease of a delivery that was garbage collected.
+
+        May be called in any thread. Does nothing in a forked child, which would otherwise change its parent's shared
+        memory.
+        """
+        if os.getpid() == self._process:
+            self._free_slot(slot)
+
+    def _free_slot(self, slot: GuardSlot) -> None:
+        """Remove a lease from the memory shared with the helper process that extends leases while this process is
+        blocked.
+        """
+        self._work.pop(slot, None)
+        if self._guard is not None:
+            self._guard.leases.remove(slot)
+
+    def report_unsettled(self, queue: str, message: str) -> None:
+        """Warn that the program has dropped a message without settling it. Any thread may call this."""
+        if self.loop is not None:
+            with suppress(RuntimeError):  # the event loop is already closed
+                self.loop.call_soon_threadsafe(self._warn_of_unsettled, queue, message)
+
+    def _warn_of_unsettled(self, queue: str, message: str) -> None:
+        if queue not in self._warned_queues and not self._is_closing:
+            self._warned_queues.add(queue)
+            _logger.warning(
+                "message %s of %s was neither acked nor nacked, so it will be delivered again: put its work into "
+                "`with message:` (in a coroutine `async with message:`), or call its ack()",
+                message,
+                queue,
+            )
+
+    def settle(
+        self, delivery: LeaseHolder, verb: Verb, options: Mapping[str, Any], linger_seconds: float = 0.0
+    ) -> asyncio.Future[str]:
+        """Send an ack, nack, release or reject. Return a future of its status: `done`, or `gone` if the lease had
+        already ended. The future may raise RaftqError.
+
+        The lease is still extended until `drop` is called.
+        """
+        fields = tuple(item for item in options.items() if item[0] != "result") if options else ()
+        action = Action(delivery.queue, verb, fields, linger_seconds)
+        return self._settlements.settle(action, delivery.own_receipt, options.get("result", b""))
+
+    def release(
+        self, deliveries: Iterable[LeaseHolder], delay_seconds: float | None = None
+    ) -> list[asyncio.Future[str]]:
+        """Release the messages to their queues, on a best-effort basis.
+
+        Only `close` needs to await the returned futures.
+        """
+        futures, options = [], () if delay_seconds is None else (("delay_seconds", delay_seconds),)
+        for delivery in deliveries:
+            self.drop(delivery)
+            futures.append(self._settlements.settle(Action(delivery.queue, "release", options), delivery.own_receipt))
+        return futures
+
+    def settle_after_outage(self, action: Action, receipt: str, result: bytes = b"") -> None:
+        """Repeat an ack or a release in the background, until a node responds or the client is closed.
+
+        Lease time stands still while the cluster is halted or has no leader. So the lease may still be valid then, and
+        its expiry would count a failure, although the job has not failed.
+        """
+
+        def retry(future: asyncio.Future[str]) -> None:
+            if not future.cancelled() and isinstance(future.exception(), Unavailable | OutcomeUnknown):
+                future.get_loop().call_later(REPEAT_PAUSE_SECONDS, self.settle_after_outage, action, receipt, result)
+
+        if not self._is_closing:
+            self._settlements.settle(action, receipt, result).add_done_callback(retry)
+
+    async def extend(self, deliveries: Sequence[LeaseHolder], progress: bytes | None = None) -> None:
+        """Extend the leases now, optionally with a progress report in msgpack.
+
+        Raises RaftqError if no node responds.
+        """
+        # A report is sent even if its caller is cancelled, and must not overwrite a later report.
+        if progress is not None and (earlier := [self._reports[one] for one in deliveries if one in self._reports]):
+            await asyncio.wait(earlier)
+        sent = asyncio.get_running_loop().time()
+        report = () if progress is None else (("progress", progress),)
+        futures, failures = [], []
+        for holder in deliveries:
+            action = Action(holder.queue, "extend", (("lease_seconds", holder.lease_seconds), *report))
+            futures.append(self._settlements.settle(action, holder.own_receipt))
+        if progress is not None:
+            for holder, future in zip(deliveries, futures, strict=True):
+                self._reports[holder] = future
+                future.add_done_callback(partial(self._reports.pop, holder))
+            await asyncio.wait(futures)  # unlike a plain `await`, a cancelled wait leaves the futures pending
+        for delivery, future in zip(deliveries, futures, strict=True):
+            try:
+                status = await future
+            except RaftqError as error:  # for example, a deleted queue: still process the other leases
+                failures.append(error)
+                continue
+            if status == "done":
+                delivery.until = sent + delivery.lease_seconds
+                if delivery.place is not None and self._guard is not None:
+                    self._guard.leases.extend(delivery.place, delivery.until + self._clock_offset_seconds)
+            elif delivery.settling:
+                continue
+            elif status == "cancelled":
+                self._lose(delivery, "it was cancelled")
+                # releasing a cancelled message removes it at once, without waiting for the lease to expire
+                self.release([delivery])
+            else:
+                self._lose(delivery, f"its lease has expired or was ended{LOST_LEASE_SUFFIX}")
+        if failures:
+            raise failures[0]
+
+    async def close(self) -> None:
+        """Close all consumers, release unhandled messages, and wait for all pending settlements."""
+        self._is_closing = True
+        await asyncio.gather(*(close() for close in list(self.close_consumers)))
+        for delivery in [holder for holder in self._held if not holder.settling]:
+            self._lose(delivery, f"the client was closed{LOST_LEASE_SUFFIX}")
+            self.release([delivery])
+        await self._settlements.close(CLOSE_SECONDS)
+        for task in (self._renewal_task, self._extending):
+            if task is not None:
+                task.cancel()
+        if self._guard is not None:
+            self._guard.close()
+
+    def cause(self) -> str:
+        """Return a suffix for the error about an expired lease if the program blocked the event loop, otherwise an
+        empty string.
+        """
+        if not self._blocked_seconds:
+            return ""
+        return (
+            f" because the event loop was blocked for {self._blocked_seconds:.1f} s: run blocking code in a thread, "
+            "for example with `await asyncio.to_thread(function)`"
+        )
+
+    async def _renewal_loop(self, shortest_seconds: float) -> None:
+        """Check all leases periodically, while any are held or requested.
+
+        If these checks stop, a helper process (the lease guard) extends the leases.
+        """
+        pause, now = shortest_seconds / CHECKS_PER_LEASE, asyncio.get_running_loop().time
+        try:
+            while self._held or self._pending_requests:
+                due = now() + pause
+                await asyncio.sleep(pause)
+                late = now() - due
+                self._blocked_seconds = late if late > pause else 0.0
+                self._check()
+        except asyncio.CancelledError:
+            if self._renewal_task is asyncio.current_task() and self._guard is not None:
+                # The event loop is shutting down, so nothing will process the messages. Stop the helper process that
+                # would keep extending their leases.
+                self._guard.close()
+            raise
+        self._shortest_seconds = math.inf
+
+    def _check(self) -> None:
+        """Extend the leases that are due, and mark as lost those that may expire before the next check."""
+        self._sync_with_guard()
+        now = asyncio.get_running_loop().time()
+        due = []
+        for delivery in list(self._held):
+            left = (delivery.until - now) / delivery.lease_seconds * CHECKS_PER_LEASE
+            if left < 1 and not delivery.settling:
+                lease = f"its lease of {delivery.lease_seconds:g} s"
+                self._lose(delivery, f"{lease} could not be extended in time{self.cause()}{LOST_LEASE_SUFFIX}")
+                if not self._blocked_seconds:
+                    # The job has until the earliest expiry of its lease to stop.
+                    release = Action(delivery.queue, "release"), delivery.own_receipt
+                    asyncio.get_running_loop().call_at(delivery.until, self.settle_after_outage, *release)
+            elif left < EXTEND_AT:
+                due.append(delivery)
+        if due and (self._extending is None or self._extending.done()):
+            self._extending = asyncio.create_task(self._extend(due))
+
+    def _sync_with_guard(self) -> None:
+        """Synchronize with the helper process that extends leases while this process is blocked.
+
+        Adopt the deadlines of the leases that it has extended, log which jobs blocked this process, and send it a
+        heartbeat.
+        """
+        if self._guard is None:
+            return
+        late, silent_seconds = list[str](), self._guard.leases.silent_seconds
+        for delivery in list(self._held):
+            if delivery.place is not None:
+                until = self._guard.leases.extended_until(delivery.place) - self._clock_offset_seconds
+                if until > delivery.until:
+                    delivery.until = until
+                    if delivery.place in self._work:
+                        late.append(self._work[delivery.place].name)
+        self._guard.heartbeat()
+        if late:
+            _logger.warning(
+                "%s blocked this process for %.1f s. Leases that a second process has extended meanwhile: %d",
+                ", ".join(sorted(set(late))),
+                silent_seconds,
+                len(late),
+            )
+
+    async def _extend(self, deliveries: Sequence[LeaseHolder]) -> None:
+        try:
+            await self.extend(deliveries)
+        except Exception as error:
+            _log.warning(f"cannot extend leases, retrying: {error}")
+
+    def _lose(self, delivery: LeaseHolder, why: str) -> None:
+        self.drop(delivery)
+        delivery.lose(why)

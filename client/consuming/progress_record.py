@@ -1,0 +1,129 @@
+"""`ProgressRecord`: stores a job's reported progress and its job checkpoints in the progress value of its message.
+
+Without checkpoints, that value is the reported progress itself. With them, it is
+`{"raftq_checkpoints": {name: result}, "progress": reported}`. Nodes do not know this format, and each write replaces
+the whole value.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from copy import deepcopy
+from typing import Any, Protocol
+
+import msgspec
+
+from raftq.client.consuming.leases import REPEAT_PAUSE_SECONDS, LeaseHolder, Leases
+from raftq.client.encoding import body_encoding
+from raftq.client.encoding.codec import CodecFailure
+from raftq.client.errors import OutcomeUnknown, RaftqError, Refused, Unavailable
+from raftq.client.models import CHECKPOINTS_KEY, split_progress
+from raftq.requests import PROGRESS_BYTES_MAX
+
+
+class Holder(LeaseHolder, Protocol):
+    """The part of a delivery that `ProgressRecord` uses."""
+
+    def _check_held(self) -> None: ...
+
+
+class ProgressRecord:
+    """The progress value of one delivery. It lives in the event loop of the process that holds the lease.
+
+    stored: the value that the message had when it was leased.
+    """
+
+    def __init__(self, leases: Leases, stored: Any = None) -> None:
+        self._leases = leases
+        self._checkpoints, reported = split_progress(stored)
+        self._reported = deepcopy(reported)  # the handler may change its `delivery.progress`
+        #: The names in `_checkpoints` that no confirmed write has contained.
+        self._unconfirmed: set[str] = set()
+        #: Orders the writes, so that an older value never replaces a newer one.
+        self._lock = asyncio.Lock()
+
+    async def result_of(self, delivery: Holder, name: str) -> bytes | None:
+        """Return the saved result of a job checkpoint as msgpack, or None if there is none."""
+        if name in self._unconfirmed:  # its save was interrupted
+            await self._confirm(delivery, name)
+        return msgspec.msgpack.encode(self._checkpoints[name]) if name in self._checkpoints else None
+
+    async def report(self, delivery: Holder, progress: Any) -> None:
+        """Store the reported progress, and keep the job checkpoints. None only extends the lease.
+
+        Raises TypeError or ValueError if the value cannot be stored, and RaftqError.
+        """
+        reported = msgspec.msgpack.decode(body_encoding.encode_limited(progress, PROGRESS_BYTES_MAX))
+        async with self._lock:
+            if reported is None:
+                await self._leases.extend([delivery])
+                return
+            data = self._encode(self._checkpoints, reported)
+            before, self._reported = self._reported, reported
+            try:
+                await self._leases.extend([delivery], data)
+            except Refused:
+                self._reported = before
+                raise
+
+    async def save(self, delivery: Holder, name: str, result: bytes) -> None:
+        """Add the result of a job checkpoint, given as msgpack, and return when the cluster has confirmed it.
+
+        Raises ValueError if the record would be too large, LeaseLost, and Refused.
+        """
+        checkpoints = {**self._checkpoints, name: msgspec.msgpack.decode(result)}
+        if self._unconfirmed or self._lock.locked():  # a result that is too large must not fail another write
+            self._encode(checkpoints, self._reported)
+        # From now on every write contains the result, even if this call is cancelled.
+        self._checkpoints = checkpoints
+        self._unconfirmed.add(name)
+        await self._confirm(delivery, name)
+
+    async def flush(self, delivery: Holder) -> None:
+        """Try once to write the unconfirmed results, before the message returns to a queue.
+
+        When one of several concurrent job checkpoints raises, others may have finished and still wait for their save.
+        """
+        if self._unconfirmed:
+            async with self._lock:
+                if self._unconfirmed:
+                    with suppress(RaftqError, TypeError, ValueError):
+                        await self._write(delivery)
+
+    async def _confirm(self, delivery: Holder, name: str) -> None:
+        async with self._lock:
+            try:
+                while name in self._unconfirmed:
+                    delivery._check_held()
+                    await self._write_or_pause(delivery)
+            except CodecFailure:  # may be temporary, so `flush` tries again
+                raise
+            except (Refused, TypeError, ValueError):
+                del self._checkpoints[name]
+                self._unconfirmed.remove(name)
+                raise
+        delivery._check_held()
+
+    async def _write_or_pause(self, delivery: Holder) -> None:
+        try:
+            await self._write(delivery)
+            return
+        except (Unavailable, OutcomeUnknown):
+            pass
+        except Refused as error:
+            if error.status != 507:  # the function has done its work, so wait until the disk has space
+                raise
+        await asyncio.sleep(REPEAT_PAUSE_SECONDS)
+
+    async def _write(self, delivery: Holder) -> None:
+        names = set(self._unconfirmed)
+        await self._leases.extend([delivery], self._encode(self._checkpoints, self._reported))
+        self._unconfirmed -= names
+
+    def _encode(self, checkpoints: dict[str, Any], reported: Any) -> bytes:
+        # A report that has the key of the record is wrapped too, so that it is not mistaken for job checkpoints.
+        is_wrapped = checkpoints or (isinstance(reported, dict) and CHECKPOINTS_KEY in reported)
+        value = {CHECKPOINTS_KEY: checkpoints, "progress": reported} if is_wrapped else reported
+        coding = self._leases.coding
+        return (coding.encode_checkpoints if checkpoints else coding.encode_limited)(value, PROGRESS_BYTES_MAX)

@@ -1,0 +1,106 @@
+"""Coalesces the acks, nacks, releases, rejects and lease extensions of many deliveries into bulk requests.
+
+Calls with the same queue, verb and options share a request (`client/connection/request_coalescing.py`), and each caller gets the
+status of its own receipt.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Literal
+
+import msgspec
+
+from raftq.client.connection.request_coalescing import Coalescer, Coalescers, PendingCall, fail_calls
+from raftq.client.models import Settled
+from raftq.requests import REQUEST_PROGRESS_BYTES_MAX
+
+RECEIPTS_MAX = 1000
+#: Maximum total size of the job results in one ack request.
+RESULTS_BYTES_MAX = 4 * 1024 * 1024
+_NO_RESULT = msgspec.msgpack.encode(None)
+#: How long nodes remember the request id of a lease, ack, nack, release, reject or extend, to deduplicate retries.
+REQUEST_SECONDS = 120.0
+
+Verb = Literal["ack", "nack", "release", "reject", "extend"]
+#: Sends one bulk request. Arguments: queue, verb, receipts, options, and the keyword argument `request_seconds`.
+Settle = Callable[..., Awaitable[list[Settled]]]
+
+
+class Action(msgspec.Struct, frozen=True):
+    """How to settle a message or extend its lease. Calls with an equal action can share a request."""
+
+    queue: str
+    verb: Verb
+    #: Request fields other than receipts and results, such as the `delay_seconds` of a nack. `progress` is encoded as
+    #: msgpack.
+    options: tuple[tuple[str, Any], ...] = ()
+    #: How long the first call waits for further calls to share its request.
+    linger_seconds: float = 0.0
+
+
+class _Call(PendingCall):
+    receipt: str
+    #: For an ack: the job's result as msgpack, or empty if there is none.
+    result: bytes = b""
+
+
+class Settlements:
+    def __init__(self, settle: Settle) -> None:
+        self._coalescers: Coalescers[Action, _Call] = Coalescers(lambda action: _ActionCoalescer(settle, action))
+
+    def settle(self, action: Action, receipt: str, result: bytes = b"") -> asyncio.Future[str]:
+        """Add a receipt to the next request for this action.
+
+        Return a future of `done`, `gone` or, for an extension, `cancelled`. The future may raise RaftqError. The
+        request is sent even if nobody awaits the future.
+        """
+        coalescer = self._coalescers[action]
+        future: asyncio.Future[str] = coalescer.loop.create_future()
+        coalescer.waiting.append(_Call(future, receipt, result))
+        return future
+
+    async def close(self, timeout_seconds: float) -> None:
+        """Wait until all pending calls have completed, and cancel those that are left after the timeout."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_seconds):
+                await self._coalescers.flush()
+        self._coalescers.cancel()
+
+
+def _receipts_max(action: Action) -> int:
+    if action.verb != "extend" or (progress := dict(action.options).get("progress")) is None:
+        return RECEIPTS_MAX
+    json_bytes = len(msgspec.json.encode(msgspec.msgpack.decode(progress)))
+    return min(RECEIPTS_MAX, REQUEST_PROGRESS_BYTES_MAX // json_bytes)
+
+
+class _ActionCoalescer(Coalescer[_Call]):
+    def __init__(self, settle: Settle, action: Action) -> None:
+        super().__init__(_receipts_max(action), action.linger_seconds)
+        self._settle, self._action = settle, action
+
+    def next_calls(self) -> list[_Call]:
+        """Take the calls for the next request, limited so that their results stay within RESULTS_BYTES_MAX."""
+        taken, size = super().next_calls(), 0
+        for index, call in enumerate(taken):
+            size += len(call.result)
+            if size > RESULTS_BYTES_MAX and index:
+                self.waiting.extendleft(reversed(taken[index:]))
+                return taken[:index]
+        return taken
+
+    async def send(self, calls: list[_Call]) -> None:
+        receipts = [call.receipt for call in calls]
+        queue, verb, options = self._action.queue, self._action.verb, dict(self._action.options)
+        if "progress" in options:
+            options["progress"] = msgspec.Raw(options["progress"])
+        if any(call.result for call in calls):
+            options["results"] = [msgspec.Raw(call.result or _NO_RESULT) for call in calls]
+        try:
+            results = await self._settle(queue, verb, receipts, options, request_seconds=REQUEST_SECONDS)
+            self.set_results(calls, ["cancelled" if result.cancelled else result.status for result in results])
+        except Exception as error:
+            fail_calls(calls, error)

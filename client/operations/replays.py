@@ -1,0 +1,231 @@
+"""The client's methods that replay archived messages and undo a purge. The nodes do the work, one step per request."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Any, TypeVar, Unpack
+
+import msgspec
+
+from raftq.client.connection.request_retries import ApiRequest
+from raftq.client.errors import NotApplied, OutcomeUnknown, Refused
+from raftq.client.models import Model
+from raftq.client.operations import RequestOptions, request_fields
+from raftq.client.operations.archive import ArchivedPurge, ArchiveOperations, archive_path, to_ms
+from raftq.client.validation import queue_name
+from raftq.requests import ArchiveOutcome
+
+
+class LeftOut(Model, kw_only=True):
+    """Messages that were skipped, or something that the new messages or their queue do not have."""
+
+    text: str
+    count: int
+    details: list[str]
+
+
+class RunProgress(Model, kw_only=True):
+    #: 1, and one more for each `again`.
+    run: int
+    done: bool
+    wait_seconds: float
+    #: Numbers of messages since the run began, including earlier calls that were interrupted.
+    enqueued: int
+    skipped: int
+    #: Number of messages that are still to do.
+    left: int
+    left_out: dict[str, LeftOut]
+    #: Only in a dry run: what you should know before the run, as sentences.
+    warnings: list[str] = msgspec.field(default_factory=list)
+
+
+class ReplayProgress(RunProgress, kw_only=True):
+    """The progress of `replay_archived`."""
+
+    #: The range of the replay, which its first step fixes.
+    since_ms: int
+    until_ms: int
+    as_of: str
+    cursor: str | None = None
+
+
+class UndoProgress(RunProgress, kw_only=True):
+    """The progress of `undelete_queue`."""
+
+    purge: ArchivedPurge
+    #: True if the undo gives the queue its old settings.
+    defines_queue: bool
+    #: The topics to which the queue was subscribed again.
+    subscribed: list[str]
+    #: The queue that gets the messages, if it is another one, and what to do when the undo is done.
+    to: str | None = None
+    next_steps: list[str] = msgspec.field(default_factory=list)
+
+
+P = TypeVar("P", bound=RunProgress)
+#: How often a replay asks whether a purge is in the archive yet.
+_POLL_SECONDS = 0.25
+
+
+class ReplayOperations(ArchiveOperations):
+    async def replay_archived(
+        self,
+        queue: str,
+        *,
+        since: datetime | timedelta | None = None,
+        until: datetime | timedelta | None = None,
+        outcomes: Sequence[ArchiveOutcome] = (),
+        worker: str | None = None,
+        text: str | None = None,
+        message_id: str | None = None,
+        messages_per_second: float | None = None,
+        again: bool = False,
+        partial: bool = False,
+        dry_run: bool = False,
+        counted: ReplayProgress | None = None,
+        as_of: str | None = None,
+        on_progress: Callable[[ReplayProgress], object] | None = None,
+    ) -> ReplayProgress:
+        """Enqueue archived messages again, as new messages. It needs the scopes `admin`, `read` and `produce`.
+
+        A call with the same selection continues an interrupted replay, and does nothing after a finished one.
+
+        Args:
+            since, until: When the messages left the queue. Give a time before now as a timedelta: a datetime that
+                is computed anew for each call is another selection.
+            outcomes: Only messages that left the queue in one of these ways. The default is only "acked".
+            worker, text, message_id: Select messages as in `archived`.
+            messages_per_second: Maximum rate of the replay.
+            again: Run a finished replay once more. If newer messages match the selection, it takes only these.
+            partial: Continue even if the archive has a gap.
+            dry_run: Only count the messages, as `left`. Pass the result as `counted` to replay exactly these.
+            counted: The result of a dry run.
+            as_of: The `as_of` of an earlier dry run. A new replay then excludes messages that left the queue later.
+            on_progress: A callback that is called after each step. It must not block.
+
+        Raises:
+            OutcomeUnknown: An error occurred after some messages were enqueued. Repeat the call to continue.
+
+        Example::
+
+            await client.replay_archived("mails", since=timedelta(hours=1))
+        """
+        path = archive_path(queue, "/replay")
+        body = _end_of_range("since", since) | _end_of_range("until", until)
+        body |= {
+            "outcomes": [outcomes] if isinstance(outcomes, str) else list(outcomes),
+            "worker": worker,
+            "text": text,
+        }
+        body |= {"id": message_id, "messages_per_second": messages_per_second, "partial": partial}
+        plan = counted or await self._count_replay(path, body | {"as_of": as_of}, again=again)
+        if dry_run or plan.done:
+            return plan
+
+        def report(progress: ReplayProgress) -> None:
+            progress.left = 0 if progress.done else max(plan.enqueued + plan.left - progress.enqueued, 0)
+            if on_progress is not None:
+                on_progress(progress)
+
+        return await self._take_steps(path, body | {"as_of": plan.as_of}, plan, report)
+
+    async def undelete_queue(
+        self,
+        queue: str,
+        *,
+        at: datetime | None = None,
+        purge_id: int | None = None,
+        with_parts: bool = False,
+        to: str | None = None,
+        messages_per_second: float | None = None,
+        again: bool = False,
+        partial: bool = False,
+        dry_run: bool = False,
+        on_progress: Callable[[UndoProgress], object] | None = None,
+    ) -> UndoProgress:
+        """Undo the last purge or deletion of a queue. It needs `admin`, `read`, and the rights of each enqueue.
+
+        If the call is interrupted, repeat it to continue.
+
+        Args:
+            at, purge_id: Choose another purge, by its minute or second, or by its id from `archived_purges`.
+            with_parts: Also enqueue parts of batches, and steps whose failure message was sent, as plain messages.
+            to: Restore into this queue instead, which is created with the old settings.
+            partial: Continue even if the archive has a gap, or if the queue cannot get an old setting back.
+            messages_per_second, again, dry_run, on_progress: As for `replay_archived`.
+        """
+        path = archive_path(queue, "/undo")
+        body: dict[str, Any] = {"at_ms": to_ms(at), "purge": purge_id, "with_parts": with_parts, "partial": partial}
+        if to is not None:  # older nodes refuse the field
+            body["to"] = to
+        plan = await self._plan(path, body, UndoProgress, again=again)
+        if dry_run or plan.done:
+            return plan
+        fixed = {"purge": plan.purge.id, "messages_per_second": messages_per_second}
+        return await self._take_steps(path, body | fixed, plan, on_progress)
+
+    async def enqueue_copies(
+        self, queue: str, messages: Sequence[Mapping[str, Any]], **request: Unpack[RequestOptions]
+    ) -> list[dict[str, Any]]:
+        """Enqueue messages from a backup, as `raftq restore --queue` does. It needs the scopes `admin` and `produce`.
+
+        Returns the `outcome` and the new `id` of each message.
+
+        Args:
+            messages: The stored messages, with the fields of `POST /v1/queues/{queue}/copies`.
+        """
+        path = f"/v1/queues/{queue_name(queue)}/copies"
+        body = {"messages": list(messages), **request_fields(**request)}
+        return list((await self._post(path, body, dict[str, Any]))["messages"])
+
+    async def _step(self, path: str, body: dict[str, Any], kind: type[P]) -> P:
+        while True:
+            try:
+                return await self._exchange(ApiRequest("POST", path, idempotent=True), kind, body)
+            except Refused as error:
+                if error.fields.get("reason") != "purge-recording":
+                    raise
+            await asyncio.sleep(_POLL_SECONDS)
+
+    async def _plan(self, path: str, body: dict[str, Any], kind: type[P], *, again: bool) -> P:
+        plan = await self._step(path, body | {"dry_run": True}, kind)
+        if again and plan.done:
+            return await self._step(path, body | {"dry_run": True, "run": plan.run + 1}, kind)
+        return plan
+
+    async def _count_replay(self, path: str, body: dict[str, Any], *, again: bool) -> ReplayProgress:
+        total = await self._plan(path, body, ReplayProgress, again=again)
+        while total.cursor is not None:
+            fixed = {"dry_run": True, "run": total.run, "as_of": total.as_of, "cursor": total.cursor}
+            page = await self._step(path, body | fixed, ReplayProgress)
+            if page.done:  # another program has finished the replay
+                return page
+            total.left, total.skipped, total.cursor = total.left + page.left, total.skipped + page.skipped, page.cursor
+            total.warnings = list(dict.fromkeys(total.warnings + page.warnings))
+            for kind in page.left_out.keys() & {"body", "copy"}:
+                found = page.left_out[kind]
+                total.left_out.setdefault(kind, LeftOut(text=found.text, count=0, details=[])).count += found.count
+        return total
+
+    async def _take_steps(self, path: str, body: dict[str, Any], plan: P, report: Callable[[P], object] | None) -> P:
+        progress = plan
+        while True:
+            try:
+                progress = await self._step(path, body | {"run": plan.run}, type(plan))
+            except NotApplied as error:
+                if progress.enqueued == plan.enqueued:
+                    raise
+                raise OutcomeUnknown(f"{progress.enqueued:,} messages are enqueued, and then: {error}") from error
+            if report is not None:
+                report(progress)
+            if progress.done:
+                return progress
+            await asyncio.sleep(progress.wait_seconds)
+
+
+def _end_of_range(name: str, value: datetime | timedelta | None) -> dict[str, Any]:
+    return (
+        {f"{name}_seconds_ago": value.total_seconds()} if isinstance(value, timedelta) else {f"{name}_ms": to_ms(value)}
+    )

@@ -1,0 +1,291 @@
+"""The client's `Batch`: a workflow of many messages (parts), with follow-up messages that are sent when all parts are
+done.
+
+This module also has the long polls that wait for the completion of a batch or of jobs.
+"""
+
+from __future__ import annotations
+
+import math
+from base64 import b64decode
+from collections.abc import AsyncIterator, Awaitable, Iterator, Mapping, Sequence
+from functools import partial
+from time import monotonic
+from types import TracebackType
+from typing import Any, Protocol, TypeVar
+from urllib.parse import quote
+
+from msgspec import structs
+
+from raftq.client.connection.request_retries import ApiRequest
+from raftq.client.encoding.codec import PayloadCodec, require_decoded
+from raftq.client.encoding.recipients import recipients
+from raftq.client.encoding.tracing import outgoing_attributes
+from raftq.client.errors import NotApplied, NotFound, OutcomeUnknown, Refused
+from raftq.client.models import (
+    BatchCancellation,
+    BatchResults,
+    BatchState,
+    Job,
+    Jobs,
+    NextMessage,
+    PendingParts,
+    following,
+)
+from raftq.client.producing.watch import E, Watch
+from raftq.client.validation import check_seconds, queue_name
+
+T = TypeVar("T")
+
+#: Prefix of the attributes that raftq itself adds to a message built for a handler, such as `raftq_kind_for`.
+_MARK_PREFIX = "raftq_"
+#: Maximum duration of one long poll for the completion of a message or a batch.
+WAIT_SECONDS = 20.0
+#: Number of batch results that are read per request.
+PAGE_SIZE = 500
+#: Maximum number of message ids per request. Nodes refuse longer URLs.
+IDS_MAX = 150
+_OLDER_NODE = "Cancelling a batch needs raftq 0.6.0: upgrade every node."
+
+
+class SendRequest(Protocol):
+    """Sends a request with `value` as its body, and decodes the response as `kind`."""
+
+    def __call__(self, call: ApiRequest, kind: type[T], value: Any = None, /) -> Awaitable[T]: ...
+
+
+class Batch:
+    """A batch: a set of jobs that complete together. `AsyncClient.batch` returns this handle.
+
+    `async with client.batch(...) as batch:` creates the batch, and closes it at the end of the block. If the block
+    raises, the batch stays open: continue it with the same call, or let it fail after its `open_seconds`.
+    """
+
+    name: str
+
+    def __init__(self, exchange: SendRequest, name: str, given: Mapping[str, Any], coding: PayloadCodec) -> None:
+        self.name = queue_name(name)
+        self._exchange, self._definition, self._coding = exchange, given, coding
+        self._path = f"/v1/batches/{self.name}"
+
+    def __repr__(self) -> str:
+        return f"Batch({self.name!r})"
+
+    async def create(self) -> BatchState:
+        """Create the batch, or continue an existing batch that was created with the same arguments.
+
+        Raises:
+            Refused: A different batch has this name.
+        """
+        # The existing batch may be this same batch, created by an earlier attempt with an older raftq. Up to 0.5.0, all
+        # follow-up messages got the codec of this client. Up to 0.4.0, they also had no `raftq_` attributes.
+        then = self._definition["then"]
+        variants = [then]
+        if any(recipient.codec is not self._coding.codec for recipient in recipients(then)):
+            variants.append(_as_older_version(then, keeps_marks=True))
+        if _has_marks(then):
+            variants.append(_as_older_version(then, keeps_marks=False))
+        for variant in variants[:-1]:
+            try:
+                return await self._create({**self._definition, "then": variant})
+            except Refused as error:
+                if error.fields.get("reason") != "batch_exists":
+                    raise
+        return await self._create({**self._definition, "then": variants[-1]})
+
+    async def _create(self, definition: Mapping[str, Any]) -> BatchState:
+        try:
+            return await self._put(definition)
+        except Refused as error:
+            stored = error.fields.get("encoded_bodies")
+            has_codec = self._coding.is_used or any(each.codec is not None for each in recipients(definition))
+            if not stored or not has_codec:
+                raise
+        # The node compares this definition with the stored one, but a codec may encrypt the same body to different
+        # bytes each time. So retry with the encrypted bodies that the node has stored.
+        then = self._with_stored_bodies(definition["then"], iter(stored))
+        return await self._put({**definition, "then": then})
+
+    async def _put(self, definition: Mapping[str, Any]) -> BatchState:
+        """Send the batch definition with the current trace context.
+
+        If the node is too old to know the `trace` field, retry without that field.
+        """
+        request = ApiRequest("PUT", self._path, idempotent=True)
+        if definition["then"] and (trace := outgoing_attributes()):
+            try:
+                return await self._exchange(request, BatchState, {**definition, "trace": trace})
+            except Refused as error:
+                if "trace: there is no such field" not in error.detail:
+                    raise
+        return await self._exchange(request, BatchState, definition)
+
+    def _with_stored_bodies(self, then: Sequence[NextMessage], stored: Iterator[str | None]) -> list[NextMessage]:
+        """Return the `then` messages with their bodies encoded exactly as the node has stored them.
+
+        stored: the stored bodies in base64, depth first: each message, then the messages in its own `then`.
+        """
+        messages = []
+        for message in then:
+            text = next(stored, None)
+            coding = self._coding.for_body(message.attributes)
+            body = message.body if text is None else coding.reuse_encoding(message.body, b64decode(text))
+            later = message.then and self._with_stored_bodies(following(message.then), stored)
+            messages.append(structs.replace(message, body=body, then=later))
+        return messages
+
+    async def close(self) -> BatchState:
+        """Close the batch, so that it completes as soon as all of its parts have completed.
+
+        Until then, more parts can be added.
+        """
+        return await self._exchange(ApiRequest("POST", f"{self._path}/close", idempotent=True), BatchState, {})
+
+    async def cancel(self) -> BatchState:
+        """Cancel the batch: refuse further parts, remove the waiting parts, and tell the workers of the running parts
+        to stop. No follow-up message with `when="succeeded"` is sent afterwards.
+
+        Return the batch's state. The batch is done as soon as its running parts have ended. A batch that was done
+        before stays as it is, and its `is_cancelled` is false. If the call is interrupted, repeat it.
+
+        Raises:
+            NotFound: The batch does not exist.
+            Refused: The token has neither `cancel` nor `admin` on the batch, or a node is older than 0.6.0.
+        """
+        query = ""
+        while True:
+            request = ApiRequest("POST", f"{self._path}/cancel{query}", idempotent=True)
+            try:
+                step = await self._exchange(request, BatchCancellation, {})
+            except NotApplied as error:
+                if query:
+                    detail = f"the batch {self.name} is cancelled, but parts may be left: repeat the call ({error})"
+                    raise OutcomeUnknown(detail) from error
+                if not (isinstance(error, NotFound) and error.type.endswith("/not-found")):
+                    raise
+                # The node has no such route. `NotFound` would tell the caller that the batch does not exist.
+                raise Refused(409, {"detail": _OLDER_NODE, "reason": "version"}) from error
+            if step.cursor is None:
+                return step.batch
+            query = f"?cursor={step.cursor}"
+
+    async def wait(self, wait_seconds: float | None = None) -> BatchState:
+        """Wait until the batch has completed or `wait_seconds` have passed (None: no limit), and return its state.
+
+        Raises:
+            NotFound: The batch does not exist.
+        """
+        timeout = math.inf if wait_seconds is None else wait_seconds
+        return await wait_for_completion(self._exchange, self._path, BatchState, timeout)
+
+    def watch(self) -> AsyncIterator[BatchState]:
+        """Yield the batch's state now, and again whenever it has changed, until the batch is done or has failed.
+
+        The end is seen at once, and other changes within a second.
+
+        Raises:
+            NotFound: The batch does not exist.
+
+        Example::
+
+            async for state in client.batch("import-7").watch():
+                print(state.acked, "of", state.parts)
+        """
+        return Watch(partial(long_poll, self._exchange, self._path, BatchState))
+
+    async def pending(self) -> PendingParts:
+        """Return up to 10 parts that the batch is waiting for, with their queues and workers.
+
+        Raises:
+            NotFound: The batch does not exist.
+        """
+        return await self._exchange(ApiRequest("GET", f"{self._path}/pending", idempotent=True), PendingParts)
+
+    async def results(self) -> list[Any]:
+        """Return the result of each part, in the order of the parts, with None for a part without a result.
+
+        Raises:
+            Refused: The batch is not done yet.
+        """
+        found: list[Any] = []
+        cursor: str | None = "0"
+        while cursor is not None:
+            request = ApiRequest("GET", f"{self._path}/results?limit={PAGE_SIZE}&cursor={cursor}", idempotent=True)
+            page = await self._exchange(request, BatchResults)
+            found += map(require_decoded, page.results)
+            cursor = page.cursor
+        return found
+
+    async def __aenter__(self) -> Batch:
+        await self.create()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if error is None:
+            await self.close()
+
+
+async def long_poll(exchange: SendRequest, path: str, kind: type[E], wait: float, query: str = "") -> E:
+    """Send one request for the state of a message or a batch, which waits up to `wait` seconds for its completion.
+
+    `query` has further parameters, each with a leading `&`.
+    """
+
+    def build_request(wait_seconds: float) -> tuple[str, None]:
+        return f"{path}?wait={wait_seconds:.3f}{query}", None
+
+    request = ApiRequest("GET", *build_request(wait), idempotent=True, wait_seconds=wait, for_retry=build_request)
+    return await exchange(request, kind)
+
+
+async def wait_for_completion(exchange: SendRequest, path: str, kind: type[E], wait_seconds: float) -> E:
+    """Long-poll a message or a batch until it has completed or `wait_seconds` have passed, and return its state."""
+    check_seconds(wait_seconds=wait_seconds)
+    deadline = monotonic() + wait_seconds
+    while True:  # poll again if needed: a node that is shutting down responds early
+        found = await long_poll(exchange, path, kind, min(max(deadline - monotonic(), 0.0), WAIT_SECONDS))
+        if found.has_ended or monotonic() >= deadline:
+            return found
+
+
+async def wait_for_jobs(exchange: SendRequest, path: str, ids: Sequence[str], wait_seconds: float) -> list[Job]:
+    """Long-poll many messages until all have completed or `wait_seconds` have passed, and return their states."""
+    check_seconds(wait_seconds=wait_seconds)
+    deadline, found, pending = monotonic() + wait_seconds, dict[str, Job](), list(dict.fromkeys(ids))
+
+    def build_request(wait_seconds: float) -> tuple[str, None]:
+        return f"{path}?ids={quote(','.join(pending[:IDS_MAX]), safe=',')}&wait={wait_seconds:.3f}", None
+
+    while pending:
+        wait = min(max(deadline - monotonic(), 0.0), WAIT_SECONDS)
+        request = ApiRequest("GET", *build_request(wait), idempotent=True, wait_seconds=wait, for_retry=build_request)
+        found |= {job.id: job for job in (await exchange(request, Jobs)).jobs}
+        is_over = monotonic() >= deadline
+        done = {job_id for job_id, job in found.items() if is_over or job.has_ended or job.state == "unknown"}
+        pending = [job_id for job_id in pending if job_id not in done]
+    return [found[job_id] for job_id in ids]
+
+
+def _has_marks(then: Sequence[NextMessage]) -> bool:
+    return any(
+        any(name.startswith(_MARK_PREFIX) for name in message.attributes) or _has_marks(following(message.then or ()))
+        for message in then
+    )
+
+
+def _as_older_version(then: Sequence[NextMessage], *, keeps_marks: bool) -> list[NextMessage]:
+    """Return the messages without their recipients and, unless `keeps_marks`, without `raftq_` attributes."""
+    return [
+        structs.replace(
+            message,
+            attributes={
+                name: value
+                for name, value in message.attributes.items()
+                if keeps_marks or not name.startswith(_MARK_PREFIX)
+            },
+            then=message.then and _as_older_version(following(message.then), keeps_marks=keeps_marks),
+        )
+        for message in then
+    ]

@@ -1,0 +1,32 @@
+"""Sends the long polls that watch one job. A job's body never changes, so only the first poll fetches it."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from raftq.client.errors import Refused
+from raftq.client.models import Job, with_checkpoints
+from raftq.client.producing.batches import SendRequest, long_poll
+
+
+class JobPoller:
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._first: Job | None = None
+        #: False after a node before 0.6.0 has refused to leave the body out.
+        self._can_omit_body = True
+
+    async def poll(self, exchange: SendRequest, wait_seconds: float) -> Job:
+        """Return the job when it has ended, or after `wait_seconds`."""
+        if self._first is not None and self._can_omit_body:
+            try:
+                job = await long_poll(exchange, self._path, Job, wait_seconds, "&body=false")
+            except Refused as error:
+                if "query.body" not in error.detail:
+                    raise
+                self._can_omit_body = False
+            else:
+                has_body = not job.has_ended or job.dead_letter is not None
+                return with_checkpoints(replace(job, body=self._first.body) if has_body else job)
+        self._first = await long_poll(exchange, self._path, Job, wait_seconds)
+        return with_checkpoints(self._first)

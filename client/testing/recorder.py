@@ -1,0 +1,264 @@
+"""`raftq.testing.Recorder`: records the messages that a program enqueues, and can run its handlers, for tests without a
+node.
+
+The recorder replaces the HTTP transport of all clients in the process. So arguments are validated and bodies are
+encoded as they are for a real node. Requests that define queues and the like are accepted, and `simulated_routes.py`
+responds to those that read or cancel jobs and batches. All other requests fail, since there is no cluster.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections.abc import Awaitable, Mapping, Sequence
+from itertools import chain, count, product
+from typing import Any, NoReturn
+from unittest.mock import patch
+
+import msgspec
+
+from raftq.client.connection.transport import AiohttpTransport, Exchange, Response
+from raftq.client.encoding.body_encoding import THEN_MAX, encode
+from raftq.client.encoding.codec import PayloadCodec
+from raftq.client.errors import Refused
+from raftq.client.models import (
+    Cluster,
+    Enqueued,
+    EnqueuedMessage,
+    NewMessage,
+    OperationDone,
+    Published,
+    PublishedMessage,
+    Transacted,
+)
+from raftq.client.testing.recorded_message import NEEDS_A_NODE, RecordedLease, RecordedMessage
+from raftq.client.testing.simulated_cluster import SimulatedCluster
+from raftq.client.testing.simulated_routes import SimulatedRoutes
+from raftq.client.testing.simulated_worker import SimulatedWorker
+from raftq.client.validation import check_seconds
+from raftq.client.worker.circuit_breaker import CircuitBreakers
+from raftq.client.worker.worker import Worker
+
+_NEW_MESSAGES = re.compile(r"/v1/(queue|topic)s/([^/]+)/messages")
+_QUEUE = re.compile(r"/v1/queues/([^/?]+)(\?.*)?")
+_PAUSE = re.compile(r"/v1/queues/([^/]+)/(pause|resume)")
+_BATCH = re.compile(r"/v1/batches/([^/?]+)(/close)?")
+
+
+class _TooManyMessages(ValueError):
+    """A request has more messages than a node accepts."""
+
+
+class Recorder:
+    """Records new messages instead of sending them. The `raftq_recorder` fixture keeps one active during a test.
+
+    Example::
+
+        with Recorder() as recorder:
+            send.enqueue("ada")
+            assert [message.body for message in recorder.enqueued("mails")] == ["ada"]
+            recorder.work(worker)
+    """
+
+    running: Recorder | None = None
+
+    def __init__(self) -> None:
+        #: All recorded messages, in the order in which they were sent.
+        self.messages: list[RecordedMessage] = []
+        #: Batch name -> the batch's follow-up messages.
+        self.batches: dict[str, list[RecordedMessage]] = {}
+        #: Maximum number of messages per request. Change it if your nodes have a different `limits.batch_messages`.
+        self.batch_messages = 1000
+        self._numbers = count(1)
+        self._jobs = SimulatedCluster(self._new_id)
+        self._routes = SimulatedRoutes(self._jobs, lambda: self.messages)
+        self._breakers = CircuitBreakers(lambda: self._jobs.now_seconds)
+        self._patches = (
+            patch.object(AiohttpTransport, "send", self._respond),
+            patch.object(AiohttpTransport, "_opened", _refuse_connection),
+            patch.object(PayloadCodec, "is_suspended", True),
+            patch.object(RecordedLease, "record_transaction", self.transacted),
+        )
+
+    def enqueued(self, queue: str) -> list[RecordedMessage]:
+        """Return the messages that were enqueued into this queue."""
+        return [message for message in self.messages if message.queue == queue]
+
+    def published(self, topic: str) -> list[RecordedMessage]:
+        """Return the messages that were published to this topic."""
+        return [message for message in self.messages if message.topic == topic]
+
+    def record(self, queue: str, message: NewMessage, namespace: str | None = None) -> None:
+        """Record a `message` that the program has stored in its own database (the outbox), to send it later to a
+        `queue` in a `namespace`.
+        """
+        self.messages += self._convert_messages(msgspec.msgpack.decode(encode([message])), namespace, queue=queue)
+
+    def work(
+        self, worker: Worker, *, follow_failures: bool = False, seconds: float | None = None, interrupt: bool = False
+    ) -> Awaitable[None]:
+        """Call the worker's handlers in this thread with all recorded messages, including those that handlers
+        enqueue and the follow-up messages of jobs and batches. In an async test, await the call. Messages without a
+        handler, or for another namespace, are left alone. The worker's lifespans are open during the call.
+        Middlewares, hooks, timeouts and processes are not used.
+
+        The first error of a handler propagates. The next call retries that message, unless the error was
+        `Rejected`.
+
+        Args:
+            worker: The worker whose handlers run.
+            follow_failures: Instead of raising the errors of handlers, retry their messages, move them to the
+                dead-letter queue, and send error callbacks, as a real worker and cluster do. Circuit breakers
+                release failed messages, but do not slow their handlers down.
+            seconds: How much simulated time passes. Messages that are due later wait for the next call. By default,
+                it is as much as all delays need. The call never really sleeps.
+            interrupt: Restart a handler after each new checkpoint, as if its worker had crashed. Side effects
+                outside of checkpoints then happen several times. This uses up no retry.
+
+        Raises:
+            RuntimeError: A job never finishes.
+        """
+        check_seconds(seconds=seconds)
+        simulated = SimulatedWorker(
+            worker, self._jobs, self.messages, self._breakers, follow_failures=follow_failures, interrupt=interrupt
+        )
+        return simulated.run(seconds)
+
+    def __enter__(self) -> Recorder:
+        for patcher in self._patches:
+            patcher.start()
+        Recorder.running = self
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        Recorder.running = None
+        for patcher in self._patches:
+            patcher.stop()
+
+    async def _respond(self, exchange: Exchange) -> Response:
+        """Respond to a request as a node would. Raises RuntimeError if the request needs a real cluster."""
+        body = msgspec.msgpack.decode(exchange.body) if exchange.body else {}
+        method, path = exchange.method, "/v1/" + exchange.url.partition("/v1/")[2]
+        try:
+            response = await self._routes.respond(method, path)
+            if response is None:
+                response = self._handle_request(method, path, body, exchange.headers.get("Raftq-Namespace"))
+        except Refused as error:
+            return Response(error.status, {}, json.dumps(error.fields).encode())
+        except _TooManyMessages as error:
+            return Response(413, {}, json.dumps({"title": "too large", "detail": str(error)}).encode())
+        except (msgspec.ValidationError, ValueError) as error:
+            return Response(422, {}, json.dumps({"title": "invalid message", "detail": str(error)}).encode())
+        return Response(200, {}, msgspec.msgpack.encode(response))
+
+    def _handle_request(self, method: str, path: str, body: Mapping[str, Any], namespace: str | None) -> Any:
+        if found := _BATCH.fullmatch(path):
+            if method == "PUT":
+                if any(follower.get("takes_result") for follower in body["then"]):
+                    raise ValueError("then: a batch has many results: read them with delivery.results()")
+                self.batches[found[1]] = msgspec.convert(
+                    _then_as_received(body["then"], namespace), list[RecordedMessage]
+                )
+                self._jobs.create_batch(found[1], self.batches[found[1]], body)
+            elif found[2]:
+                self._jobs.close_batch(found[1])
+            return self._routes.batch_state(found[1])
+        if method == "POST" and (found := _PAUSE.fullmatch(path)):
+            seconds = body.get("seconds", math.inf) if found[2] == "pause" else 0.0
+            self._jobs.pauses.replace(found[1], body.get("group"), self._jobs.now_seconds + seconds)
+            return self._jobs.settings.get(found[1], {})
+        if method == "PUT":
+            if found := _QUEUE.fullmatch(path):
+                self._jobs.settings[found[1]] = body
+            return body
+        if (method, path) == ("GET", "/v1/cluster"):  # every client sends this to discover the nodes
+            return Cluster(cluster_id="recorder")
+        if method == "POST" and (found := _NEW_MESSAGES.fullmatch(path)):
+            kind, name = found.groups()
+            self._check_count(len(body["messages"]))
+            new = self._convert_messages(body["messages"], namespace, **{kind: name})
+            self.messages += new
+            if kind == "queue":
+                return Enqueued(messages=_ids(new), index=1)
+            return Published(messages=[PublishedMessage(queues=1) for _ in new], index=1)
+        if path == "/v1/transactions":
+            return self.transacted(body["operations"], namespace)
+        raise RuntimeError(f"a Recorder only takes new messages, not {method} {path}: {NEEDS_A_NODE}")
+
+    def transacted(self, operations: Sequence[dict[str, Any]], namespace: str | None = None) -> Transacted:
+        """Record the messages of a transaction in a `namespace`. Raises RuntimeError for other operations."""
+        if others := sorted({name for operation in operations for name in operation if name != "enqueue"}):
+            raise RuntimeError(f"a Recorder only takes new messages, not {', '.join(others)}: {NEEDS_A_NODE}")
+        enqueues = [operation["enqueue"] for operation in operations]
+        self._check_count(sum(len(enqueue["messages"]) for enqueue in enqueues))
+        all_new = [
+            self._convert_messages(enqueue["messages"], namespace, queue=enqueue["queue"]) for enqueue in enqueues
+        ]
+        self.messages += chain(*all_new)
+        return Transacted(operations=[OperationDone(messages=_ids(new)) for new in all_new], index=1)
+
+    def _check_count(self, messages: int) -> None:
+        if messages > self.batch_messages:
+            raise _TooManyMessages(
+                f"A request takes at most {self.batch_messages:,} messages, this has {messages:,}: send several "
+                "requests. If your nodes take more, set `batch_messages` of the Recorder."
+            )
+
+    def _new_id(self) -> str:
+        return f"1-0-{next(self._numbers)}"
+
+    def _convert_messages(
+        self, messages: Sequence[dict[str, Any]], namespace: str | None, **to: str
+    ) -> list[RecordedMessage]:
+        """Convert the messages of a request, and assign their ids.
+
+        Raises ValueError, msgspec.ValidationError or Refused if a node would refuse one.
+        """
+        converted = [
+            msgspec.convert({**_as_received(message, namespace), **to, "id": self._new_id()}, RecordedMessage)
+            for message in messages
+        ]
+        self._routes.refuse_parts_of_cancelled_batches(converted)
+        return converted
+
+
+def _ids(messages: Sequence[RecordedMessage]) -> list[EnqueuedMessage]:
+    return [EnqueuedMessage(id=message.id) for message in messages]
+
+
+def _json(value: Any) -> Any:
+    """Return the value after a round trip through JSON, as another program would receive it."""
+    return json.loads(json.dumps(msgspec.to_builtins(value, str_keys=True), allow_nan=False))
+
+
+def _as_received(message: dict[str, Any], namespace: str | None) -> dict[str, Any]:
+    """Return the message with its body as a worker would receive it."""
+    body: Any = message.get("body")
+    if message.pop("encoding", None) == "json":
+        body = json.loads(body)
+    elif not isinstance(body, bytes):
+        body = _json(body)
+    return {
+        **message,
+        "body": body,
+        "namespace": namespace,
+        "then": _then_as_received(message.get("then", ()), namespace),
+    }
+
+
+def _then_as_received(then: Sequence[dict[str, Any]], namespace: str | None) -> list[dict[str, Any]]:
+    """Like `_as_received`, for the follow-up messages of a job or a batch.
+
+    Raises ValueError if a node would refuse them.
+    """
+    if len(then) > THEN_MAX:
+        raise ValueError(f"then: at most {THEN_MAX} messages can follow")
+    for follower, name in product(then, ("dedup_id", "replace_key", "dedup_until")):
+        if follower.get(name) is not None:
+            raise ValueError(f"then: leave out {name}, since this message is sent exactly once")
+    return [_as_received(follower, namespace) for follower in then]
+
+
+async def _refuse_connection(_transport: AiohttpTransport) -> NoReturn:
+    raise RuntimeError(f"a Recorder takes neither streams nor backups: {NEEDS_A_NODE}")

@@ -1,0 +1,301 @@
+"""An in-memory simulation of the cluster for `Recorder.work`: delays, dead letters, chains and batches.
+
+This module never calls handlers. The rules for `when` are the same as in the state machine
+(`queues/features/batches/`), and a test compares them with a real node.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Literal, get_args
+
+from msgspec import structs
+
+from raftq.client.models import Attribute, DeadLetter
+from raftq.client.testing.recorded_message import RecordedLease, RecordedMessage
+from raftq.client.testing.simulated_pauses import SimulatedPauses
+from raftq.requests import FAILURE_ATTRIBUTE, When
+
+JobOutcome = Literal["acked", "cancelled", "lost"]
+
+
+@dataclass(eq=False)
+class Job:
+    """The simulated state of a recorded message, or of a follow-up message that has not been sent yet."""
+
+    message: RecordedMessage
+    then: list[Job]
+    #: Simulated time at which the message becomes ready.
+    due_seconds: float = 0.0
+    #: Simulated time at which the message was stored in its queue.
+    stored_seconds: float = 0.0
+    #: For a follow-up message: the attributes that the cluster adds, and the results of the batch that it follows.
+    attributes: dict[str, Attribute] = field(default_factory=dict)
+    batch_results: list[Any] | None = None
+    deliveries: int = 0
+    failures: int = 0
+    nack_reason: str | None = None
+    progress: Any = None
+    dead_letter: DeadLetter | None = None
+    #: The attribute for the job's error callbacks, once the job has failed.
+    failure: dict[str, Attribute] = field(default_factory=dict)
+    #: The job's outcome, as its follow-up messages and its batch see it: "acked" for success, "cancelled", and "lost"
+    #: for any other end. None while they are still waiting for the job.
+    outcome: JobOutcome | None = None
+    result: Any = None
+    #: True if the message was cancelled while it was leased. It is removed when the lease ends without an ack.
+    is_cancelled: bool = False
+
+    @property
+    def has_failure_message(self) -> bool:
+        return any(
+            follower.message.when in ("failed", "always") or follower.has_failure_message for follower in self.then
+        )
+
+
+@dataclass
+class SimulatedBatch:
+    #: The batch's follow-up jobs. None until the batch is created.
+    then: list[Job] | None = None
+    counts_dead: bool = False
+    keeps_results: bool = True
+    is_closed: bool = False
+    is_cancelled: bool = False
+    created_at_ms: int = 0
+    ended_at_ms: int | None = None
+    parts: list[Job] = field(default_factory=list)
+
+
+class SimulatedCluster:
+    """The simulated queues and batches. Methods that enqueue messages return them, and the caller records them."""
+
+    def __init__(self, new_id: Callable[[], str]) -> None:
+        self._new_id = new_id
+        self.now_seconds = 0.0
+        self._start_seconds = time.time()
+        #: The jobs that a handler is running.
+        self.leases: dict[Job, RecordedLease] = {}
+        #: Settings of the queues that the program has defined.
+        self.settings: dict[str, Mapping[str, Any]] = {}
+        self.pauses = SimulatedPauses(self.settings)
+        #: Jobs by message id. A dead letter gets a new id, but remains the same job.
+        self._jobs: dict[str, Job] = {}
+        #: Message id -> final state of each completed message, in the API's format.
+        self._final_states: dict[str, dict[str, Any]] = {}
+        self._batches: dict[str, SimulatedBatch] = defaultdict(lambda: SimulatedBatch(created_at_ms=self.wall_ms()))
+
+    def wall_ms(self, seconds: float | None = None) -> int:
+        """Convert a simulated time, by default the current one, to milliseconds since the Unix epoch."""
+        return round((self._start_seconds + (self.now_seconds if seconds is None else seconds)) * 1000)
+
+    def expires_at_ms(self, job: Job) -> int | None:
+        """Return when a node would expire the message. The simulation itself expires nothing."""
+        message, times = job.message, []
+        if message.expires_seconds is not None and job.dead_letter is None:
+            times.append(message.expires_seconds)
+        if retention_seconds := self.settings.get(message.queue or "", {}).get("retention_seconds"):
+            times.append((message.delay_seconds or 0.0) + retention_seconds)
+        return self.wall_ms(job.stored_seconds + min(times)) if times else None
+
+    def pending(self, message: RecordedMessage) -> Job | None:
+        """Return the job of a message, or None if the message has completed.
+
+        The first call for a message creates its job, and starts its delay in simulated time.
+        """
+        if message.id in self._final_states:
+            return None
+        if message.id not in self._jobs:
+            self._store(self._new_job(message))
+        return self._jobs[message.id]
+
+    def status(self, message_id: str) -> dict[str, Any]:
+        """Return the state or the outcome of a message, in the API's format."""
+        if message_id in self._final_states:
+            return {"id": message_id, **self._final_states[message_id]}
+        job = self._jobs[message_id]
+        message, lease = job.message, self.leases.get(job)
+        is_delayed = job.due_seconds > self.now_seconds
+        return {
+            **{name: getattr(message, name) for name in ("id", "body", "group", "priority", "batch")},
+            **{name: getattr(job, name) for name in ("deliveries", "failures", "nack_reason", "dead_letter")},
+            "attributes": message.attributes | job.attributes,
+            "state": "leased" if lease is not None else "delayed" if is_delayed else "ready",
+            "progress": job.progress if lease is None else lease.progress,
+            "cancelled": job.is_cancelled,
+            "enqueued_at_ms": self.wall_ms(job.stored_seconds),
+            "due_ms": self.wall_ms(job.due_seconds) if is_delayed else None,
+            "expires_at_ms": self.expires_at_ms(job),
+        }
+
+    def job(self, message_id: str) -> Job:
+        """Return the job of a message that `pending` has seen, even if it has completed or become a dead letter."""
+        return self._jobs[message_id]
+
+    def find_batch(self, name: str) -> SimulatedBatch | None:
+        return self._batches.get(name)
+
+    def cancel(self, job: Job) -> list[RecordedMessage]:
+        """Remove a waiting message or a dead letter. A leased message is only marked, and its handler may still ack."""
+        if job in self.leases:
+            job.is_cancelled = True
+            return []
+        if job.message.id not in self._final_states:
+            self.mark_dead(job, "cancelled")
+            if job.dead_letter is not None:  # the id from before the move reports the cancellation too
+                self._final_states[job.dead_letter.id]["reason"] = "cancelled"
+        return self._complete(job, "cancelled")
+
+    def end_leases(self) -> list[RecordedMessage]:
+        """End all leases, and remove the messages that were cancelled during their lease and not acked."""
+        jobs, self.leases = self.leases, {}
+        return [message for job in jobs if job.is_cancelled for message in self.cancel(job)]
+
+    def needs_result(self, job: Job) -> bool:
+        name = job.message.batch
+        is_kept = name is not None and self._batches[name].keeps_results
+        return job.dead_letter is None and (is_kept or any(follower.message.takes_result for follower in job.then))
+
+    def create_batch(self, name: str, then: Sequence[RecordedMessage], fields: Mapping[str, Any]) -> None:
+        """Create the batch, unless it exists. `fields` is the body of the request."""
+        batch = self._batches[name]
+        if batch.then is None:
+            batch.then = [self._new_job(message) for message in then]
+            batch.counts_dead, batch.keeps_results = fields.get("dead") == "count", fields.get("result_seconds") != 0
+
+    def close_batch(self, name: str) -> None:
+        self._batches[name].is_closed = True
+
+    def cancel_batch(self, name: str) -> list[RecordedMessage]:
+        """Close the batch, rule out its success, and cancel its parts. A batch that is done stays as it is."""
+        batch, sent = self._batches[name], []
+        if batch.ended_at_ms is None:
+            batch.is_closed = batch.is_cancelled = True
+            for job in batch.parts:
+                if job.outcome is None and self._jobs.get(job.message.id) is job:
+                    sent += self.cancel(job)
+        return sent
+
+    def is_batch_cancelled(self, name: str | None) -> bool:
+        return name in self._batches and self._batches[name].is_cancelled
+
+    def ack(self, job: Job, result: Any) -> list[RecordedMessage]:
+        self._final_states[job.message.id] = {"state": "acked", "result": result, "ended_at_ms": self.wall_ms()}
+        if job.dead_letter is not None:
+            return self._complete(job, "lost")
+        job.result = result
+        return self._complete(job, "acked")
+
+    def mark_dead(self, job: Job, reason: str) -> None:
+        """Record the message's final state as dead, without triggering its follow-up messages or
+        completing its batch.
+        """
+        why = f"{reason}: {job.nack_reason}" if reason == "max_failures" and job.nack_reason else reason
+        job.failure = {FAILURE_ATTRIBUTE: f"{job.message.queue} {job.message.id} {why}"}
+        self._final_states[job.message.id] = {
+            "state": "dead",
+            "reason": reason,
+            "nack_reason": job.nack_reason,
+            "ended_at_ms": self.wall_ms(),
+        }
+
+    def give_up(
+        self, job: Job, reason: str, dead_letter_queue: str | None, traceback: str | None = None
+    ) -> list[RecordedMessage]:
+        """Move the message to its dead-letter queue, or discard it if there is none."""
+        self.mark_dead(job, reason)
+        if dead_letter_queue is None:
+            return self._complete(job, "lost")
+        old = job.message
+        job.dead_letter = DeadLetter(
+            queue=old.queue or "",
+            id=old.id,
+            reason=reason,
+            failures=job.failures,
+            deliveries=job.deliveries,
+            traceback=traceback,
+        )
+        self._final_states[old.id] |= {"dead_letter": job.dead_letter, "progress": job.progress}
+        job.deliveries = job.failures = 0
+        dead_letter = self._send(job, queue=dead_letter_queue, delay_seconds=None)
+        if job.has_failure_message or (old.batch is not None and self._batches[old.batch].counts_dead):
+            return [dead_letter, *self._complete(job, "lost")]
+        return [dead_letter]
+
+    def complete_batches(self) -> list[RecordedMessage]:
+        """Complete each closed batch whose parts have all completed, and return the follow-up messages."""
+        sent = []
+        for name, batch in list(self._batches.items()):
+            if batch.is_closed and batch.ended_at_ms is None and all(part.outcome for part in batch.parts):
+                batch.ended_at_ms = self.wall_ms()
+                succeeded = not batch.is_cancelled and all(part.outcome == "acked" for part in batch.parts)
+                for follower in self._select_followers(batch.then or (), "always", succeeded=succeeded):
+                    follower.attributes = {"batch": name, **_counts(batch.parts)}
+                    follower.batch_results = [part.result for part in batch.parts]
+                    sent.append(self._send(follower))
+        return sent
+
+    def _new_job(self, message: RecordedMessage) -> Job:
+        """Create the job and its follow-up jobs.
+
+        A follow-up job that belongs to a batch is added to it now, before it is sent, so that the batch waits for it.
+        """
+        job = Job(message, [])
+        if message.batch is not None:
+            self._batches[message.batch].parts.append(job)
+        job.then = [self._new_job(follower) for follower in message.then]
+        return job
+
+    def _store(self, job: Job) -> None:
+        job.stored_seconds = self.now_seconds
+        job.due_seconds = self.now_seconds + (job.message.delay_seconds or 0.0)
+        self._jobs[job.message.id] = job
+
+    def _send(self, job: Job, **changes: Any) -> RecordedMessage:
+        job.message = structs.replace(job.message, id=self._new_id(), **changes)
+        self._store(job)
+        return job.message
+
+    def _complete(self, job: Job, outcome: JobOutcome) -> list[RecordedMessage]:
+        # The job's follow-up messages were already sent or dropped when the job was dead-lettered.
+        if job.outcome is not None:
+            return []
+        job.outcome = outcome
+        sent = []
+        succeeded = outcome == "acked" and not self.is_batch_cancelled(job.message.batch)
+        for follower in self._select_followers(job.then, "succeeded", succeeded=succeeded):
+            follower.attributes = _counts([job]) | job.failure
+            sent.append(
+                self._send(follower, body=job.result if follower.message.takes_result else follower.message.body)
+            )
+        return sent
+
+    def _select_followers(self, then: Sequence[Job], default: When, *, succeeded: bool) -> Iterator[Job]:
+        """Yield the follow-up jobs whose `when` matches the outcome, and drop the others.
+
+        After a failure, each dropped job counts as failed too, so its own error callbacks are also yielded. The same
+        applies to a part of a cancelled batch, which is always dropped.
+
+        default: the `when` of a follow-up job that has none.
+        """
+        for follower in then:
+            when, is_cancelled = follower.message.when or default, self.is_batch_cancelled(follower.message.batch)
+            is_due = when == "always" or (when == "succeeded") == succeeded
+            if is_due and not is_cancelled:
+                yield follower
+            elif succeeded and not is_due:
+                self._drop(follower)
+            else:
+                follower.outcome = "cancelled" if is_cancelled else "lost"
+                yield from self._select_followers(follower.then, "succeeded", succeeded=False)
+
+    def _drop(self, job: Job) -> None:
+        job.outcome = "cancelled" if self.is_batch_cancelled(job.message.batch) else "lost"
+        for follower in job.then:
+            self._drop(follower)
+
+
+def _counts(parts: Sequence[Job]) -> dict[str, Attribute]:
+    return {f"batch_{outcome}": sum(part.outcome == outcome for part in parts) for outcome in get_args(JobOutcome)}

@@ -1,0 +1,147 @@
+"""Responds to the requests that read or cancel a job or a batch, from the simulated cluster of a `Recorder`."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable, Sequence
+from typing import Any
+from urllib.parse import parse_qsl
+
+from raftq.client.errors import BatchCancelled, Refused
+from raftq.client.models import BatchCancellation, BatchResults, BatchState, Cancelled
+from raftq.client.testing.recorded_message import RecordedMessage
+from raftq.client.testing.simulated_cluster import SimulatedBatch, SimulatedCluster
+
+#: A long poll is held for this long in real time, so that other tasks and threads of the test can run the handlers. Its
+#: caller then polls again.
+POLL_SECONDS = 0.01
+#: After this many long polls without a change or a running handler, the test is taken to wait forever.
+IDLE_POLLS_MAX = 1000
+
+
+class SimulatedRoutes:
+    """The routes raise `Refused` where a node would refuse the request. `messages` returns the recorder's list."""
+
+    def __init__(self, cluster: SimulatedCluster, messages: Callable[[], list[RecordedMessage]]) -> None:
+        self._cluster, self._messages = cluster, messages
+        #: Path of a long poll -> its last response, and how often that response was repeated.
+        self._polls: dict[str, tuple[Any, int]] = {}
+        #: Pattern of the method and path -> handler, which gets the pattern's groups and the query.
+        self._routes: dict[str, Any] = {
+            r"GET /v1/queues/([^/]+)/messages/([^/]+)": self._read_job,
+            r"GET /v1/queues/([^/]+)/jobs": self._read_jobs,
+            r"POST /v1/queues/([^/]+)/messages/([^/]+)/cancel": self._cancel_job,
+            r"GET /v1/batches/([^/]+)": self._read_batch,
+            r"GET /v1/batches/([^/]+)/results": self._read_results,
+            r"POST /v1/batches/([^/]+)/cancel": self._cancel_batch,
+        }
+
+    async def respond(self, method: str, target: str) -> Any:
+        """Return the response to a request for a path with its query, or None if there is no such route."""
+        path, _, query_text = target.partition("?")
+        query = dict(parse_qsl(query_text))
+        for pattern, route in self._routes.items():
+            if found := re.fullmatch(pattern, f"{method} {path}"):
+                if wait_seconds := float(query.get("wait", 0)):
+                    await asyncio.sleep(min(wait_seconds, POLL_SECONDS))
+                self._catch_up()
+                response = route(*found.groups(), query)
+                if wait_seconds:
+                    self._count_poll(path, response)
+                return response
+        return None
+
+    def batch_state(self, name: str) -> BatchState:
+        self._store_messages()
+        batch = self._batch(name)
+        outcomes = [part.outcome for part in batch.parts]
+        dead = [part.message.queue or "" for part in batch.parts if part.outcome is None and part.dead_letter]
+        return BatchState(
+            name=name,
+            state="done" if batch.ended_at_ms is not None else "closed" if batch.is_closed else "open",
+            parts=len(outcomes),
+            left=outcomes.count(None),
+            dead_letters=len(dead),
+            dead_letter_queues=sorted(set(dead)),
+            acked=outcomes.count("acked"),
+            cancelled=outcomes.count("cancelled"),
+            lost=outcomes.count("lost"),
+            created_at_ms=batch.created_at_ms,
+            ended_at_ms=batch.ended_at_ms,
+            cancelled_by="" if batch.is_cancelled else None,
+        )
+
+    def refuse_parts_of_cancelled_batches(self, messages: Sequence[RecordedMessage]) -> None:
+        for message in messages:
+            if self._cluster.is_batch_cancelled(message.batch):
+                detail = f"The batch {message.batch} was cancelled."
+                raise BatchCancelled(409, {"title": "conflict", "detail": detail, "reason": "batch_ended"})
+            self.refuse_parts_of_cancelled_batches(message.then)
+
+    def _store_messages(self) -> None:
+        for message in self._messages():
+            self._cluster.pending(message)
+
+    def _catch_up(self) -> None:
+        """Do what a cluster does without a worker: store the recorded messages, and complete batches."""
+        self._store_messages()
+        self._messages().extend(self._cluster.complete_batches())
+
+    def _count_poll(self, path: str, response: Any) -> None:
+        last, count = self._polls.pop(path, (None, 0))
+        count = count + 1 if response == last and not self._cluster.leases else 0
+        if count >= IDLE_POLLS_MAX:
+            raise RuntimeError(f"{path} does not change, since no handler runs: call recorder.work(worker)")
+        self._polls[path] = response, count
+
+    def _ids(self, queue: str) -> set[str]:
+        return {message.id for message in self._messages() if message.queue == queue}
+
+    def _read_job(self, queue: str, message_id: str, query: dict[str, str]) -> dict[str, Any]:
+        status = self._cluster.status(message_id) if message_id in self._ids(queue) else None
+        if status is None or ("wait" not in query and "ended_at_ms" in status):
+            raise Refused(404, {"title": "no such message", "detail": f"There is no message {message_id} in {queue}."})
+        return status
+
+    def _read_jobs(self, queue: str, query: dict[str, str]) -> dict[str, Any]:
+        known = self._ids(queue)
+        return {
+            "jobs": [
+                self._cluster.status(name) | {"body": None} if name in known else {"id": name, "state": "unknown"}
+                for name in query["ids"].split(",")
+            ]
+        }
+
+    def _cancel_job(self, queue: str, message_id: str, _query: dict[str, str]) -> Cancelled:
+        if self._read_job(queue, message_id, {"wait": "0"})["state"] == "acked":
+            raise Refused(409, {"title": "conflict", "detail": "The work on this message is done already."})
+        job = self._cluster.job(message_id)
+        self._messages().extend(self._cluster.cancel(job))
+        self._catch_up()
+        return Cancelled(state="leased" if job in self._cluster.leases else "dead")
+
+    def _batch(self, name: str) -> SimulatedBatch:
+        if (batch := self._cluster.find_batch(name)) is None:
+            detail = f"There is no batch {name}: create it with PUT /v1/batches/{name}."
+            raise Refused(404, {"title": "no such batch", "detail": detail})
+        return batch
+
+    def _read_batch(self, name: str, _query: dict[str, str]) -> BatchState:
+        return self.batch_state(name)
+
+    def _cancel_batch(self, name: str, _query: dict[str, str]) -> BatchCancellation:
+        self._batch(name)
+        self._messages().extend(self._cluster.cancel_batch(name))
+        self._catch_up()
+        return BatchCancellation(batch=self.batch_state(name))
+
+    def _read_results(self, name: str, _query: dict[str, str]) -> BatchResults:
+        batch, state = self._batch(name), self.batch_state(name).state
+        if state != "done":
+            detail = f"The batch is {state}, not done: call recorder.work(worker)."
+            raise Refused(409, {"title": "conflict", "detail": detail, "reason": "not_done"})
+        if not batch.keeps_results:
+            detail = "The results are not kept any more: give the batch longer result_seconds."
+            raise Refused(409, {"title": "conflict", "detail": detail, "reason": "results_expired"})
+        return BatchResults(results=[part.result for part in batch.parts])

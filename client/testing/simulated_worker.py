@@ -1,0 +1,514 @@
+"""Simulates a worker for `Recorder.work` in tests: calls the handlers and settles their messages as a real worker
+would.
+
+The simulation is a generator that yields whatever must be awaited. So synchronous handlers run in the test's thread and
+outside of any event loop, whether or not the test is async.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from contextvars import copy_context
+from copy import deepcopy
+from functools import partial
+from random import Random
+from typing import Any, NamedTuple, cast
+
+import msgspec
+
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.encoding import tracing
+from raftq.client.errors import LeaseLost
+from raftq.client.models import Transacted
+from raftq.client.pauses import asks_for_group_pause, pause_fields, requested_pause_seconds
+from raftq.client.settings import Backoff
+from raftq.client.testing import simulated_checkpoints
+from raftq.client.testing.recorded_message import RecordedLease, RecordedMessage
+from raftq.client.testing.simulated_cluster import Job, SimulatedCluster
+from raftq.client.worker import queue_setup, unawaited_coroutines
+from raftq.client.worker.bulk.handler import BulkHandler, call_context, record_outcomes
+from raftq.client.worker.bulk.splitting import OUTAGE_RELEASE_SECONDS, Splitter
+from raftq.client.worker.circuit_breaker import CircuitBreaker, CircuitBreakers, release_seconds
+from raftq.client.worker.delivery import CompletedAwaitable, HandlerDelivery, Rejected
+from raftq.client.worker.failure_log import one_line
+from raftq.client.worker.handler import DEFAULT_BACKOFF_SECONDS, DEFAULT_BACKOFF_SECONDS_MAX, Handler
+from raftq.client.worker.kind_routing import select_handler
+from raftq.client.worker.lifespan import LifespanRunner
+from raftq.client.worker.parameters import check_intact
+from raftq.client.worker.thread_pool import Outcome, has_type, refuse_lazy
+from raftq.client.worker.worker import Worker
+
+#: The simulation reports an endless loop after this many handler runs in a row, each caused by the previous one, for
+#: example as its retry or as a message that it enqueued.
+DEPTH_MAX = 1000
+
+Steps = Generator[Coroutine[Any, Any, Outcome], Outcome, None]
+
+
+class _Lease(RecordedLease):
+    """A fake lease that also lets the handler settle its message."""
+
+    def __init__(self, job: Job, namespace: str | None) -> None:
+        super().__init__(job.batch_results, namespace)
+        self._job, self.progress = job, job.progress
+
+    async def extend(self, deliveries: Sequence[Delivery], progress: bytes | None = None) -> None:
+        await super().extend(deliveries, progress)
+        if self._job.is_cancelled:
+            deliveries[0].lose("it was cancelled")
+
+    async def settle(self, _delivery: Delivery, verb: str, options: Mapping[str, Any], _linger_seconds: float) -> str:
+        if self.settlement is not None:
+            return "gone"
+        result = options.get("result")
+        self.settlement = verb, {**options, "result": None if result is None else msgspec.msgpack.decode(result)}
+        return "done"
+
+
+class _InterruptingLease(_Lease):
+    """A fake lease that ends the attempt after a new job checkpoint, and releases the message."""
+
+    is_interrupted = False
+
+    async def extend(self, deliveries: Sequence[Delivery], progress: bytes | None = None) -> None:
+        if self.is_interrupted:
+            return
+        before = self.progress
+        await super().extend(deliveries, progress)
+        if simulated_checkpoints.is_interruption_due(deliveries[0], before, self.progress):
+            self.is_interrupted, self.settlement = True, ("release", {"delay_seconds": None})
+            raise simulated_checkpoints.interrupt(deliveries[0])
+
+    async def transact(self, operations: Sequence[Any]) -> Transacted:
+        if self.is_interrupted:
+            raise LeaseLost("the attempt was interrupted")
+        return await super().transact(operations)
+
+
+class _LeasedJob(NamedTuple):
+    job: Job
+    lease: _Lease
+    delivery: HandlerDelivery
+
+    @property
+    def failures(self) -> int:
+        return self.delivery.failures
+
+    @property
+    def nack_reason(self) -> str | None:
+        return self.delivery.nack_reason
+
+    @property
+    def group(self) -> str | None:
+        return self.delivery.group
+
+
+class SimulatedWorker:
+    def __init__(
+        self,
+        worker: Worker,
+        jobs: SimulatedCluster,
+        messages: list[RecordedMessage],
+        breakers: CircuitBreakers,
+        *,
+        follow_failures: bool,
+        interrupt: bool,
+    ) -> None:
+        self._worker, self._jobs, self._messages = worker, jobs, messages
+        self._handlers = worker.child_program(()).handlers
+        self._namespace = worker._client.namespace
+        self._breakers, self._follow_failures = breakers, follow_failures
+        self._lease_type = _InterruptingLease if interrupt else _Lease
+        #: Message id -> number of handler runs that led to this message, each caused by the previous one, during the
+        #: current `Recorder.work` call. Used to detect endless loops.
+        self._depths: dict[str, int] = {}
+        self._random = Random(0)  # noqa: S311 - seeded, so that each run of a test splits its lists in the same way
+
+    def run(self, seconds: float | None) -> Awaitable[None]:
+        """Run the simulation. Inside an event loop, run only up to the first async handler or lifespan, and return a
+        coroutine for the rest.
+        """
+        until_seconds = math.inf if seconds is None else self._jobs.now_seconds + seconds
+        steps = self._within_lifespans(self._worker._lifespans.runners, self._steps(until_seconds))
+        with _outside_of_the_loop() as has_loop:
+            step = next(steps, None)
+        if has_loop and step is not None:
+            return _await_steps(steps, step)
+        if step is not None:
+            with asyncio.Runner() as runner:
+                while step is not None:
+                    step = _resume(steps, runner.run(step, context=copy_context()))
+        return CompletedAwaitable()
+
+    def _within_lifespans(self, runners: Sequence[LifespanRunner], steps: Steps) -> Steps:
+        if not runners:
+            yield from steps
+            return
+        runner = runners[0]
+        yield from self._lifespan_step(runner, runner.start, runner.start_here)
+        try:
+            yield from self._within_lifespans(runners[1:], steps)
+        except GeneratorExit:  # the test was cancelled or has not awaited the call, so nothing can be awaited any more
+            runner.stop_here()
+            raise
+        except BaseException:
+            yield from self._lifespan_step(runner, runner.stop, runner.stop_here)
+            raise
+        yield from self._lifespan_step(runner, runner.stop, runner.stop_here)
+
+    def _lifespan_step(
+        self, runner: LifespanRunner, in_loop: Callable[[], Awaitable[None]], here: Callable[[], None]
+    ) -> Steps:
+        async def call() -> Outcome:
+            async with self._worker._client.opened():
+                return await _outcome(in_loop())
+
+        if not runner.is_async:
+            here()
+        elif (error := (yield call()).error) is not None:
+            raise error
+
+    def _steps(self, until_seconds: float) -> Steps:
+        jobs = self._jobs
+        while True:
+            has_worked, next_due = False, math.inf
+            for index, message in enumerate(self._messages):  # handlers append to this list during the iteration
+                job, handlers = jobs.pending(message), self._handlers_of(message)
+                if job is None or not handlers:
+                    continue
+                due_seconds = max(job.due_seconds, jobs.pauses.until_seconds(message))
+                if due_seconds > jobs.now_seconds:
+                    next_due = min(next_due, due_seconds)
+                else:
+                    has_worked = True
+                    try:
+                        if isinstance(handlers[0], BulkHandler):
+                            yield from self._handle_list(message.queue or "", handlers[0], index)
+                        else:
+                            yield from self._handle(job, handlers)
+                    finally:
+                        self._messages += jobs.end_leases()
+            after_batches = jobs.complete_batches()
+            self._messages += after_batches
+            for message in after_batches:
+                self._depths[message.id] = max(self._depths.values(), default=0)
+            if has_worked or after_batches:
+                continue
+            if next_due == math.inf or next_due > until_seconds:
+                break
+            jobs.now_seconds = next_due
+        if until_seconds != math.inf:
+            jobs.now_seconds = until_seconds
+
+    def _handlers_of(self, message: RecordedMessage) -> list[Handler]:
+        if self._namespace is not None and message.namespace not in (None, self._namespace):
+            return []
+        for (queue, groups), handlers in self._handlers.items():
+            if queue == message.queue and (not groups or message.group in groups):
+                return cast("list[Handler]", handlers)
+        return []
+
+    def _lease(self, job: Job, handler: Handler) -> _LeasedJob:
+        message = job.message
+        if self._depths.get(message.id, 0) >= DEPTH_MAX:
+            raise RuntimeError(_endless_job_message(job, handler))
+        job.deliveries += 1
+        lease = self._jobs.leases[job] = self._lease_type(job, message.namespace or self._namespace)
+        delivery = message.delivery(
+            lease,
+            attributes=message.attributes | job.attributes,
+            needs_result=self._jobs.needs_result(job),
+            **{name: getattr(job, name) for name in ("deliveries", "failures", "nack_reason", "progress")},
+            dead_letter=job.dead_letter,
+            enqueued_at_ms=self._jobs.wall_ms(job.stored_seconds),
+            expires_at_ms=self._jobs.expires_at_ms(job),
+        )
+        return _LeasedJob(job, lease, delivery)
+
+    def _handle(self, job: Job, handlers: list[Handler]) -> Steps:
+        leased, recorded_before = self._lease(job, handlers[0]), len(self._messages)
+        handler, breaker, delivery = handlers[0], None, leased.delivery
+        try:
+            handler = select_handler(delivery.queue, handlers, delivery)
+        except Rejected as error:
+            outcome = Outcome(error=error)
+        else:
+            if (breaker := self._breaker(delivery.queue, handler)) is not None:
+                breaker.before_job(delivery)
+            trace = tracing.consumer_span(delivery.queue, delivery.id, delivery.attributes)
+            call = partial(simulated_checkpoints.call_as_job, handler.call, delivery)
+            outcome = yield from self._call(handler, call, trace)
+        if delivery.lost:  # interrupted or cancelled, which is neither a success nor a failure
+            self._conclude(handler, [(leased, Outcome(), False)], recorded_before)
+            return
+        [is_outage] = self._record_outcomes(breaker, [leased], [outcome])
+        self._conclude(handler, [(leased, outcome, is_outage)], recorded_before)
+
+    def _handle_list(self, queue: str, handler: BulkHandler, start: int) -> Steps:
+        """Call a bulk handler with the due messages from `start` on. Only `follow_failures` splits a failed call."""
+        breaker = self._breaker(queue, handler)
+        size = 1 if breaker is not None and breaker.state() == "open" else handler.size
+        accepted: list[_LeasedJob] = []
+        for message in map(self._messages.__getitem__, range(start, len(self._messages))):
+            job = self._jobs.pending(message) if handler in self._handlers_of(message) else None
+            if job is not None and job.due_seconds <= self._jobs.now_seconds and not self._is_paused(job):
+                accepted.append(self._lease(job, handler))
+                if len(accepted) == size:
+                    break
+        for leased in accepted:
+            try:
+                select_handler(queue, [handler], leased.delivery)
+                handler.parameters.body(leased.delivery)
+            except Exception as error:
+                self._conclude(handler, [(leased, Outcome(error=error), False)], len(self._messages))
+        splitter = Splitter(
+            accepted, lambda each: each.lease.settlement is None and not self._is_paused(each.job), self._random
+        )
+        while call := splitter.next_call():
+            yield from self._call_with_list(handler, call, splitter, breaker)
+            if breaker is not None and breaker.state() == "open":
+                break
+        for leased in splitter.remaining():
+            leased.job.due_seconds = self._jobs.now_seconds + OUTAGE_RELEASE_SECONDS
+
+    def _is_paused(self, job: Job) -> bool:
+        return self._jobs.pauses.until_seconds(job.message) > self._jobs.now_seconds
+
+    def _call_with_list(
+        self,
+        handler: BulkHandler,
+        call: list[_LeasedJob],
+        splitter: Splitter[_LeasedJob],
+        breaker: CircuitBreaker | None,
+    ) -> Steps:
+        deliveries, recorded_before = [leased.delivery for leased in call], len(self._messages)
+        for job, _, delivery in call:
+            delivery.body = deepcopy(job.message.body)  # an earlier call may have changed it
+            if breaker is not None:
+                breaker.before_job(delivery)
+        value, error = yield from self._call(
+            handler, partial(handler.call_directly, deliveries), call_context(deliveries)
+        )
+        if error is None:
+            outcomes = handler.outcomes(value, deliveries)
+            splitter.on_return(has_success=any(outcome.error is None for outcome in outcomes))
+        elif splitter.split_by_group(call, error):
+            return
+        else:
+            breaker = breaker if len(call) == 1 else None
+            if not requested_pause_seconds(error) and not splitter.on_raise(call) and self._follow_failures:
+                call = [leased for leased in call if leased.lease.settlement is not None]  # settled by the handler
+            outcomes = [Outcome(error=error)] * len(call)
+        are_outages = self._record_outcomes(breaker, call, outcomes)
+        self._conclude(handler, list(zip(call, outcomes, are_outages, strict=True)), recorded_before)
+
+    def _record_outcomes(
+        self, breaker: CircuitBreaker | None, call: Sequence[_LeasedJob], outcomes: Sequence[Outcome]
+    ) -> list[bool]:
+        is_used = self._follow_failures or all(outcome.error is None for outcome in outcomes)
+        return record_outcomes(breaker if is_used else None, [leased.delivery for leased in call], outcomes)
+
+    def _conclude(
+        self, handler: Handler, results: Sequence[tuple[_LeasedJob, Outcome, bool]], recorded_before: int
+    ) -> None:
+        """Settle the messages of a call. Without `follow_failures`, raise the first failure.
+
+        results: each message, its outcome, and whether the circuit breaker protects it.
+        recorded_before: the number of recorded messages before the call.
+        """
+        failures, deepest = list[BaseException](), 0
+        for (job, lease, delivery), (result, failure), is_outage in results:
+            is_acked = lease.settlement[0] == "ack" if lease.settlement else failure is None and not delivery.lost
+            if job.is_cancelled and not is_acked:  # the message is removed when its lease ends
+                lease.settlement = "nack", {}
+                continue
+            job.progress = lease.progress
+            if failure is None and lease.settlement is None:
+                try:
+                    lease.settlement = "ack", {"result": _stored_result(handler, delivery, lease, result)}
+                except Rejected as error:
+                    failure = error
+            if failure is not None and (seconds := requested_pause_seconds(failure)):
+                options = pause_fields(
+                    delivery.queue, delivery.group, None, seconds, pause_group=asks_for_group_pause(failure)
+                )
+                lease.settlement = lease.settlement or ("release", options)
+            elif failure is not None:
+                failures.append(failure)
+                if is_outage:
+                    lease.settlement = "release", {"delay_seconds": release_seconds(delivery)}
+                elif lease.settlement is None:
+                    self._fail(job, handler, failure, handler.traceback(delivery, failure))
+            if lease.settlement is not None:
+                self._settle(job, handler, *lease.settlement)
+            lease.settlement = lease.settlement or ("nack", {})
+            # A release by the circuit breaker does not count towards the limit that detects endless loops. The breaker
+            # expires, so such releases cannot go on forever.
+            depth = self._depths.get(job.message.id, 0)
+            self._depths[job.message.id], deepest = depth + (not is_outage), max(deepest, depth)
+        if failures and not self._follow_failures:
+            raise failures[0]
+        for caused in self._messages[recorded_before:]:
+            self._depths[caused.id] = deepest + 1
+
+    def _breaker(self, queue: str, handler: Handler) -> CircuitBreaker | None:
+        seconds = handler.retries.circuit_breaker_seconds
+        return self._breakers.get(handler, queue, handler.name, seconds) if seconds else None
+
+    def _call(
+        self, handler: Handler, function: Callable[[], Any], context: AbstractContextManager[None]
+    ) -> Generator[Coroutine[Any, Any, Outcome], Outcome, Outcome]:
+        """Make the call `function` of a handler within `context`, with its own context variables."""
+
+        def call() -> Any:
+            with _worker_context(context):
+                return function()
+
+        async def call_async() -> Any:
+            async with self._worker._client.opened():
+                with _worker_context(context):
+                    return await function()
+
+        async def in_a_task() -> Outcome:
+            return await _outcome(asyncio.create_task(call_async()))
+
+        try:
+            outcome = (yield in_a_task()) if handler.is_async else Outcome(copy_context().run(call))
+            if has_type(outcome.value, Awaitable) and not has_type(outcome.value, CompletedAwaitable):
+                outcome = yield _outcome(outcome.value)
+            refuse_lazy(handler.name, outcome.value)
+        except Exception as error:
+            return Outcome(error=error)
+        return outcome
+
+    def _settle(self, job: Job, handler: Handler, verb: str, options: Mapping[str, Any]) -> None:
+        if verb == "ack":
+            self._messages += self._jobs.ack(job, options["result"])
+        elif verb == "release":
+            job.due_seconds = self._jobs.now_seconds + (options["delay_seconds"] or 0.0)
+            if seconds := options.get("pause_seconds"):
+                queue, until_seconds = job.message.queue or "", self._jobs.now_seconds + seconds
+                if not self._jobs.pauses.extend(queue, options.get("pause_group"), until_seconds):
+                    job.due_seconds = max(job.due_seconds, until_seconds)
+        elif verb == "nack":
+            self._nack(job, handler, options["reason"], options["delay_seconds"] or 0.0, options.get("traceback"))
+        else:
+            reason, dead_queue = _rejected(options["reason"]), self._dead_queue(job, handler)
+            self._messages += self._jobs.give_up(job, reason, dead_queue, options["traceback"])
+
+    def _fail(self, job: Job, handler: Handler, error: BaseException, traceback: str | None) -> None:
+        reason, dead_queue = one_line(error), self._dead_queue(job, handler)
+        if not self._follow_failures:
+            job.failures, job.nack_reason = job.failures + 1, reason
+            if isinstance(error, Rejected):
+                self._jobs.mark_dead(job, _rejected(reason))
+        elif isinstance(error, Rejected) and dead_queue is not None:
+            self._messages += self._jobs.give_up(job, _rejected(reason), dead_queue, traceback)
+        else:
+            self._nack(job, handler, reason, self._backoff_seconds(job, handler), traceback)
+
+    def _nack(
+        self, job: Job, handler: Handler, reason: str | None, delay_seconds: float, traceback: str | None
+    ) -> None:
+        retries, dead_queue = handler.retries.maximum, self._dead_queue(job, handler)
+        if dead_queue is not None and retries is not None and job.failures >= retries:
+            self._messages += self._jobs.give_up(job, _rejected(reason), dead_queue, traceback)
+            return
+        job.failures, job.nack_reason = job.failures + 1, reason
+        job.due_seconds = self._jobs.now_seconds + delay_seconds
+        max_failures = self._settings(job).get("max_failures")
+        if max_failures is None and dead_queue is not None and retries is None:
+            max_failures = queue_setup.FAILURES_MAX
+        if max_failures is not None and job.failures >= max_failures:
+            self._messages += self._jobs.give_up(job, "max_failures", dead_queue, traceback)
+
+    def _backoff_seconds(self, job: Job, handler: Handler) -> float:
+        """Return the delay before the next attempt, without jitter, so that tests are deterministic."""
+        if handler.retries.backoff_seconds is not None:
+            return handler.retries.delay_seconds(job.failures)
+        configured = self._settings(job).get("backoff")
+        backoff = msgspec.convert(configured, Backoff) if configured else _DEFAULT_BACKOFF
+        return float(min(backoff.initial_seconds * backoff.factor ** min(job.failures, 64), backoff.max_seconds))
+
+    def _settings(self, job: Job) -> Mapping[str, Any]:
+        return self._jobs.settings.get(job.message.queue or "", {})
+
+    def _dead_queue(self, job: Job, handler: Handler) -> str | None:
+        return self._settings(job).get("dead_letter_queue") or handler.dead_letter_queue
+
+
+_DEFAULT_BACKOFF = Backoff(initial_seconds=DEFAULT_BACKOFF_SECONDS, factor=2, max_seconds=DEFAULT_BACKOFF_SECONDS_MAX)
+
+
+@contextmanager
+def _worker_context(context: AbstractContextManager[None]) -> Iterator[None]:
+    with unawaited_coroutines.detection_enabled(), context, unawaited_coroutines.raise_if_unawaited():
+        yield
+
+
+async def _outcome(work: Awaitable[Any]) -> Outcome:
+    try:
+        result = await work
+        while has_type(result, Awaitable):
+            result = await result
+    except Exception as error:
+        return Outcome(error=error)
+    return Outcome(result)
+
+
+def _stored_result(handler: Handler, delivery: Delivery, lease: _Lease, result: Any) -> Any:
+    """Return the result as other programs would read it. Raises Rejected if it is needed but cannot be stored."""
+    # The handler returned what a call such as `delivery.ack()` or `enqueue` returned, so unwrap that awaitable.
+    if has_type(result, CompletedAwaitable):
+        result = result._await_result()
+    try:
+        if delivery.needs_result and delivery.batch is None:
+            check_intact(result)
+        return msgspec.msgpack.decode(lease.coding.encode_result(result, is_needed=delivery.needs_result))
+    except (TypeError, ValueError) as error:
+        if delivery.needs_result:
+            raise Rejected(f"the result of {handler.name} is needed, but cannot be stored: {error}") from error
+        return None
+
+
+def _rejected(reason: str | None) -> str:
+    return f"rejected: {reason}" if reason else "rejected"
+
+
+def _endless_job_message(job: Job, handler: Handler) -> str:
+    what = f"{handler.name} of {job.message.queue} does not end after {DEPTH_MAX:,} runs"
+    if job.failures:
+        return f"{what}, and failed with {job.nack_reason}. A worker retries it forever: set its dead_letter_queue"
+    return f"{what} that caused each other: to test a job that repeats, limit the time with work(worker, seconds=60)"
+
+
+async def _await_steps(steps: Steps, step: Coroutine[Any, Any, Outcome] | None) -> None:
+    while step is not None:
+        outcome = await step
+        with _outside_of_the_loop():
+            step = _resume(steps, outcome)
+
+
+def _resume(steps: Steps, outcome: Outcome) -> Coroutine[Any, Any, Outcome] | None:
+    try:
+        return steps.send(outcome)
+    except StopIteration:
+        return None
+
+
+@contextmanager
+def _outside_of_the_loop() -> Iterator[bool]:
+    """Hide the running event loop of an async test during the `with` block, and yield whether there is one.
+
+    In a real worker, a synchronous handler runs in a thread without a loop. It may make blocking calls, such as
+    `enqueue` and Django queries, which raise an error if they see a running loop.
+    """
+    loop = asyncio._get_running_loop()
+    asyncio._set_running_loop(None)
+    try:
+        yield loop is not None
+    finally:
+        asyncio._set_running_loop(loop)

@@ -1,0 +1,69 @@
+"""Concurrent operations share their requests for `/v1/cluster`."""
+
+from __future__ import annotations
+
+import asyncio
+
+from raftq.client.client import AsyncClient
+from raftq.client.connection.shared_probes import SharedProbes
+from raftq.client.connection.transport import Exchange, NotSent, Response
+from raftq.client.models import Cluster
+from tests.client.fake_nodes import ScriptedTransport, answer
+
+A, B = "http://a:1", "http://b:1"
+CLUSTER = Cluster(cluster_id="c", leader=None, nodes=[])
+
+
+class SlowNode:
+    """A probe that responds when the test says so."""
+
+    def __init__(self) -> None:
+        self.requests: list[asyncio.Future[Cluster | None]] = []
+        self.is_asked = asyncio.Event()
+
+    async def __call__(self, _url: str) -> Cluster | None:
+        self.requests.append(asyncio.get_running_loop().create_future())
+        self.is_asked.set()
+        return await self.requests[-1]
+
+
+async def test_watches_that_fail_together_look_for_the_leader_together() -> None:
+    failures = iter([NotSent("refused")] * 50)
+
+    def script(exchange: Exchange) -> Response:
+        if exchange.url.endswith("/v1/cluster"):
+            return answer({"cluster_id": "c", "leader": B, "nodes": [{"id": url, "api_url": url} for url in (A, B)]})
+        if failure := next(failures, None):
+            raise failure
+        return answer({"id": "1-0-1", "state": "acked"})
+
+    transport = ScriptedTransport(script)
+    async with AsyncClient([A, B], transport=transport) as client:
+        jobs = await asyncio.gather(*(anext(client.watch("jobs", "1-0-1")) for _ in range(50)))
+    assert {job.state for job in jobs} == {"acked"}
+    assert sum(exchange.url.endswith("/v1/cluster") for exchange in transport.seen) < 10
+
+
+async def test_a_caller_that_gives_up_leaves_the_request_to_the_others() -> None:
+    probes = SharedProbes(node := SlowNode())
+    first, second = asyncio.create_task(probes(A)), asyncio.create_task(probes(A))
+    await node.is_asked.wait()
+    first.cancel()
+    await asyncio.wait([first])
+    [request] = node.requests
+    request.set_result(CLUSTER)
+    assert await second == CLUSTER
+
+
+async def test_the_request_is_cancelled_with_its_last_caller_and_the_next_caller_sends_another() -> None:
+    probes = SharedProbes(node := SlowNode())
+    first = asyncio.create_task(probes(A))
+    await node.is_asked.wait()
+    first.cancel()
+    await asyncio.wait([first])
+    assert node.requests[0].cancelled()
+    node.is_asked.clear()
+    second = asyncio.create_task(probes(A))
+    await node.is_asked.wait()
+    node.requests[1].set_result(CLUSTER)
+    assert await second == CLUSTER

@@ -1,0 +1,76 @@
+"""How many messages a consumer prefetches by itself, with near and with distant nodes, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+
+from raftq.client.consuming.consumer import Consumer
+from tests.client.worker import virtual_time
+from tests.client.worker.virtual_time import MemoryClient, now, until
+
+TASKS = 4
+
+
+@asynccontextmanager
+async def consuming(queue: MemoryClient) -> AsyncIterator[None]:
+    """Run TASKS tasks during the block. The body of each message is the duration of its job."""
+
+    async def work() -> None:
+        async for delivery in consumer:
+            await asyncio.sleep(delivery.body)
+            acks.append(asyncio.create_task(delivery.ack()))  # like a worker, do not wait for the response
+
+    acks: list[asyncio.Task[None]] = []
+    async with queue, asyncio.TaskGroup() as tasks, Consumer(queue, "jobs") as consumer:
+        for _ in range(TASKS):
+            tasks.create_task(work())
+        yield
+        await asyncio.gather(*acks)
+
+
+@pytest.mark.parametrize("latency", [0.002, 0.15, 0.4])
+def test_short_jobs_do_not_wait_for_slow_lease_requests(monkeypatch: pytest.MonkeyPatch, latency: float) -> None:
+    monkeypatch.setattr(virtual_time, "LATENCY_SECONDS", latency)
+
+    async def scenario() -> None:
+        queue, count, job_seconds = MemoryClient(), 1000, 0.02
+        queue.add(*[job_seconds] * count)
+        async with consuming(queue):
+            await until(lambda: len(queue.having("acked")) == count)
+        assert now() < 1.1 * count * job_seconds / TASKS + 15 * latency
+
+    virtual_time.run(scenario())
+
+
+@pytest.mark.parametrize("latency", [0.002, 0.4])
+def test_long_jobs_stay_in_the_queue_for_other_workers(monkeypatch: pytest.MonkeyPatch, latency: float) -> None:
+    monkeypatch.setattr(virtual_time, "LATENCY_SECONDS", latency)
+
+    async def scenario() -> None:
+        queue = MemoryClient()
+        queue.add(*[5.0] * 20)
+        async with consuming(queue):
+            await until(lambda: len(queue.having("acked")) == 20)
+        assert {message.deliveries for message in queue.messages} == {1}  # a prefetched one would have been released
+
+    virtual_time.run(scenario())
+
+
+def test_waiting_for_messages_does_not_count_as_a_slow_request() -> None:
+    async def scenario() -> None:
+        queue = MemoryClient()
+        async with consuming(queue):
+            for _ in range(6):
+                await asyncio.sleep(5)
+                queue.add(*[0.0] * TASKS)
+            await asyncio.sleep(5)
+            queue.add(*[5.0] * 20)
+            await asyncio.sleep(1)
+            assert len(queue.having("leased")) == TASKS
+            await until(lambda: not queue.having("ready") and not queue.having("leased"))
+
+    virtual_time.run(scenario())
