@@ -16,6 +16,7 @@ import msgspec
 
 from raftq.client.connection import environment
 from raftq.client.connection.event_loop_binding import EventLoopBinding
+from raftq.client.connection.request_ids import FRESH, RequestId, reply_cache_seconds, request_fields
 from raftq.client.connection.request_retries import ApiRequest, Patience, RequestSender
 from raftq.client.connection.transport import AiohttpTransport, Transport
 from raftq.client.consuming.consumer import Consumer
@@ -38,8 +39,8 @@ from raftq.client.models import (
     Then,
     following,
 )
-from raftq.client.operations import FRESH, Consistency, RequestId, reply_cache_seconds, request_fields
-from raftq.client.operations.replays import ReplayOperations
+from raftq.client.operations import Operations
+from raftq.client.operations.base import Consistency
 from raftq.client.operations.stream import PROTOCOL, Stream
 from raftq.client.producing.batches import Batch
 from raftq.client.producing.chunked_enqueue import enqueue_in_chunks
@@ -52,7 +53,7 @@ from raftq.requests import DedupUntil
 from raftq.urls import node_urls
 
 
-class AsyncClient(ReplayOperations):
+class AsyncClient(Operations):
     """A client of one cluster. Create one client for each program and namespace, and share it among all tasks.
 
     Every operation can raise `Refused`, `Unavailable` or `OutcomeUnknown`, and raises ValueError for an invalid

@@ -16,6 +16,7 @@ from typing import Any, BinaryIO, Literal, Unpack
 
 from raftq.client.blocking.sync_base import LoopThread, SyncClient, SyncObject
 from raftq.client.client import AsyncClient, Queue
+from raftq.client.connection.request_ids import FRESH, RequestId, RequestOptions
 from raftq.client.connection.request_retries import Patience
 from raftq.client.connection.transport import Transport
 from raftq.client.consuming.consumer import Consumer
@@ -59,7 +60,6 @@ from raftq.client.models import (
     Token,
     Transacted,
 )
-from raftq.client.operations import FRESH, Consistency, RequestId, RequestOptions, T
 from raftq.client.operations.archive import (
     ArchivedPurges,
     ArchiveForgotten,
@@ -67,6 +67,7 @@ from raftq.client.operations.archive import (
     ArchivePage,
     ArchiveSettings,
 )
+from raftq.client.operations.base import Consistency, T
 from raftq.client.operations.replays import ReplayProgress, UndoProgress
 from raftq.client.operations.stream import Stream, Subscription
 from raftq.client.pauses import PauseLength
@@ -215,6 +216,932 @@ class Client(SyncClient[AsyncClient]):
         """
         with self._loop.entered(self._wrapped.stream()) as entered:
             yield SyncStream(entered, self._loop)
+
+    def enqueue(
+        self,
+        queue: str,
+        messages: Sequence[NewMessage],
+        *,
+        request_id: RequestId = FRESH,
+        request_seconds: float | None = None,
+    ) -> Enqueued:
+        """Enqueue all `messages` atomically, in this order. By default, nodes accept up to 1,000 per request.
+
+        Example::
+
+            client.enqueue("mails", [NewMessage(body="ada"), NewMessage(body="bob")])
+        """
+        return self._loop.run(
+            self._wrapped.enqueue(queue, messages, request_id=request_id, request_seconds=request_seconds)
+        )
+
+    def lease(
+        self,
+        queue: str,
+        *,
+        max: int = 1,
+        lease_seconds: float | None = None,
+        wait_seconds: float = 0.0,
+        groups: Sequence[str] | None = None,
+        request_id: RequestId = FRESH,
+        request_seconds: float | None = None,
+    ) -> list[LeasedMessage]:
+        """Lease messages. You must settle them, or extend their leases, yourself. `SyncQueue.consume` does both for
+        you.
+
+        Args:
+            max: Maximum number of messages.
+            lease_seconds: Duration of the leases. The default is the queue's `lease_seconds`.
+            wait_seconds: If no message is ready, wait up to this long for the first one.
+            groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
+
+        Raises:
+            NotFound: The queue does not exist.
+
+        Example::
+
+            for message in client.lease("mails", max=10, wait_seconds=20):
+                print(message.body)
+                client.ack("mails", [message.receipt])
+        """
+        return self._loop.run(
+            self._wrapped.lease(
+                queue,
+                max=max,
+                lease_seconds=lease_seconds,
+                wait_seconds=wait_seconds,
+                groups=groups,
+                request_id=request_id,
+                request_seconds=request_seconds,
+            )
+        )
+
+    def transact(
+        self, operations: Sequence[Operation], *, request_id: RequestId = FRESH, request_seconds: float | None = None
+    ) -> Transacted:
+        """Apply several operations atomically: either all of them take effect, or none.
+
+        Args:
+            operations: `Enqueue`, `Ack`, `Nack`, `Release` and `Reject` objects. They are applied in this order.
+
+        Raises:
+            Refused: An operation is not possible. `fields["operations"]` of the exception lists these operations.
+
+        Example::
+
+            client.transact([
+                Ack("orders", [message.receipt]),
+                Enqueue("invoices", [NewMessage(body=message.body)]),
+            ])
+        """
+        return self._loop.run(
+            self._wrapped.transact(operations, request_id=request_id, request_seconds=request_seconds)
+        )
+
+    def peek(
+        self,
+        queue: str,
+        *,
+        state: str = "ready",
+        limit: int = 100,
+        cursor: str | None = None,
+        text: str | None = None,
+        filter: Filter | None = None,
+        reason: str | None = None,
+        group: str | None = None,
+        batch: str | None = None,
+        consistency: Consistency = "linearizable",
+    ) -> Page:
+        """Return a page of the queue's messages without leasing them. For the next page, pass `Page.cursor`.
+
+        With `text`, `filter`, `reason`, `group` or `batch`, a page may be empty although more pages follow: continue
+        until the cursor is None.
+
+        Args:
+            state: "ready", "delayed" or "leased".
+            limit: Maximum number of messages on the page.
+            cursor: The `cursor` of the previous page. Omit it for the first page.
+            text: Only messages with this text in their body, attributes, group key, batch name or failure reason.
+            filter: Only messages whose attributes match, as in a subscription.
+            reason: Only messages that failed for this reason, as `reasons` returns it. Numbers and ids in the
+                reason are ignored.
+            group: Only messages with exactly this group key.
+            batch: Only parts of the batch with exactly this name.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return self._loop.run(
+            self._wrapped.peek(
+                queue,
+                state=state,
+                limit=limit,
+                cursor=cursor,
+                text=text,
+                filter=filter,
+                reason=reason,
+                group=group,
+                batch=batch,
+                consistency=consistency,
+            )
+        )
+
+    def message(self, queue: str, message_id: str, *, consistency: Consistency = "linearizable") -> Message:
+        """Return a message that is still in its queue.
+
+        Raises:
+            NotFound: The message is not in the queue. `job` may then report its outcome.
+        """
+        return self._loop.run(self._wrapped.message(queue, message_id, consistency=consistency))
+
+    def delete_message(self, queue: str, message_id: str) -> None:
+        """Delete a ready or delayed message.
+
+        Raises:
+            Refused: The message is leased.
+            NotFound: The message does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
+        """
+        self._loop.run(self._wrapped.delete_message(queue, message_id))
+
+    def delete_messages(self, queue: str, ids: Sequence[str], **request: Unpack[RequestOptions]) -> list[Managed]:
+        """Delete the ready or delayed messages with these `ids`. Returns one result for each id."""
+        return self._loop.run(self._wrapped.delete_messages(queue, ids, **request))
+
+    def make_ready(self, queue: str, ids: Sequence[str], **request: Unpack[RequestOptions]) -> list[Managed]:
+        """Make the delayed messages with these `ids` ready now. Returns one result for each id."""
+        return self._loop.run(self._wrapped.make_ready(queue, ids, **request))
+
+    def redrive_messages(
+        self, queue: str, ids: Sequence[str], *, to: str | None = None, **request: Unpack[RequestOptions]
+    ) -> list[Managed]:
+        """Move the messages with these `ids` back to their source queues, or to the queue `to`. Returns one result
+        for each id.
+        """
+        return self._loop.run(self._wrapped.redrive_messages(queue, ids, to=to, **request))
+
+    def end_leases(
+        self, queue: str, *, ids: Sequence[str] | None = None, group: str | None = None, worker: str | None = None
+    ) -> LeasesEnded:
+        """Take leased messages away from a worker that hangs, selected by id, by group key or by worker.
+
+        They become ready again without counting a failure. The worker may still be running, so the work may be done
+        twice.
+
+        Args:
+            ids: End the leases of these messages.
+            group: End the leases of the messages with this group key.
+            worker: End the leases of the worker with this name.
+
+        Raises:
+            TypeError: The call does not have exactly one of `ids`, `group` and `worker`.
+            NotFound: The queue does not exist.
+        """
+        return self._loop.run(self._wrapped.end_leases(queue, ids=ids, group=group, worker=worker))
+
+    def read(self, path: str, kind: type[T]) -> T:
+        """Send a GET request for any `path` of the API, and decode the response as the type `kind`.
+
+        Example::
+
+            client.read("/v1/topics?prefix=a", dict)
+        """
+        return self._loop.run(self._wrapped.read(path, kind))
+
+    def ack(
+        self,
+        queue: str,
+        receipts: Sequence[str],
+        *,
+        results: Sequence[Any] | None = None,
+        **request: Unpack[RequestOptions],
+    ) -> list[Settled]:
+        """Ack messages: their work is done. Returns one result for each receipt.
+
+        Args:
+            receipts: The receipts of the leases.
+            results: The job results, one JSON value per receipt. Queues with `result_seconds` store them.
+        """
+        return self._loop.run(self._wrapped.ack(queue, receipts, results=results, **request))
+
+    def nack(
+        self,
+        queue: str,
+        receipts: Sequence[str],
+        *,
+        delay_seconds: float | None = None,
+        reason: str | None = None,
+        traceback: str | None = None,
+        **request: Unpack[RequestOptions],
+    ) -> list[Settled]:
+        """Return messages to the queue and count a failure.
+
+        Args:
+            receipts: The receipts of the leases.
+            delay_seconds: Time until the messages are ready again. The default is the queue's `backoff`.
+            reason: Why the work failed. It is stored with each message until its next failure.
+            traceback: Where the work failed. It is stored with the messages that this nack dead-letters.
+        """
+        return self._loop.run(
+            self._wrapped.nack(
+                queue, receipts, delay_seconds=delay_seconds, reason=reason, traceback=traceback, **request
+            )
+        )
+
+    def release(
+        self,
+        queue: str,
+        receipts: Sequence[str],
+        *,
+        delay_seconds: float | None = None,
+        pause_seconds: PauseLength | None = None,
+        pause_group: str | None = None,
+        reason: str | None = None,
+        **request: Unpack[RequestOptions],
+    ) -> list[Settled]:
+        """Return messages to the queue without counting a failure. They become ready after `delay_seconds`.
+
+        Args:
+            receipts: The receipts of the leases.
+            pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
+            pause_group: With `pause_seconds`, pause only the group with this key.
+            reason: Why the work failed, if it did. No retry is used, but statistics and `raftq why` show the failure.
+        """
+        return self._loop.run(
+            self._wrapped.release(
+                queue,
+                receipts,
+                delay_seconds=delay_seconds,
+                pause_seconds=pause_seconds,
+                pause_group=pause_group,
+                reason=reason,
+                **request,
+            )
+        )
+
+    def reject(
+        self,
+        queue: str,
+        receipts: Sequence[str],
+        *,
+        reason: str | None = None,
+        traceback: str | None = None,
+        **request: Unpack[RequestOptions],
+    ) -> list[Settled]:
+        """Dead-letter messages at once. Without a dead-letter queue they are discarded.
+
+        Args:
+            receipts: The receipts of the leases.
+            reason: Why the messages are rejected. It is stored with the dead letters.
+            traceback: Where the work failed. It is stored with the dead letters too.
+        """
+        return self._loop.run(self._wrapped.reject(queue, receipts, reason=reason, traceback=traceback, **request))
+
+    def extend(
+        self,
+        queue: str,
+        receipts: Sequence[str],
+        *,
+        lease_seconds: float | None = None,
+        progress: Any = None,
+        **request: Unpack[RequestOptions],
+    ) -> list[Settled]:
+        """Extend leases, so that they expire `lease_seconds` from now.
+
+        Args:
+            receipts: The receipts of the leases.
+            progress: A progress report, any JSON value. The `job` method shows it.
+        """
+        return self._loop.run(
+            self._wrapped.extend(queue, receipts, lease_seconds=lease_seconds, progress=progress, **request)
+        )
+
+    def job(self, queue: str, message_id: str, *, wait_seconds: float = 0.0) -> Job:
+        """Return the current state of a message, or its final outcome. The original id still finds a message after
+        it was dead-lettered and redriven.
+
+        Args:
+            wait_seconds: Wait up to this long for the message to complete. The queue needs `result_seconds`.
+
+        Raises:
+            NotFound: There is no such message, or its outcome is no longer stored.
+
+        Example::
+
+            job = client.job("exports", message_id, wait_seconds=10)
+            print(job.state, job.result)
+        """
+        return self._loop.run(self._wrapped.job(queue, message_id, wait_seconds=wait_seconds))
+
+    def story(self, message_id: str) -> MessageStory:
+        """Return the history of a message: its sender, its attempts, when it was dead-lettered or redriven, and its
+        outcome. Any id that the message has had finds it.
+
+        Raises:
+            NotFound: The message is unknown, or the leader is too old for this request.
+        """
+        return self._loop.run(self._wrapped.story(message_id))
+
+    def watch(self, queue: str, message_id: str) -> Iterator[Job]:
+        """Yield the state of a message now, and again whenever its state or progress has changed. The last item is
+        its outcome: `acked` or `dead`. The queue needs `result_seconds`.
+
+        The outcome is seen at once, and other changes within a second.
+
+        Raises:
+            NotFound: There is no such message, or its outcome is no longer stored.
+
+        Example::
+
+            for job in client.watch("exports", message_id):
+                print(job.state, job.progress)
+        """
+        return self._loop.iterate(self._wrapped.watch(queue, message_id))
+
+    def jobs(self, queue: str, ids: Sequence[str], *, wait_seconds: float = 0.0) -> list[Job]:
+        """Return the state or final outcome of many messages, in the order of the ids. The jobs have no bodies, and
+        have the state `unknown` where `job` would raise NotFound.
+
+        Args:
+            ids: The ids of the messages.
+            wait_seconds: Wait up to this long for all messages to complete. The queue needs `result_seconds`.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return self._loop.run(self._wrapped.jobs(queue, ids, wait_seconds=wait_seconds))
+
+    def cancel_message(self, queue: str, message_id: str) -> bool:
+        """Cancel a message, so that it is not delivered again.
+
+        Return True if it was waiting and is now removed. Return False if it is leased: its worker is notified, but
+        may still ack it.
+
+        Raises:
+            Refused: The message was already acked.
+            NotFound: The message does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
+        """
+        return self._loop.run(self._wrapped.cancel_message(queue, message_id))
+
+    def batches(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[BatchState]:
+        """Return all batches whose names begin with `prefix`, sorted by name. A completed batch is listed for a day."""
+        return self._loop.run(self._wrapped.batches(prefix=prefix, consistency=consistency))
+
+    def queues(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[QueueState]:
+        """Return all queues whose names begin with `prefix`, sorted by name."""
+        return self._loop.run(self._wrapped.queues(prefix=prefix, consistency=consistency))
+
+    def queue_settings(self, queue: str, *, consistency: Consistency = "linearizable") -> QueueState:
+        """Return the settings of a queue.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return self._loop.run(self._wrapped.queue_settings(queue, consistency=consistency))
+
+    def define_queue(
+        self, queue: str, settings: QueueSettings | Mapping[str, Any] | None = None, *, if_missing: bool = False
+    ) -> QueueState:
+        """Create a queue, or replace all of its settings. Omitted settings get their defaults. Existing messages
+        are not affected, and a queue paused with `pause` stays paused unless a mapping sets `paused`. Returns all
+        settings.
+
+        Args:
+            settings: A QueueSettings, or a mapping with the API's field names.
+            if_missing: Leave an existing queue unchanged, and return its settings.
+        """
+        return self._loop.run(self._wrapped.define_queue(queue, settings, if_missing=if_missing))
+
+    def change_queue(self, queue: str, settings: Mapping[str, Any]) -> QueueState:
+        """Change some settings of a queue, and return all settings.
+
+        Args:
+            settings: Fields of `QueueSettings` with their new values. None restores a default.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return self._loop.run(self._wrapped.change_queue(queue, settings))
+
+    def initialize_notes(self, queue: str, notes: Mapping[str, str]) -> dict[str, str]:
+        """Restore a queue's metadata ("notes") from a backup: SQS attributes, tags and muted causes.
+
+        A queue that already has metadata is left unchanged. Returns the queue's metadata.
+
+        Args:
+            notes: The metadata from the backup.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return self._loop.run(self._wrapped.initialize_notes(queue, notes))
+
+    def delete_queue(self, queue: str) -> None:
+        """Delete a queue with its messages.
+
+        Raises:
+            NotFound: The queue does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
+        """
+        self._loop.run(self._wrapped.delete_queue(queue))
+
+    def purge_queue(self, queue: str, **request: Unpack[RequestOptions]) -> int:
+        """Delete all messages of a queue, including leased and delayed ones, and return their number.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return self._loop.run(self._wrapped.purge_queue(queue, **request))
+
+    def pause(self, queue: str, *, seconds: float | None = None, group: str | None = None) -> QueueState:
+        """Pause a queue: no messages can be leased until `resume`. Returns the queue's settings.
+
+        Args:
+            seconds: Resume the queue after this time. The new pause replaces the current one, even if that is
+                longer.
+            group: Pause only the group with this key, in all partitions.
+
+        Raises:
+            NotFound: The queue does not exist.
+            Refused: `group` is given, and the queue has no `max_leased_per_group`.
+        """
+        return self._loop.run(self._wrapped.pause(queue, seconds=seconds, group=group))
+
+    def resume(self, queue: str, *, group: str | None = None) -> QueueState:
+        """Resume a paused queue, so that messages can be leased again.
+
+        Returns the queue's settings.
+
+        Args:
+            group: Resume only the group with this key. Without it, paused groups stay paused.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return self._loop.run(self._wrapped.resume(queue, group=group))
+
+    def redrive(
+        self,
+        queue: str,
+        *,
+        to: str | None = None,
+        filter: Filter | None = None,
+        messages_per_second: int | None = None,
+        max_redrives: int | None = None,
+        limit: int | None = None,
+        **request: Unpack[RequestOptions],
+    ) -> Redrive:
+        """Start moving dead letters back to their source queues. The cluster continues in the background: see
+        `redrive_state`.
+
+        Args:
+            to: Move all messages to this queue instead.
+            filter: Move only messages whose attributes match, as in a subscription.
+            messages_per_second: Maximum rate of the redrive.
+            max_redrives: Skip messages that were already redriven this many times.
+            limit: Maximum number of messages to move.
+        """
+        return self._loop.run(
+            self._wrapped.redrive(
+                queue,
+                to=to,
+                filter=filter,
+                messages_per_second=messages_per_second,
+                max_redrives=max_redrives,
+                limit=limit,
+                **request,
+            )
+        )
+
+    def move_messages(self, queue: str, *, to: str, **request: Unpack[RequestOptions]) -> MoveStep:
+        """Move the next messages of a quarantined queue, or of one without leased messages, to the queue `to`. Call
+        it until `done` is true: no message is moved twice.
+        """
+        return self._loop.run(self._wrapped.move_messages(queue, to=to, **request))
+
+    def redrive_state(self, queue: str) -> Redrive:
+        """Return the state of the queue's last redrive.
+
+        Raises:
+            NotFound: There was no redrive.
+        """
+        return self._loop.run(self._wrapped.redrive_state(queue))
+
+    def cancel_redrive(self, queue: str) -> Redrive:
+        """Cancel the queue's running redrive.
+
+        Messages that were already moved are not moved back.
+
+        Raises:
+            NotFound: There was no redrive.
+        """
+        return self._loop.run(self._wrapped.cancel_redrive(queue))
+
+    def stats(self, queue: str | None = None, *, consistency: Consistency = "linearizable") -> Stats:
+        """Return the statistics of one queue, or of all queues together: `ready`, `leased`, `delayed`, `bytes`,
+        `oldest_ready_seconds`, `totals` and `rates`.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return self._loop.run(self._wrapped.stats(queue, consistency=consistency))
+
+    def history(self, queue: str | None = None, *, range_seconds: float | None = None) -> dict[str, Any]:
+        """Return time series for the last hour of one queue, or of all queues together, as one node recorded them.
+        `ready`, `leased`, `delayed`, `enqueued`, `acked`, `failed` and `dead_lettered` have one value per minute.
+
+        Args:
+            range_seconds: A different time range, up to a day. The response then also has `step_seconds`, the
+                interval between values, and `marks`: leader changes, node restarts and pauses of the queue.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return self._loop.run(self._wrapped.history(queue, range_seconds=range_seconds))
+
+    def reasons(self, queue: str, *, consistency: Consistency = "linearizable") -> Reasons:
+        """Count the failure reasons of the first 10,000 messages of a queue, usually a dead-letter queue.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return self._loop.run(self._wrapped.reasons(queue, consistency=consistency))
+
+    def consumers(self, queue: str) -> list[QueueConsumer]:
+        """Return the workers that hold messages of the queue, or sent it a lease request in the last ten minutes.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return self._loop.run(self._wrapped.consumers(queue))
+
+    def producers(self, queue: str | None = None) -> Producers:
+        """Return the programs that enqueued into one queue, or into any queue, in the last hour, with their message
+        counts.
+        """
+        return self._loop.run(self._wrapped.producers(queue))
+
+    def groups(self, queue: str, *, consistency: Consistency = "linearizable") -> list[GroupState]:
+        """Return the group keys of a queue with `fair` or `max_leased_per_group`, each with its counts and the
+        worker that holds its first message. Groups from which no message can be leased come first.
+
+        Raises:
+            NotFound: The queue does not exist.
+            Refused: The queue has neither of the two settings.
+        """
+        return self._loop.run(self._wrapped.groups(queue, consistency=consistency))
+
+    def causes(self, queue: str | None = None) -> list[Cause]:
+        """Return the reasons why work is stuck or deserves attention, worst first, for one queue or for all queues
+        and nodes. Any node can respond, even without a quorum.
+
+        Raises:
+            NotFound: The queue does not exist, or the node is too old for this request.
+
+        Example::
+
+            for cause in client.causes():
+                print(cause.text, cause.help)
+        """
+        return self._loop.run(self._wrapped.causes(queue))
+
+    def muted_causes(self, queue: str) -> list[str]:
+        """Return the types of causes that are muted for the queue.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return self._loop.run(self._wrapped.muted_causes(queue))
+
+    def mute_causes(self, queue: str, types: Sequence[str]) -> list[str]:
+        """Set the types of causes that are muted for the queue, because those conditions are intended.
+
+        Muted causes are not listed. Returns the muted types.
+
+        Args:
+            types: Values of `Cause.type`, such as `["paused"]`.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return self._loop.run(self._wrapped.mute_causes(queue, types))
+
+    def activity(
+        self,
+        *,
+        queue: str | None = None,
+        limit: int = 100,
+        since: datetime | None = None,
+        until: datetime | None = None,
+        nodes: bool = False,
+        causes: bool = False,
+    ) -> Activity:
+        """Return the audit log of all nodes: who recently deleted, purged, paused or changed what.
+
+        Args:
+            queue: Only actions on this queue.
+            limit: Maximum number of actions.
+            since, until: Only actions in this time range.
+            nodes: Also list leader changes and node restarts.
+            causes: Also list why work was stuck in this time range. `did` is then the type of the cause.
+        """
+        return self._loop.run(
+            self._wrapped.activity(queue=queue, limit=limit, since=since, until=until, nodes=nodes, causes=causes)
+        )
+
+    def publish(
+        self,
+        topic: str,
+        messages: Sequence[NewMessage],
+        *,
+        request_id: RequestId = FRESH,
+        request_seconds: float | None = None,
+    ) -> Published:
+        """Atomically enqueue each of the `messages` into every subscribed queue whose filter matches it.
+
+        Raises:
+            NotFound: The topic does not exist.
+
+        Example::
+
+            client.publish("news", [NewMessage(body="hello", attributes={"language": "en"})])
+        """
+        return self._loop.run(
+            self._wrapped.publish(topic, messages, request_id=request_id, request_seconds=request_seconds)
+        )
+
+    def topics(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[TopicState]:
+        """Return all topics whose names begin with `prefix`, sorted by name."""
+        return self._loop.run(self._wrapped.topics(prefix=prefix, consistency=consistency))
+
+    def define_topic(self, topic: str, *, partitions: int | None = None) -> TopicState:
+        """Create a topic, unless it exists.
+
+        Args:
+            partitions: Number of partitions of each queue that a subscription creates from now on. If omitted, the
+                number is unchanged.
+        """
+        return self._loop.run(self._wrapped.define_topic(topic, partitions=partitions))
+
+    def delete_topic(self, topic: str) -> None:
+        """Delete a topic with its subscriptions.
+
+        Raises:
+            NotFound: The topic does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
+        """
+        self._loop.run(self._wrapped.delete_topic(topic))
+
+    def subscriptions(self, topic: str, *, consistency: Consistency = "linearizable") -> list[SubscriptionState]:
+        """Return the subscriptions of a topic, sorted by queue.
+
+        Raises:
+            NotFound: The topic does not exist.
+        """
+        return self._loop.run(self._wrapped.subscriptions(topic, consistency=consistency))
+
+    def subscribe(self, topic: str, queue: str, filter: Filter | None = None) -> None:
+        """Subscribe a queue to a topic, or change its filter. The queue is created if it is missing.
+
+        Args:
+            filter: The values that each attribute may have. Without a filter, the queue gets all messages.
+
+        Raises:
+            NotFound: The topic does not exist.
+
+        Example::
+
+            client.subscribe("news", "alerts", {"language": ["de", {"prefix": "en"}]})
+        """
+        self._loop.run(self._wrapped.subscribe(topic, queue, filter))
+
+    def unsubscribe(self, topic: str, queue: str) -> None:
+        """Remove a queue's subscription to a topic.
+
+        Raises:
+            NotFound: The subscription does not exist. A retry after a lost response does not raise this, since the
+                first attempt may have succeeded.
+        """
+        self._loop.run(self._wrapped.unsubscribe(topic, queue))
+
+    def define_schedule(self, schedule: str, given: Schedule | Mapping[str, Any]) -> ScheduleState:
+        """Create or replace a schedule, and return its state. A schedule paused with `pause_schedule` stays paused,
+        unless a mapping has `"paused": False`.
+
+        Args:
+            given: A `Schedule`, or a mapping with the API's field names.
+
+        Raises:
+            NotFound: The schedule names a topic that does not exist.
+
+        Example::
+
+            nightly = Schedule(cron="30 2 * * *", queue="reports", message=NewMessage(body=1))
+            client.define_schedule("nightly", nightly)
+        """
+        return self._loop.run(self._wrapped.define_schedule(schedule, given))
+
+    def schedule(self, schedule: str, *, consistency: Consistency = "linearizable") -> ScheduleState:
+        """Return the state of a schedule.
+
+        Raises:
+            NotFound: The schedule does not exist.
+        """
+        return self._loop.run(self._wrapped.schedule(schedule, consistency=consistency))
+
+    def schedules(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[ScheduleState]:
+        """Return all schedules whose names begin with `prefix`, sorted by name."""
+        return self._loop.run(self._wrapped.schedules(prefix=prefix, consistency=consistency))
+
+    def pause_schedule(self, schedule: str) -> ScheduleState:
+        """Pause a schedule until `resume_schedule`, even if a program defines it again.
+
+        Returns its state.
+
+        Raises:
+            NotFound: The schedule does not exist.
+        """
+        return self._loop.run(self._wrapped.pause_schedule(schedule))
+
+    def resume_schedule(self, schedule: str) -> ScheduleState:
+        """Resume a paused schedule from now on. Returns its state.
+
+        Raises:
+            NotFound: The schedule does not exist.
+        """
+        return self._loop.run(self._wrapped.resume_schedule(schedule))
+
+    def run_schedule(self, schedule: str, **request: Unpack[RequestOptions]) -> ScheduleRun:
+        """Enqueue or publish a schedule's message now.
+
+        This does not affect its regular ticks, and also works while it is paused.
+
+        Raises:
+            NotFound: The schedule does not exist.
+        """
+        return self._loop.run(self._wrapped.run_schedule(schedule, **request))
+
+    def delete_schedule(self, schedule: str) -> None:
+        """Delete a schedule. Messages that it has already enqueued are not affected.
+
+        Raises:
+            NotFound: The schedule does not exist. A retry after a lost response does not raise this, since the
+                first attempt may have succeeded.
+        """
+        self._loop.run(self._wrapped.delete_schedule(schedule))
+
+    def cluster(self, *, of_leader: bool = False) -> Cluster:
+        """Return the members and the leader of the cluster, as one node sees them.
+
+        Args:
+            of_leader: Query the leader if there is one. Only the leader knows the log index of each node.
+        """
+        return self._loop.run(self._wrapped.cluster(of_leader=of_leader))
+
+    def add_node(self, node: str, peer_address: str, *, replaces: str | None = None, standby: bool = False) -> int:
+        """Add a node as a learner, and return the log index of the change. Once the node has caught up, it becomes a
+        voter, and the node `replaces` is removed. If both have the same name, the node starts again with an empty data
+        folder.
+
+        With `standby`, the node stores the whole log, and does not vote unless you promote it. A node that replaces a
+        standby is always a standby.
+
+        Args:
+            peer_address: The host and port at which the other nodes reach the new node.
+
+        Raises:
+            OutcomeUnknown: The response was lost. Check `cluster` before you retry.
+        """
+        return self._loop.run(self._wrapped.add_node(node, peer_address, replaces=replaces, standby=standby))
+
+    def promote_nodes(self, *nodes: str) -> int:
+        """Turn standbys into voters, and return the log index of the change.
+
+        Args:
+            *nodes: The names of the standbys. Nodes that already vote are skipped.
+
+        Raises:
+            Refused: A standby has not caught up, or the cluster has no leader.
+        """
+        return self._loop.run(self._wrapped.promote_nodes(*nodes))
+
+    def demote_nodes(self, *nodes: str) -> int:
+        """Turn voters into standbys, and return the log index of the change. A leader transfers leadership first.
+
+        Args:
+            *nodes: The names of the voters. Nodes that are already standbys are skipped.
+
+        Raises:
+            Refused: Too few of the remaining voters respond.
+        """
+        return self._loop.run(self._wrapped.demote_nodes(*nodes))
+
+    def remove_node(self, node: str) -> int | None:
+        """Remove a node, and return the log index of the change.
+
+        A leader transfers leadership first. Returns None if a response was lost and the first attempt may have
+        removed the node.
+
+        Raises:
+            NotFound: The node is not a member.
+        """
+        return self._loop.run(self._wrapped.remove_node(node))
+
+    def void_entry(self, index: int, *, without: Sequence[str] = ()) -> int:
+        """End the halt at the log entry `index` by skipping it and all commands after it. Read `Halt.risk` first.
+
+        The nodes `without` are removed from the cluster. Returns the index of the first entry that is applied again.
+        """
+        return self._loop.run(self._wrapped.void_entry(index, without=without))
+
+    def transfer(self, node: str | None = None) -> str:
+        """Transfer leadership to `node`, or to the follower with the longest log. Returns the new leader."""
+        return self._loop.run(self._wrapped.transfer(node))
+
+    def start_verification(self) -> int:
+        """Start a verification of the data of all nodes, and return its log index.
+
+        It has ended when the `verification` of `cluster()` has at least this index.
+        """
+        return self._loop.run(self._wrapped.start_verification())
+
+    def quarantines(self) -> list[Quarantine]:
+        """Return the queues, topics, batches and schedules that a defect of raftq has stopped, the oldest first."""
+        return self._loop.run(self._wrapped.quarantines())
+
+    def lift_quarantine(self, name: str, *, kind: str = "queue") -> Quarantine:
+        """Lift a quarantine, so that the quarantined object runs again. This needs a cluster token.
+
+        Messages in the `holding_queue` of the result stay there until they are moved.
+
+        Args:
+            name: The name of the quarantined object.
+            kind: "queue", "topic", "batch", "schedule" or "task".
+
+        Raises:
+            NotFound: There is no such quarantine.
+        """
+        return self._loop.run(self._wrapped.lift_quarantine(name, kind=kind))
+
+    def backup(self, target: Path | BinaryIO, *, silent_seconds: float = 600.0) -> BackedUp:
+        """Save a backup of everything that one node has applied, from the first of the client's `urls` that can
+        make one.
+
+        Args:
+            target: A path either gets the complete backup or stays unchanged. After an error, a file object may
+                contain a partial backup.
+            silent_seconds: How long the node may take to send the first byte.
+
+        Raises:
+            OSError: The target cannot be written.
+        """
+        return self._loop.run(self._wrapped.backup(target, silent_seconds=silent_seconds))
+
+    def create_token(
+        self, name: str, grants: Sequence[Grant], *, namespace: str = "default", expires_seconds: float | None = None
+    ) -> MadeToken:
+        """Create a token that allows what any of the grants allows. Only this response contains the token's secret,
+        so save it.
+
+        Args:
+            name: A name for the token, which the audit log shows.
+            grants: The permissions of the token.
+            namespace: Namespace of the grants; `*`: all namespaces.
+            expires_seconds: Lifetime of the token. By default, the token is valid until it is revoked.
+
+        Raises:
+            OutcomeUnknown: The response was lost. Revoke the token if `tokens` lists it, and create another one.
+
+        Example::
+
+            created = client.create_token("shop", [Grant(scope="produce", names="orders.*")])
+            print(created.token)
+        """
+        return self._loop.run(
+            self._wrapped.create_token(name, grants, namespace=namespace, expires_seconds=expires_seconds)
+        )
+
+    def tokens(self) -> list[Token]:
+        """Return all tokens, including expired ones, sorted by id."""
+        return self._loop.run(self._wrapped.tokens())
+
+    def token(self, token_id: str) -> Token:
+        """Return the metadata of the token with this `token_id`, without its secret.
+
+        Raises:
+            NotFound: The token does not exist.
+        """
+        return self._loop.run(self._wrapped.token(token_id))
+
+    def revoke_token(self, token_id: str) -> None:
+        """Revoke the token with this `token_id`. Nodes refuse it from then on, and close its streams.
+
+        Raises:
+            NotFound: The token does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
+        """
+        self._loop.run(self._wrapped.revoke_token(token_id))
 
     def replay_archived(
         self,
@@ -409,932 +1336,6 @@ class Client(SyncClient[AsyncClient]):
     def forget_archive(self, queue: str) -> ArchiveForgotten:
         """Erase everything that is archived of a queue, on every node. The queue need not exist any more."""
         return self._loop.run(self._wrapped.forget_archive(queue))
-
-    def enqueue(
-        self,
-        queue: str,
-        messages: Sequence[NewMessage],
-        *,
-        request_id: RequestId = FRESH,
-        request_seconds: float | None = None,
-    ) -> Enqueued:
-        """Enqueue all `messages` atomically, in this order. By default, nodes accept up to 1,000 per request.
-
-        Example::
-
-            client.enqueue("mails", [NewMessage(body="ada"), NewMessage(body="bob")])
-        """
-        return self._loop.run(
-            self._wrapped.enqueue(queue, messages, request_id=request_id, request_seconds=request_seconds)
-        )
-
-    def lease(
-        self,
-        queue: str,
-        *,
-        max: int = 1,
-        lease_seconds: float | None = None,
-        wait_seconds: float = 0.0,
-        groups: Sequence[str] | None = None,
-        request_id: RequestId = FRESH,
-        request_seconds: float | None = None,
-    ) -> list[LeasedMessage]:
-        """Lease messages. You must settle them, or extend their leases, yourself. `SyncQueue.consume` does both for
-        you.
-
-        Args:
-            max: Maximum number of messages.
-            lease_seconds: Duration of the leases. The default is the queue's `lease_seconds`.
-            wait_seconds: If no message is ready, wait up to this long for the first one.
-            groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
-
-        Raises:
-            NotFound: The queue does not exist.
-
-        Example::
-
-            for message in client.lease("mails", max=10, wait_seconds=20):
-                print(message.body)
-                client.ack("mails", [message.receipt])
-        """
-        return self._loop.run(
-            self._wrapped.lease(
-                queue,
-                max=max,
-                lease_seconds=lease_seconds,
-                wait_seconds=wait_seconds,
-                groups=groups,
-                request_id=request_id,
-                request_seconds=request_seconds,
-            )
-        )
-
-    def peek(
-        self,
-        queue: str,
-        *,
-        state: str = "ready",
-        limit: int = 100,
-        cursor: str | None = None,
-        text: str | None = None,
-        filter: Filter | None = None,
-        reason: str | None = None,
-        group: str | None = None,
-        batch: str | None = None,
-        consistency: Consistency = "linearizable",
-    ) -> Page:
-        """Return a page of the queue's messages without leasing them. For the next page, pass `Page.cursor`.
-
-        With `text`, `filter`, `reason`, `group` or `batch`, a page may be empty although more pages follow: continue
-        until the cursor is None.
-
-        Args:
-            state: "ready", "delayed" or "leased".
-            limit: Maximum number of messages on the page.
-            cursor: The `cursor` of the previous page. Omit it for the first page.
-            text: Only messages with this text in their body, attributes, group key, batch name or failure reason.
-            filter: Only messages whose attributes match, as in a subscription.
-            reason: Only messages that failed for this reason, as `reasons` returns it. Numbers and ids in the
-                reason are ignored.
-            group: Only messages with exactly this group key.
-            batch: Only parts of the batch with exactly this name.
-
-        Raises:
-            NotFound: The queue does not exist.
-        """
-        return self._loop.run(
-            self._wrapped.peek(
-                queue,
-                state=state,
-                limit=limit,
-                cursor=cursor,
-                text=text,
-                filter=filter,
-                reason=reason,
-                group=group,
-                batch=batch,
-                consistency=consistency,
-            )
-        )
-
-    def reasons(self, queue: str, *, consistency: Consistency = "linearizable") -> Reasons:
-        """Count the failure reasons of the first 10,000 messages of a queue, usually a dead-letter queue.
-
-        Raises:
-            NotFound: The queue does not exist.
-        """
-        return self._loop.run(self._wrapped.reasons(queue, consistency=consistency))
-
-    def message(self, queue: str, message_id: str, *, consistency: Consistency = "linearizable") -> Message:
-        """Return a message that is still in its queue.
-
-        Raises:
-            NotFound: The message is not in the queue. `job` may then report its outcome.
-        """
-        return self._loop.run(self._wrapped.message(queue, message_id, consistency=consistency))
-
-    def job(self, queue: str, message_id: str, *, wait_seconds: float = 0.0) -> Job:
-        """Return the current state of a message, or its final outcome. The original id still finds a message after
-        it was dead-lettered and redriven.
-
-        Args:
-            wait_seconds: Wait up to this long for the message to complete. The queue needs `result_seconds`.
-
-        Raises:
-            NotFound: There is no such message, or its outcome is no longer stored.
-
-        Example::
-
-            job = client.job("exports", message_id, wait_seconds=10)
-            print(job.state, job.result)
-        """
-        return self._loop.run(self._wrapped.job(queue, message_id, wait_seconds=wait_seconds))
-
-    def story(self, message_id: str) -> MessageStory:
-        """Return the history of a message: its sender, its attempts, when it was dead-lettered or redriven, and its
-        outcome. Any id that the message has had finds it.
-
-        Raises:
-            NotFound: The message is unknown, or the leader is too old for this request.
-        """
-        return self._loop.run(self._wrapped.story(message_id))
-
-    def watch(self, queue: str, message_id: str) -> Iterator[Job]:
-        """Yield the state of a message now, and again whenever its state or progress has changed. The last item is
-        its outcome: `acked` or `dead`. The queue needs `result_seconds`.
-
-        The outcome is seen at once, and other changes within a second.
-
-        Raises:
-            NotFound: There is no such message, or its outcome is no longer stored.
-
-        Example::
-
-            for job in client.watch("exports", message_id):
-                print(job.state, job.progress)
-        """
-        return self._loop.iterate(self._wrapped.watch(queue, message_id))
-
-    def jobs(self, queue: str, ids: Sequence[str], *, wait_seconds: float = 0.0) -> list[Job]:
-        """Return the state or final outcome of many messages, in the order of the ids. The jobs have no bodies, and
-        have the state `unknown` where `job` would raise NotFound.
-
-        Args:
-            ids: The ids of the messages.
-            wait_seconds: Wait up to this long for all messages to complete. The queue needs `result_seconds`.
-
-        Raises:
-            NotFound: The queue does not exist.
-        """
-        return self._loop.run(self._wrapped.jobs(queue, ids, wait_seconds=wait_seconds))
-
-    def cancel_message(self, queue: str, message_id: str) -> bool:
-        """Cancel a message, so that it is not delivered again.
-
-        Return True if it was waiting and is now removed. Return False if it is leased: its worker is notified, but
-        may still ack it.
-
-        Raises:
-            Refused: The message was already acked.
-            NotFound: The message does not exist. A retry after a lost response does not raise this, since the first
-                attempt may have succeeded.
-        """
-        return self._loop.run(self._wrapped.cancel_message(queue, message_id))
-
-    def delete_message(self, queue: str, message_id: str) -> None:
-        """Delete a ready or delayed message.
-
-        Raises:
-            Refused: The message is leased.
-            NotFound: The message does not exist. A retry after a lost response does not raise this, since the first
-                attempt may have succeeded.
-        """
-        self._loop.run(self._wrapped.delete_message(queue, message_id))
-
-    def delete_messages(self, queue: str, ids: Sequence[str], **request: Unpack[RequestOptions]) -> list[Managed]:
-        """Delete the ready or delayed messages with these `ids`. Returns one result for each id."""
-        return self._loop.run(self._wrapped.delete_messages(queue, ids, **request))
-
-    def make_ready(self, queue: str, ids: Sequence[str], **request: Unpack[RequestOptions]) -> list[Managed]:
-        """Make the delayed messages with these `ids` ready now. Returns one result for each id."""
-        return self._loop.run(self._wrapped.make_ready(queue, ids, **request))
-
-    def redrive_messages(
-        self, queue: str, ids: Sequence[str], *, to: str | None = None, **request: Unpack[RequestOptions]
-    ) -> list[Managed]:
-        """Move the messages with these `ids` back to their source queues, or to the queue `to`. Returns one result
-        for each id.
-        """
-        return self._loop.run(self._wrapped.redrive_messages(queue, ids, to=to, **request))
-
-    def stats(self, queue: str | None = None, *, consistency: Consistency = "linearizable") -> Stats:
-        """Return the statistics of one queue, or of all queues together: `ready`, `leased`, `delayed`, `bytes`,
-        `oldest_ready_seconds`, `totals` and `rates`.
-
-        Raises:
-            NotFound: The queue does not exist.
-        """
-        return self._loop.run(self._wrapped.stats(queue, consistency=consistency))
-
-    def history(self, queue: str | None = None, *, range_seconds: float | None = None) -> dict[str, Any]:
-        """Return time series for the last hour of one queue, or of all queues together, as one node recorded them.
-        `ready`, `leased`, `delayed`, `enqueued`, `acked`, `failed` and `dead_lettered` have one value per minute.
-
-        Args:
-            range_seconds: A different time range, up to a day. The response then also has `step_seconds`, the
-                interval between values, and `marks`: leader changes, node restarts and pauses of the queue.
-
-        Raises:
-            NotFound: The queue does not exist.
-        """
-        return self._loop.run(self._wrapped.history(queue, range_seconds=range_seconds))
-
-    def consumers(self, queue: str) -> list[QueueConsumer]:
-        """Return the workers that hold messages of the queue, or sent it a lease request in the last ten minutes.
-
-        Raises:
-            NotFound: The queue does not exist.
-        """
-        return self._loop.run(self._wrapped.consumers(queue))
-
-    def producers(self, queue: str | None = None) -> Producers:
-        """Return the programs that enqueued into one queue, or into any queue, in the last hour, with their message
-        counts.
-        """
-        return self._loop.run(self._wrapped.producers(queue))
-
-    def groups(self, queue: str, *, consistency: Consistency = "linearizable") -> list[GroupState]:
-        """Return the group keys of a queue with `fair` or `max_leased_per_group`, each with its counts and the
-        worker that holds its first message. Groups from which no message can be leased come first.
-
-        Raises:
-            NotFound: The queue does not exist.
-            Refused: The queue has neither of the two settings.
-        """
-        return self._loop.run(self._wrapped.groups(queue, consistency=consistency))
-
-    def end_leases(
-        self, queue: str, *, ids: Sequence[str] | None = None, group: str | None = None, worker: str | None = None
-    ) -> LeasesEnded:
-        """Take leased messages away from a worker that hangs, selected by id, by group key or by worker.
-
-        They become ready again without counting a failure. The worker may still be running, so the work may be done
-        twice.
-
-        Args:
-            ids: End the leases of these messages.
-            group: End the leases of the messages with this group key.
-            worker: End the leases of the worker with this name.
-
-        Raises:
-            TypeError: The call does not have exactly one of `ids`, `group` and `worker`.
-            NotFound: The queue does not exist.
-        """
-        return self._loop.run(self._wrapped.end_leases(queue, ids=ids, group=group, worker=worker))
-
-    def causes(self, queue: str | None = None) -> list[Cause]:
-        """Return the reasons why work is stuck or deserves attention, worst first, for one queue or for all queues
-        and nodes. Any node can respond, even without a quorum.
-
-        Raises:
-            NotFound: The queue does not exist, or the node is too old for this request.
-
-        Example::
-
-            for cause in client.causes():
-                print(cause.text, cause.help)
-        """
-        return self._loop.run(self._wrapped.causes(queue))
-
-    def quarantines(self) -> list[Quarantine]:
-        """Return the queues, topics, batches and schedules that a defect of raftq has stopped, the oldest first."""
-        return self._loop.run(self._wrapped.quarantines())
-
-    def lift_quarantine(self, name: str, *, kind: str = "queue") -> Quarantine:
-        """Lift a quarantine, so that the quarantined object runs again. This needs a cluster token.
-
-        Messages in the `holding_queue` of the result stay there until they are moved.
-
-        Args:
-            name: The name of the quarantined object.
-            kind: "queue", "topic", "batch", "schedule" or "task".
-
-        Raises:
-            NotFound: There is no such quarantine.
-        """
-        return self._loop.run(self._wrapped.lift_quarantine(name, kind=kind))
-
-    def muted_causes(self, queue: str) -> list[str]:
-        """Return the types of causes that are muted for the queue.
-
-        Raises:
-            NotFound: The queue does not exist.
-        """
-        return self._loop.run(self._wrapped.muted_causes(queue))
-
-    def mute_causes(self, queue: str, types: Sequence[str]) -> list[str]:
-        """Set the types of causes that are muted for the queue, because those conditions are intended.
-
-        Muted causes are not listed. Returns the muted types.
-
-        Args:
-            types: Values of `Cause.type`, such as `["paused"]`.
-
-        Raises:
-            NotFound: The queue does not exist.
-        """
-        return self._loop.run(self._wrapped.mute_causes(queue, types))
-
-    def queues(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[QueueState]:
-        """Return all queues whose names begin with `prefix`, sorted by name."""
-        return self._loop.run(self._wrapped.queues(prefix=prefix, consistency=consistency))
-
-    def queue_settings(self, queue: str, *, consistency: Consistency = "linearizable") -> QueueState:
-        """Return the settings of a queue.
-
-        Raises:
-            NotFound: The queue does not exist.
-        """
-        return self._loop.run(self._wrapped.queue_settings(queue, consistency=consistency))
-
-    def define_queue(
-        self, queue: str, settings: QueueSettings | Mapping[str, Any] | None = None, *, if_missing: bool = False
-    ) -> QueueState:
-        """Create a queue, or replace all of its settings. Omitted settings get their defaults. Existing messages
-        are not affected, and a queue paused with `pause` stays paused unless a mapping sets `paused`. Returns all
-        settings.
-
-        Args:
-            settings: A QueueSettings, or a mapping with the API's field names.
-            if_missing: Leave an existing queue unchanged, and return its settings.
-        """
-        return self._loop.run(self._wrapped.define_queue(queue, settings, if_missing=if_missing))
-
-    def change_queue(self, queue: str, settings: Mapping[str, Any]) -> QueueState:
-        """Change some settings of a queue, and return all settings.
-
-        Args:
-            settings: Fields of `QueueSettings` with their new values. None restores a default.
-
-        Raises:
-            NotFound: The queue does not exist.
-        """
-        return self._loop.run(self._wrapped.change_queue(queue, settings))
-
-    def initialize_notes(self, queue: str, notes: Mapping[str, str]) -> dict[str, str]:
-        """Restore a queue's metadata ("notes") from a backup: SQS attributes, tags and muted causes.
-
-        A queue that already has metadata is left unchanged. Returns the queue's metadata.
-
-        Args:
-            notes: The metadata from the backup.
-
-        Raises:
-            NotFound: The queue does not exist.
-        """
-        return self._loop.run(self._wrapped.initialize_notes(queue, notes))
-
-    def delete_queue(self, queue: str) -> None:
-        """Delete a queue with its messages.
-
-        Raises:
-            NotFound: The queue does not exist. A retry after a lost response does not raise this, since the first
-                attempt may have succeeded.
-        """
-        self._loop.run(self._wrapped.delete_queue(queue))
-
-    def purge_queue(self, queue: str, **request: Unpack[RequestOptions]) -> int:
-        """Delete all messages of a queue, including leased and delayed ones, and return their number.
-
-        Raises:
-            NotFound: The queue does not exist.
-        """
-        return self._loop.run(self._wrapped.purge_queue(queue, **request))
-
-    def pause(self, queue: str, *, seconds: float | None = None, group: str | None = None) -> QueueState:
-        """Pause a queue: no messages can be leased until `resume`. Returns the queue's settings.
-
-        Args:
-            seconds: Resume the queue after this time. The new pause replaces the current one, even if that is
-                longer.
-            group: Pause only the group with this key, in all partitions.
-
-        Raises:
-            NotFound: The queue does not exist.
-            Refused: `group` is given, and the queue has no `max_leased_per_group`.
-        """
-        return self._loop.run(self._wrapped.pause(queue, seconds=seconds, group=group))
-
-    def resume(self, queue: str, *, group: str | None = None) -> QueueState:
-        """Resume a paused queue, so that messages can be leased again.
-
-        Returns the queue's settings.
-
-        Args:
-            group: Resume only the group with this key. Without it, paused groups stay paused.
-
-        Raises:
-            NotFound: The queue does not exist.
-        """
-        return self._loop.run(self._wrapped.resume(queue, group=group))
-
-    def redrive(
-        self,
-        queue: str,
-        *,
-        to: str | None = None,
-        filter: Filter | None = None,
-        messages_per_second: int | None = None,
-        max_redrives: int | None = None,
-        limit: int | None = None,
-        **request: Unpack[RequestOptions],
-    ) -> Redrive:
-        """Start moving dead letters back to their source queues. The cluster continues in the background: see
-        `redrive_state`.
-
-        Args:
-            to: Move all messages to this queue instead.
-            filter: Move only messages whose attributes match, as in a subscription.
-            messages_per_second: Maximum rate of the redrive.
-            max_redrives: Skip messages that were already redriven this many times.
-            limit: Maximum number of messages to move.
-        """
-        return self._loop.run(
-            self._wrapped.redrive(
-                queue,
-                to=to,
-                filter=filter,
-                messages_per_second=messages_per_second,
-                max_redrives=max_redrives,
-                limit=limit,
-                **request,
-            )
-        )
-
-    def move_messages(self, queue: str, *, to: str, **request: Unpack[RequestOptions]) -> MoveStep:
-        """Move the next messages of a quarantined queue, or of one without leased messages, to the queue `to`. Call
-        it until `done` is true: no message is moved twice.
-        """
-        return self._loop.run(self._wrapped.move_messages(queue, to=to, **request))
-
-    def redrive_state(self, queue: str) -> Redrive:
-        """Return the state of the queue's last redrive.
-
-        Raises:
-            NotFound: There was no redrive.
-        """
-        return self._loop.run(self._wrapped.redrive_state(queue))
-
-    def cancel_redrive(self, queue: str) -> Redrive:
-        """Cancel the queue's running redrive.
-
-        Messages that were already moved are not moved back.
-
-        Raises:
-            NotFound: There was no redrive.
-        """
-        return self._loop.run(self._wrapped.cancel_redrive(queue))
-
-    def transact(
-        self, operations: Sequence[Operation], *, request_id: RequestId = FRESH, request_seconds: float | None = None
-    ) -> Transacted:
-        """Apply several operations atomically: either all of them take effect, or none.
-
-        Args:
-            operations: `Enqueue`, `Ack`, `Nack`, `Release` and `Reject` objects. They are applied in this order.
-
-        Raises:
-            Refused: An operation is not possible. `fields["operations"]` of the exception lists these operations.
-
-        Example::
-
-            client.transact([
-                Ack("orders", [message.receipt]),
-                Enqueue("invoices", [NewMessage(body=message.body)]),
-            ])
-        """
-        return self._loop.run(
-            self._wrapped.transact(operations, request_id=request_id, request_seconds=request_seconds)
-        )
-
-    def publish(
-        self,
-        topic: str,
-        messages: Sequence[NewMessage],
-        *,
-        request_id: RequestId = FRESH,
-        request_seconds: float | None = None,
-    ) -> Published:
-        """Atomically enqueue each of the `messages` into every subscribed queue whose filter matches it.
-
-        Raises:
-            NotFound: The topic does not exist.
-
-        Example::
-
-            client.publish("news", [NewMessage(body="hello", attributes={"language": "en"})])
-        """
-        return self._loop.run(
-            self._wrapped.publish(topic, messages, request_id=request_id, request_seconds=request_seconds)
-        )
-
-    def batches(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[BatchState]:
-        """Return all batches whose names begin with `prefix`, sorted by name. A completed batch is listed for a day."""
-        return self._loop.run(self._wrapped.batches(prefix=prefix, consistency=consistency))
-
-    def topics(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[TopicState]:
-        """Return all topics whose names begin with `prefix`, sorted by name."""
-        return self._loop.run(self._wrapped.topics(prefix=prefix, consistency=consistency))
-
-    def define_topic(self, topic: str, *, partitions: int | None = None) -> TopicState:
-        """Create a topic, unless it exists.
-
-        Args:
-            partitions: Number of partitions of each queue that a subscription creates from now on. If omitted, the
-                number is unchanged.
-        """
-        return self._loop.run(self._wrapped.define_topic(topic, partitions=partitions))
-
-    def delete_topic(self, topic: str) -> None:
-        """Delete a topic with its subscriptions.
-
-        Raises:
-            NotFound: The topic does not exist. A retry after a lost response does not raise this, since the first
-                attempt may have succeeded.
-        """
-        self._loop.run(self._wrapped.delete_topic(topic))
-
-    def subscriptions(self, topic: str, *, consistency: Consistency = "linearizable") -> list[SubscriptionState]:
-        """Return the subscriptions of a topic, sorted by queue.
-
-        Raises:
-            NotFound: The topic does not exist.
-        """
-        return self._loop.run(self._wrapped.subscriptions(topic, consistency=consistency))
-
-    def subscribe(self, topic: str, queue: str, filter: Filter | None = None) -> None:
-        """Subscribe a queue to a topic, or change its filter. The queue is created if it is missing.
-
-        Args:
-            filter: The values that each attribute may have. Without a filter, the queue gets all messages.
-
-        Raises:
-            NotFound: The topic does not exist.
-
-        Example::
-
-            client.subscribe("news", "alerts", {"language": ["de", {"prefix": "en"}]})
-        """
-        self._loop.run(self._wrapped.subscribe(topic, queue, filter))
-
-    def unsubscribe(self, topic: str, queue: str) -> None:
-        """Remove a queue's subscription to a topic.
-
-        Raises:
-            NotFound: The subscription does not exist. A retry after a lost response does not raise this, since the
-                first attempt may have succeeded.
-        """
-        self._loop.run(self._wrapped.unsubscribe(topic, queue))
-
-    def define_schedule(self, schedule: str, given: Schedule | Mapping[str, Any]) -> ScheduleState:
-        """Create or replace a schedule, and return its state. A schedule paused with `pause_schedule` stays paused,
-        unless a mapping has `"paused": False`.
-
-        Args:
-            given: A `Schedule`, or a mapping with the API's field names.
-
-        Raises:
-            NotFound: The schedule names a topic that does not exist.
-
-        Example::
-
-            nightly = Schedule(cron="30 2 * * *", queue="reports", message=NewMessage(body=1))
-            client.define_schedule("nightly", nightly)
-        """
-        return self._loop.run(self._wrapped.define_schedule(schedule, given))
-
-    def schedule(self, schedule: str, *, consistency: Consistency = "linearizable") -> ScheduleState:
-        """Return the state of a schedule.
-
-        Raises:
-            NotFound: The schedule does not exist.
-        """
-        return self._loop.run(self._wrapped.schedule(schedule, consistency=consistency))
-
-    def schedules(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[ScheduleState]:
-        """Return all schedules whose names begin with `prefix`, sorted by name."""
-        return self._loop.run(self._wrapped.schedules(prefix=prefix, consistency=consistency))
-
-    def pause_schedule(self, schedule: str) -> ScheduleState:
-        """Pause a schedule until `resume_schedule`, even if a program defines it again.
-
-        Returns its state.
-
-        Raises:
-            NotFound: The schedule does not exist.
-        """
-        return self._loop.run(self._wrapped.pause_schedule(schedule))
-
-    def resume_schedule(self, schedule: str) -> ScheduleState:
-        """Resume a paused schedule from now on. Returns its state.
-
-        Raises:
-            NotFound: The schedule does not exist.
-        """
-        return self._loop.run(self._wrapped.resume_schedule(schedule))
-
-    def run_schedule(self, schedule: str, **request: Unpack[RequestOptions]) -> ScheduleRun:
-        """Enqueue or publish a schedule's message now.
-
-        This does not affect its regular ticks, and also works while it is paused.
-
-        Raises:
-            NotFound: The schedule does not exist.
-        """
-        return self._loop.run(self._wrapped.run_schedule(schedule, **request))
-
-    def delete_schedule(self, schedule: str) -> None:
-        """Delete a schedule. Messages that it has already enqueued are not affected.
-
-        Raises:
-            NotFound: The schedule does not exist. A retry after a lost response does not raise this, since the
-                first attempt may have succeeded.
-        """
-        self._loop.run(self._wrapped.delete_schedule(schedule))
-
-    def cluster(self, *, of_leader: bool = False) -> Cluster:
-        """Return the members and the leader of the cluster, as one node sees them.
-
-        Args:
-            of_leader: Query the leader if there is one. Only the leader knows the log index of each node.
-        """
-        return self._loop.run(self._wrapped.cluster(of_leader=of_leader))
-
-    def activity(
-        self,
-        *,
-        queue: str | None = None,
-        limit: int = 100,
-        since: datetime | None = None,
-        until: datetime | None = None,
-        nodes: bool = False,
-        causes: bool = False,
-    ) -> Activity:
-        """Return the audit log of all nodes: who recently deleted, purged, paused or changed what.
-
-        Args:
-            queue: Only actions on this queue.
-            limit: Maximum number of actions.
-            since, until: Only actions in this time range.
-            nodes: Also list leader changes and node restarts.
-            causes: Also list why work was stuck in this time range. `did` is then the type of the cause.
-        """
-        return self._loop.run(
-            self._wrapped.activity(queue=queue, limit=limit, since=since, until=until, nodes=nodes, causes=causes)
-        )
-
-    def add_node(self, node: str, peer_address: str, *, replaces: str | None = None, standby: bool = False) -> int:
-        """Add a node as a learner, and return the log index of the change. Once the node has caught up, it becomes a
-        voter, and the node `replaces` is removed. If both have the same name, the node starts again with an empty data
-        folder.
-
-        With `standby`, the node stores the whole log, and does not vote unless you promote it. A node that replaces a
-        standby is always a standby.
-
-        Args:
-            peer_address: The host and port at which the other nodes reach the new node.
-
-        Raises:
-            OutcomeUnknown: The response was lost. Check `cluster` before you retry.
-        """
-        return self._loop.run(self._wrapped.add_node(node, peer_address, replaces=replaces, standby=standby))
-
-    def promote_nodes(self, *nodes: str) -> int:
-        """Turn standbys into voters, and return the log index of the change.
-
-        Args:
-            *nodes: The names of the standbys. Nodes that already vote are skipped.
-
-        Raises:
-            Refused: A standby has not caught up, or the cluster has no leader.
-        """
-        return self._loop.run(self._wrapped.promote_nodes(*nodes))
-
-    def demote_nodes(self, *nodes: str) -> int:
-        """Turn voters into standbys, and return the log index of the change. A leader transfers leadership first.
-
-        Args:
-            *nodes: The names of the voters. Nodes that are already standbys are skipped.
-
-        Raises:
-            Refused: Too few of the remaining voters respond.
-        """
-        return self._loop.run(self._wrapped.demote_nodes(*nodes))
-
-    def remove_node(self, node: str) -> int | None:
-        """Remove a node, and return the log index of the change.
-
-        A leader transfers leadership first. Returns None if a response was lost and the first attempt may have
-        removed the node.
-
-        Raises:
-            NotFound: The node is not a member.
-        """
-        return self._loop.run(self._wrapped.remove_node(node))
-
-    def void_entry(self, index: int, *, without: Sequence[str] = ()) -> int:
-        """End the halt at the log entry `index` by skipping it and all commands after it. Read `Halt.risk` first.
-
-        The nodes `without` are removed from the cluster. Returns the index of the first entry that is applied again.
-        """
-        return self._loop.run(self._wrapped.void_entry(index, without=without))
-
-    def transfer(self, node: str | None = None) -> str:
-        """Transfer leadership to `node`, or to the follower with the longest log. Returns the new leader."""
-        return self._loop.run(self._wrapped.transfer(node))
-
-    def start_verification(self) -> int:
-        """Start a verification of the data of all nodes, and return its log index.
-
-        It has ended when the `verification` of `cluster()` has at least this index.
-        """
-        return self._loop.run(self._wrapped.start_verification())
-
-    def create_token(
-        self, name: str, grants: Sequence[Grant], *, namespace: str = "default", expires_seconds: float | None = None
-    ) -> MadeToken:
-        """Create a token that allows what any of the grants allows. Only this response contains the token's secret,
-        so save it.
-
-        Args:
-            name: A name for the token, which the audit log shows.
-            grants: The permissions of the token.
-            namespace: Namespace of the grants; `*`: all namespaces.
-            expires_seconds: Lifetime of the token. By default, the token is valid until it is revoked.
-
-        Raises:
-            OutcomeUnknown: The response was lost. Revoke the token if `tokens` lists it, and create another one.
-
-        Example::
-
-            created = client.create_token("shop", [Grant(scope="produce", names="orders.*")])
-            print(created.token)
-        """
-        return self._loop.run(
-            self._wrapped.create_token(name, grants, namespace=namespace, expires_seconds=expires_seconds)
-        )
-
-    def tokens(self) -> list[Token]:
-        """Return all tokens, including expired ones, sorted by id."""
-        return self._loop.run(self._wrapped.tokens())
-
-    def token(self, token_id: str) -> Token:
-        """Return the metadata of the token with this `token_id`, without its secret.
-
-        Raises:
-            NotFound: The token does not exist.
-        """
-        return self._loop.run(self._wrapped.token(token_id))
-
-    def revoke_token(self, token_id: str) -> None:
-        """Revoke the token with this `token_id`. Nodes refuse it from then on, and close its streams.
-
-        Raises:
-            NotFound: The token does not exist. A retry after a lost response does not raise this, since the first
-                attempt may have succeeded.
-        """
-        self._loop.run(self._wrapped.revoke_token(token_id))
-
-    def backup(self, target: Path | BinaryIO, *, silent_seconds: float = 600.0) -> BackedUp:
-        """Save a backup of everything that one node has applied, from the first of the client's `urls` that can
-        make one.
-
-        Args:
-            target: A path either gets the complete backup or stays unchanged. After an error, a file object may
-                contain a partial backup.
-            silent_seconds: How long the node may take to send the first byte.
-
-        Raises:
-            OSError: The target cannot be written.
-        """
-        return self._loop.run(self._wrapped.backup(target, silent_seconds=silent_seconds))
-
-    def read(self, path: str, kind: type[T]) -> T:
-        """Send a GET request for any `path` of the API, and decode the response as the type `kind`.
-
-        Example::
-
-            client.read("/v1/topics?prefix=a", dict)
-        """
-        return self._loop.run(self._wrapped.read(path, kind))
-
-    def ack(
-        self,
-        queue: str,
-        receipts: Sequence[str],
-        *,
-        results: Sequence[Any] | None = None,
-        **request: Unpack[RequestOptions],
-    ) -> list[Settled]:
-        """Ack messages: their work is done. Returns one result for each receipt.
-
-        Args:
-            receipts: The receipts of the leases.
-            results: The job results, one JSON value per receipt. Queues with `result_seconds` store them.
-        """
-        return self._loop.run(self._wrapped.ack(queue, receipts, results=results, **request))
-
-    def nack(
-        self,
-        queue: str,
-        receipts: Sequence[str],
-        *,
-        delay_seconds: float | None = None,
-        reason: str | None = None,
-        traceback: str | None = None,
-        **request: Unpack[RequestOptions],
-    ) -> list[Settled]:
-        """Return messages to the queue and count a failure.
-
-        Args:
-            receipts: The receipts of the leases.
-            delay_seconds: Time until the messages are ready again. The default is the queue's `backoff`.
-            reason: Why the work failed. It is stored with each message until its next failure.
-            traceback: Where the work failed. It is stored with the messages that this nack dead-letters.
-        """
-        return self._loop.run(
-            self._wrapped.nack(
-                queue, receipts, delay_seconds=delay_seconds, reason=reason, traceback=traceback, **request
-            )
-        )
-
-    def release(
-        self,
-        queue: str,
-        receipts: Sequence[str],
-        *,
-        delay_seconds: float | None = None,
-        pause_seconds: PauseLength | None = None,
-        pause_group: str | None = None,
-        reason: str | None = None,
-        **request: Unpack[RequestOptions],
-    ) -> list[Settled]:
-        """Return messages to the queue without counting a failure. They become ready after `delay_seconds`.
-
-        Args:
-            receipts: The receipts of the leases.
-            pause_seconds: Also pause the queue for this time, as `PauseQueue` does.
-            pause_group: With `pause_seconds`, pause only the group with this key.
-            reason: Why the work failed, if it did. No retry is used, but statistics and `raftq why` show the failure.
-        """
-        return self._loop.run(
-            self._wrapped.release(
-                queue,
-                receipts,
-                delay_seconds=delay_seconds,
-                pause_seconds=pause_seconds,
-                pause_group=pause_group,
-                reason=reason,
-                **request,
-            )
-        )
-
-    def reject(
-        self,
-        queue: str,
-        receipts: Sequence[str],
-        *,
-        reason: str | None = None,
-        traceback: str | None = None,
-        **request: Unpack[RequestOptions],
-    ) -> list[Settled]:
-        """Dead-letter messages at once. Without a dead-letter queue they are discarded.
-
-        Args:
-            receipts: The receipts of the leases.
-            reason: Why the messages are rejected. It is stored with the dead letters.
-            traceback: Where the work failed. It is stored with the dead letters too.
-        """
-        return self._loop.run(self._wrapped.reject(queue, receipts, reason=reason, traceback=traceback, **request))
-
-    def extend(
-        self,
-        queue: str,
-        receipts: Sequence[str],
-        *,
-        lease_seconds: float | None = None,
-        progress: Any = None,
-        **request: Unpack[RequestOptions],
-    ) -> list[Settled]:
-        """Extend leases, so that they expire `lease_seconds` from now.
-
-        Args:
-            receipts: The receipts of the leases.
-            progress: A progress report, any JSON value. The `job` method shows it.
-        """
-        return self._loop.run(
-            self._wrapped.extend(queue, receipts, lease_seconds=lease_seconds, progress=progress, **request)
-        )
 
 
 class SyncQueue(SyncObject[Queue]):

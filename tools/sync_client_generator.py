@@ -84,7 +84,7 @@ def _class(module: str, name: str, imports: dict[str, str]) -> str:
     base = "SyncClient" if SYNC_NAMES[name] == "Client" else "SyncObject"
     own, *bases = _with_bases(module, name, imports)
     parts = [f"class {SYNC_NAMES[name]}({base}[{name}]):", *_docstring(own), *_members(own, name)]
-    for body in bases:
+    for body in {base.name: base for base in bases}.values():  # several classes share a base
         parts += _members(body, name)
     return "\n".join(parts)
 

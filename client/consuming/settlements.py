@@ -1,7 +1,7 @@
 """Coalesces the acks, nacks, releases, rejects and lease extensions of many deliveries into bulk requests.
 
-Calls with the same queue, verb and options share a request (`client/connection/request_coalescing.py`), and each caller gets the
-status of its own receipt.
+Calls with the same queue, verb and options share a request (`client/connection/request_coalescing.py`), and each caller
+gets the status of its own receipt.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Literal
 
 from raftq.client.models import Message, Model
-from raftq.client.operations import Consistency, Operations
+from raftq.client.operations.base import BaseOperations, Consistency
 from raftq.client.validation import queue_name
 from raftq.requests import ArchiveMode, ArchiveOutcome
 
@@ -127,7 +127,7 @@ class ArchiveForgotten(Model, kw_only=True):
     forgotten_at_ms: int
 
 
-class ArchiveOperations(Operations):
+class ArchiveOperations(BaseOperations):
     async def archived(
         self,
         queue: str,

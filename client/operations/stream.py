@@ -14,13 +14,14 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from raftq.client.connection.request_ids import RequestOptions, request_fields
 from raftq.client.connection.transport import Lost, Socket
 from raftq.client.encoding.body_encoding import as_new_message, encode_hook, prepare_messages
 from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.encoding.recipients import recipients
 from raftq.client.errors import Busy, OutcomeUnknown, RaftqError, Unavailable, error_for_refusal
 from raftq.client.models import Enqueued, EnqueuedMessage, Leased, LeasedMessage, NewMessage, Results
-from raftq.client.operations import RequestOptions, SettleOperations, request_fields
+from raftq.client.operations.settle import SettleOperations
 
 T = TypeVar("T")
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 
+from raftq.client.connection.request_ids import RequestId
 from raftq.client.encoding.body_encoding import encode
 from raftq.client.errors import Busy, Refused
 from raftq.client.models import Enqueued, EnqueuedMessage, NewMessage
-from raftq.client.operations import RequestId
 from raftq.client.producing.producer import Batching
 from raftq.client.validation import check_list
 

@@ -23,7 +23,7 @@ from raftq.client.connection.request_retries import Patience
 from raftq.client.encoding.codec import Codec, require_decoded
 from raftq.client.errors import JobFailed, NotFound
 from raftq.client.models import EnqueuedMessage, Job
-from raftq.client.operations import job_poller
+from raftq.client.operations.jobs import job_poller
 from raftq.client.producing.watch import JobWatch
 from raftq.client.sync import Client
 from raftq.client.worker.delivery import CompletedAwaitable, WorkerLoop

@@ -1,0 +1,50 @@
+"""Request ids: the idempotency keys that let a retried write take effect only once."""
+
+from __future__ import annotations
+
+import enum
+import secrets
+from collections.abc import Mapping
+from typing import Any, Final, TypedDict
+
+from raftq.client.validation import check_seconds
+
+
+class Fresh(enum.Enum):
+    """Sentinel default of `request_id`: generate a new id.
+
+    With None, no id is sent, and a lost response raises OutcomeUnknown.
+    """
+
+    FRESH = enum.auto()
+
+
+FRESH: Final = Fresh.FRESH
+RequestId = str | None | Fresh
+#: How long nodes remember a request id by default, to deduplicate retries.
+REQUEST_SECONDS = 300.0
+
+
+class RequestOptions(TypedDict, total=False):
+    """Options that make a write idempotent.
+
+    request_id: the idempotency key. Requests with the same id take effect only once.
+    request_seconds: how long the node caches the first response for retries; None: the node's default.
+    """
+
+    request_id: RequestId
+    request_seconds: float | None
+
+
+def request_fields(request_id: RequestId = FRESH, request_seconds: float | None = None) -> dict[str, Any]:
+    """Return the `request_id` and `request_seconds` fields for the body of a write."""
+    if request_id is None:
+        return {}
+    check_seconds(request_seconds=request_seconds)
+    fields: dict[str, Any] = {"request_id": secrets.token_hex(16) if request_id is FRESH else request_id}
+    return fields if request_seconds is None else {**fields, "request_seconds": request_seconds}
+
+
+def reply_cache_seconds(body: Mapping[str, Any]) -> float:
+    """Return how long nodes remember the request id in this request body, or 0 if it has none."""
+    return body.get("request_seconds", REQUEST_SECONDS) if "request_id" in body else 0.0

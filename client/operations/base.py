@@ -1,0 +1,105 @@
+"""What all operations share: sends a request, and decodes its response."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from typing import Any, Literal, TypeVar, cast, is_typeddict
+from urllib.parse import quote, urlencode
+
+import msgspec
+
+from raftq.client.connection.request_ids import reply_cache_seconds
+from raftq.client.connection.request_retries import ApiRequest, RequestSender
+from raftq.client.encoding.codec import PayloadCodec
+from raftq.client.errors import NotFound, OutcomeUnknown
+from raftq.client.validation import check_fields, check_message_id, queue_name
+
+T = TypeVar("T")
+#: Consistency of a read. `stale` reads go to the nodes round robin, are served from each node's applied state, and need
+#: no leader.
+Consistency = Literal["linearizable", "stale"]
+
+
+class BaseOperations(ABC):
+    _caller: RequestSender
+    _coding = PayloadCodec()
+
+    @abstractmethod
+    async def _check_recipients(self, request: Any) -> None:
+        """Raise ValueError if a message of the request would not reach the handler that built it."""
+
+    async def read(self, path: str, kind: type[T]) -> T:
+        """Send a GET request for any `path` of the API, and decode the response as the type `kind`.
+
+        Example::
+
+            await client.read("/v1/topics?prefix=a", dict)
+        """
+        return await self._get(path, kind)
+
+    async def _post(self, path: str, body: dict[str, Any], kind: type[T]) -> T:
+        return await self._exchange(ApiRequest("POST", path, reply_cache_seconds=reply_cache_seconds(body)), kind, body)
+
+    async def _put(self, path: str, value: Any, kind: type[T]) -> T:
+        return await self._exchange(ApiRequest("PUT", path, idempotent=True), kind, value)
+
+    async def _get(self, path: str, kind: type[T], consistency: Consistency = "linearizable", **query: Any) -> T:
+        stale = consistency == "stale"
+        parameters = {name: value for name, value in query.items() if value not in (None, "")}
+        text = urlencode(parameters | {"consistency": consistency} if stale else parameters)
+        api_request = ApiRequest("GET", f"{path}?{text}" if text else path, idempotent=True, any_node=stale)
+        return await self._exchange(api_request, kind)
+
+    async def _delete(self, path: str) -> bytes | None:
+        """Send a DELETE and return the response body.
+
+        Return None if the first response was lost and a retry finds the resource gone.
+        """
+        try:
+            return await self._caller.call(ApiRequest("DELETE", path, idempotent=True))
+        except OutcomeUnknown as error:
+            if not isinstance(error.__cause__, NotFound):
+                raise
+            return None
+
+    async def _exchange(self, api_request: ApiRequest, kind: type[T], value: Any = None) -> T:
+        """Send the request, with `value` as its body unless that is None, and decode the response as `kind`."""
+        if isinstance(value, Mapping):
+            check_fields(value)
+        await self._check_recipients(value)
+        body = api_request.body if value is None else self._coding.encode(value)
+        return self._coding.decode(decode_response(await self._caller.call(api_request._replace(body=body)), kind))
+
+    async def _list(self, path: str, field: str, kind: type[T], consistency: Consistency, **query: Any) -> list[T]:
+        """Fetch all pages of a listing and return their items. `field` is the key of the items in each page."""
+        found: list[T] = []
+        cursor = None
+        while True:
+            page = await self._get(path, dict[str, Any], consistency, limit=500, cursor=cursor, **query)
+            items = page[field]
+            found += items if is_typeddict(kind) else msgspec.convert(items, list[kind])  # type: ignore[valid-type]
+            cursor = page.get("cursor")
+            if cursor is None:
+                return found
+
+
+def queue_path(queue: str, rest: str = "") -> str:
+    return f"/v1/queues/{queue_name(queue)}{rest}"
+
+
+def message_path(queue: str, message_id: str) -> str:
+    check_message_id(message_id)
+    return queue_path(queue, f"/messages/{quote(message_id, safe='')}")
+
+
+def decode_response(data: bytes, kind: type[T]) -> T:
+    # Decode a TypedDict as a plain dict, without checking its fields, because newer nodes send more fields and older
+    # nodes fewer.
+    strict: Any = dict[str, Any] if is_typeddict(kind) else kind
+    try:
+        return cast("T", msgspec.msgpack.decode(data, type=strict))
+    except msgspec.DecodeError as error:
+        # The body is unreadable, but the HTTP status was a success, so the request may have been applied.
+        what = f"the answer is not from raftq ({error}), it begins with {data[:30]!r}"
+        raise OutcomeUnknown(f"{what}: check that the URL is that of a node") from error

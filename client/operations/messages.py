@@ -1,0 +1,274 @@
+"""The client's methods that enqueue, lease, inspect and delete messages."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Any, Unpack
+
+from raftq.client.connection.request_ids import FRESH, RequestId, RequestOptions, reply_cache_seconds, request_fields
+from raftq.client.connection.request_retries import ApiRequest
+from raftq.client.encoding.body_encoding import as_new_message, encode, prepare_messages
+from raftq.client.encoding.tracing import producer_span
+from raftq.client.errors import Refused
+from raftq.client.models import (
+    AllManaged,
+    Enqueued,
+    Leased,
+    LeasedMessage,
+    LeasesEnded,
+    Managed,
+    Message,
+    NewMessage,
+    NextMessage,
+    Page,
+    Results,
+    Transacted,
+)
+from raftq.client.operations.base import BaseOperations, Consistency, message_path, queue_path
+from raftq.client.operations.settle import SettleOperations
+from raftq.client.producing.dropped_message_warnings import warn_of_duplicate_parts, warn_of_own_duplicate
+from raftq.client.settings import Filter
+from raftq.client.transactions import Enqueue, Operation, to_api_operation, unsupported_field, without_field
+from raftq.client.validation import check_list, check_seconds
+
+
+class MessageOperations(BaseOperations, SettleOperations):
+    async def enqueue(
+        self,
+        queue: str,
+        messages: Sequence[NewMessage],
+        *,
+        request_id: RequestId = FRESH,
+        request_seconds: float | None = None,
+    ) -> Enqueued:
+        """Enqueue all `messages` atomically, in this order. By default, nodes accept up to 1,000 per request.
+
+        Example::
+
+            await client.enqueue("mails", [NewMessage(body="ada"), NewMessage(body="bob")])
+        """
+        return await self._enqueue(queue, messages, request_id=request_id, request_seconds=request_seconds)
+
+    async def _enqueue(
+        self,
+        queue: str,
+        messages: Sequence[NewMessage],
+        *,
+        request_id: RequestId,
+        request_seconds: float | None,
+        waits_if_full: bool = True,
+    ) -> Enqueued:
+        check_list("messages", messages, "[NewMessage(body=...)]")
+        if NextMessage in map(type, messages):
+            messages = [as_new_message(message, queue) for message in messages]
+        with producer_span(queue, len(messages)):
+            body = {"messages": prepare_messages(messages), **request_fields(request_id, request_seconds)}
+            path, cache_seconds = queue_path(queue, "/messages"), reply_cache_seconds(body)
+            request = ApiRequest("POST", path, reply_cache_seconds=cache_seconds, waits_if_full=waits_if_full)
+            enqueued = await self._exchange(request, Enqueued, body)
+        warn_of_own_duplicate(queue, enqueued.messages)
+        warn_of_duplicate_parts(queue, messages, enqueued.messages)
+        return enqueued
+
+    async def lease(
+        self,
+        queue: str,
+        *,
+        max: int = 1,  # noqa: A002 - the word of the API
+        lease_seconds: float | None = None,
+        wait_seconds: float = 0.0,
+        groups: Sequence[str] | None = None,
+        request_id: RequestId = FRESH,
+        request_seconds: float | None = None,
+    ) -> list[LeasedMessage]:
+        """Lease messages. You must settle them, or extend their leases, yourself. `Queue.consume` does both for
+        you.
+
+        Args:
+            max: Maximum number of messages.
+            lease_seconds: Duration of the leases. The default is the queue's `lease_seconds`.
+            wait_seconds: If no message is ready, wait up to this long for the first one.
+            groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
+
+        Raises:
+            NotFound: The queue does not exist.
+
+        Example::
+
+            for message in await client.lease("mails", max=10, wait_seconds=20):
+                print(message.body)
+                await client.ack("mails", [message.receipt])
+        """
+        check_seconds(wait_seconds=wait_seconds, lease_seconds=lease_seconds)
+        body = {"max": max, **request_fields(request_id, request_seconds)}
+        if lease_seconds is not None:
+            body["lease_seconds"] = lease_seconds
+        check_list("groups", groups, '["ada"]')
+        if groups is not None:
+            body["groups"] = list(groups)
+
+        def build_request(wait_seconds: float) -> tuple[str, bytes]:
+            return queue_path(queue, "/lease"), encode({**body, "wait_seconds": wait_seconds})
+
+        api_request = ApiRequest(
+            "POST",
+            *build_request(wait_seconds),
+            reply_cache_seconds=reply_cache_seconds(body),
+            wait_seconds=wait_seconds,
+            for_retry=build_request,
+        )
+        return (await self._exchange(api_request, Leased)).messages
+
+    async def transact(
+        self, operations: Sequence[Operation], *, request_id: RequestId = FRESH, request_seconds: float | None = None
+    ) -> Transacted:
+        """Apply several operations atomically: either all of them take effect, or none.
+
+        Args:
+            operations: `Enqueue`, `Ack`, `Nack`, `Release` and `Reject` objects. They are applied in this order.
+
+        Raises:
+            Refused: An operation is not possible. `fields["operations"]` of the exception lists these operations.
+
+        Example::
+
+            await client.transact([
+                Ack("orders", [message.receipt]),
+                Enqueue("invoices", [NewMessage(body=message.body)]),
+            ])
+        """
+        check_list("operations", operations, '[Enqueue("jobs", [NewMessage(body=1)])]')
+        encoded = [to_api_operation(operation) for operation in operations]
+        request = request_fields(request_id, request_seconds)
+        while True:
+            try:
+                done = await self._post("/v1/transactions", {"operations": encoded, **request}, Transacted)
+                break
+            except Refused as error:
+                field = unsupported_field(error)
+                if field is None:
+                    raise
+                encoded = [without_field(operation, field) for operation in encoded]
+        for operation, result in zip(encoded, done.operations, strict=False):
+            if isinstance(enqueue := operation.get("enqueue"), Enqueue):
+                warn_of_duplicate_parts(enqueue.queue, enqueue.messages, result.messages)
+        return done
+
+    async def peek(
+        self,
+        queue: str,
+        *,
+        state: str = "ready",
+        limit: int = 100,
+        cursor: str | None = None,
+        text: str | None = None,
+        filter: Filter | None = None,  # noqa: A002 - the word of the API
+        reason: str | None = None,
+        group: str | None = None,
+        batch: str | None = None,
+        consistency: Consistency = "linearizable",
+    ) -> Page:
+        """Return a page of the queue's messages without leasing them. For the next page, pass `Page.cursor`.
+
+        With `text`, `filter`, `reason`, `group` or `batch`, a page may be empty although more pages follow: continue
+        until the cursor is None.
+
+        Args:
+            state: "ready", "delayed" or "leased".
+            limit: Maximum number of messages on the page.
+            cursor: The `cursor` of the previous page. Omit it for the first page.
+            text: Only messages with this text in their body, attributes, group key, batch name or failure reason.
+            filter: Only messages whose attributes match, as in a subscription.
+            reason: Only messages that failed for this reason, as `reasons` returns it. Numbers and ids in the
+                reason are ignored.
+            group: Only messages with exactly this group key.
+            batch: Only parts of the batch with exactly this name.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        # An empty parameter would be left out of the query, so all messages would match.
+        if reason == "":
+            raise ValueError("reason must not be empty: give one that `reasons` returns")
+        if "" in (group, batch):
+            raise ValueError(f"{'group' if group == '' else 'batch'} must not be empty: name one, or leave it out")
+        accepts = json.dumps(dict(filter)) if filter else None
+        query = {"state": state, "limit": limit, "cursor": cursor, "text": text, "filter": accepts, "reason": reason}
+        try:
+            return await self._get(queue_path(queue, "/messages"), Page, consistency, group=group, batch=batch, **query)
+        except Refused as error:
+            name, is_unknown, _ = error.detail.removeprefix("query.").partition(": is not a query parameter")
+            if not is_unknown or name not in ("group", "batch"):
+                raise
+            detail = f"The node is older than 0.6.0, and cannot filter by {name}: upgrade the cluster."
+            raise Refused(error.status, error.fields | {"detail": detail}) from None
+
+    async def message(self, queue: str, message_id: str, *, consistency: Consistency = "linearizable") -> Message:
+        """Return a message that is still in its queue.
+
+        Raises:
+            NotFound: The message is not in the queue. `job` may then report its outcome.
+        """
+        return await self._get(message_path(queue, message_id), Message, consistency)
+
+    async def delete_message(self, queue: str, message_id: str) -> None:
+        """Delete a ready or delayed message.
+
+        Raises:
+            Refused: The message is leased.
+            NotFound: The message does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
+        """
+        await self._delete(message_path(queue, message_id))
+
+    async def delete_messages(self, queue: str, ids: Sequence[str], **request: Unpack[RequestOptions]) -> list[Managed]:
+        """Delete the ready or delayed messages with these `ids`. Returns one result for each id."""
+        return await self._manage(queue, "delete", ids, **request)
+
+    async def make_ready(self, queue: str, ids: Sequence[str], **request: Unpack[RequestOptions]) -> list[Managed]:
+        """Make the delayed messages with these `ids` ready now. Returns one result for each id."""
+        return await self._manage(queue, "ready", ids, **request)
+
+    async def redrive_messages(
+        self, queue: str, ids: Sequence[str], *, to: str | None = None, **request: Unpack[RequestOptions]
+    ) -> list[Managed]:
+        """Move the messages with these `ids` back to their source queues, or to the queue `to`. Returns one result
+        for each id.
+        """
+        return await self._manage(queue, "redrive", ids, to, **request)
+
+    async def end_leases(
+        self, queue: str, *, ids: Sequence[str] | None = None, group: str | None = None, worker: str | None = None
+    ) -> LeasesEnded:
+        """Take leased messages away from a worker that hangs, selected by id, by group key or by worker.
+
+        They become ready again without counting a failure. The worker may still be running, so the work may be done
+        twice.
+
+        Args:
+            ids: End the leases of these messages.
+            group: End the leases of the messages with this group key.
+            worker: End the leases of the worker with this name.
+
+        Raises:
+            TypeError: The call does not have exactly one of `ids`, `group` and `worker`.
+            NotFound: The queue does not exist.
+        """
+        if [ids, group, worker].count(None) != 2:
+            raise TypeError("give exactly one of ids, group and worker")
+        if ids is not None:
+            check_list("ids", ids, "[message.id]")
+        wanted = {"ids": ids, "group": group, "worker": worker}
+        body = {name: value for name, value in wanted.items() if value is not None}
+        return await self._post(queue_path(queue, "/leases/end"), body, LeasesEnded)
+
+    async def _send(self, queue: str, verb: str, fields: dict[str, Any], request: RequestOptions) -> Results:
+        return await self._post(queue_path(queue, f"/{verb}"), fields | request_fields(**request), Results)
+
+    async def _manage(
+        self, queue: str, action: str, ids: Sequence[str], to: str | None = None, **request: Unpack[RequestOptions]
+    ) -> list[Managed]:
+        check_list("ids", ids, "[message.id]")
+        body = {"ids": ids, **({} if to is None else {"to": to}), **request_fields(**request)}
+        return (await self._post(queue_path(queue, f"/messages/{action}"), body, AllManaged)).results

@@ -1,0 +1,145 @@
+"""The client's methods for statistics, the causes of stuck work, and the audit log."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Any
+
+from raftq.client.models import (
+    Activity,
+    Cause,
+    Causes,
+    GroupState,
+    Muted,
+    Producers,
+    QueueConsumer,
+    QueueConsumers,
+    Reasons,
+)
+from raftq.client.operations.base import BaseOperations, Consistency, queue_path
+from raftq.client.stats import Stats
+from raftq.client.validation import check_list
+
+
+class MonitoringOperations(BaseOperations):
+    async def stats(self, queue: str | None = None, *, consistency: Consistency = "linearizable") -> Stats:
+        """Return the statistics of one queue, or of all queues together: `ready`, `leased`, `delayed`, `bytes`,
+        `oldest_ready_seconds`, `totals` and `rates`.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return await self._get("/v1/stats" if queue is None else queue_path(queue, "/stats"), Stats, consistency)
+
+    async def history(self, queue: str | None = None, *, range_seconds: float | None = None) -> dict[str, Any]:
+        """Return time series for the last hour of one queue, or of all queues together, as one node recorded them.
+        `ready`, `leased`, `delayed`, `enqueued`, `acked`, `failed` and `dead_lettered` have one value per minute.
+
+        Args:
+            range_seconds: A different time range, up to a day. The response then also has `step_seconds`, the
+                interval between values, and `marks`: leader changes, node restarts and pauses of the queue.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        path = "/v1/history" if queue is None else queue_path(queue, "/history")
+        return await self._get(path, dict[str, Any], range=range_seconds)
+
+    async def reasons(self, queue: str, *, consistency: Consistency = "linearizable") -> Reasons:
+        """Count the failure reasons of the first 10,000 messages of a queue, usually a dead-letter queue.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return await self._get(queue_path(queue, "/reasons"), Reasons, consistency)
+
+    async def consumers(self, queue: str) -> list[QueueConsumer]:
+        """Return the workers that hold messages of the queue, or sent it a lease request in the last ten minutes.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return (await self._get(queue_path(queue, "/consumers"), QueueConsumers)).consumers
+
+    async def producers(self, queue: str | None = None) -> Producers:
+        """Return the programs that enqueued into one queue, or into any queue, in the last hour, with their message
+        counts.
+        """
+        return await self._get("/v1/producers", Producers, queue=queue)
+
+    async def groups(self, queue: str, *, consistency: Consistency = "linearizable") -> list[GroupState]:
+        """Return the group keys of a queue with `fair` or `max_leased_per_group`, each with its counts and the
+        worker that holds its first message. Groups from which no message can be leased come first.
+
+        Raises:
+            NotFound: The queue does not exist.
+            Refused: The queue has neither of the two settings.
+        """
+        return await self._list(queue_path(queue, "/groups"), "groups", GroupState, consistency)
+
+    async def causes(self, queue: str | None = None) -> list[Cause]:
+        """Return the reasons why work is stuck or deserves attention, worst first, for one queue or for all queues
+        and nodes. Any node can respond, even without a quorum.
+
+        Raises:
+            NotFound: The queue does not exist, or the node is too old for this request.
+
+        Example::
+
+            for cause in await client.causes():
+                print(cause.text, cause.help)
+        """
+        return (await self._get("/v1/causes" if queue is None else queue_path(queue, "/causes"), Causes)).causes
+
+    async def muted_causes(self, queue: str) -> list[str]:
+        """Return the types of causes that are muted for the queue.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return (await self._get(queue_path(queue, "/causes"), Causes)).muted
+
+    async def mute_causes(self, queue: str, types: Sequence[str]) -> list[str]:
+        """Set the types of causes that are muted for the queue, because those conditions are intended.
+
+        Muted causes are not listed. Returns the muted types.
+
+        Args:
+            types: Values of `Cause.type`, such as `["paused"]`.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        check_list("types", types, '["paused"]')
+        return (await self._put(queue_path(queue, "/muted"), {"types": types}, Muted)).muted
+
+    async def activity(
+        self,
+        *,
+        queue: str | None = None,
+        limit: int = 100,
+        since: datetime | None = None,
+        until: datetime | None = None,
+        nodes: bool = False,
+        causes: bool = False,
+    ) -> Activity:
+        """Return the audit log of all nodes: who recently deleted, purged, paused or changed what.
+
+        Args:
+            queue: Only actions on this queue.
+            limit: Maximum number of actions.
+            since, until: Only actions in this time range.
+            nodes: Also list leader changes and node restarts.
+            causes: Also list why work was stuck in this time range. `did` is then the type of the cause.
+        """
+        since_ms, until_ms = (None if bound is None else round(bound.timestamp() * 1000) for bound in (since, until))
+        query = {
+            "queue": queue,
+            "limit": limit,
+            "since_ms": since_ms,
+            "until_ms": until_ms,
+            "nodes": "true" if nodes else None,
+            "causes": "true" if causes else None,
+        }
+        return await self._get("/v1/activity", Activity, "linearizable", **query)

@@ -1,0 +1,179 @@
+"""The client's methods that define, pause, purge, redrive and delete whole queues."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any, Unpack
+
+from raftq.client.connection.request_ids import RequestOptions, request_fields
+from raftq.client.connection.request_retries import ApiRequest
+from raftq.client.errors import Refused
+from raftq.client.models import MoveStep, Purged, Redrive
+from raftq.client.operations.base import BaseOperations, Consistency, queue_path
+from raftq.client.settings import Filter, QueueSettings, QueueState
+from raftq.client.validation import check_seconds
+
+
+class QueueOperations(BaseOperations):
+    async def queues(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[QueueState]:
+        """Return all queues whose names begin with `prefix`, sorted by name."""
+        return await self._list("/v1/queues", "queues", QueueState, consistency, prefix=prefix)
+
+    async def queue_settings(self, queue: str, *, consistency: Consistency = "linearizable") -> QueueState:
+        """Return the settings of a queue.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return await self._get(queue_path(queue), QueueState, consistency)
+
+    async def define_queue(
+        self, queue: str, settings: QueueSettings | Mapping[str, Any] | None = None, *, if_missing: bool = False
+    ) -> QueueState:
+        """Create a queue, or replace all of its settings. Omitted settings get their defaults. Existing messages
+        are not affected, and a queue paused with `pause` stays paused unless a mapping sets `paused`. Returns all
+        settings.
+
+        Args:
+            settings: A QueueSettings, or a mapping with the API's field names.
+            if_missing: Leave an existing queue unchanged, and return its settings.
+        """
+        path = queue_path(queue, "?if_missing=true" if if_missing else "")
+        return await self._put(path, settings or {}, QueueState)
+
+    async def change_queue(self, queue: str, settings: Mapping[str, Any]) -> QueueState:
+        """Change some settings of a queue, and return all settings.
+
+        Args:
+            settings: Fields of `QueueSettings` with their new values. None restores a default.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return await self._exchange(ApiRequest("PATCH", queue_path(queue), idempotent=True), QueueState, dict(settings))
+
+    async def initialize_notes(self, queue: str, notes: Mapping[str, str]) -> dict[str, str]:
+        """Restore a queue's metadata ("notes") from a backup: SQS attributes, tags and muted causes.
+
+        A queue that already has metadata is left unchanged. Returns the queue's metadata.
+
+        Args:
+            notes: The metadata from the backup.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        found = await self._put(queue_path(queue, "/notes"), {"notes": dict(notes)}, dict[str, Any])
+        return dict(found["notes"])
+
+    async def delete_queue(self, queue: str) -> None:
+        """Delete a queue with its messages.
+
+        Raises:
+            NotFound: The queue does not exist. A retry after a lost response does not raise this, since the first
+                attempt may have succeeded.
+        """
+        await self._delete(queue_path(queue))
+
+    async def purge_queue(self, queue: str, **request: Unpack[RequestOptions]) -> int:
+        """Delete all messages of a queue, including leased and delayed ones, and return their number.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return (await self._post(queue_path(queue, "/purge"), request_fields(**request), Purged)).messages
+
+    async def pause(self, queue: str, *, seconds: float | None = None, group: str | None = None) -> QueueState:
+        """Pause a queue: no messages can be leased until `resume`. Returns the queue's settings.
+
+        Args:
+            seconds: Resume the queue after this time. The new pause replaces the current one, even if that is
+                longer.
+            group: Pause only the group with this key, in all partitions.
+
+        Raises:
+            NotFound: The queue does not exist.
+            Refused: `group` is given, and the queue has no `max_leased_per_group`.
+        """
+        check_seconds(seconds=seconds)
+        fields: dict[str, Any] = {} if seconds in (None, math.inf) else {"seconds": seconds}
+        fields |= {} if group is None else {"group": group}
+        return await self._change_pause(queue_path(queue, "/pause"), fields)
+
+    async def resume(self, queue: str, *, group: str | None = None) -> QueueState:
+        """Resume a paused queue, so that messages can be leased again.
+
+        Returns the queue's settings.
+
+        Args:
+            group: Resume only the group with this key. Without it, paused groups stay paused.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        fields = {} if group is None else {"group": group}
+        return await self._change_pause(queue_path(queue, "/resume"), fields)
+
+    async def _change_pause(self, path: str, fields: dict[str, Any]) -> QueueState:
+        try:
+            return await self._exchange(ApiRequest("POST", path, idempotent=True), QueueState, fields)
+        except Refused as error:
+            if not error.detail.startswith("group: there is no such field"):
+                raise
+            detail = "Pausing or resuming a group needs raftq 0.6.0: upgrade every node."
+            raise Refused(409, {"detail": detail, "reason": "version"}) from error
+
+    async def redrive(
+        self,
+        queue: str,
+        *,
+        to: str | None = None,
+        filter: Filter | None = None,  # noqa: A002 - the word of the API
+        messages_per_second: int | None = None,
+        max_redrives: int | None = None,
+        limit: int | None = None,
+        **request: Unpack[RequestOptions],
+    ) -> Redrive:
+        """Start moving dead letters back to their source queues. The cluster continues in the background: see
+        `redrive_state`.
+
+        Args:
+            to: Move all messages to this queue instead.
+            filter: Move only messages whose attributes match, as in a subscription.
+            messages_per_second: Maximum rate of the redrive.
+            max_redrives: Skip messages that were already redriven this many times.
+            limit: Maximum number of messages to move.
+        """
+        body = {
+            "to": to,
+            "filter": dict(filter or {}),
+            "messages_per_second": messages_per_second,
+            "max_redrives": max_redrives,
+            "limit": limit,
+        }
+        return await self._post(queue_path(queue, "/redrive"), body | request_fields(**request), Redrive)
+
+    async def move_messages(self, queue: str, *, to: str, **request: Unpack[RequestOptions]) -> MoveStep:
+        """Move the next messages of a quarantined queue, or of one without leased messages, to the queue `to`. Call
+        it until `done` is true: no message is moved twice.
+        """
+        return await self._post(queue_path(queue, "/move"), {"to": to} | request_fields(**request), MoveStep)
+
+    async def redrive_state(self, queue: str) -> Redrive:
+        """Return the state of the queue's last redrive.
+
+        Raises:
+            NotFound: There was no redrive.
+        """
+        return await self._get(queue_path(queue, "/redrive"), Redrive)
+
+    async def cancel_redrive(self, queue: str) -> Redrive:
+        """Cancel the queue's running redrive.
+
+        Messages that were already moved are not moved back.
+
+        Raises:
+            NotFound: There was no redrive.
+        """
+        return await self._exchange(ApiRequest("DELETE", queue_path(queue, "/redrive"), idempotent=True), Redrive)

@@ -1,0 +1,51 @@
+"""The client's module paths, pickles and logger names of 0.6.0, which wrote `client_paths.json`."""
+
+from __future__ import annotations
+
+import json
+import pickle
+import re
+from importlib import import_module
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+import raftq
+from raftq import Ack, Batching, NewMessage, Patience, testing
+from raftq.client.connection import request_retries
+from raftq.client.connection.request_ids import FRESH
+from raftq.client.operations.archive import ArchiveForgotten
+
+RELEASED = json.loads(Path(__file__).with_name("client_paths.json").read_text())
+
+
+def test_released_modules_can_be_imported() -> None:
+    for name in RELEASED["modules"]:
+        assert import_module(name).__name__.split(".")[-1] == name.split(".")[-1]
+    with pytest.raises(ModuleNotFoundError):
+        import_module("raftq.client.nothing")
+
+
+def test_public_names_are_still_in_their_released_modules() -> None:
+    for name, module in RELEASED["exports"].items():
+        assert getattr(import_module(module), name) is getattr(testing if name in testing.__all__ else raftq, name)
+
+
+def test_a_patch_of_a_released_path_reaches_the_moved_module() -> None:
+    with mock.patch("raftq.client.request_retries.SLOW_SECONDS", 123):
+        assert request_retries.SLOW_SECONDS == 123
+
+
+def test_released_pickles_load() -> None:
+    recorded = testing.RecordedMessage(queue="jobs", body=1)
+    expected = [Patience(), Batching(), NewMessage(body=1), Ack("jobs", ["r"]), recorded, FRESH, ArchiveForgotten]
+    assert pickle.loads(RELEASED["pickle"].encode("latin-1")) == expected
+
+
+def test_logger_names_do_not_depend_on_module_paths() -> None:
+    sources = [file.read_text() for file in Path(raftq.__file__).with_name("client").rglob("*.py")]
+    assert {name for text in sources for name in re.findall(r"= Log\((.*)\)", text)} == {
+        '"raftq.client"',
+        '"raftq.worker"',
+    }
