@@ -11,13 +11,7 @@ from pathlib import Path
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.storage.data_folder_reader import FolderReader
 from raftq.storage.environment import Environment
-from raftq.storage.errors import (
-    EnvironmentBusy,
-    EnvironmentDamaged,
-    EnvironmentUnusable,
-    StorageError,
-    StorageFull,
-)
+from raftq.storage.errors import EnvironmentBusy, EnvironmentDamaged, EnvironmentUnusable, StorageError, StorageFull
 from raftq.storage.snapshot import SnapshotError
 
 

@@ -13,13 +13,7 @@ from raftq.queues import records
 from raftq.queues.command_base import Effect, Refused, handles
 from raftq.queues.features.metadata import METADATA_BYTES_MAX, Metadata, apply_changes
 from raftq.queues.features.topics import topics
-from raftq.queues.features.topics.topics import (
-    Subscribe,
-    SubscriptionRecord,
-    TopicDefined,
-    TopicKey,
-    Topics,
-)
+from raftq.queues.features.topics.topics import Subscribe, SubscriptionRecord, TopicDefined, TopicKey, Topics
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueKey
 from raftq.queues.state import State

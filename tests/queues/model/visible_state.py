@@ -6,9 +6,7 @@ from typing import Any
 
 from raftq.chaos.simulation.reference.queue_state import Queue
 from raftq.queues.active_leases import ActiveLease
-from raftq.queues.commands import (
-    CreateToken,
-)
+from raftq.queues.commands import CreateToken
 from raftq.queues.features.tokens import TokenRecord
 
 
