@@ -31,15 +31,16 @@ from aiohttp.web_protocol import RequestPayloadError
 
 from raftq.api.http import identifiers, problems, token_format
 from raftq.api.http.fast_parser import BufferedRequest, Request
+from raftq.api.http.headers import ATTEMPT
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import Response
 from raftq.api.interfaces import ClientConnection, Node
 from raftq.api.monitoring import diagnosis_routes, peer_handlers
 from raftq.api.monitoring.monitoring_state import MonitoringState
-from raftq.api.request import audit, auth, leader_redirect, reads
+from raftq.api.request import attempts, audit, auth, leader_redirect, reads
 from raftq.api.request.context import REQUESTS_LIMIT, RequestContext
 from raftq.api.request.listener import Listener
-from raftq.api.request.routing import RequestPlan, Router, plan_request
+from raftq.api.request.routing import RequestPlan, Route, Router, plan_request
 from raftq.api.route_table import ROUTES
 from raftq.api.sqs import route as sqs
 from raftq.replication.replica import ForwardLimitReached, Halted, NotLeader, ReplicaError
@@ -147,7 +148,12 @@ class Api:
                 connection.begin_request(request)
                 plan = _plan_request(ctx)
             await self._admit(ctx, plan)
-            response = await ctx.run_handler(plan.route.handler)
+            handler = plan.route.handler
+            if (attempt := request.headers.get(ATTEMPT)) is not None and _takes_attempt(plan.route):
+                ctx.attempt = attempts.parse(attempt)
+                if ctx.attempt.number:
+                    handler = partial(attempts.run_repetition, handler)
+            response = await ctx.run_handler(handler)
         except Exception as error:
             response = await self._error_response(ctx, error)
         finally:
@@ -236,6 +242,10 @@ class Api:
             request, target = ctx.request, token_format.redacted(ctx.target[:200])
             _log.error("a request failed", method=request.method, target=target, **problems.log_fields(error))
         return problem.response()
+
+
+def _takes_attempt(route: Route) -> bool:
+    return route.leader and route.method != "GET" and route is not sqs.ROUTE
 
 
 def _plan_request(ctx: RequestContext) -> RequestPlan:

@@ -6,7 +6,7 @@ Each command is declared in the module that handles it. A node that finds an unk
 
 from __future__ import annotations
 
-from typing import Any, Final, get_args
+from typing import TYPE_CHECKING, Any, Final, get_args
 
 import msgspec
 
@@ -24,6 +24,7 @@ from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.expiry import Expire
 from raftq.queues.features import partition_routing
 from raftq.queues.features.archive_options import ForgetArchive, SetArchiveMode
+from raftq.queues.features.attempts import Attempt, CheckAttempts
 from raftq.queues.features.batches.batches import BATCH_ATTRIBUTES
 from raftq.queues.features.batches.commands import PARTS_MAX, CancelBatch, CloseBatch, CreateBatch, InBatch
 from raftq.queues.features.bulk_actions import ManageMessages
@@ -95,7 +96,20 @@ from raftq.replication.commands import Control, UnknownCommand
 
 #: The lease commands that carry the name of their worker.
 WorkerLease = LeaseBy | LeaseGroupsBy
-Command = QueueCommand | Control
+if TYPE_CHECKING:
+    _AnyQueueCommand = QueueCommand
+else:
+    _AnyQueueCommand = union_of_subclasses(QueueCommand)
+
+
+class Guarded(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False, tag=141):
+    """Apply `CheckAttempts` of these attempts, and then, if they are valid, the command. From machine version 16."""
+
+    attempts: list[Attempt]
+    command: _AnyQueueCommand
+
+
+Command = QueueCommand | Guarded | Control
 
 #: All command classes.
 COMMANDS: Final[tuple[type[Any], ...]] = (*tagged_subclasses(QueueCommand), *get_args(Control))
@@ -106,7 +120,7 @@ TAGS: Final[dict[type[Any], int]] = {kind: kind.__struct_config__.tag for kind i
 #: new code must write identical tables. A node that does not support the version stops.
 VERSION_MAX: Final = 16
 
-_decoder = msgspec.msgpack.Decoder[Command](union_of_subclasses(QueueCommand) | Control)
+_decoder = msgspec.msgpack.Decoder[Command](union_of_subclasses(QueueCommand) | Guarded | Control)
 
 encode = msgspec.msgpack.Encoder().encode
 

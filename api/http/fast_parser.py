@@ -17,7 +17,7 @@ from aiohttp.web_request import BaseRequest
 from msgspec import Struct
 from multidict import CIMultiDict, CIMultiDictProxy
 
-from raftq.api.http.headers import FOR, FORWARD, FORWARDED, NAMESPACE, WAITED, WORKER
+from raftq.api.http.headers import ATTEMPT, FOR, FORWARD, FORWARDED, NAMESPACE, WAITED, WORKER
 from raftq.api.interfaces import ClientConnection
 
 _HEAD: Final = re.compile(
@@ -30,6 +30,7 @@ _FIELD: Final = re.compile(r"([^:]+):[\t ]*((?:[^\r]*[^\r\t ])?)[\t ]*\r\n")
 _VARYING_NAMES: Final = (
     hdrs.AUTHORIZATION,
     hdrs.CONTENT_LENGTH,
+    ATTEMPT,
     "Amz-Sdk-Invocation-Id",
     "X-Amz-Content-Sha256",
     "X-Amz-Date",

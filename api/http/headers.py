@@ -17,5 +17,8 @@ FOR = "Raftq-For"
 WAITED = "Raftq-Waited"
 #: Request header of a lease or a stream handshake: the name of the worker, which the dashboard shows.
 WORKER = "Raftq-Worker"
+#: Request header of a write that the client may repeat, see `api/request/attempts.py`. It has another prefix, because
+#: older nodes leave their fast path for an unknown `Raftq-` header.
+ATTEMPT = "Rq-Attempt"
 #: Response header of a follower that needed the leader: the leader's URL, so that the client can go there next time.
 LEADER = "Raftq-Leader"

@@ -44,6 +44,7 @@ KINDS = {
     "conflict": (409, "The request conflicts with the current state"),
     "transaction-refused": (409, "An operation of the transaction cannot be done"),
     "gone": (410, "The lease has expired, or the message was settled"),
+    "stale-attempt": (412, "The attempt was revoked, or names an outdated epoch"),
     "too-large": (413, "The request is over a limit"),
     "target-too-long": (414, "The target of the request is too long"),
     "unsupported-media-type": (415, "This content type is not understood"),
@@ -277,11 +278,22 @@ def not_formed() -> Problem:
     return Problem("not-formed", detail, retry_after=1)
 
 
+class StaleAttempt(replica.ReplicaError):
+    """A command was refused because of its `Rq-Attempt`. Like a lost leader, this says nothing about the command."""
+
+    def __init__(self, epoch: int) -> None:
+        super().__init__(epoch)
+        self.epoch = epoch
+
+
 def from_replica_error(error: replica.ReplicaError) -> Problem:
     """Return the problem for an error of the replica."""
     match error:
         case replica.Halted():
             return halted(error.index)
+        case StaleAttempt():
+            detail = f"If you still wait for this request, send it again with the epoch {error.epoch} in Rq-Attempt."
+            return Problem("stale-attempt", detail, epoch=error.epoch)
         case replica.CheckFailed():
             return Problem("internal", f"This is a defect of raftq ({error}); the node logged it.", applied="no")
         case replica.NotLeader(leader=str(leader)):

@@ -28,6 +28,7 @@ from raftq.api.interfaces import ClientConnection
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.routing import Handler, Route
 from raftq.api.request.shared_state import SharedState
+from raftq.queues.features.attempts import Attempt
 from raftq.queues.features.tokens import TokenRecord
 from raftq.replication.replica import ReplicaError
 
@@ -60,6 +61,9 @@ class RequestContext:
     redirected = False
     #: True once a command of this request was committed and has changed something.
     changed = False
+    #: The header `Rq-Attempt` of a write, and whether the cluster has checked it, which revokes the earlier attempts.
+    attempt: Attempt | None = None
+    is_attempt_checked = False
     #: What to record in the log of operator actions. If None, the route's default action is recorded, provided that
     #: `changed` is true.
     activity: RequestActivity | None = None

@@ -31,6 +31,7 @@ T = TypeVar("T")
 #: Default time for which the reply to a `request_id` is cached, which makes retries idempotent.
 REQUEST_SECONDS = 300.0
 _REQUEST_MS = milliseconds(REQUEST_SECONDS)
+_ATTEMPTS_VERSION = commands.CheckAttempts.since
 
 
 async def propose(
@@ -51,6 +52,13 @@ async def propose(
     if ctx.arrived_at:
         shared.counters.parse_seconds.observe(monotonic() - ctx.arrived_at)
         ctx.arrived_at = 0.0
+    proposal: commands.QueueCommand | commands.Guarded = command
+    if (attempt := ctx.attempt) is not None:
+        if shared.version < _ATTEMPTS_VERSION:
+            await confirm_version(ctx, _ATTEMPTS_VERSION)
+        if attempt.epoch < shared.attempt_epoch - 1:  # a new client begins with epoch 0: spare the log its command
+            raise problems.StaleAttempt(shared.attempt_epoch)
+        proposal = guarded(ctx, command)
     commit: Any  # has the signature of `Replica.propose`, for this type of command
     if len(ctx.body) > LARGE_BYTES:
         commit = partial(_commit_large, ctx)
@@ -58,10 +66,14 @@ async def propose(
         shared.admission.large_commands.small_commands += 1
         commit = shared.enqueues.propose if type(command) is commands.Enqueue else replica.propose
     try:
-        committed: Committed = await commit(command, ctx.client, ctx.token)
+        committed: Committed = await commit(proposal, ctx.client, ctx.token)
     except NotLeader as error:
-        committed = await leader_retries.retry(ctx, partial(commit, command, ctx.client, ctx.token), error)
+        committed = await leader_retries.retry(ctx, partial(commit, proposal, ctx.client, ctx.token), error)
     reply = committed.reply
+    if type(reply) is replies.AttemptsInvalid:
+        shared.attempt_epoch = reply.epoch
+        raise problems.StaleAttempt(reply.epoch)
+    ctx.is_attempt_checked = True
     if isinstance(reply, replies.Refused):
         raise problems.from_refusal(reply.reason, reply.detail, reply.queue or queue)
     assert isinstance(reply, kind), reply
@@ -71,6 +83,13 @@ async def propose(
     else:
         ctx.changed = ctx.changed or _has_changed(reply)
     return reply, committed
+
+
+def guarded(ctx: RequestContext, command: commands.QueueCommand) -> commands.QueueCommand | commands.Guarded:
+    """Return the command in the form that has no effect once the request's attempt is revoked."""
+    if ctx.attempt is None or ctx.shared.version < _ATTEMPTS_VERSION:
+        return command
+    return commands.Guarded([ctx.attempt], command)
 
 
 def record_producer(ctx: RequestContext, queue: str, reply: replies.Enqueued, wall_ms: int) -> None:
@@ -88,6 +107,8 @@ def _has_changed(reply: object) -> bool:
             return replies.DONE in b"".join(reply.results)
         case replies.Transacted():
             return not reply.failures
+        case replies.AttemptsValid():
+            return False
         case _:
             return True
 
@@ -133,7 +154,7 @@ def downgrade_command(ctx: RequestContext, command: Any) -> Any:
 
 
 async def _commit_large(
-    ctx: RequestContext, command: commands.QueueCommand, client: str, token: Token | None
+    ctx: RequestContext, command: commands.QueueCommand | commands.Guarded, client: str, token: Token | None
 ) -> Committed:
     """Commit a large command when it is its turn: `LargeCommandGate` lets one large command at a time into the log.
 
@@ -142,7 +163,7 @@ async def _commit_large(
     copy without messages is proposed instead, which gets the cached reply. Raises ReplicaError, or ConnectionResetError
     if the client disconnected before its turn.
     """
-    probe = _reply_cache_probe(command)
+    probe = _reply_cache_probe(command.command if isinstance(command, commands.Guarded) else command)
 
     def has_cached_reply() -> bool:
         return probe is not None and bool(read_before_change(ctx, lambda view: view.has_cached_reply(probe)))
@@ -152,7 +173,7 @@ async def _commit_large(
             if ctx.disconnected:
                 raise ConnectionResetError("the client closed the connection")
             if probe is not None and has_cached_reply():
-                committed = await ctx.node.replica.propose(probe, client, token)
+                committed = await ctx.node.replica.propose(guarded(ctx, probe), client, token)
                 if not isinstance(committed.reply, replies.Refused):
                     return committed
             return await ctx.node.replica.propose(command, client, token)

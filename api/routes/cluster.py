@@ -15,7 +15,7 @@ from raftq.api.http import identifiers, problems, request_schemas, response_sche
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import Response, StreamedResponse
 from raftq.api.interfaces import BackupRefused
-from raftq.api.request import advertised_urls, leader_retries, reads
+from raftq.api.request import advertised_urls, attempts, leader_retries, reads
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
 from raftq.api.routes import stats
@@ -194,8 +194,13 @@ async def _change_cluster(ctx: RequestContext, change: Callable[[], Awaitable[T]
     Raises ReplicaError, or Problem 503 if the outcome is unknown. That Problem tells the client to check the cluster
     first, because such a change has no request id that would make a retry safe.
     """
+
+    async def change_unless_revoked() -> T:
+        await attempts.check(ctx)
+        return await change()
+
     try:
-        return await leader_retries.run_with_retry(ctx, change)
+        return await leader_retries.run_with_retry(ctx, change_unless_revoked)
     except OutcomeUnknown as error:
         detail = f"The change may have happened ({error}): check GET /v1/cluster before you repeat it."
         raise Problem("outcome-unknown", detail, applied="unknown", retry_after=1) from error
@@ -262,7 +267,7 @@ async def verify(ctx: RequestContext) -> Response:
     Each node verifies its checksums and computes a digest, throttled. A node that is damaged, or that differs from a
     majority, stops serving.
     """
-    index = await leader_retries.run_with_retry(ctx, lambda: ctx.node.replica.verify(token=ctx.token))
+    index = await _change_cluster(ctx, lambda: ctx.node.replica.verify(token=ctx.token))
     ctx.activity = RequestActivity(name="all")
     return ctx.respond(response_schemas.VerificationStarted(index), 202)
 

@@ -16,7 +16,7 @@ from raftq.api.http.responses import Response
 from raftq.api.request import auth, grants
 from raftq.api.request.audit import RequestActivity, activity_for_messages, operator_name
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import check_version, propose, read_before_change, request_key
+from raftq.api.request.proposals import check_version, guarded, propose, read_before_change, request_key
 from raftq.api.request.reads import (
     PAGE_MAX,
     bool_parameter,
@@ -112,7 +112,7 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
         pause = UNSET if info is None else _pause_response(ctx, view, info)
         if dead is not None and dlq_applied and view.queue(dead) is None:
             create_dlq = commands.DefineQueue(dead, QueueSettings(), only=[])
-            await ctx.node.replica.propose(create_dlq, ctx.client, ctx.token)
+            await ctx.node.replica.propose(guarded(ctx, create_dlq), ctx.client, ctx.token)
     options = (
         reply.options if isinstance(reply, replies.QueueDefinedWithOptions) else {} if info is None else info.options
     )

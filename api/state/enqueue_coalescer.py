@@ -14,11 +14,11 @@ import asyncio
 from collections import Counter
 from collections.abc import Hashable
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from raftq.api.interfaces import Node
 from raftq.queues import message_format
-from raftq.queues.commands import Enqueue, EnqueuePart, EnqueueSingles
+from raftq.queues.commands import Enqueue, EnqueuePart, EnqueueSingles, Guarded
 from raftq.queues.replies import SinglesEnqueued
 from raftq.replication.replica import Committed, OutcomeUnknown, ReplicaError, Token
 
@@ -36,7 +36,7 @@ _IDLE_ITERATIONS: Final = 3
 class _Group:
     """Commands that differ only in their message, dedup id and request id."""
 
-    __slots__ = ("bytes", "client", "commands", "deadline", "futures", "key", "timer", "token")
+    __slots__ = ("bytes", "client", "commands", "deadline", "futures", "key", "proposals", "timer", "token")
 
     #: Proposes the group when it has gathered for long enough.
     timer: asyncio.Handle
@@ -46,16 +46,20 @@ class _Group:
         #: Event loop time after which the group waits for nothing.
         self.deadline = deadline
         self.commands: list[Enqueue] = []
+        #: Each command as its request would propose it alone.
+        self.proposals: list[Enqueue | Guarded] = []
         self.futures: list[asyncio.Future[Committed]] = []
         self.bytes = 0
 
-    def shared_command(self) -> EnqueueSingles:
+    def shared_command(self) -> EnqueueSingles | Guarded:
         first, parts = self.commands[0], [command.parts[0] for command in self.commands]
         part = EnqueuePart(parts[0].priority, parts[0].delay_ms, message_format.join_singles([p.blob for p in parts]))
         if parts[0].dedup_ids is not None:
             part.dedup_ids = [dedup_id for single in parts for dedup_id in single.dedup_ids or ()]
         ids = [command.request.id if command.request else "" for command in self.commands]
-        return EnqueueSingles(first.queue, part, ids, first.request.keep_ms if first.request else 0)
+        shared = EnqueueSingles(first.queue, part, ids, first.request.keep_ms if first.request else 0)
+        attempts = [proposal.attempts[0] for proposal in self.proposals if type(proposal) is Guarded]
+        return Guarded(attempts, shared) if attempts else shared
 
 
 class EnqueueCoalescer:
@@ -71,11 +75,12 @@ class EnqueueCoalescer:
         #: Number of requests that a shared command has enqueued.
         self.coalesced = 0
 
-    def propose(self, command: Enqueue, client: str, token: Token | None) -> asyncio.Future[Committed]:
+    def propose(self, proposal: Enqueue | Guarded, client: str, token: Token | None) -> asyncio.Future[Committed]:
         """Like `Replica.propose`, but the command may be applied after commands that are proposed later."""
         if not self._is_crowded and (self._latest is None or self._latest.done()):
-            self._latest = self._node.replica.propose(command, client, token)
+            self._latest = self._node.replica.propose(proposal, client, token)
             return self._latest
+        command: Any = proposal.command if type(proposal) is Guarded else proposal
         part, request = command.parts[0], command.request
         size = len(part.blob)
         if (
@@ -84,20 +89,21 @@ class EnqueueCoalescer:
             or part.replace_keys
             or not message_format.is_single(part.blob)
         ):
-            return self._node.replica.propose(command, client, token)
+            return self._node.replica.propose(proposal, client, token)
         # The leader serves clients round robin, and checks the token of a forwarded command.
         sender = client if token is None else (client, token.id, token.digest)
         key = sender, command.queue, part.priority, part.delay_ms, part.dedup_ids is None, request and request.keep_ms
         group = self._groups.get(key)
         if group is None:
             if not self._can_share(command.queue):
-                return self._node.replica.propose(command, client, token)
+                return self._node.replica.propose(proposal, client, token)
             group = self._open_group(key, client, token)
         elif group.bytes + size > message_format.BLOB_BYTES_MAX or len(group.commands) == _REQUESTS_MAX:
             self._propose_group(group)
             group = self._open_group(key, client, token)
         self._latest = future = self._loop.create_future()
         group.commands.append(command)
+        group.proposals.append(proposal)
         group.futures.append(future)
         group.bytes += size
         return future
@@ -123,7 +129,7 @@ class EnqueueCoalescer:
         del self._groups[group.key]
         self._in_flight[group.key] += len(group.commands)
         self._is_crowded = len(group.commands) > 1
-        command = group.shared_command() if self._is_crowded else group.commands[0]
+        command = group.shared_command() if self._is_crowded else group.proposals[0]
         self._submit(command, group).add_done_callback(partial(self._on_outcome, group))
 
     def _on_outcome(self, group: _Group, outcome: asyncio.Future[Committed]) -> None:
@@ -155,13 +161,13 @@ class EnqueueCoalescer:
                 if not future.done():
                     future.set_result(Committed(index, position, reply, None, wall_ms))
         elif error is None or (isinstance(error, ReplicaError) and not isinstance(error, OutcomeUnknown)):
-            for command, future in zip(group.commands, group.futures, strict=True):
+            for command, future in zip(group.proposals, group.futures, strict=True):
                 self._submit(command, group).add_done_callback(partial(_copy_outcome, future))
         else:
             for future in group.futures:
                 _copy_outcome(future, outcome)
 
-    def _submit(self, command: Enqueue | EnqueueSingles, group: _Group) -> asyncio.Future[Committed]:
+    def _submit(self, command: Enqueue | EnqueueSingles | Guarded, group: _Group) -> asyncio.Future[Committed]:
         """Propose a command, and report even an immediate error through the future."""
         try:
             return self._node.replica.propose(command, group.client, group.token)

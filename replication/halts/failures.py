@@ -41,7 +41,8 @@ class EntryFailed(Exception):
             traceback.clear_frames(error.__traceback__)  # the second attempt needs the memory of their variables
 
     def log_fields(self) -> dict[str, Any]:
-        step = "end of entry" if self.command is None else type(self.command).__name__
+        command = getattr(self.command, "command", self.command)  # an envelope's name would say nothing
+        step = "end of entry" if command is None else type(command).__name__
         return {"entry": self.index, "position": self.position, "command": step, **_log_fields(self.error)}
 
 

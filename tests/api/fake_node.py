@@ -32,6 +32,10 @@ from raftq.replication.state_machine import Meta
 from raftq.replication.verification_results import VerificationStatus
 
 
+def _unguarded(command: Any) -> Any:
+    return command.command if type(command) is commands.Guarded else command
+
+
 class LocalReplica:
     def __init__(
         self, node_id: str, on_effects: Callable[[list[Effect]], None], on_ended: Callable[[list[CompletedRange]], None]
@@ -71,7 +75,7 @@ class LocalReplica:
         self._check()
         if self.refuse is not None:
             raise self.refuse
-        if self.untaken[kind := type(command)]:
+        if self.untaken[kind := type(_unguarded(command))]:
             self.untaken[kind] -= 1
             raise NotLeader(None)
         future = asyncio.get_running_loop().create_future()
@@ -82,9 +86,9 @@ class LocalReplica:
 
     async def _commit(self, command: Any, encoded: bytes, future: asyncio.Future[Committed]) -> None:
         if self.gate is not None:
-            self.withheld.append(command)
+            self.withheld.append(_unguarded(command))
             await self.gate.wait()
-            self.withheld.remove(command)
+            self.withheld.remove(_unguarded(command))
         command_encoding.check(command, encoded, commands.decode(encoded))
         committed = self.apply(command)
         if self.unsure is not None:
@@ -95,6 +99,9 @@ class LocalReplica:
     def apply(self, command: Any) -> Committed:
         self.index += 1
         meta = Meta(self.index, 0, 1, self.clock_ms, self.clock_ms)
+        if type(command) is commands.Guarded:
+            check = commands.CheckAttempts(command.attempts)
+            command = command.command if self.machine.run(meta, check)[0].has_effect() else check
         reply, effects = self.machine.run(meta, command)
         messages: Any = self.machine.deliveries(reply) if isinstance(reply, Leased) else None
         if messages:

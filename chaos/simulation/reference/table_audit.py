@@ -31,7 +31,7 @@ from raftq.queues.blocks import COMPACTION_VERSION, Block, sparseness
 from raftq.queues.counters import COUNTS, TOTALS
 from raftq.queues.dedup import decode_dedup
 from raftq.queues.expiry import EXCUSED_LEASES
-from raftq.queues.features import tokens
+from raftq.queues.features import attempts, tokens
 from raftq.queues.features.archive_options import ARCHIVE_MODE
 from raftq.queues.features.groups import tables
 from raftq.queues.features.groups.fair_queues import MIGRATION
@@ -143,6 +143,7 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     if any(records.decode_int(value) > cluster.last_lease for _, value in _table(txn, EXCUSED_LEASES)):
         raise_invariant_broken("a lease that has not begun is excused from failing")
     _check_tokens(txn)
+    _check_revocations(txn)
     _expect_equal("deadlines", _read_timers(txn, keys.DEADLINE), _expected_lease_timers(txn))
     _expect_equal("timers by wall time", _read_timers(txn, keys.WALL_TIMER), _expected_wall_timers(txn))
     ends = Counter((decode_outcome(value).expires_ms, key) for key, value in _table(txn, OUTCOME))
@@ -229,6 +230,12 @@ def _check_topics(txn: Tables, cluster: Cluster, queues: set[str]) -> set[int]:
 def _parse_subscription_key(key: bytes) -> tuple[str, str]:
     """Return (topic key, queue key) from a subscription's table key that begins with the topic."""
     return key[1:].partition(b"\0")[0].decode(), subscribed_key(key)
+
+
+def _check_revocations(txn: Tables) -> None:
+    found = [int.from_bytes(key[1:], "big") for key, _ in _table(txn, attempts.REVOCATION)]
+    latest = range(max(found, default=-1) + 1)[-2 * attempts.EPOCH_REVOCATIONS_MAX :]
+    _expect_equal("sequence numbers of revocations", found, list(latest))
 
 
 def _check_tokens(txn: Tables) -> None:

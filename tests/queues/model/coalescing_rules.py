@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule
 
 from raftq.queues import message_format
-from raftq.queues.commands import Enqueue, EnqueuePart, EnqueueSingles, RequestKey
+from raftq.queues.commands import Attempt, CheckAttempts, Enqueue, EnqueuePart, EnqueueSingles, RequestKey
 from raftq.replication.commands import SetVersion
 from tests.queues.model.strategies import IDS, QUEUES, small
 
@@ -17,6 +17,13 @@ _REQUESTS = st.tuples(st.sampled_from([b"", b"a", b"b"]), IDS, st.sampled_from([
 
 
 class CoalescingRules(RuleBasedStateMachine):
+    @rule(attempts=st.lists(st.builds(Attempt, st.sampled_from([0, 0, 0, 1]), st.integers(0, 1), st.integers(0, 2))))
+    def attempts_are_checked_together_and_alone(self: Any, attempts: list[Attempt]) -> None:
+        self.do(SetVersion(CheckAttempts.since))
+        self.do(CheckAttempts(attempts[:3]))
+        for attempt in attempts[:3]:
+            self.do(CheckAttempts([attempt]))
+
     @rule(
         queue=QUEUES,
         requests=st.lists(_REQUESTS, min_size=1, max_size=5),

@@ -26,6 +26,7 @@ _COUNTS, _SIZES = (2, 3), (16, 200)
 STEP_LIMITS: dict[str, tuple[int, ...]] = {
     "archive.recorder._CACHED_MAX": _COUNTS,
     "archive_options.FORGOTTEN_MAX": _COUNTS,
+    "attempts.EPOCH_REVOCATIONS_MAX": _COUNTS,
     "blocks.COALESCE_BYTES_MAX": _SIZES,
     "blocks.COMPACTION_BYTES_PER_UNIT": _SIZES,
     "blocks._CACHE_BYTES_MAX": _SIZES,

@@ -143,6 +143,12 @@ def change_archive(load: Workload, kind: Any) -> Any:
     return kind(load.queue(), load.pick("on", "no-bodies", "off")) if kind is c.SetArchiveMode else kind(load.queue())
 
 
+@generates(c.CheckAttempts, weight=0.3)
+def check_attempts(load: Workload, kind: Any) -> Any:
+    epoch = load.pick(0, 0, 1, 2, 3)
+    return kind([c.Attempt(epoch, load.pick(*range(8)), load.pick(0, 1, 2, 3)) for _ in range(load.pick(1, 3))])
+
+
 @generates(c.SaveReplayState, weight=0.1)
 def save_replay_state(load: Workload, kind: Any) -> Any:
     request = load.request()

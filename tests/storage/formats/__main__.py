@@ -28,11 +28,13 @@ from raftq.queues.commands import (
     Ack,
     AckWithResults,
     AppliedOption,
+    Attempt,
     Backoff,
     CancelBatch,
     CancelMessage,
     CancelMessageBy,
     CancelRedrive,
+    CheckAttempts,
     CheckedSlots,
     CloseBatch,
     Command,
@@ -62,6 +64,7 @@ from raftq.queues.commands import (
     FollowUp,
     ForgetArchive,
     Grant,
+    Guarded,
     InBatch,
     Lease,
     LeaseBy,
@@ -193,6 +196,7 @@ class Story:
         await self._outage()
         await self._tracebacks()
         await self._paused_groups()
+        await self._revoked_attempts()
         await self._do(SkipIds())
         await self._do(TakeDigest())
 
@@ -647,6 +651,12 @@ class Story:
         await self._do(SetArchiveMode("default/cards", "no-bodies"))
         await self._do(ForgetArchive("default/old-cards"))
         await self._do(SaveReplayState.numbered("cards", 1, b"progress"))
+
+    async def _revoked_attempts(self) -> None:
+        """A first attempt, a repetition, and the attempt that this repetition has revoked."""
+        for attempt in (Attempt(0, 7, 0), Attempt(0, 8, 1), Attempt(0, 8, 0)):
+            await self._do(Guarded([attempt], Enqueue("default/attempts", [_part("a")])))
+        await self._do(CheckAttempts([Attempt(0, 9, 2)]))
 
     async def _outage(self) -> None:
         """A unique job that fails without using a retry, after a second message has taken its id."""

@@ -13,6 +13,7 @@ import msgspec
 from raftq.chaos.simulation.reference import queue_state
 from raftq.chaos.simulation.reference.batch_model import Batches
 from raftq.chaos.simulation.reference.queue_model.archive_options import change_archive
+from raftq.chaos.simulation.reference.queue_model.attempts import check_attempts
 from raftq.chaos.simulation.reference.queue_model.bulk_actions import manage_messages, remove_message
 from raftq.chaos.simulation.reference.queue_model.control_commands import incarnate, skip_ids
 from raftq.chaos.simulation.reference.queue_model.enqueue import (
@@ -206,6 +207,8 @@ class Model(ModelState):
                 return define_with_metadata(self, meta, command)
             case commands.SetArchiveMode() | commands.ForgetArchive():
                 return change_archive(self, meta, command)
+            case commands.CheckAttempts():
+                return check_attempts(self, command)
             case commands.SaveReplayState():
                 return TOO_EARLY if self.version < command.since else replies.ReplayStateSaved(command.value)
             case commands.PauseQueue():

@@ -45,6 +45,8 @@ class ModelState(ABC):
         self.first_tokens: set[str] = set()
         #: The reply cache for transactions, which belong to no single queue.
         self.requests: queue_state.ReplyCache = {}
+        #: Every attempt that has revoked earlier attempts, in order.
+        self.revocations: list[commands.Attempt] = []
         self.message_options = MessageOptions()
         self.last_queue = self.last_lease = self.incarnation = 0
         self.version = 1
