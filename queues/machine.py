@@ -13,9 +13,10 @@ from typing import Final
 
 from raftq.queues import dedup, expiry
 from raftq.queues.command_base import HANDLER_SPECS, HANDLERS, Effect, QueueReady, Reply, unknown_version
-from raftq.queues.commands import VERSION_MAX, Command
+from raftq.queues.commands import VERSION_MAX, Command, Guarded
 from raftq.queues.features import partitions
 from raftq.queues.features.archive_options import ArchiveOptions
+from raftq.queues.features.attempts import CheckAttempts, Revocations
 from raftq.queues.features.batches.batches import Batches
 from raftq.queues.features.groups.fair_queues import FairQueues
 from raftq.queues.features.groups.group_limits import GroupLimits
@@ -66,6 +67,7 @@ class Machine:
         self._hooks = self._state.hooks
         self._schedules, self._results = self._state.component(Schedules), self._state.component(Results)
         self._id_skips = self._state.component(IdSkips)
+        self._revocations = self._state.component(Revocations)
         self._quarantined = self._state.component(Quarantines).by_owner
         self._view = View(self._state)
         #: Index of the log entry that is being applied, or None between entries.
@@ -84,6 +86,8 @@ class Machine:
         state = self._state
         if meta.index != self._entry:
             self._begin(meta)
+        if type(command) is Guarded:
+            command = self.check_guard(meta, command)
         handler = (partitions.handler(state, command) if state.partitioned else None) or HANDLERS[type(command)]
         if self._quarantined:
             handler = refusals.guarded(state, command, handler)
@@ -102,6 +106,13 @@ class Machine:
             if key is not None:
                 state.reply_cache.put(key, request.keep_ms, reply)
         return reply, self._run_after_command_hooks(meta, effects) if self._hooks.pending_after_command else effects
+
+    def check_guard(self, meta: Meta, guarded: Guarded) -> Command:
+        """Check the attempts, and return what to run next: the guarded command, or else the check that fails."""
+        if self._revocations.are_valid_first_attempts(guarded.attempts):
+            return guarded.command
+        check = CheckAttempts(guarded.attempts)
+        return guarded.command if self.run(meta, check)[0].has_effect() else check
 
     def _run_after_command_hooks(self, meta: Meta, effects: list[Effect]) -> list[Effect]:
         """Run the pending `after_command` hooks, and add effects that wake long polls for the queues
@@ -193,6 +204,8 @@ class Machine:
 
     def weight_of(self, command: Command) -> int:
         """Return the estimated cost of applying the command to the current state."""
+        if type(command) is Guarded:
+            command = command.command
         weight = HANDLER_SPECS[type(command)].weight
         return weight if isinstance(weight, int) else weight(self._state, command)
 

@@ -17,7 +17,6 @@ from raftq.queues.archive.recorder import Recorder, Sink
 from raftq.queues.command_base import Effect, QueueCommand
 from raftq.queues.commands import VERSION_MAX, Command, Guarded
 from raftq.queues.expiry import Expire
-from raftq.queues.features.attempts import AttemptsValid, CheckAttempts, Revocations
 from raftq.queues.features.quarantine import blame, refusals
 from raftq.queues.features.quarantine.failed_commands import FailedCommands
 from raftq.queues.features.quarantine.quarantines import QUARANTINE_VERSION
@@ -75,7 +74,6 @@ class QueueMachine(Machine, StateMachine[View]):
         self._effects: list[Effect] = []
         self._muted = False
         self._failed_commands = FailedCommands()
-        self._revocations = self._state.component(Revocations)
         self._lease_backpressure = LeaseBackpressure(self.view)
         self._streaks = self._state.component(FailureStreaks)
         self._hooks.features += (self._streaks,)
@@ -85,11 +83,7 @@ class QueueMachine(Machine, StateMachine[View]):
 
     def apply(self, meta: Meta, command: Command, *, asked: bool) -> Any:
         if type(command) is Guarded:
-            if not self._revocations.are_valid_first_attempts(command.attempts):
-                verdict, _ = self.run(meta, CheckAttempts(command.attempts))
-                if type(verdict) is not AttemptsValid:
-                    return verdict
-            command = command.command
+            command = self.check_guard(meta, command)
         timings, run_times = self._timings, None
         if meta.wall_ms >= timings.minute_end_ms:
             timings.start_minute(meta.wall_ms)
@@ -118,9 +112,6 @@ class QueueMachine(Machine, StateMachine[View]):
                 reply, deliveries, sum([len(delivery.data) for delivery in deliveries if delivery is not None])
             )
         return reply
-
-    def weight_of(self, command: Command) -> int:
-        return Machine.weight_of(self, command.command if type(command) is Guarded else command)
 
     def control(self, meta: Meta, command: Control) -> Any:
         reply, effects = self.run(meta, command)

@@ -896,6 +896,8 @@ class ProblemResponse(msgspec.Struct):
     field: str | UnsetType = UNSET
     #: The node's setting whose limit was reached.
     limit: str | UnsetType = UNSET
+    #: The current epoch for the header `Rq-Attempt`.
+    epoch: int | UnsetType = UNSET
 
 
 TEXT = "text/plain"

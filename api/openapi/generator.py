@@ -220,6 +220,7 @@ def problem_types(route: Route) -> list[str]:
         types += ["no-leader", "halted"] + ([] if route.proxied else ["not-leader"])
     if route.leader:
         types += ["overloaded", "outcome-unknown", "conflict"]
+        types += [] if route.method == "GET" else ["stale-attempt"]
         types += ["quarantined"] if route.pattern.startswith(_MAY_BE_QUARANTINED) else []
     # A route that lists records can be refused with 429, because the number of concurrent scans is limited.
     if "limit" in route.query or "prefix" in route.query:

@@ -100,8 +100,7 @@ class LocalReplica:
         self.index += 1
         meta = Meta(self.index, 0, 1, self.clock_ms, self.clock_ms)
         if type(command) is commands.Guarded:
-            check = commands.CheckAttempts(command.attempts)
-            command = command.command if self.machine.run(meta, check)[0].has_effect() else check
+            command = self.machine.check_guard(meta, command)
         reply, effects = self.machine.run(meta, command)
         messages: Any = self.machine.deliveries(reply) if isinstance(reply, Leased) else None
         if messages:
