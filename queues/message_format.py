@@ -193,11 +193,6 @@ def _split_fields(data: bytes) -> tuple[int, bytes, bytes, bytes, bytes]:
     return kind ^ EXTENDED, group, attributes, data[end + 2 : body], data[body:]
 
 
-def groups_of(blob: bytes) -> list[bytes]:
-    """Return the group key of each message of the blob."""
-    return [group_of(blob, 8)] if blob[:4] == _ONE else [group_of(message) for message in unpack(blob)]
-
-
 def group_of(data: bytes, start: int = 0) -> bytes:
     """Return the group key of the message that begins at `start`, b"" if it has none."""
     return data[start + 4 : start + 4 + data[start + 1]]

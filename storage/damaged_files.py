@@ -70,9 +70,3 @@ def remove(files: KeptFiles) -> None:
         shutil.rmtree(files.path)
     with suppress(OSError):  # other sets remain
         files.path.parent.rmdir()
-
-
-def remove_all(folder: Path) -> None:
-    """Delete all old files in the data folder. Raises OSError."""
-    for files in kept(folder):
-        remove(files)

@@ -90,10 +90,6 @@ class ActivityLog:
         matching = (action for action in reversed(self.all()) if queue is None or _is_about(action, queue))
         return list(islice(matching, limit))
 
-    def last_pause(self, queue: str) -> Action | None:
-        """Return the last action on this node that paused the queue with this key, or None if none is known."""
-        return self._pauses.get(queue)
-
     def pauses(self, queues: Iterable[str]) -> dict[str, Action]:
         """Return queue key -> the last action that paused the queue, for each of `queues` that was paused on this
         node.

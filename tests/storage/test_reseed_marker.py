@@ -78,7 +78,8 @@ def test_a_second_reseed_never_overwrites_the_files_of_the_first(tmp_path: Path)
         reseed_marker.begin(tmp_path, NOW_MS, "")
     assert [files.moved_ms for files in damaged_files.kept(tmp_path)] == [NOW_MS, NOW_MS + 1000]
     (tmp_path / "before-reseed" / "notes.txt").touch()
-    damaged_files.remove_all(tmp_path)
+    for files in damaged_files.kept(tmp_path):
+        damaged_files.remove(files)
     assert [path.name for path in (tmp_path / "before-reseed").iterdir()] == ["notes.txt"]
 
 

@@ -303,12 +303,11 @@ async def test_a_pause_is_known_until_the_queue_is_resumed_or_deleted(client: Cl
     await client("PUT", "/v1/queues/changed")
     await client("PUT", "/v1/queues/changed", {"paused": True, "lease_seconds": 5})
     for name in ("created", "changed"):
-        pause = known.last_pause(f"default/{name}")
-        assert pause is not None
+        [pause] = known.pauses([f"default/{name}"]).values()
         assert pause.did == name
     await client("PUT", "/v1/queues/created", {})
     await client("DELETE", "/v1/queues/changed")
-    assert known.last_pause("default/created") is known.last_pause("default/changed") is None
+    assert not known.pauses(["default/created", "default/changed"])
 
 
 async def test_the_last_pause_outlives_more_actions_than_are_kept(tmp_path: Path) -> None:
@@ -320,8 +319,7 @@ async def test_the_last_pause_outlives_more_actions_than_are_kept(tmp_path: Path
     known.add(paused("jobs", value=False))
     await known.close()
     for activity in (known, ActivityLog(tmp_path)):
-        assert activity.last_pause("default/invoices") == paused("invoices")
-        assert activity.last_pause("default/jobs") is None
+        assert activity.pauses(["default/invoices", "default/jobs"]) == {"default/invoices": paused("invoices")}
         assert len(activity.all()) == ACTIONS_MAX + 1
         assert activity.recent(ACTIONS_MAX + 1, "default/invoices") == [paused("invoices")]
 
