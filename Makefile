@@ -71,7 +71,7 @@ ci-cluster: $(DEVELOP)
 test-long: $(DEVELOP)
 	.venv/bin/pytest $(BY_GROUP) -m long
 
-# ci-cluster and test-long, in the two parts that `.ci/run` and `.ci/run extended` run. tests/conftest.py divides them.
+# ci-cluster and test-long, in the two parts that `.ci/run` and `.ci/run extended` run. The mark `extended` divides them.
 SLOW := (long or (cluster and not bench))
 ci-slow: $(DEVELOP)
 	.venv/bin/pytest $(BY_GROUP) -m "$(SLOW) and not extended"

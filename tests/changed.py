@@ -1,7 +1,7 @@
 """Run the tests of what was changed since origin/main, committed or not.
 
-Changed tests run even if they are slow. A changed module runs the quick tests of its folder, and those elsewhere that
-import it directly. A file that has neither runs all quick tests.
+Changed tests, and a changed module's own test file, run even if they are slow. A changed module also runs the quick
+tests of its folder, and those elsewhere that import it directly. A file that has neither runs all quick tests.
 """
 
 from __future__ import annotations
@@ -25,6 +25,12 @@ def changed_files() -> set[str]:
 
 def is_test(name: str) -> bool:
     return name.startswith("tests/") and Path(name).match("test_*.py")
+
+
+def own_tests(files: set[str]) -> set[str]:
+    """Return the test files that are named after these modules."""
+    mirrored = [Path("tests", name.removeprefix("src/raftq/")) for name in files]
+    return {test.as_posix() for path in mirrored if (test := path.with_name(f"test_{path.name}")).exists()}
 
 
 @cache
@@ -59,7 +65,7 @@ def main(quick: str) -> int:
     files = changed_files()
     changed = {name for name in files if is_test(name)}
     others = related(files - changed)
-    changed = {name for name in changed if Path(name).exists()}
+    changed = {name for name in changed if Path(name).exists()} | own_tests(files)
     elsewhere = {name for name in others if is_test(name)} - changed
     named = [f"changed tests ({len(changed)} files)", *sorted(others - elsewhere - changed)]
     named.append(f"tests that import a change ({len(elsewhere)} files)")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.changed import related
+from tests.changed import own_tests, related
 
 
 @pytest.mark.parametrize(
@@ -25,3 +25,7 @@ def test_a_changed_module_runs_tests_elsewhere_that_import_it() -> None:
     found = related({"queues/commands.py"})
     assert {"tests/queues", "tests/api/routes/messages/test_leases.py"} < found
     assert "tests/queues/test_leases.py" not in found
+
+
+def test_a_changed_module_runs_its_own_tests_even_if_they_are_slow() -> None:
+    assert own_tests({"storage/log.py", "README.md"}) == {"tests/storage/test_log.py"}

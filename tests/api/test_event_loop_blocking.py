@@ -47,6 +47,8 @@ from raftq.storage.write_overlay import Overlay
 from tests.api.fake_node import LocalNode, LocalReplica
 from tests.storage.data_folders import save
 
+pytestmark = pytest.mark.extended
+
 T = TypeVar("T")
 
 #: Enough queues that a read of all of them is far more work than the steps of a scan.

@@ -10,6 +10,8 @@ from raftq.bench import catchup, cluster, load_result
 from raftq.bench.catchup import CatchupBenchmark, CatchupResult
 from raftq.bench.system_stats import Memory
 
+pytestmark = pytest.mark.extended
+
 #: Large bodies, so that a few messages fill the log and it is compacted.
 CHARACTERS = 1_000_000
 MESSAGES = 140

@@ -8,6 +8,8 @@ import pytest
 
 from raftq.bench import fair_queues
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.cluster
 @pytest.mark.bench

@@ -8,6 +8,8 @@ import pytest
 
 from raftq.bench import large_backlog
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.cluster
 @pytest.mark.bench

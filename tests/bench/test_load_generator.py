@@ -13,6 +13,8 @@ from raftq.bench import load_generator, load_result, request_scripts
 from raftq.bench.connection import BenchmarkError, encode_request, response_length
 from raftq.bench.load_result import Latency, LoadResult
 
+pytestmark = pytest.mark.extended
+
 Answer = Callable[[int], Awaitable[bytes]]
 ACCEPTED = b"HTTP/1.1 201 Created\r\nContent-Length: 2\r\n\r\n{}"
 REFUSED = b"HTTP/1.1 429 Too Many Requests\r\nRetry-After: 1\r\nContent-Length: 0\r\n\r\n"

@@ -8,6 +8,8 @@ import pytest
 
 from raftq.bench import noisy_neighbours
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.cluster
 @pytest.mark.bench

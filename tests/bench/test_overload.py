@@ -11,6 +11,8 @@ from raftq.bench.cluster import Measurement
 from raftq.bench.load_result import LoadResult
 from raftq.bench.overload import RequestKind, Step
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.cluster
 @pytest.mark.bench

@@ -8,6 +8,8 @@ import pytest
 
 from raftq.bench import cluster, workers
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.cluster
 @pytest.mark.bench

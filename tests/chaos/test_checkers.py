@@ -17,6 +17,8 @@ from raftq.chaos.history import AnyLine, Complete, Fault, Final, Invoke, Phase, 
 from raftq.chaos.history_db import HistoryDb, Topics
 from tests.chaos.histories import QUEUES, Held, Model, end, model_at_work, write
 
+pytestmark = pytest.mark.extended
+
 many = settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 Wrong = Callable[[Model], None]
 

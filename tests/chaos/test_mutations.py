@@ -10,6 +10,8 @@ import pytest
 
 from tests.chaos.mutations import MUTATIONS, Mutation
 
+pytestmark = pytest.mark.extended
+
 SOURCES = Path(__file__).parents[2] / "src" / "raftq"
 
 

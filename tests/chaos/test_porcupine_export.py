@@ -24,6 +24,8 @@ from raftq.chaos.history_db import HistoryDb
 from tests.chaos.histories import Held, Model, end, model_at_work, write
 from tests.docs.blocks import NOT_RUN, ROOT, of
 
+pytestmark = pytest.mark.extended
+
 Program = Callable[[Model], str]
 
 

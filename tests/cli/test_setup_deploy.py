@@ -28,6 +28,8 @@ from raftq.restart_safety import why_needed
 from tests.cli.fake_machine import FakeMachine
 from tests.node.test_old_site import RECOVERY
 
+pytestmark = [pytest.mark.long, pytest.mark.extended]
+
 ENV = Path("orders/client.env")
 
 

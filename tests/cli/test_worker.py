@@ -23,6 +23,8 @@ from raftq.node.local_credentials import ca_file_path
 from tests.cli.conftest import Raftq
 from tests.client.fake_nodes import Node, client_of
 
+pytestmark = pytest.mark.long
+
 PROGRAM = """
 import asyncio, time
 from raftq import Delivery, Worker
@@ -71,7 +73,6 @@ async def ended(process: asyncio.subprocess.Process) -> tuple[int | None, str]:
     return process.returncode, error.decode()
 
 
-@pytest.mark.long
 async def test_after_one_signal_running_handlers_finish(raftq: Raftq, program: Path, node: Node) -> None:
     async with client_of(node) as client:
         await enqueue(client, "jobs", 5)
@@ -86,7 +87,6 @@ async def test_after_one_signal_running_handlers_finish(raftq: Raftq, program: P
     assert (code, stats["totals"]["acked"], stats["ready"], stats["leased"]) == (0, 1, 4, 0)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("queue", ["jobs", "threads"])
 async def test_after_two_signals_messages_are_released(raftq: Raftq, program: Path, node: Node, queue: str) -> None:
     async with client_of(node) as client:
@@ -100,7 +100,6 @@ async def test_after_two_signals_messages_are_released(raftq: Raftq, program: Pa
     assert (code, again.failures) == (0, 0)
 
 
-@pytest.mark.long
 async def test_it_ends_although_tasks_of_a_handler_ignore_their_cancellation(
     raftq: Raftq, program: Path, node: Node
 ) -> None:
@@ -133,7 +132,6 @@ async def gather(delivery: Delivery) -> None:
     assert "abandoned ignore, which keeps running" in said
 
 
-@pytest.mark.long
 async def test_without_a_url_it_works_for_the_cluster_of_this_folder(raftq: Raftq, program: Path, node: Node) -> None:
     del raftq.environment["RAFTQ_URL"]
     (program / "data").mkdir()
@@ -161,7 +159,6 @@ def test_an_empty_variable_does_not_hide_the_authority_of_this_folder(
     assert os.environ["RAFTQ_CA"] == str(ca_file_path(Path("data")))
 
 
-@pytest.mark.long
 async def test_it_serves_only_the_queues_that_are_given(raftq: Raftq, program: Path, node: Node) -> None:
     ended = await raftq.process("worker", "tasks:worker", "--until-empty", "--queue", "broken", "--queue", "jobs")
     assert (ended.code, "working on jobs, broken, at" in ended.error) == (0, True)
@@ -170,7 +167,6 @@ async def test_it_serves_only_the_queues_that_are_given(raftq: Raftq, program: P
     assert "no handler for job: there are handlers for jobs, threads, broken" in ended.error
 
 
-@pytest.mark.long
 async def test_it_works_in_the_namespace_that_is_given(raftq: Raftq, program: Path, node: Node) -> None:
     (program / "go").write_text("go")
     assert (await raftq("enqueue", "jobs", "a", "--namespace", "billing")).code == 0
@@ -178,7 +174,6 @@ async def test_it_works_in_the_namespace_that_is_given(raftq: Raftq, program: Pa
     assert (ended.code, ended.out) == (0, "begun a\n")
 
 
-@pytest.mark.long
 async def test_a_namespace_that_the_programs_own_client_does_not_have_is_refused(raftq: Raftq, program: Path) -> None:
     own = PROGRAM.replace("Worker()", 'Worker(AsyncClient(namespace="own"))')
     (program / "tasks.py").write_text(own.replace("import Delivery", "import AsyncClient, Delivery"))
@@ -214,7 +209,6 @@ async def work_in_the_loop(name: str) -> None:
 """
 
 
-@pytest.mark.long
 async def test_handlers_that_are_not_async_run_in_processes(raftq: Raftq, node: Node) -> None:
     (raftq.folder / "tasks.py").write_text(IN_PROCESSES)
     async with client_of(node) as client:
@@ -252,7 +246,6 @@ async def test_a_program_that_ends_itself_is_logged_and_its_message_fails(raftq:
     assert "a task of the program called sys.exit(3)" in ended.error
 
 
-@pytest.mark.long
 async def test_a_handler_that_is_refused_is_named_with_its_line(raftq: Raftq) -> None:
     program = PROGRAM + '\n@worker.handler("mails")\ndef send(to: str, text: str) -> None: ...\n'
     (raftq.folder / "tasks.py").write_text(program)
@@ -263,7 +256,6 @@ async def test_a_handler_that_is_refused_is_named_with_its_line(raftq: Raftq) ->
     assert ended.error.endswith(f"tasks.py:{line})\n")
 
 
-@pytest.mark.long
 async def test_a_failure_is_one_line_of_json(raftq: Raftq, program: Path, node: Node) -> None:
     async with client_of(node) as client:
         await client.define_queue("broken", {"max_failures": 1, "dead_letter_queue": "dead"})
@@ -298,7 +290,6 @@ async def in_the_loop(number: int) -> None:
 """
 
 
-@pytest.mark.long
 async def test_a_line_that_a_handler_logs_has_the_fields_of_its_message(raftq: Raftq, node: Node) -> None:
     (raftq.folder / "tasks.py").write_text(LOGS)
     trace_id = "0af7651916cd43dd8448eb211c80319c"
@@ -358,7 +349,6 @@ def test_a_wrong_name_is_one_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     assert "cli/workers/worker.py" not in str(caught.value)
 
 
-@pytest.mark.long
 async def test_processes_import_the_module_that_is_named(raftq: Raftq, node: Node) -> None:
     (raftq.folder / "setup.py").write_text("done = []")
     (raftq.folder / "handlers.py").write_text("""
@@ -382,7 +372,6 @@ from handlers import worker as named
     assert (answer.code, answer.out) == (Exit.STOPPED, "set up: ['models']\n")
 
 
-@pytest.mark.long
 async def test_a_process_that_dies_at_the_start_is_one_line(raftq: Raftq) -> None:
     (raftq.folder / "tasks.py").write_text("""
 import multiprocessing, os
@@ -406,14 +395,12 @@ def connect() -> None:
     )
 
 
-@pytest.mark.long
 async def test_a_health_port_that_is_taken(raftq: Raftq, program: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         answer = await raftq.process("worker", "tasks:worker", f"--health-port={taken.getsockname()[1]}")
     assert (answer.code, answer.error.count("\n")) == (Exit.PORT_TAKEN, 1)
 
 
-@pytest.mark.long
 async def test_a_token_that_is_missing(raftq: Raftq, program: Path, node: Node) -> None:
     async with client_of(node) as client:
         await enqueue(client, "jobs", 1)

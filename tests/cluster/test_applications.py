@@ -13,7 +13,7 @@ from raftq.testing import Server
 from tests.cluster.client import ask
 from tests.cluster.programs import Start, done, serves
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]
 
 
 def test_an_order_whose_message_was_lost_is_confirmed_when_the_request_is_repeated(
@@ -42,7 +42,6 @@ def test_a_text_may_have_more_words_than_a_transaction_takes_messages(raftq_serv
     assert done(start("examples.pipeline", "show")) == ["1001 word"]
 
 
-@pytest.mark.long
 def test_every_word_is_counted_once_though_stages_are_killed(raftq_server: Server, start: Start) -> None:
     texts = [f"to be or not to be {number}" for number in range(500)]
     with Client(raftq_server.url) as client:

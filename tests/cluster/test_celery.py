@@ -12,7 +12,7 @@ import pytest
 from raftq.testing import Server
 from tests.docs import blocks
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 
 def test_an_old_task_passes_its_calls_on(raftq_server: Server, tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from raftq.node.local_cluster import LocalCluster
 from raftq.node.polling import wait_until
 from tests.cluster.up import READY, Up, run
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 #: Messages that are enqueued between two changes of the cluster.
 SOME = 200

@@ -19,7 +19,7 @@ from raftq.node.local_cluster import LocalCluster
 from raftq.node.polling import wait_until
 from tests.cluster.client import ask
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]
 
 ROOT = Path(__file__).parents[2]
 Example = subprocess.Popen[str]

@@ -15,7 +15,7 @@ from tests.api.test_fuzz import requests
 from tests.cluster.client import ask, enqueue
 from tests.cluster.test_paused_leader import answered
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]
 
 
 @settings(max_examples=300, deadline=None, suppress_health_check=list(HealthCheck))

@@ -19,7 +19,7 @@ from raftq.node.local_cluster import LocalCluster
 from raftq.node.polling import wait_until
 from raftq.testing import Server
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 LEASE_SECONDS = 6

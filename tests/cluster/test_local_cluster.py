@@ -12,7 +12,7 @@ from raftq.node.local_cluster import LocalCluster
 from raftq.node.polling import wait_until
 from tests.cluster.client import ask, drain, enqueue
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 
 class Load:

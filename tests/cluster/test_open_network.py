@@ -14,7 +14,7 @@ import pytest
 from tests.cluster.up import READY, Up
 from tests.docs.blocks import ROOT, of
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 [ONE_MACHINE] = (block.text for block in of(ROOT / "docs" / "security.md") if block.text.startswith("raftq up"))
 

@@ -17,7 +17,7 @@ from tests.cluster.load import Load
 from tests.cluster.test_backup import ack, assert_equal, bodies_of, enqueue, lease, urls
 from tests.cluster.up import READY, Up, run
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 def answer(folder: str, text: str) -> subprocess.CompletedProcess[str]:

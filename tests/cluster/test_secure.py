@@ -28,7 +28,7 @@ from raftq.node.local_credentials import ca_file_path
 from raftq.node.polling import wait_until
 from tests.cluster.up import READY, Up, run
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("lasting_leader")]
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("lasting_leader"), pytest.mark.long]
 
 MESSAGES = 60
 

@@ -24,7 +24,7 @@ from raftq.node.polling import wait_until
 from raftq.testing import Server
 from tests.cluster.programs import Start, done, serves
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 PICTURE = Path(__file__).parents[2] / "docs/pictures/dashboard.png"
 #: Another handler in the worker of the shop, which lets no other thread run for four times its lease.

@@ -11,7 +11,7 @@ from raftq.node.local_cluster import LocalCluster
 from raftq.node.polling import wait_until
 from tests.cluster.client import ask
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 
 def seen(cluster: LocalCluster, by: str, node: str) -> dict[str, Any]:

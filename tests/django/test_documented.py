@@ -18,7 +18,7 @@ from raftq.node.polling import wait_until
 from raftq.testing import Server
 from tests.docs import blocks
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 BIN = Path(sys.executable).parent
 PAGE = (blocks.ROOT / "docs" / "django.md").read_text(encoding="utf-8")

@@ -24,6 +24,8 @@ from raftq.replication.commands import SetVersion
 from tests.api.fake_node import LocalNode
 from tests.docs import blocks
 
+pytestmark = pytest.mark.extended
+
 #: The part of nginx's configuration that the documents leave to the distribution.
 MAIN = """
 {user}

@@ -29,6 +29,8 @@ from raftq.storage.checksums import add_checksum
 from raftq.storage.database import FORMAT_VERSION, u64
 from tests.node.conftest import Node, Settings
 
+pytestmark = pytest.mark.extended
+
 Start = Callable[..., Node]
 
 

@@ -22,6 +22,8 @@ from raftq.node.polling import wait_until
 from raftq.node_process import last_line
 from tests.node.conftest import Node, Settings
 
+pytestmark = pytest.mark.long
+
 Start = Callable[..., Node]
 
 

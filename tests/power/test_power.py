@@ -14,7 +14,7 @@ import pytest
 from tests.power.mount import Mount
 from tests.power.rounds import TOO_LITTLE, rounds, syncing, until_found
 
-pytestmark = [pytest.mark.cluster, pytest.mark.power, pytest.mark.usefixtures("power")]
+pytestmark = [pytest.mark.cluster, pytest.mark.power, pytest.mark.usefixtures("power"), pytest.mark.long]
 
 ROUNDS = 4
 

@@ -128,6 +128,8 @@ from tests.queues.model.strategies import (
 from tests.queues.model.topic_rules import TopicRules
 from tests.queues.model.visible_state import earliest, held_by_workers, holders, pages, token_record
 
+pytestmark = pytest.mark.long
+
 EXAMPLES = int(os.environ.get("RAFTQ_MODEL_EXAMPLES", "150"))
 
 

@@ -16,7 +16,7 @@ from tests.cluster.up import READY, Up
 from tests.release.build import Environment, build, installed, missing, shipped, sources, use
 from tests.release.lock import ROOT
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 #: The subpackages of `raftq` in the wheel.
 PACKAGES = {"api", "chaos", "cli", "client", "django", "node", "outbox", "queues", "replication", "storage"}

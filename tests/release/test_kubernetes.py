@@ -22,6 +22,8 @@ from raftq.node.polling import wait_until
 from raftq.node_process import spawn_node, wait_until_ready
 from tests.docs.blocks import ROOT, of
 
+pytestmark = pytest.mark.extended
+
 FOLDER = ROOT / "deploy" / "kubernetes"
 COMMANDS = [block.text for block in of(ROOT / "docs" / "kubernetes.md")]
 [START, FROM_OUTSIDE, CERTIFICATES] = COMMANDS[:3]

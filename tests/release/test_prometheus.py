@@ -13,6 +13,8 @@ import yaml
 from raftq.api.monitoring.causes.cause_types import TEMPLATES
 from tests.release.lock import ROOT
 
+pytestmark = pytest.mark.extended
+
 SHIPPED = ROOT / "deploy" / "prometheus"
 ALERTS_TEST = Path(__file__).with_name("alerts.yml")
 
@@ -33,6 +35,7 @@ def test_prometheus_accepts_the_configuration_and_its_rules(tmp_path: Path) -> N
     promtool("check", "config", folder / "prometheus.yml")
 
 
+@pytest.mark.long
 def test_each_alert_fires_exactly_when_it_should() -> None:
     promtool("test", "rules", ALERTS_TEST)
 
@@ -70,6 +73,7 @@ def run_tests(folder: Path, tests: list[dict[str, object]]) -> None:
     promtool("test", "rules", folder / "test.yml")
 
 
+@pytest.mark.long
 def test_each_cause_at_the_level_stuck_fires_an_alert(tmp_path: Path) -> None:
     """A rule can raise the level of any type of cause, so all types are tried. Every node can be scraped."""
     any_alert = 'group(ALERTS{alertstate="firing"})'

@@ -25,7 +25,7 @@ from raftq.node.polling import wait_until
 from raftq.testing import Server
 from tests.cluster.client import ask
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 HERE = Path(__file__).parent
 Start = Callable[..., subprocess.Popen[str]]

@@ -23,6 +23,8 @@ from raftq.storage.log_reader import LogReader
 from tests import state_machines
 from tests.power.disk import File
 
+pytestmark = pytest.mark.long
+
 SEED = 7
 
 
@@ -202,7 +204,6 @@ def damaged(whole: Path, folder: Path, change: Callable[[list[Path]], None]) -> 
     return None
 
 
-@pytest.mark.long
 def test_a_flipped_bit_is_found_with_its_file(whole: Path, tmp_path: Path) -> None:
     """In the zeros after a record it changes nothing."""
     dice = random.Random(1)
@@ -253,7 +254,6 @@ def test_sectors_of_zeros_are_counted() -> None:
         assert log_format.blank_sectors(payload, offset) == expected
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("closed", [True, False])
 def test_a_log_that_was_cut_short_is_refused_with_its_file(tmp_path: Path, closed: bool) -> None:
     """Cut at any byte, also between two records."""
@@ -401,6 +401,5 @@ class LogIsAList(RuleBasedStateMachine):
         self.folder.cleanup()
 
 
-@pytest.mark.long
 def test_the_log_equals_a_list() -> None:
     state_machines.run(LogIsAList, examples=40, steps=40)

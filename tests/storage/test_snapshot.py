@@ -36,6 +36,8 @@ from raftq.storage.snapshot import SnapshotDamaged, SnapshotForeign, SnapshotHea
 from raftq.storage.write_overlay import Overlay
 from tests.storage.data_folders import append, content, save
 
+pytestmark = pytest.mark.long
+
 Items = list[tuple[bytes, bytes]]
 
 CLUSTER = "cluster"
@@ -77,7 +79,6 @@ def path(environment: Environment, tmp_path: Path) -> Path:
 # The file.
 
 
-@pytest.mark.long
 @settings(deadline=None, max_examples=50)
 @given(
     items=st.dictionaries(st.binary(min_size=1, max_size=511), st.binary(max_size=3_000), max_size=60),

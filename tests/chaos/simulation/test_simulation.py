@@ -23,6 +23,8 @@ from raftq.chaos.simulation.minimise import minimise
 from raftq.chaos.simulation.run_results import Failure, Options, Result
 from raftq.cli.testing.simulate import simulate
 
+pytestmark = pytest.mark.long
+
 SHORT = Options(seconds=12.0, operations=250)
 
 
@@ -62,7 +64,6 @@ def test_a_chosen_weather_repeats_exactly(weather: str) -> None:
     assert {fault.kind for fault in result.schedule} <= {*FAULT_PROFILES[weather].weights, "lossy", "slow_network"}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("weather", "seed", "event"),
     [

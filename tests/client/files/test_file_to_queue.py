@@ -15,6 +15,8 @@ from raftq.client.files.source_file import Limits, SourceFile
 from tests.client.files.conftest import CONTENT, LIMITS, LINES, SHORT, Mover, crashed
 from tests.client.files.crash_injection import Crash, Crasher
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize(
     "content", [CONTENT, CONTENT + b"\n", b"", b"\n", b"a", b"\n\nb", b"L" * 100, b"L" * 100 + b"\n"]
@@ -25,7 +27,6 @@ async def test_written_and_read_a_file_is_the_same(mover: Mover, content: bytes)
     assert await mover.content("jobs") == content
 
 
-@pytest.mark.long
 async def test_killed_at_every_place_and_started_again(mover: Mover) -> None:
     """The writer is killed at each system call and request, and between two steps."""
     at = 0
@@ -41,7 +42,6 @@ async def test_killed_at_every_place_and_started_again(mover: Mover) -> None:
     assert at > 40
 
 
-@pytest.mark.long
 async def test_killed_several_times_with_an_old_sidecar(mover: Mover) -> None:
     """Nothing is saved between the first batch and the last."""
     for at in range(1, 60, 5):
@@ -53,7 +53,6 @@ async def test_killed_several_times_with_an_old_sidecar(mover: Mover) -> None:
         assert await mover.content(queue) == CONTENT, f"killed at place {at}"
 
 
-@pytest.mark.long
 async def test_killed_before_a_reader_deletes_the_side_queue(mover: Mover) -> None:
     """The long line is read before the writer starts again. No part of it is left over."""
     for at in range(1, 200, 3):
@@ -68,7 +67,6 @@ async def test_killed_before_a_reader_deletes_the_side_queue(mover: Mover) -> No
             break
 
 
-@pytest.mark.long
 async def test_messages_in_json_are_written_once_although_the_writer_is_killed(mover: Mover) -> None:
     """One of them is longer than a batch."""
     lines = [

@@ -20,6 +20,8 @@ from tests.client.fake_nodes import client_of
 from tests.client.files.conftest import CONTENT, LINES, SHORT, SHORT_LINES, Mover, crashed
 from tests.client.files.crash_injection import Crash, Crasher
 
+pytestmark = pytest.mark.long
+
 #: More than any lease of these tests.
 LEASE_PASSES = 61.0
 
@@ -28,7 +30,6 @@ async def filled(mover: Mover, queue: str, content: bytes = CONTENT) -> None:
     await mover.write(queue, mover.file(f"source-of-{queue}", content), save_seconds=60.0)
 
 
-@pytest.mark.long
 async def test_killed_at_every_place_and_started_again(mover: Mover) -> None:
     """The reader is killed at each system call and request, and between two steps. The file has the same bytes."""
     at = 0
@@ -45,7 +46,6 @@ async def test_killed_at_every_place_and_started_again(mover: Mover) -> None:
     assert at > 40
 
 
-@pytest.mark.long
 async def test_killed_several_times(mover: Mover) -> None:
     for at in range(1, 80, 12):
         queue, out = f"jobs{at}", mover.folder / f"out{at}"
@@ -57,7 +57,6 @@ async def test_killed_several_times(mover: Mover) -> None:
         assert out.read_bytes() == CONTENT, f"killed at place {at}"
 
 
-@pytest.mark.long
 async def test_killed_and_started_again_after_its_lease_has_expired(mover: Mover) -> None:
     for at in range(1, 200, 3):
         queue, out = f"jobs{at}", mover.folder / f"out{at}"
@@ -70,7 +69,6 @@ async def test_killed_and_started_again_after_its_lease_has_expired(mover: Mover
             break
 
 
-@pytest.mark.long
 async def test_killed_while_another_reader_continues(mover: Mover) -> None:
     """The other reader gets the lines whose lease has expired. In the end, each line is in one of the two files."""
     for at in range(1, 200, 3):

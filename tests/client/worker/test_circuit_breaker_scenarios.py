@@ -17,6 +17,8 @@ from tests.client.worker import virtual_time
 from tests.client.worker.test_worker import QUEUE, at_work
 from tests.client.worker.virtual_time import MemoryClient, now, until
 
+pytestmark = pytest.mark.long
+
 CALL_SECONDS = 0.02
 
 
@@ -73,7 +75,6 @@ class Scenario:
         return max(message.ended_at for message in self.queue.messages if message.body == body)
 
 
-@pytest.mark.long
 @in_virtual_time
 async def test_an_outage_kills_no_message() -> None:
     scenario = Scenario(outage=(5, 25))
@@ -131,7 +132,6 @@ async def test_a_good_message_runs_at_once_while_poison_messages_hold_the_breake
     assert scenario.dead == ["poison"] * 12
 
 
-@pytest.mark.long
 @in_virtual_time
 async def test_scattered_poison_messages_and_their_retries_do_not_open_the_breaker() -> None:
     scenario = Scenario()
@@ -142,7 +142,6 @@ async def test_scattered_poison_messages_and_their_retries_do_not_open_the_break
     assert scenario.ended_at("poison") <= 12
 
 
-@pytest.mark.long
 @in_virtual_time
 async def test_poison_messages_at_the_front_do_not_starve_the_others() -> None:
     scenario = Scenario()
@@ -261,7 +260,6 @@ async def test_a_long_job_from_before_the_outage_does_not_close_the_breaker() ->
     assert scenario.dead == []
 
 
-@pytest.mark.long
 @in_virtual_time
 async def test_an_open_breaker_does_not_hold_up_other_kinds_and_their_successes_do_not_close_it() -> None:
     scenario, calls = Scenario(), list[float]()

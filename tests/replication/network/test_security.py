@@ -30,6 +30,8 @@ from tests.replication.replicas import replicas
 from tests.replication.replicas import until as until_soon
 from tests.replication.snapshots.test_snapshots import SHORT, same, write_until_cut
 
+pytestmark = pytest.mark.long
+
 SECRET: Final = bytes(range(SECRET_BYTES_MIN))
 OTHER: Final = bytes(SECRET_BYTES_MIN)
 MODES: Final = ["secret", "tls", "both"]

@@ -341,5 +341,6 @@ class JournalIsAList(RuleBasedStateMachine):
         self.folder.cleanup()
 
 
+@pytest.mark.long
 def test_the_journal_equals_a_list() -> None:
     state_machines.run(JournalIsAList, examples=25, steps=50)

@@ -26,6 +26,8 @@ from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
 
+pytestmark = pytest.mark.long
+
 PROGRAM = """
 import logging, os, subprocess, sys, time
 from contextlib import suppress
@@ -106,7 +108,6 @@ def work(body: str, delivery: SyncDelivery) -> None:
     assert stored == [b'raftq-codec:"cba"', "abc"]
 
 
-@pytest.mark.long
 async def test_a_checkpoint_survives_the_crash_of_its_process(
     node: Node, client: AsyncClient, load: Load, tmp_path: Path
 ) -> None:
@@ -145,7 +146,6 @@ def work(body: str) -> None:
     assert program.done == ["mocked"]
 
 
-@pytest.mark.long
 async def test_a_job_that_crashes_its_process_fails_alone_and_the_process_is_replaced(
     client: AsyncClient, load: Load
 ) -> None:
@@ -171,7 +171,6 @@ def work(body: str) -> None:
     }
 
 
-@pytest.mark.long
 async def test_short_jobs_get_their_own_outcomes_between_jobs_that_need_a_thread(
     client: AsyncClient, load: Load
 ) -> None:
@@ -197,7 +196,6 @@ def work(body: str) -> None:
     }
 
 
-@pytest.mark.long
 async def test_a_job_may_return_what_it_has_enqueued_or_settled(client: AsyncClient, load: Load) -> None:
     program = load("""
 @other.handler("later")
@@ -213,7 +211,6 @@ def work(delivery: Delivery):
     assert [message.body for message in (await client.peek("later")).messages] == ["enqueues"]
 
 
-@pytest.mark.long
 async def test_errors_keep_their_name_and_their_lines(
     client: AsyncClient, load: Load, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -244,7 +241,6 @@ def work(body: str) -> None:
     assert 'raise Odd("not", " picklable")' in logging.Formatter().format(odd)
 
 
-@pytest.mark.long
 async def test_a_handler_in_a_process_uses_its_delivery_its_hooks_and_the_log(
     node: Node, client: AsyncClient, load: Load, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -285,7 +281,6 @@ def block(delivery: SyncDelivery) -> None:
     assert program.worker.counts.ended == {(QUEUE, "acked"): 2, (QUEUE, "settled"): 1, ("blocks", "settled"): 1}
 
 
-@pytest.mark.long
 async def test_a_handler_of_the_program_gets_a_record_of_a_process_once(
     client: AsyncClient, load: Load, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
@@ -304,7 +299,6 @@ def work(body: str) -> None:
     assert caplog.messages.count("paid once") == 1
 
 
-@pytest.mark.long
 async def test_a_job_that_takes_too_long_fails_where_it_hangs(
     client: AsyncClient, load: Load, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -325,7 +319,6 @@ def work(seconds: int, delivery: SyncDelivery) -> None:
     assert len([line for line in caplog.messages if line.startswith("connected")]) == 2, "the worker and one process"
 
 
-@pytest.mark.long
 async def test_a_job_that_ignores_its_end_is_killed(
     client: AsyncClient, load: Load, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -342,7 +335,6 @@ def work(body: int) -> None:
     assert await reasons(client) == {1: "rejected: TimeoutError: it took longer than timeout_seconds=0.3"}
 
 
-@pytest.mark.long
 async def test_a_cancelled_job_is_one_warning_and_no_crash(
     node: Node, client: AsyncClient, load: Load, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -365,7 +357,6 @@ def work(delivery: SyncDelivery) -> None:
     assert [text for text in warnings if "connected" not in text] == [f"message {job.id} of jobs: it was cancelled"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("short_wait_seconds", [0.0, 1000.0], ids=["a thread waits", "the event loop waits"])
 async def test_after_a_second_stop_a_job_ends_with_all_that_it_has_started(
     client: AsyncClient, load: Load, monkeypatch: pytest.MonkeyPatch, short_wait_seconds: float
@@ -478,7 +469,6 @@ def fail() -> None:
         await program.worker.run(signals=False)
 
 
-@pytest.mark.long
 async def test_a_program_that_starts_its_worker_when_it_is_imported_is_refused(load: Load) -> None:
     """Each process would start another worker."""
     load("""
@@ -504,7 +494,6 @@ def test_an_async_function_in_a_process_is_refused() -> None:
         async def work(_: Delivery) -> None: ...
 
 
-@pytest.mark.long
 async def test_parts_return_results_which_the_handler_of_what_follows_reads(
     node: Node, client: AsyncClient, load: Load
 ) -> None:
@@ -524,7 +513,6 @@ def add(body: int, delivery: SyncDelivery) -> None:
     assert await asyncio.to_thread(Path("sum").read_text) == "14 Parts(batch='import', acked=4, cancelled=0, lost=0)"
 
 
-@pytest.mark.long
 async def test_jobs_in_a_process_share_no_context_variables_and_no_flask_context(
     client: AsyncClient, load: Load
 ) -> None:
@@ -545,7 +533,6 @@ def work(user: str) -> None:
     assert await asyncio.to_thread(Path("seen").read_text) == "[] {}\n" * 2
 
 
-@pytest.mark.long
 async def test_programs_that_a_job_starts_are_detached_from_the_terminal(client: AsyncClient, load: Load) -> None:
     program = load("""
 @worker.handler("jobs")
@@ -587,7 +574,6 @@ def work(body: str) -> None:
 """
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_broken", [False, True])
 async def test_each_process_opens_and_closes_its_own_lifespans(
     load: Load, client: AsyncClient, tmp_path: Path, capfd: pytest.CaptureFixture[str], is_broken: bool
@@ -632,7 +618,6 @@ def work(body: str) -> None:
 """
 
 
-@pytest.mark.long
 async def test_a_process_whose_open_lifespan_fails_fails_its_job_and_is_replaced(
     load: Load, client: AsyncClient, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
