@@ -293,7 +293,8 @@ class AsyncClient(Operations):
                 async for message in await stream.subscribe("mails", credit=10):
                     await stream.ack("mails", [message.receipt])
         """
-        stream = Stream(await self._caller.connect("/v1/stream", PROTOCOL), self._coding, self._check_recipients)
+        socket = await self._caller.connect("/v1/stream", PROTOCOL)
+        stream = Stream(socket, self._coding, self._check_recipients, self._caller.releases)
         try:
             yield stream
         finally:

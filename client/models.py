@@ -198,10 +198,13 @@ class Message(Model, kw_only=True):
     encoding: str | None = None
 
     def __post_init__(self) -> None:
-        # Nodes send a body as JSON text if it has an integer beyond msgpack's 64 bits, so parse that text here.
+        # Nodes send a body as JSON text if it is large, or has an integer beyond msgpack's 64 bits.
         if self.encoding == "json":
-            with suppress(ValueError):
-                self.body, self.encoding = json.loads(self.body), None
+            try:
+                self.body, self.encoding = msgspec.json.decode(self.body), None
+            except msgspec.DecodeError:  # for example, a number beyond the range of a float
+                with suppress(ValueError):
+                    self.body, self.encoding = json.loads(self.body), None
 
 
 class LeasedMessage(Message, kw_only=True):

@@ -35,6 +35,7 @@ from raftq.client.lease_guard.guard import ClusterAccess
 from raftq.client.log import Log
 from raftq.client.models import Cluster
 from raftq.client.validation import check_fields
+from raftq.requests import PREFER_JSON_TEXT
 from raftq.urls import node_url, without_path
 
 MSGPACK = "application/msgpack"
@@ -118,6 +119,9 @@ class ApiRequest(NamedTuple):
     for_retry: Callable[[float], tuple[str, bytes | None]] | None = None
     content_type: str = MSGPACK
     accept: str = MSGPACK
+    #: The same request without JSON text in it, which is sent if a node refuses the content of `body`. Nodes of
+    #: release 0.1 accept no such text, and text may exceed a size limit that msgpack stays within.
+    fallback_body: bytes | None = None
 
     @property
     def is_read(self) -> bool:
@@ -198,6 +202,11 @@ class _RetryState:
     def seconds_to_last_start(self) -> float:
         return max(0.0, self.last_start - _now())
 
+    def fall_back(self) -> ApiRequest:
+        """Switch to the request's `fallback_body` for all further attempts."""
+        self._request = self._request._replace(body=self._request.fallback_body, fallback_body=None)
+        return self.next_request()
+
     def next_request(self) -> ApiRequest:
         return self._request.with_wait(max(0.0, self._polls_until - _now()))
 
@@ -262,12 +271,15 @@ class RequestSender:
         self._transport = transport
         # Nodes show the `Raftq-Worker` name in their list of a queue's consumers.
         self._headers = Headers({"Accept": MSGPACK, "Raftq-Worker": f"{socket.gethostname()}:{os.getpid()}"})
+        self._headers["Prefer"] = PREFER_JSON_TEXT
         if namespace is not None:
             self._headers["Raftq-Namespace"] = namespace
         if token is not None:
             self._headers["Authorization"] = f"Bearer {token}"
         self._body_headers = Headers({**self._headers, "Content-Type": MSGPACK})
         self._discovery_task: asyncio.Task[None] | None = None
+        #: The releases that the nodes ran at the last probe, as far as the probed node knew them.
+        self.releases: set[str] = set()
         #: Number of requests in flight, not counting long polls.
         self._in_flight = 0
         #: The slow operation for which a warning was logged, until it completes.
@@ -343,7 +355,11 @@ class RequestSender:
             if isinstance(outcome, Response):
                 return outcome.body
             if isinstance(outcome, Refused):
-                attempts.refuse(outcome)
+                if request.fallback_body is None or outcome.status not in (400, 413, 422):
+                    attempts.refuse(outcome)
+                attempts.raise_if_unsafe()
+                request = attempts.fall_back()
+                continue
             attempts.record_failure(outcome, began_at)
             if self._loop.is_closed:
                 attempts.give_up(_CLOSED)
@@ -500,7 +516,10 @@ class RequestSender:
 
     async def _probe_now(self, url: str) -> Cluster | None:
         found = await self._get_cluster(url)
-        return found if isinstance(found, Cluster) else None
+        if not isinstance(found, Cluster):
+            return None
+        self.releases = {node.version for node in found.nodes if node.version}
+        return found
 
     async def _get_cluster(self, url: str) -> Cluster | Refused | AttemptFailure:
         if self._loop.is_closed:

@@ -10,8 +10,9 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from raftq.client.connection.request_ids import reply_cache_seconds
-from raftq.client.connection.request_retries import ApiRequest, RequestSender
+from raftq.client.connection.request_retries import MSGPACK, ApiRequest, RequestSender
 from raftq.client.encoding.codec import PayloadCodec
+from raftq.client.encoding.text_bodies import with_text_bodies
 from raftq.client.errors import NotFound, OutcomeUnknown
 from raftq.client.validation import check_fields, check_message_id, queue_name
 
@@ -69,7 +70,12 @@ class BaseOperations(ABC):
             check_fields(value)
         await self._check_recipients(value)
         body = api_request.body if value is None else self._coding.encode(value)
-        return self._coding.decode(decode_response(await self._caller.call(api_request._replace(body=body)), kind))
+        api_request = api_request._replace(body=body)
+        has_messages = api_request.path.endswith(("/messages", "/transactions")) and api_request.method == "POST"
+        is_for_node = api_request.content_type == MSGPACK and not self._coding.is_suspended
+        if body and has_messages and is_for_node and (converted := with_text_bodies(body)):
+            api_request = api_request._replace(body=converted, fallback_body=body)
+        return self._coding.decode(decode_response(await self._caller.call(api_request), kind))
 
     async def _list(self, path: str, field: str, kind: type[T], consistency: Consistency, **query: Any) -> list[T]:
         """Fetch all pages of a listing and return their items. `field` is the key of the items in each page."""

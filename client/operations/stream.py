@@ -9,7 +9,7 @@ stream.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from typing import Any, TypeVar
 
 import msgspec
@@ -19,6 +19,7 @@ from raftq.client.connection.transport import Lost, Socket
 from raftq.client.encoding.body_encoding import as_new_message, encode_hook, prepare_messages
 from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.encoding.recipients import recipients
+from raftq.client.encoding.text_bodies import with_text_bodies
 from raftq.client.errors import Busy, OutcomeUnknown, RaftqError, Unavailable, error_for_refusal
 from raftq.client.models import Enqueued, EnqueuedMessage, Leased, LeasedMessage, NewMessage, Results
 from raftq.client.operations.settle import SettleOperations
@@ -105,8 +106,14 @@ class Stream(SettleOperations):
     """
 
     def __init__(
-        self, socket: Socket, coding: PayloadCodec, check_recipients: Callable[[Any], Awaitable[None]]
+        self,
+        socket: Socket,
+        coding: PayloadCodec,
+        check_recipients: Callable[[Any], Awaitable[None]],
+        releases: Collection[str] = (),
     ) -> None:
+        # Release 0.1 refuses bodies as JSON text, and a second attempt without text would change the order of messages.
+        self._sends_text = bool(releases) and not any(release.startswith("0.1.") for release in releases)
         self._socket, self._coding, self._check_recipients = socket, coding, check_recipients
         self._loop = asyncio.get_running_loop()
         self._last_id = 0
@@ -186,6 +193,9 @@ class Stream(SettleOperations):
         self._last_id += 1
         name = self._last_id
         operation = self._coding.encode({"op": verb, "id": name, **fields})
+        if verb == "enqueue" and self._sends_text:
+            converted = with_text_bodies(operation)
+            operation = converted if converted and len(converted) <= FRAME_BYTES_MAX else operation
         async with self._in_flight_limit:
             if self._close_error is not None:
                 raise self._close_error

@@ -37,6 +37,10 @@ RESULT_BYTES_MAX = 64 * 1024
 PROGRESS_BYTES_MAX = 16 * 1024
 #: Maximum size of the progress times the number of receipts in one request, since each message stores its own copy.
 REQUEST_PROGRESS_BYTES_MAX = 1024 * 1024
+#: Value of the header `Prefer`, with which a msgpack client asks for the stored JSON text of leased bodies.
+PREFER_JSON_TEXT = "json-text"
+#: A smaller body travels as a msgpack value, since converting it costs a node little.
+TEXT_BODY_BYTES_MIN = 512
 #: Prefix of every value that a client's codec has encoded.
 CODEC_MARK = "raftq-codec:"
 #: Message attributes that carry the trace context, named after the W3C headers.

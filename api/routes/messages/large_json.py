@@ -19,7 +19,9 @@ from raftq.api.http.responses import JSON
 from raftq.api.routes.messages.message_content import body_as_json_text
 from raftq.api.routes.messages.value_conversion import DEPTH_MAX
 from raftq.api.state.loop_throttle import Steps, run_in_steps
+from raftq.encoding import as_msgpack_string
 from raftq.queues import message_format
+from raftq.requests import TEXT_BODY_BYTES_MIN
 
 #: Bytes of JSON text that are converted before yielding to the event loop. That takes 10 ms at worst.
 STEP_BYTES = 128 * 1024
@@ -52,8 +54,9 @@ def _patterns() -> tuple[re.Pattern[bytes], re.Pattern[bytes]]:
 class BodyConverter:
     """Converts the message bodies of one response, and yields to the event loop between them."""
 
-    def __init__(self, response_type: str) -> None:
-        self._response_type = response_type
+    def __init__(self, response_type: str, *, keeps_text: bool = False) -> None:
+        """With `keeps_text`, a msgpack response has the stored text of all but small JSON bodies."""
+        self._response_type, self._keeps_text = response_type, keeps_text
         #: Total size of the messages since the last yield.
         self._bytes = 0
 
@@ -65,10 +68,13 @@ class BodyConverter:
         fields.
         """
         self._bytes += len(data)
-        if self._bytes <= STEP_BYTES:
-            return None
-        self._bytes = 0
-        await asyncio.sleep(0)
+        if self._bytes > STEP_BYTES:
+            self._bytes = 0
+            await asyncio.sleep(0)
+        if self._keeps_text and len(data) >= TEXT_BODY_BYTES_MIN:
+            message = message_format.unpack_message(data)
+            if message.kind != message_format.BINARY:
+                return {"body": as_msgpack_string(message.body), "encoding": "json"}
         return None if self._response_type is JSON or len(data) <= STEP_BYTES else await msgpack_body_fields(data)
 
 

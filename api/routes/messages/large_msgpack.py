@@ -55,7 +55,7 @@ def small_to_json(data: bytes) -> bytes:
         raise _no_json_form(error) from error
     # msgspec silently writes NaN and infinity as null, so look for them if the text contains null. With bytes,
     # `in` takes several times as long as `find`.
-    if text.find(b"null") >= 0 and not _is_finite(value):
+    if text.find(b"null") >= 0 and encoding.may_contain_non_finite(data) and not _is_finite(value):
         raise UnstorableValue("NaN and infinity have no JSON form: send them as text")
     return text
 

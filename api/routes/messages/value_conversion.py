@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import binascii
-import re
 from base64 import b64decode
 from collections.abc import Iterable
 from typing import Any
@@ -33,12 +32,10 @@ STEP_BYTES = 128 * 1024
 _VALUE_OVERHEAD_BYTES = 128
 #: The msgpack type bytes of bin 8, bin 16 and bin 32.
 _BIN = b"\xc4\xc5\xc6"
+#: The msgpack type bytes of str 8, str 16 and str 32 -> the size of the string's header.
+_STRING_HEADER_BYTES = {0xD9: 2, 0xDA: 3, 0xDB: 5}
 _NON_STRUCTURAL_BYTES = bytes(set(range(256)) - set(b'[]{}"'))
 _BRACES_TO_BRACKETS = bytes.maketrans(b"{}", b"[]")
-#: `_OUTSIDE_STRING` matches JSON up to the last offset that is outside any string. `_INSIDE_STRING` matches the rest of
-#: a string, up to its closing quote.
-_OUTSIDE_STRING = re.compile(rb'(?:[^"]++|"(?:[^"\\]++|\\.)*+")*+', re.DOTALL)
-_INSIDE_STRING = re.compile(rb'(?:[^"\\]++|\\.)*+', re.DOTALL)
 #: Decoder that checks JSON syntax without building values.
 _any_json = msgspec.json.Decoder(msgspec.Raw)
 
@@ -163,11 +160,12 @@ def _body_steps(message: MessageRequest, content_type: str) -> Steps[tuple[bytes
     raw = bytes(message.body)
     if content_type is not JSON and raw[0] in _BIN:
         return msgspec.msgpack.decode(raw, type=bytes), message_format.BINARY
-    raw, _ = yield from _to_json_steps(raw, content_type)
+    if message.encoding == "json":
+        raw = yield from _from_text(raw, content_type)
+    else:
+        raw, _ = yield from _to_json_steps(raw, content_type)
     if message.encoding == "base64":
         return _from_base64(raw), message_format.BINARY
-    if message.encoding == "json":
-        raw = yield from _from_text(raw)
     return (yield from _checked_depth(raw)), message_format.JSON
 
 
@@ -178,10 +176,15 @@ def _from_base64(raw: bytes) -> bytes:
         raise UnstorableValue(f"is not a base64 string ({error})") from error
 
 
-def _from_text(raw: bytes) -> Steps[bytes]:
-    """Decode a JSON string whose content is itself JSON, and return that content."""
+def _from_text(raw: bytes, content_type: str) -> Steps[bytes]:
+    """Decode a string whose content is JSON, and return that content."""
     try:
-        text = msgspec.json.decode(raw, type=str).encode()
+        if content_type is JSON:
+            text = msgspec.json.decode(raw, type=str).encode()
+        elif raw[0] in _STRING_HEADER_BYTES:
+            text = raw[_STRING_HEADER_BYTES[raw[0]] :]
+        else:
+            text = msgspec.msgpack.decode(raw, type=str).encode()
         yield from _check_json(text)
     except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
         raise UnstorableValue(f"is not a string that holds one JSON value ({error})") from error
@@ -198,26 +201,28 @@ def _check_json(text: bytes) -> Steps[None]:
 
 def _checked_depth(text: bytes) -> Steps[bytes]:
     """Return `text`, which must be valid JSON. Raises UnstorableValue if it is nested more than DEPTH_MAX deep."""
-    if text.count(b"[") + text.count(b"{") > DEPTH_MAX and (yield from _is_deep(text)):
+    if len(text) > 2 * DEPTH_MAX and text[:1] != b'"' and (yield from _is_deep(text)):
         raise UnstorableValue(f"is nested more than {DEPTH_MAX} deep: flatten it, or send it as text")
     return text
 
 
 def _is_deep(text: bytes) -> Steps[bool]:
     offset = depth = 0
+    open_quote = b""
     while offset < len(text):
         if offset:
             yield
-        # No progress means that a string begins here and is longer than STEP_BYTES. Skip it in chunks.
-        if (end := _match_end(_OUTSIDE_STRING, text, offset)) == offset:
-            end = _match_end(_INSIDE_STRING, text, offset + 1)
-            while text[end] != ord('"'):
-                yield
-                end = _match_end(_INSIDE_STRING, text, end)
-            offset = end + 1
-            continue
-        brackets = _brackets(text[offset:end])
-        offset, before = end, depth
+        chunk = text[offset : offset + STEP_BYTES]
+        offset += STEP_BYTES
+        if chunk.find(b"\\") >= 0:
+            chunk = chunk.replace(b"\\\\", b"").replace(b'\\"', b"")
+            offset += chunk.endswith(b"\\")  # skip the escaped character
+        structure = open_quote + chunk.translate(_BRACES_TO_BRACKETS, _NON_STRUCTURAL_BYTES)
+        if len(text) <= STEP_BYTES and structure.count(b"[") <= DEPTH_MAX:
+            return False
+        # Every second piece is within a string. Most strings are empty by now, and are cheaper to remove first.
+        pieces = structure.replace(b'""', b"").split(b'"')
+        brackets, open_quote, before = b"".join(pieces[::2]), b"" if len(pieces) % 2 else b'"', depth
         depth += 2 * brackets.count(b"[") - len(brackets)
         # Remove the innermost bracket pairs DEPTH_MAX times. If brackets remain, the nesting is too deep.
         rest = b"[" * before + brackets + b"]" * depth
@@ -228,23 +233,3 @@ def _is_deep(text: bytes) -> Steps[bool]:
         if rest:
             return True
     return False
-
-
-def _match_end(pattern: re.Pattern[bytes], text: bytes, offset: int) -> int:
-    """Return the end offset of the pattern's match within the next STEP_BYTES.
-
-    The patterns also match the empty string.
-    """
-    match = pattern.match(text, offset, offset + STEP_BYTES)
-    assert match is not None
-    return match.end()
-
-
-def _brackets(text: bytes) -> bytes:
-    """Return the brackets of JSON text that are outside strings, with braces replaced by square brackets."""
-    if b"\\" in text:
-        text = text.replace(b"\\\\", b"").replace(b'\\"', b"")
-    brackets = text.translate(_BRACES_TO_BRACKETS, _NON_STRUCTURAL_BYTES).replace(b'""', b"")
-    if b'"' in brackets:  # some brackets are within strings
-        brackets = b"".join(brackets.split(b'"')[::2])
-    return brackets

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import random
 from typing import Any
 
 import msgspec
 import pytest
 
 from raftq.api.http.list_length_check import UNCHECKED_BYTES
+from raftq.api.routes.messages import value_conversion
 from raftq.api.routes.messages.value_conversion import DEPTH_MAX, STEP_BYTES
+from raftq.api.state.loop_throttle import run_at_once
+from raftq.encoding import as_msgpack_string
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client
@@ -100,3 +104,22 @@ async def test_a_large_transaction_may_have_an_operation_for_each_message_and_re
     acks = [{"ack": {"queue": "jobs", "receipts": [one["receipt"]]}} for one in await client.lease(max=600)]
     enqueue = {"enqueue": {"queue": "next", "messages": [{"body": "x" * (UNCHECKED_BYTES // 600)}]}}
     assert (await client("POST", "/v1/transactions", {"operations": [*acks, *[enqueue] * 600]})).status == 200
+
+
+@pytest.mark.parametrize("text", [b"[1,", b"[1] 2", b"[NaN]", b'["\xff"]', b'["\\ud800"]', msgspec.json.encode(DEEP)])
+@pytest.mark.parametrize("padding", [0, STEP_BYTES])
+async def test_json_text_in_msgpack_is_validated(client: Client, text: bytes, padding: int) -> None:
+    message = {"body": as_msgpack_string(b" " * padding + text), "encoding": "json"}
+    assert (await post(client, "msgpack", "/v1/queues/jobs/messages", message)).status == 422
+
+
+def test_the_depth_is_exact_wherever_a_step_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    rng = random.Random(1)
+    for step_bytes in [*range(1, 30), STEP_BYTES]:
+        monkeypatch.setattr(value_conversion, "STEP_BYTES", step_bytes)
+        for depth in DEPTH_MAX, DEPTH_MAX + 1:
+            value: Any = 1
+            for _ in range(depth):
+                text = "".join(rng.choices('[]{}"\\\na', k=rng.randrange(5)))
+                value = rng.choice([[text, value, text], {text: value}])
+            assert run_at_once(value_conversion._is_deep(msgspec.json.encode(value))) == (depth > DEPTH_MAX)
