@@ -30,7 +30,7 @@ RESPONSES: dict[str, Any] = {model.__name__: response for model, response, _ in 
 }
 #: Models of requests, one that the client fills itself, and those that are checked as parts of others.
 NOT_RESPONSES = {"BackedUp", "Backoff", "Condition", "NewMessage", "NextMessage", "QueueSettings", "Schedule"}
-NOT_RESPONSES |= {"ArchiveCompleteness", "Halt", "Producer", "Restart", "RunProgress"}
+NOT_RESPONSES |= {"ArchiveCompleteness", "Halt", "Producer", "Recovery", "Restart", "RunProgress"}
 #: The response repeats the filter of the request, and released clients fail on its `$body`. Its form is released, too.
 KNOWN = {"Redrive": {".filter{}": {"object"}}}
 

@@ -1,4 +1,4 @@
-"""The programs in the documents of commits cd1f3f7, 5a19e73e, 5049dd95 and 47d5a581 still print what they printed.
+"""The programs in the documents of the releases from commit cd1f3f7 to 61d5ba06 still print what they printed.
 
 The files in `programs/` are named after page and heading. They never change.
 """
@@ -55,6 +55,11 @@ PRINTED = {
     "client_enqueue_messages_for_a_handler": ["label for eve", "label for ada", "label for bob"],
     "guide_survive_the_outage_of_a_dependency": ["synced: 10", "dead: 0"],
     "guide_workflows_with_chains_and_error_callbacks": ["shipped with receipt 7", "sorry about order 8"],
+    "checkpoints": ["charging order 7", "the mail server is down", "sent the receipt for charge-1"],
+    "bulk_handlers": ["rows: 1999", "dead: ?13?"],
+    "workflows_start_a_batch_from_a_database_transaction": ["paid 2 salaries for may"],
+    "workers_share_a_database_pool_or_http_client": ["200", "closed"],
+    "workers_middleware": ["starting a job of backups", "backing up photos", "finished a job of backups"],
     "sns": ['{"order": {"total": 1200}}'],
     "sqs": ["hello"],
 }

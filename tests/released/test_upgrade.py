@@ -30,7 +30,14 @@ from tests.cluster.client import ask
 pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).parents[2]
-RELEASES = {"0.1.0": "5886490", "0.2.0": "cd1f3f7", "0.3.0": "5a19e73e", "0.4.0": "5049dd95", "0.5.0": "47d5a581"}
+RELEASES = {
+    "0.1.0": "5886490",
+    "0.2.0": "cd1f3f7",
+    "0.3.0": "5a19e73e",
+    "0.4.0": "5049dd95",
+    "0.5.0": "47d5a581",
+    "0.6.0": "61d5ba06",
+}
 TESTED = list(RELEASES) if os.environ.get("UPGRADE_TESTS") == "all" else ["0.3.0", max(RELEASES)]
 NODES = ("n1", "n2", "n3")
 #: Enqueues 0, 1, 2, ... and reads the cluster until its input closes. Prints the number of messages.

@@ -21,6 +21,7 @@ from raftq.storage import damage_record, reseed_marker
 from raftq.storage.environment import Environment
 from tests.replication.replicas import Replicas, drain, free_addresses, until
 from tests.storage.formats import views
+from tests.storage.formats.real_cluster import peer_address
 
 FORMATS = Path(__file__).parents[1] / "storage" / "formats"
 
@@ -51,8 +52,9 @@ class Upgraded(Replicas):
         for name in names:
             views.copy_killed(self._released / name, self.folder / name)
             with closing(Environment(self.folder / name)) as environment:
-                _, known = membership.decode_base(environment.value(metadata_keys.MEMBERSHIP) or b"")
-                self._moved[known.addresses()[name]] = self.voters.setdefault(name, free_addresses(1)[0])
+                stored = environment.value(metadata_keys.MEMBERSHIP)  # None before a node's first checkpoint
+                address = membership.decode_base(stored)[1].addresses()[name] if stored else peer_address(name)
+                self._moved[address] = self.voters.setdefault(name, free_addresses(1)[0])
                 starts[name] = identity.record_start(environment, "c1", name)
         for name, begun in starts.items():
             await self.start(name, cluster_id="c1", node_uuid=begun.node_uuid, boot=begun.boot, boot_id=begun.boot_id)

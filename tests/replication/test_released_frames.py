@@ -23,6 +23,7 @@ from raftq.api.monitoring.peer_handlers import NodeInfo
 from raftq.api.monitoring.restart_safety import Restart
 from raftq.api.monitoring.secret_status import NodeSecrets
 from raftq.api.state.consumer_records import Consumer
+from raftq.api.state.member_reports import MemberReport
 from raftq.api.state.producer_records import Producer
 from raftq.queues import commands, replies
 from raftq.queues.archive.queries import Query, Result, Span
@@ -36,13 +37,20 @@ from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, REGULAR
 from raftq.replication.replica import Halt
 from raftq.replication.verification_results import Verification
-from tests.replication.frames import wire_5a19e73e, wire_47d5a581, wire_5049dd95, wire_5886490, wire_cd1f3f7
+from tests.replication.frames import (
+    wire_5a19e73e,
+    wire_47d5a581,
+    wire_61d5ba06,
+    wire_5049dd95,
+    wire_5886490,
+    wire_cd1f3f7,
+)
 from tests.storage.formats import views
 
 FRAMES = Path(__file__).parent / "frames"
 #: The folder of each released version below `frames/`, and how its nodes decode frames.
-FOLDERS = ["", "cd1f3f7", "5a19e73e", "5049dd95", "47d5a581"]
-WIRES = [wire_5886490, wire_cd1f3f7, wire_5a19e73e, wire_5049dd95, wire_47d5a581]
+FOLDERS = ["", "cd1f3f7", "5a19e73e", "5049dd95", "47d5a581", "61d5ba06"]
+WIRES = [wire_5886490, wire_cd1f3f7, wire_5a19e73e, wire_5049dd95, wire_47d5a581, wire_61d5ba06]
 OPENINGS = ["hello", "hello-answer", "hello-bulk", "refusal", *(f"{folder}/hello-work" for folder in FOLDERS[1:])]
 OPENINGS += [file.relative_to(FRAMES).as_posix() for file in sorted(FRAMES.glob("*/*-reseed*"))]
 #: Frames without a suffix, except for the proofs and seals.
@@ -101,7 +109,7 @@ def test_commands_of_followers_have_the_released_format(name: str) -> None:
 
 
 def test_outcomes_for_followers_have_the_released_format() -> None:
-    names = ("cd1f3f7/outcomes-replies", "5a19e73e/outcomes", "47d5a581/outcomes")
+    names = ("cd1f3f7/outcomes-replies", "5a19e73e/outcomes", "47d5a581/outcomes", "61d5ba06/outcomes")
     for *_, reply, messages in (outcome for name in names for outcome in said(name)["replies"]):
         assert msgspec.msgpack.encode(msgspec.msgpack.decode(reply, type=replies.ANY)) == reply
         assert msgspec.msgpack.encode(msgspec.msgpack.decode(messages, type=list[Delivery] | None)) == messages
@@ -134,14 +142,22 @@ ANSWERS = {
     "47d5a581/result-worst-causes-0_5": list[Cause],
     "47d5a581/halt": Halt,
     "47d5a581/verified": Verification,
+    "61d5ba06/call-archive-query": Query,
+    "61d5ba06/result-archive-query": Result,
+    "61d5ba06/result-cause-places-0_6": list[CauseLabels],
+    "61d5ba06/result-causes-0_6": list[Finding],
+    "61d5ba06/result-current-causes-0_6": list[PastCause],
+    "61d5ba06/result-member-report": MemberReport,
+    "61d5ba06/halt": Halt,
+    "61d5ba06/verified": Verification,
 }
 #: Frames whose encoded value is not in the field `data`.
-FIELDS = {"47d5a581/halt": "halt", "47d5a581/verified": "result"}
+FIELDS = {"halt": "halt", "verified": "result"}
 
 
 @pytest.mark.parametrize(("name", "kind"), ANSWERS.items(), ids=list(ANSWERS))
 def test_answers_between_nodes_have_the_released_format(name: str, kind: Any) -> None:
-    answer = said(name)[FIELDS.get(name, "data")]
+    answer = said(name)[FIELDS.get(name.partition("/")[2], "data")]
     today = msgspec.msgpack.decode(msgspec.msgpack.encode(msgspec.msgpack.decode(answer, type=kind)))
     then = msgspec.msgpack.decode(answer)
     assert views.as_known(today, then) == then

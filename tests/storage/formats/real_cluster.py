@@ -140,6 +140,9 @@ def use_every_feature(cluster: Cluster) -> None:
     story = Story(N2, "story")
     story._outages()
     story._error_callbacks()
+    story._paused_groups()
+    story._failed_jobs()
+    story._cancelled_batch()
     real_archive.finish_messages(N2)
     real_archive.remove_queues(N2)
     do(N2, "POST", "/v1/queues/purged/archive/undo", {})
@@ -192,6 +195,8 @@ def record_halt(cluster: Cluster, target: Path) -> None:
 def record_setup(python: str, folder: Path, target: Path) -> None:
     for line in ("create orders n1=10.0.0.1 n2=10.0.0.2 n3=n3.example.org", "add orders dr1=10.0.1.1 --standby"):
         subprocess.run([python, "-m", "raftq.cli", "setup", *line.split()], cwd=folder, check=True, capture_output=True)
+    variables = folder / "orders" / "client.env"  # the only file that names the folder of the recording
+    variables.write_text(variables.read_text().replace(str(folder), "/srv"))
     with tarfile.open(target, "w") as tar:
         tar.add(
             folder / "orders", "orders", filter=lambda file: file.replace(uid=0, gid=0, uname="", gname="", deep=False)

@@ -109,6 +109,9 @@ class Story:
         self._message_options()
         self._outages()
         self._error_callbacks()
+        self._paused_groups()
+        self._failed_jobs()
+        self._cancelled_batch()
         self._topics()
         self._schedules()
         self._tokens()
@@ -262,6 +265,49 @@ class Story:
         for message in then:
             self._ask_later("GET", f"/v1/queues/{message['queue']}")
 
+    def _paused_groups(self) -> None:
+        """Groups that a worker and an operator have paused."""
+        tenants = "/v1/queues/NAME.tenants"
+        self._do("PUT", tenants, {"max_leased_per_group": 1, "lease_seconds": HALF_DAY})
+        messages = [{"body": group, "group": group} for group in ("ada", "bob", "eve")]
+        self._do("POST", f"{tenants}/messages", {"messages": messages})
+        [ada] = self._do("POST", f"{tenants}/lease", {"max": 1})["messages"]
+        pause = {"pause_seconds": 3_600, "pause_group": "ada"}
+        self._do("POST", f"{tenants}/release", {"receipts": [ada["receipt"]], **pause})
+        self._do("POST", f"{tenants}/pause", {"seconds": 3_600, "group": "bob"})
+        self._ask_later("POST", f"{tenants}/lease", {"max": 3})
+        self._ask_later("POST", f"{tenants}/resume", {"group": "bob"})
+        self._ask_later("POST", f"{tenants}/lease", {"max": 3})
+
+    def _failed_jobs(self) -> None:
+        """Tracebacks, checkpoints, a release with a reason, and a copy of a message."""
+        sales = "/v1/queues/NAME.sales"
+        settings = {"lease_seconds": HALF_DAY, "result_seconds": MONTH, "max_failures": 1}
+        self._do("PUT", sales, settings | {"dead_letter_queue": "NAME.dead5"})
+        self._do("POST", f"{sales}/messages", {"messages": [{"body": at} for at in range(3)]})
+        leased = self._do("POST", f"{sales}/lease", {"max": 3})["messages"]
+        progress = {"raftq_checkpoints": {"charge": "x" * 1_100}, "progress": 0.5}
+        where = {"traceback": "jobs.py:7 in fulfil"}
+        for message, (how, more) in zip(leased, [("nack", where), ("reject", where), ("release", {})], strict=True):
+            self._do("POST", f"{sales}/extend", {"receipts": [message["receipt"]], "progress": progress})
+            self._do("POST", f"{sales}/{how}", {"receipts": [message["receipt"]], "reason": "no answer", **more})
+            self._ask_later("GET", f"{sales}/messages/{message['id']}?wait=0")
+        self._do("POST", f"{sales}/copies", {"messages": [{"body": "copy", "replace_key": "a", "enqueued_at_ms": 1}]})
+        self._ask_later("POST", f"{sales}/lease", {"max": 3})
+
+    def _cancelled_batch(self) -> None:
+        """A batch that was cancelled with a leased and a waiting part."""
+        rows, batch = "/v1/queues/NAME.rows", "/v1/batches/NAME.cancelled"
+        self._do("PUT", rows, {"lease_seconds": HALF_DAY})
+        self._do("PUT", batch, {"then": [{"queue": "NAME.undone", "body": "undo", "when": "failed"}]})
+        self._do("POST", f"{rows}/messages", {"messages": [{"body": at, "batch": "NAME.cancelled"} for at in range(2)]})
+        [part] = self._do("POST", f"{rows}/lease", {"max": 1})["messages"]
+        self._do("POST", f"{batch}/cancel")
+        self._ask_later("GET", batch)
+        self._ask_later("GET", f"{rows}/messages/{part['id']}?wait=0")
+        self._ask_later("POST", f"{rows}/release", {"receipts": [part["receipt"]]})
+        self._ask_later("POST", f"{rows}/lease", {"max": 2})
+
     def _topics(self) -> None:
         self._do("PUT", "/v1/topics/NAME.events")
         self._do("PUT", "/v1/topics/NAME.events/subscriptions/NAME.red", {"filter": {"color": ["red"]}})
@@ -284,7 +330,8 @@ class Story:
 
     def _tokens(self) -> None:
         """Tokens that are good, and one that is revoked."""
-        for name, grants in (("all", ["admin", "produce", "consume"]), ("one", ["read"]), ("gone", ["admin"])):
+        scopes = {"all": ["admin", "produce", "consume"], "one": ["read", "cancel"], "gone": ["admin"]}
+        for name, grants in scopes.items():
             given = {"name": f"NAME.{name}", "grants": [{"scope": scope, "names": "*"} for scope in grants]}
             token = self._do("POST", "/v1/tokens", given | {"namespace": "*" if name == "all" else "default"})
             if name == "gone":
