@@ -26,6 +26,7 @@ from typing import Any, NamedTuple, NoReturn
 import msgspec
 from msgspec import structs
 
+from raftq.client.connection.attempt_ids import ATTEMPT_HEADER, AttemptId, AttemptIds
 from raftq.client.connection.discovery import Discovery
 from raftq.client.connection.event_loop_binding import EventLoopBinding
 from raftq.client.connection.shared_probes import SharedProbes
@@ -59,6 +60,8 @@ RETRY_WINDOW_FRACTION = 0.9
 #: Time reserved for the response to the last attempt: this many seconds, or this fraction of a shorter timeout.
 _LAST_ATTEMPT_SECONDS = 1.0
 _LAST_ATTEMPT_FRACTION = 0.25
+#: A node may first report an epoch of attempts that is itself outdated.
+_EPOCH_CORRECTIONS_MAX = 3
 
 _log = Log("raftq.client")
 
@@ -280,6 +283,7 @@ class RequestSender:
         self._discovery_task: asyncio.Task[None] | None = None
         #: The releases that the nodes ran at the last probe, as far as the probed node knew them.
         self.releases: set[str] = set()
+        self._attempt_ids = AttemptIds()
         #: Number of requests in flight, not counting long polls.
         self._in_flight = 0
         #: The slow operation for which a warning was logged, until it completes.
@@ -288,6 +292,7 @@ class RequestSender:
     def begin(self) -> None:
         """Reset the state that belongs to an event loop. Called when the client is first used in a loop."""
         self._discovery_task = self._warned = None
+        self._attempt_ids = AttemptIds()  # a forked child must not use the ids of its parent
         self._probe.reset()
         self._in_flight = 0
 
@@ -317,9 +322,13 @@ class RequestSender:
         self._warn_later(request.wait_seconds + SLOW_SECONDS, attempts, timeout)
         is_counted = not request.wait_seconds
         self._in_flight += is_counted
+        is_repeatable = request.idempotent or request.reply_cache_seconds
+        attempt_id = self._attempt_ids.take() if is_repeatable and not request.is_read else None
         try:
-            return await self._send_with_retries(request, attempts)
+            return await self._send_with_retries(request, attempts, attempt_id)
         finally:
+            if attempt_id is not None:
+                self._attempt_ids.give_back(attempt_id)
             self._in_flight -= is_counted
             if attempts.timer is not None:
                 attempts.timer.cancel()
@@ -343,7 +352,9 @@ class RequestSender:
         reason = attempts.reason or f"{self.discovery.leader or self.discovery.seeds[0]} has not answered yet"
         _log.warning("waiting for the cluster until %s: %s", until, reason)
 
-    async def _send_with_retries(self, request: ApiRequest, attempts: _RetryState) -> bytes:
+    async def _send_with_retries(
+        self, request: ApiRequest, attempts: _RetryState, attempt_id: AttemptId | None
+    ) -> bytes:
         """Retry the request until it succeeds or fails for good. Raises the same errors as `call`."""
         if self.discovery.is_update_due and (self._discovery_task is None or self._discovery_task.done()):
             self._discovery_task = asyncio.create_task(self.discovery.update_members(), context=Context())
@@ -351,11 +362,16 @@ class RequestSender:
             spread = self._in_flight > LEADER_ONLY_REQUESTS_MAX
             url = await self.discovery.next_node() if request.any_node else self.discovery.choose(spread=spread)
             began_at = time.time()
-            outcome = await self._attempt(request, url, attempts.attempt_timeout(), spread=spread)
+            if attempt_id is None:
+                outcome = await self._attempt(request, url, attempts.attempt_timeout(), spread=spread)
+            else:
+                outcome = await self._revocable_attempt(request, url, attempts, attempt_id, spread=spread)
             if isinstance(outcome, Response):
+                self._attempt_ids.finish(attempt_id)
                 return outcome.body
             if isinstance(outcome, Refused):
                 if request.fallback_body is None or outcome.status not in (400, 413, 422):
+                    self._attempt_ids.finish(attempt_id)
                     attempts.refuse(outcome)
                 attempts.raise_if_unsafe()
                 request = attempts.fall_back()
@@ -437,8 +453,24 @@ class RequestSender:
                     await asyncio.sleep(delay)
         raise Unavailable(f"no node accepted the connection in time ({reason})")
 
+    async def _revocable_attempt(
+        self, request: ApiRequest, url: str, attempts: _RetryState, attempt_id: AttemptId, *, spread: bool
+    ) -> Response | Refused | AttemptFailure:
+        """Send a write with its attempt id. If the node only corrects the epoch, send it again at once."""
+        for _ in range(_EPOCH_CORRECTIONS_MAX):
+            header = self._attempt_ids.header(attempt_id)
+            attempt_id.number += 1  # the attempt counts as abandoned until its outcome is known
+            outcome = await self._attempt(request, url, attempts.attempt_timeout(), spread=spread, attempt=header)
+            if not (isinstance(outcome, AttemptFailure) and outcome.maybe_applied):
+                attempt_id.number -= 1
+            if not (isinstance(outcome, Refused) and self._attempt_ids.renew_if_stale(attempt_id, outcome)):
+                return outcome
+            attempts.raise_if_unsafe()
+            request = attempts.next_request()
+        return AttemptFailure(f"{url} keeps refusing the attempt id", maybe_applied=False, from_node=True)
+
     async def _attempt(
-        self, request: ApiRequest, url: str, seconds: float, *, spread: bool = False
+        self, request: ApiRequest, url: str, seconds: float, *, spread: bool = False, attempt: str | None = None
     ) -> Response | Refused | AttemptFailure:
         """Send the request once. The timeout is the smaller of `seconds` and `Patience.attempt_seconds`.
 
@@ -448,6 +480,9 @@ class RequestSender:
             return _CLOSED
         timeout = min(self.patience.attempt_seconds + request.wait_seconds, seconds)
         headers = self._headers if request.body is None else self._body_headers
+        if attempt is not None:
+            headers = Headers(headers)
+            headers[ATTEMPT_HEADER] = attempt
         if spread or self.discovery.needs_forwarding:
             headers = Headers({**headers, **FORWARD_HEADERS})
         if request.content_type != MSGPACK or request.accept != MSGPACK:

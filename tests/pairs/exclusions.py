@@ -10,7 +10,7 @@ from tests.pairs.tables import QUEUE
 _FOLLOW_UPS = "send=chain step|chain result|batch follow-up"
 _OUTBOXES = "send=SQLite outbox|PostgreSQL outbox|Django outbox"
 _TASKS = "send=Django task|Django task in a transaction"
-_BY_NAME = "send=client|concurrent requests|stream|topic"
+_BY_NAME = "send=client|concurrent requests|late attempt|stream|topic"
 
 #: The call that sends must refuse these before it changes anything. Each key is the first cell of a row in the
 #: manual's table of unsupported combinations.
@@ -76,7 +76,7 @@ INEXPRESSIBLE = [
     f"{_TASKS}, handler=bulk|Recorder|SQS consumer",
     "send=Django task, codec=sender only",
     # The recorder replaces the cluster, so there are no queue settings, no keys and no commands of an operator.
-    "handler=Recorder, send=concurrent requests|stream|command|topic|schedule|SQS|SNS",
+    "handler=Recorder, send=concurrent requests|late attempt|stream|command|topic|schedule|SQS|SNS",
     "handler=Recorder, option=dedup id|unique job|replace key",
     "handler=Recorder, queue=*",
     "handler=Recorder, event=*",

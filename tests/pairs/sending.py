@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from raftq import AsyncClient, Enqueue, Schedule, outbox
+from raftq import AsyncClient, Enqueue, OutcomeUnknown, Schedule, outbox
+from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, Response
 from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
 from tests.pairs import services
@@ -77,6 +78,31 @@ def by_concurrent_requests(scenario: Scenario, numbers: list[int]) -> None:
             for start in range(0, len(numbers), width):
                 messages = map(scenario.new_message, numbers[start : start + width])
                 await asyncio.gather(*(client.enqueue(scenario.queue, [message]) for message in messages))
+
+    scenario.await_(send())
+
+
+class _Thaw(AiohttpTransport):
+    """Holds the first write back, as a frozen node does."""
+
+    held = None
+
+    async def send(self, exchange: Exchange) -> Response:
+        if self.held is None and exchange.method == "POST":
+            self.held = exchange
+            raise Lost("TimeoutError")
+        return await super().send(exchange)
+
+
+def by_repeated_request(scenario: Scenario, numbers: list[int]) -> None:
+    async def send() -> None:
+        transport = _Thaw()
+        async with AsyncClient(**scenario.sender_arguments, transport=transport) as client:
+            try:
+                await client.enqueue(scenario.queue, [scenario.new_message(n) for n in numbers])
+            except OutcomeUnknown as error:  # a refusal after the lost attempt
+                raise error.__cause__ or error from None
+            assert (await transport.send(transport.held)).status >= 400
 
     scenario.await_(send())
 
@@ -239,6 +265,7 @@ SEND = {
     "chunks": Sender(in_chunks, ("HandlerFunction.enqueue_many",)),
     "client": Sender(by_client, ("AsyncClient.enqueue", "Queue.enqueue", "Queue.enqueue_many"), knows_handler=False),
     "concurrent requests": Sender(by_concurrent_requests, ("AsyncClient.enqueue",), knows_handler=False),
+    "late attempt": Sender(by_repeated_request, ("AsyncClient.enqueue",), knows_handler=False),
     "stream": Sender(by_stream, ("Stream.enqueue",), knows_handler=False),
     "command": Sender(by_command, ("raftq enqueue",), knows_handler=False),
     "transaction": Sender(by_transaction, ("AsyncClient.transact", "Delivery.transact")),

@@ -1,0 +1,60 @@
+"""The header `Rq-Attempt`, with which the repetition of a write revokes the attempts that the client has abandoned.
+
+A write borrows an attempt id, and raises its number after each attempt whose outcome is unknown. Ids are used again,
+so that the nodes can cache the request heads. A write that gives up passes its id and number on to the next write,
+which is often the program's own repetition.
+"""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import dataclass, field
+
+from raftq.client.errors import Refused
+
+ATTEMPT_HEADER = "Rq-Attempt"
+
+
+def _new_id() -> str:
+    return secrets.token_hex(8)
+
+
+@dataclass(slots=True)
+class AttemptId:
+    id: str = field(default_factory=_new_id)
+    #: The attempts with lower numbers were abandoned, and may still arrive.
+    number: int = 0
+
+
+class AttemptIds:
+    def __init__(self) -> None:
+        self._free: list[AttemptId] = []
+        #: The epoch that the cluster last reported. The cluster refuses attempts that are two epochs behind.
+        self._epoch = 0
+
+    def take(self) -> AttemptId:
+        return self._free.pop() if self._free else AttemptId()
+
+    def give_back(self, attempt: AttemptId) -> None:
+        self._free.append(attempt)
+
+    def header(self, attempt: AttemptId) -> str:
+        return f"{self._epoch}-{attempt.id}-{attempt.number}"
+
+    def finish(self, attempt: AttemptId | None) -> None:
+        """Record that a node has decided the write. After a revocation, the number 0 of its id is invalid."""
+        if attempt is not None and attempt.number:
+            attempt.id, attempt.number = _new_id(), 0
+
+    def renew_if_stale(self, attempt: AttemptId, refused: Refused) -> bool:
+        """Return whether the node has refused only the header. If so, correct it for the next attempt."""
+        epoch = refused.fields.get("epoch")
+        if not refused.type.endswith("/stale-attempt") or not isinstance(epoch, int):
+            return False
+        self._epoch = epoch
+        # A copy of this process, such as a restored virtual machine, may have used the id.
+        if attempt.number:
+            attempt.number += 1
+        else:
+            attempt.id = _new_id()
+        return True
