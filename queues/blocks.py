@@ -1,7 +1,7 @@
 """Stores messages in blocks: one record holds many messages, and is written once.
 
-Owns the tables BLOCK, SIDE_BLOCK, REMOVED and COMPACTION_TIMER. When a message is removed, its bit is set in the
-block's bitmap. Setting the last bit deletes the block and the bitmap. This module does not know which messages are
+Owns the tables BLOCK, SIDE_BLOCK, OUTLINE, REMOVED and COMPACTION_TIMER. When a message is removed, its bit is set in
+the block's bitmap. Setting the last bit deletes the block and the bitmap. This module does not know which messages are
 ready, delayed or leased.
 
 Compaction, from machine version 2 on: a block with less than a quarter of its messages left is rewritten without the
@@ -9,6 +9,10 @@ bytes of the removed messages, and again at a sixteenth, and so on. So a block i
 its live messages, and is rewritten only a few times. Its key, its count and the offsets of its messages stay the same,
 so references to it stay valid. Most blocks are sparse only shortly before they are deleted. So the removal that makes a
 block sparse only sets a timer, and an `Expire` step compacts the block if it still exists then.
+
+A large message has a block of its own. Most commands need only the block's *outline*: the bytes before the body, with
+the size, the enqueue time and the group key. So a `LargeBlock` holds only the outline, and reads the body on demand.
+From `OUTLINES_VERSION` on, the outline is also stored as a record, because a checksum cannot verify a part of a record.
 
 Small enqueues of one log entry are buffered in memory and coalesced into one block. Bitmaps are buffered too, because
 they would otherwise be written repeatedly. Both are flushed at the end of the entry, or earlier if another command
@@ -21,7 +25,8 @@ import struct
 import sys
 from array import array
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from heapq import merge
 from itertools import chain, islice, product
 
@@ -31,8 +36,15 @@ from raftq.queues import keys, message_format
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.records import Cluster, Head, MessageRange, decode_bits
 from raftq.queues.timer_index import TimerIndex
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Tables
 
+#: Table: (queue, priority, sequence number, table of the block) -> the block's value up to the body of its message.
+OUTLINE = keys.table(b"\xca", cleanup_order=202)
+
+#: From this machine version on, a block with a single message of more than `OUTLINED_BYTES` gets a record in OUTLINE.
+OUTLINES_VERSION = 16
+OUTLINED_BYTES = 32 * 1024
 #: From this machine version on, sparse blocks are compacted, and the cluster-wide counters keep the totals of deleted
 #: queues.
 COMPACTION_VERSION = 2
@@ -46,6 +58,10 @@ COMPACTION_DELAY_MS = 10_000
 COMPACTION_BYTES_PER_UNIT = 1024
 #: Maximum total size of the cache of decoded blocks. The cache serves the blocks that are being leased.
 _CACHE_BYTES_MAX = 2 * 1024 * 1024
+#: The same for the bodies of large messages. It is enough for one lease, which then reads each body once.
+_BODIES_BYTES_MAX = 10 * 1024 * 1024
+#: Approximate memory of a cached `LargeBlock`, without its outline.
+_OBJECT_SIZE = 512
 #: Blocks larger than this are slow to read, so their `BlockStats` are cached, for at most `_STATS_CACHE_MAX` blocks.
 _LARGE_BYTES = 64 * 1024
 _STATS_CACHE_MAX = 4096
@@ -97,8 +113,9 @@ class Block:
         return end_offsets[start + count - 1] - (end_offsets[start - 1] if start else 0)
 
     def sizes(self, start: int, count: int) -> Iterator[int]:
-        """Yield the size of each of `count` messages, starting at index `start` of the block."""
-        return (self.size(offset, 1) for offset in range(start, start + count))
+        """Yield the size of each of `count` messages, starting at index `start`, without holding the block."""
+        ends = self._end_offsets or self._decode_end_offsets()
+        return (ends[offset] - (ends[offset - 1] if offset else 0) for offset in range(start, start + count))
 
     def count_fitting(self, start: int, count: int, bytes_max: int) -> int:
         """Return how many of `count` messages, starting at index `start`, fit into `bytes_max`."""
@@ -119,6 +136,17 @@ class Block:
             found.append(value[begin : first + end])
             begin = first + end
         return found
+
+    def headers(self, start: int, count: int) -> list[bytes]:
+        """Like `messages`, for callers that need no body: the bodies may be missing."""
+        return self.messages(start, count)
+
+    def loaded(self) -> Block:
+        """Return this block in a form that can still be read after its record is deleted."""
+        return self
+
+    def memory_bytes(self) -> int:
+        return len(self.value)
 
     def part(self, start: int, count: int) -> bytes:
         """Return the value of a block with only `count` messages, starting at index `start` of this block."""
@@ -151,6 +179,49 @@ class Block:
                 value[offset + 4 : offset + 4 + value[offset + 1]] if offset < end else b"" for offset, end in bounds
             ]
         return self._groups
+
+
+class LargeBlock(Block):
+    """A block with one large message. Each use of `value` reads the block's record, which must still exist."""
+
+    __slots__ = ("_header", "_read")
+
+    def __init__(self, outline: bytes, read: Callable[[], bytes]) -> None:
+        self.enqueued_at_ms, self.count, self.bytes = _SINGLE_HEADER.unpack_from(outline)
+        self._header, self._read = outline[_SINGLE_HEADER.size :], read
+        self._end_offsets, self._groups = array("I", [self.bytes]), [message_format.group_of(self._header)]
+
+    @property
+    def value(self) -> bytes:  # type: ignore[override]
+        return self._read()
+
+    @override
+    def headers(self, start: int, count: int) -> list[bytes]:
+        return [self._header][start : start + count]
+
+    @override
+    def loaded(self) -> Block:
+        return Block(self.value)
+
+    @override
+    def memory_bytes(self) -> int:
+        return _OBJECT_SIZE + len(self._header)
+
+    @override
+    def group(self, offset: int) -> bytes:
+        return self.groups()[offset]
+
+
+def outline_of(value: bytes) -> bytes | None:
+    """Return the outline of a stored block, or None unless it consists of one large message."""
+    size = len(value) - _SINGLE_HEADER.size
+    if size <= OUTLINED_BYTES or _SINGLE_HEADER.unpack_from(value)[1:] != (1, size):
+        return None
+    return value[: message_format.body_offset(value, _SINGLE_HEADER.size)]
+
+
+def outline_key(block_key: bytes) -> bytes:
+    return OUTLINE + block_key[1:] + block_key[:1]
 
 
 class _OpenBlock:
@@ -200,6 +271,9 @@ class BlockStore:
         self._dirty_bitmaps: dict[bytes, tuple[int, int, int]] = {}
         self._cache: dict[bytes, Block] = {}
         self._cache_bytes = 0
+        #: The values of the `LargeBlock`s that were read last, the oldest first, and their total size.
+        self._bodies: dict[bytes, bytes] = {}
+        self._bodies_bytes = 0
         #: Total size of the blocks read from the tables so far.
         self.read_bytes = 0
         #: Cached stats of large blocks, by key.
@@ -230,7 +304,9 @@ class BlockStore:
     def store(self, table: bytes, queue: int, priority: int, first: int, blob: bytes, enqueued_at_ms: int) -> None:
         key, value = keys.position_key(table, queue, priority, first), encode_block(enqueued_at_ms, blob)
         self._txn.put(key, value)
-        if len(value) > _LARGE_BYTES:
+        if len(value) > OUTLINED_BYTES and self._cluster.version >= OUTLINES_VERSION and (outline := outline_of(value)):
+            self._txn.put(outline_key(key), outline)
+        elif len(value) > _LARGE_BYTES:
             self._compute_stats(key, Block(value))
 
     def _compute_stats(self, key: bytes, block: Block) -> BlockStats:
@@ -330,16 +406,35 @@ class BlockStore:
         block = self._cache.get(key)
         if block is not None:
             return block
-        value = self._txn.get(key)
+        outline = self._txn.get(outline_key(key))
+        value = outline or self._txn.get(key)
         if value is None:
             return None
+        if outline is None and len(value) > OUTLINED_BYTES and (outline := outline_of(value)):
+            self._cache_body(key, value)
         if self._cache_bytes > _CACHE_BYTES_MAX:
             self._cache.clear()
             self._cache_bytes = 0
-        block = self._cache[key] = Block(value)
-        self._cache_bytes += len(value)
+        block = Block(value) if outline is None else LargeBlock(outline, partial(self._read_large, key))
+        self._cache[key] = block
+        self._cache_bytes += block.memory_bytes()
         self.read_bytes += len(value)
         return block
+
+    def _read_large(self, key: bytes) -> bytes:
+        if key not in self._bodies:
+            value = self._txn.get(key)
+            if value is None:
+                raise_invariant_broken(f"outline {key.hex()} has no block")
+            self._cache_body(key, value)
+            self.read_bytes += len(value)
+        return self._bodies[key]
+
+    def _cache_body(self, key: bytes, value: bytes) -> None:
+        self._bodies_bytes += len(value) - len(self._bodies.pop(key, b""))
+        while self._bodies and self._bodies_bytes > _BODIES_BYTES_MAX:
+            self._bodies_bytes -= len(self._bodies.pop(next(iter(self._bodies))))
+        self._bodies[key] = value
 
     def find_live(self, queue: int, priority: int, number: int) -> MessageRange | None:
         """Return a `MessageRange` for all messages that are stored in the same block as this one.
@@ -483,12 +578,16 @@ class BlockStore:
         key = self.key_of(queue, message_range)
         self._evict(key)
         self._txn.delete(key)
+        if message_range.bytes > OUTLINED_BYTES and message_range.block_count == 1:
+            self._txn.delete(outline_key(key))
 
     def _evict(self, key: bytes) -> None:
         self._stats_cache.pop(key, None)
+        if key in self._bodies:
+            self._bodies_bytes -= len(self._bodies.pop(key))
         block = self._cache.pop(key, None)
         if block is not None:
-            self._cache_bytes -= len(block.value)
+            self._cache_bytes -= block.memory_bytes()
 
     def check_all_bitmaps(self) -> None:
         """Make the next `Expire` commands check every block that has removed messages, and compact it if it is mostly

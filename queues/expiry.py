@@ -1,6 +1,7 @@
 """The `Expire` command, which processes due timers in bounded steps, and the retention of ready messages.
 
-A step works in this order:
+If the previous step left due timers behind, their queues first take turns (see `timer_turns`). Then a step works in
+this order:
 
 1. Expired leases.
 2. Wall-time timers, the earliest first: delays, dedup ids, cached replies, retention, and the handlers that features
@@ -10,8 +11,8 @@ A step works in this order:
 5. Compaction of sparse blocks.
 
 Each message and each removed record uses 1 unit of the step's budget; long records and compacted blocks use more. The
-bytes of dead-lettered and discarded messages are limited too. So a step takes a bounded time, however much is due. The
-next step does the rest, and depends only on the tables.
+bytes of the messages that a step moves or may read are limited too. So a step takes a bounded time, however much is
+due. The next step does the rest, and depends only on the tables.
 
 Retention counts from the end of a message's initial delay (see `message_age`), and is checked only while the message is
 ready: a leased or nacked message is checked when it is ready again. Each queue with retention has one timer in
@@ -22,6 +23,7 @@ first ready message passes retention, or 1 ms after that message became ready, w
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator
 
 from raftq.queues import dedup, keys, leases, records, reply_cache, retries
@@ -36,6 +38,10 @@ from raftq.replication.state_machine import Meta
 #: to records in general, the second to the records of expired leases.
 READ_BYTES_PER_UNIT = 2048
 LEASE_BYTES_PER_UNIT = 1024
+#: From this machine version on, a step ends once the messages whose timers it has handled reach `READ_BYTES_MAX`.
+#: Features may read each of them, for example for its group key. The last lease or range may exceed the limit.
+BYTE_LIMITS_VERSION = 16
+READ_BYTES_MAX = 16 * 1024 * 1024
 #: Dead-letter reason of messages past retention. Finding their age requires reading them, so they count against the
 #: byte budget even if there is no dead-letter queue to copy them to.
 RETENTION = "retention"
@@ -81,6 +87,9 @@ class ExpiryStep:
         self.budget = limit
         #: Remaining budget in bytes for messages that are dead-lettered or past retention.
         self.bytes_budget = retries.MOVED_BYTES_MAX
+        #: Remaining budget in bytes for messages that stay in their queue. It counts their sizes and not the actual
+        #: reads, which depend on each node's caches.
+        self.read_budget = READ_BYTES_MAX if state.cluster.version >= BYTE_LIMITS_VERSION else sys.maxsize
         self.result = Expired(0, 0, 0, more=False)
         #: Queue number -> (queue, its number of leasable messages before this `Expire` command), for each queue that
         #: the command has changed, in order. Long polls are woken if the number has grown.
@@ -89,7 +98,7 @@ class ExpiryStep:
     @property
     def is_exhausted(self) -> bool:
         """Return whether the step's budget is used up."""
-        return self.budget <= 0 or self.bytes_budget <= 0
+        return self.budget <= 0 or self.bytes_budget <= 0 or self.read_budget <= 0
 
     def before_change(self, queue: QueueRecord) -> None:
         """Mark the queue as changed, and remember its leasable count. Call this before each change of a queue."""
@@ -154,8 +163,10 @@ TIMER_LOOKUPS: dict[bytes, TimerLookup] = {
 @handles(Expire, weight=300)
 def expire(state: State, meta: Meta, command: Expire) -> tuple[Expired, list[Effect]]:
     step = ExpiryStep(state, meta, command.limit)
-    _expire_leases(step)
-    _expire_wall_time(step)
+    _take_turns(step)
+    _expire_leases(step, state.deadlines.due(meta.lease_ms))
+    _expire_wall_time(step, state.wall_timers.due(meta.wall_ms))
+    state.timer_turns.end_step()
     for ms, key in state.cleanup_timers.due(meta.wall_ms):
         if step.budget <= 0:
             break
@@ -181,7 +192,7 @@ def next_due(state: State) -> tuple[int | None, int | None]:
     lease_ms, compaction_ms = state.deadlines.earliest(), state.compaction_timers.earliest()
     if compaction_ms is not None and (lease_ms is None or compaction_ms < lease_ms):
         lease_ms = compaction_ms
-    if state.queues.pending_cleanup.get() is not None:
+    if state.queues.pending_cleanup.get() is not None or state.timer_turns.is_upgrading:
         return lease_ms, 0
     wall_ms, cleanup_ms = state.wall_timers.earliest(), state.cleanup_timers.earliest()
     return lease_ms, wall_ms if cleanup_ms is None or (wall_ms is not None and wall_ms < cleanup_ms) else cleanup_ms
@@ -201,9 +212,30 @@ def _is_excused(state: State, queue: QueueRecord, lease_id: int) -> bool:
     return value is not None and lease_id <= records.decode_int(value)
 
 
-def _expire_leases(step: ExpiryStep) -> None:
+def _take_turns(step: ExpiryStep) -> None:
+    """During a backlog, divide half of the budget equally among the queues whose turn it is.
+
+    What a queue does not use goes to the others.
+    """
+    state, turns, reserved = step.state, step.state.timer_turns, step.budget // 2
+    queues, is_first_round = turns.next_queues(), True
+    while queues:
+        for served, number in enumerate(queues):
+            if step.budget <= reserved or step.is_exhausted:
+                if is_first_round:
+                    turns.next_queue = number
+                return
+            share = max((step.budget - reserved) // (len(queues) - served), 1)
+            withheld, step.budget = step.budget - share, share
+            _expire_leases(step, turns.due(state.deadlines, number))
+            _expire_wall_time(step, turns.due(state.wall_timers, number))
+            step.budget += withheld
+        queues, is_first_round = list(filter(turns.has_due, queues)), False
+
+
+def _expire_leases(step: ExpiryStep, due: Iterator[tuple[int, bytes]]) -> None:
     state = step.state
-    for ms, key in state.deadlines.due(step.meta.lease_ms):
+    for ms, key in due:
         if step.is_exhausted:
             return
         if key[:1] != keys.LEASE:
@@ -237,6 +269,7 @@ def _expire_lease(step: ExpiryStep, queue: QueueRecord, key: bytes, lease: Lease
     if slots:
         lease_id = keys.lease_of(key)
         ranges = leases.end_slots(state, queue, lease_id, lease, slots)
+        step.read_budget -= sum([message_range.bytes for message_range in ranges])
         if _is_excused(state, queue, lease_id):
             _requeue_released(step, queue, leases.run_requeue_hooks(state, meta, queue, ranges, lease_id, "released"))
             queue.released += count
@@ -293,8 +326,8 @@ def _lowest_bits(bits: int, count: int) -> int:
     return result
 
 
-def _expire_wall_time(step: ExpiryStep) -> None:
-    for ms, key in step.state.wall_timers.due(step.meta.wall_ms):
+def _expire_wall_time(step: ExpiryStep, due: Iterator[tuple[int, bytes]]) -> None:
+    for ms, key in due:
         if step.is_exhausted:
             return
         on_due = QUEUE_TIMER_HANDLERS.get(key[:1])
@@ -324,6 +357,7 @@ def _end_delay(step: ExpiryStep, queue: QueueRecord, key: bytes) -> None:
     count_max = step.budget if overdue is None else min(step.budget, overdue.start - due.message_range.first)
     count = waiting.end_delay(queue, key, due, count_max)
     step.budget -= count
+    step.read_budget -= due.message_range.bytes * count // due.message_range.count
     step.result.delays += count
 
 

@@ -140,6 +140,11 @@ def queue_of(key: bytes) -> int:
     return int(_U32.unpack_from(key, 1)[0])
 
 
+def has_queue(key: bytes) -> bool:
+    """Return whether the key begins with a queue number."""
+    return key[:1] == QUEUE or _TABLES[key[:1]].cleanup_order is not None
+
+
 def position_key(table: bytes, queue: int, priority: int, number: int) -> bytes:
     return _pack_position(table, queue, PRIORITY_MAX - priority, number)
 
@@ -195,6 +200,11 @@ def queue_and_priority_of(key: bytes) -> tuple[int, int]:
 def timer_key(table: bytes, ms: int, record: bytes = b"") -> bytes:
     """Return the key in a timer table for the record at key `record`, due at `ms`."""
     return _TIMER.pack(table, ms) + record
+
+
+def timer_record(key: bytes) -> bytes:
+    """Return the record key of a key made by `timer_key`."""
+    return key[_TIMER.size :]
 
 
 def parse_timer_key(key: bytes) -> tuple[int, bytes]:

@@ -8,6 +8,8 @@ from raftq.queues.records import MessageRange
 #: Maximum number of messages that one lease may skip. After that, the lease returns the messages that it has found so
 #: far.
 SKIPS_MAX = 1_000
+#: A selection keeps the blocks of this many ranges in memory. A range may be one small message of a full block.
+_HELD_BLOCKS_MAX = 128
 
 
 class LeaseSelection:
@@ -33,7 +35,7 @@ class LeaseSelection:
         self, count_max: int, bytes_max: int, whole_groups: bool = False, enqueued_ms_max: int | None = None
     ) -> None:
         self.ranges: list[MessageRange] = []
-        #: For each item of `ranges`: the storage record that contains its messages, or None if it was not read.
+        #: For each item of `ranges`: the storage record that contains its messages, or None if it is not in memory.
         self.blocks: list[Block | None] = []
         self.count_left = count_max
         self.bytes_left = bytes_max
@@ -64,7 +66,7 @@ class LeaseSelection:
         fit, so the selection is marked as full.
         """
         self.ranges.append(message_range)
-        self.blocks.append(block)
+        self.blocks.append(block if len(self.blocks) < _HELD_BLOCKS_MAX else None)
         self.count_left -= message_range.count
         self.bytes_left -= message_range.bytes
         self.full = message_range.count < available or self.count_left == 0

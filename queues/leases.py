@@ -322,7 +322,9 @@ def _auto_ack(state: State, meta: Meta, queue: QueueRecord, selection: LeaseSele
     kept in `state.last_lease` until `Machine.deliveries` has read them.
     """
     ranges = selection.ranges
-    blocks: list[Block | None] = [state.blocks.block_of(queue.number, message_range) for message_range in ranges]
+    blocks: list[Block | None] = [
+        state.blocks.block_of(queue.number, message_range).loaded() for message_range in ranges
+    ]
     reasons = [
         state.waiting.reasons.find_all(queue.number, message_range) if message_range.failures else {}
         for message_range in ranges

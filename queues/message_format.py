@@ -198,6 +198,13 @@ def group_of(data: bytes, start: int = 0) -> bytes:
     return data[start + 4 : start + 4 + data[start + 1]]
 
 
+def body_offset(data: bytes, start: int) -> int:
+    """Return where the body begins of the message that begins at `start`."""
+    kind, group_bytes, attributes_bytes = _HEADER.unpack_from(data, start)
+    end: int = start + _HEADER.size + group_bytes + attributes_bytes
+    return end if kind < EXTENDED else end + 2 + int.from_bytes(data[end : end + 2], "little")
+
+
 def extension_of(data: bytes) -> Extension:
     """Return the extension of a packed message."""
     return _NO_EXTENSION if data[0] < EXTENDED else _decode_extension(_split_fields(data)[3])

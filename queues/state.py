@@ -15,6 +15,7 @@ from raftq.queues.queue_store import QueueStore
 from raftq.queues.records import Cluster, LeaseRecord, MessageRange
 from raftq.queues.reply_cache import ReplyCache
 from raftq.queues.timer_index import TimerIndex
+from raftq.queues.timer_turns import TimerTurns
 from raftq.queues.waiting_messages import WaitingMessages
 from raftq.replication.state_machine import Tables
 
@@ -68,6 +69,7 @@ class State:
         "partitioned",
         "queues",
         "reply_cache",
+        "timer_turns",
         "txn",
         "version_max",
         "waiting",
@@ -85,6 +87,7 @@ class State:
         self.deadlines = TimerIndex(txn, keys.DEADLINE)
         self.active_leases = ActiveLeases(txn, self.cluster, self.blocks)
         self.wall_timers = TimerIndex(txn, keys.WALL_TIMER)
+        self.timer_turns = TimerTurns(txn, self.cluster, self.deadlines, self.wall_timers)
         self.cleanup_timers = TimerIndex(txn, keys.CLEANUP_TIMER)
         self.reply_cache = ReplyCache(txn, self.cluster, self.wall_timers, self.cleanup_timers)
         self.hooks = Hooks(self.queues.peek_number)

@@ -17,6 +17,11 @@ from raftq.queues import keys
 from raftq.queues.records import EMPTY
 from raftq.replication.state_machine import Tables
 
+#: Table: (queue, key in DEADLINE or WALL_TIMER) -> empty. See `timer_turns`.
+TIMER_BY_QUEUE = keys.table(b"\xcb")
+#: Nobody waits for the timers of these tables: they only delete records that have already lost their effect.
+_UNLISTED = (keys.DEDUP, keys.REQUEST)
+
 #: Maximum number of timers that one call of `TimerIndex.due` parks.
 PARKED_PER_STEP_MAX = 500
 
@@ -33,12 +38,22 @@ class TimerParking(Protocol):
         """Remove the timer, if it is parked."""
 
 
+def key_by_queue(timer_key: bytes) -> bytes | None:
+    """Return the key of a timer in TIMER_BY_QUEUE, or None if such timers are never listed there."""
+    record = keys.timer_record(timer_key)
+    if record[:1] in _UNLISTED:
+        return None
+    return keys.queue_prefix(TIMER_BY_QUEUE, keys.queue_of(record) if keys.has_queue(record) else 0) + timer_key
+
+
 class TimerIndex:
-    __slots__ = ("_first", "_txn", "parking", "table")
+    __slots__ = ("_first", "_txn", "listed_below", "parking", "table")
 
     def __init__(self, txn: Tables, table: bytes) -> None:
         self._txn = txn
         self.table = table
+        #: The timers with lower keys are also listed in TIMER_BY_QUEUE.
+        self.listed_below = b""
         #: None unless timers may be parked.
         self.parking: TimerParking | None = None
         self._first = FirstKeyCache(txn, table, keys.timer_key(table, keys.MS_MAX + 1))
@@ -47,11 +62,15 @@ class TimerIndex:
         key = keys.timer_key(self.table, ms, record)
         self._txn.put(key, EMPTY)
         self._first.on_add(key)
+        if key < self.listed_below and (listed := key_by_queue(key)):
+            self._txn.put(listed, EMPTY)
 
     def remove(self, ms: int, record: bytes) -> None:
         key = keys.timer_key(self.table, ms, record)
         self._txn.delete(key)
         self._first.on_remove(key)
+        if key < self.listed_below and (listed := key_by_queue(key)):
+            self._txn.delete(listed)
         if self.parking is not None:
             self.parking.discard(key)
 
@@ -59,6 +78,17 @@ class TimerIndex:
         assert self.parking is not None, holder
         self.remove(ms, record)
         self.parking.park(keys.timer_key(self.table, ms, record), holder)
+
+    def list_by_queue(self, until_ms: int, count_max: int) -> None:
+        """Add up to `count_max` more of the timers that are due by `until_ms` to TIMER_BY_QUEUE."""
+        end = keys.timer_key(self.table, min(until_ms, keys.MS_MAX) + 1)
+        for count, key in enumerate(self._txn.keys(self.listed_below or self.table, end)):
+            if count == count_max:
+                self.listed_below = key
+                return
+            if listed := key_by_queue(key):
+                self._txn.put(listed, EMPTY)
+        self.listed_below = max(self.listed_below, end)
 
     def earliest(self) -> int | None:
         key = self._first.get()

@@ -30,7 +30,7 @@ from raftq.queues.archive.records import (
     Record,
     Series,
 )
-from raftq.queues.blocks import Block, encode_block
+from raftq.queues.blocks import OUTLINE, Block, encode_block
 from raftq.queues.expiry import RETENTION
 from raftq.queues.features.archive_options import ArchiveOptions
 from raftq.queues.features.batches.batches import BATCH, PARTS, BatchRecord, decode_batch, decode_parts
@@ -55,7 +55,9 @@ from raftq.requests import ArchiveOutcome
 _log = structlog.get_logger("raftq.archive")
 
 #: Leftover records that an undo does not need.
-_UNNEEDED: Final = frozenset((keys.REQUEST, keys.REMOVED, RATE_WINDOW, OUTCOME, HISTORY, MOVED, FINISHED_HISTORY))
+_UNNEEDED: Final = frozenset(
+    (keys.REQUEST, keys.REMOVED, OUTLINE, RATE_WINDOW, OUTCOME, HISTORY, MOVED, FINISHED_HISTORY)
+)
 #: These records outlive a purge, so they are leftovers only after a deletion.
 _SURVIVE_PURGE: Final = (keys.DEDUP, keys.DEDUP_FLOOR, GROUP_PAUSE)
 _REMOVALS: Final[dict[str, ArchiveOutcome]] = {

@@ -14,6 +14,7 @@ from raftq.queues.command_base import Effect, Reply, handles, ready_effects, unk
 from raftq.queues.message_age import AGES_VERSION
 from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
+from raftq.queues.timer_turns import TURNS_VERSION
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
 from raftq.replication.state_machine import Meta
 
@@ -64,6 +65,8 @@ def set_version(state: State, _meta: Meta, command: SetVersion) -> tuple[Version
         state.blocks.check_all_bitmaps()
     if before < AGES_VERSION <= command.version:
         state.waiting.index_ready(state.queues.peek_number)
+    if before < TURNS_VERSION <= command.version:
+        state.timer_turns.upgrade()
     return VersionSet(command.version, changed=True), []
 
 

@@ -267,7 +267,7 @@ class MessageHistory(Feature):
             self._state.blocks.block_of(queue.number, message_range),
             self._records_of_range(queue.number, message_range),
         )
-        stored = block.messages(first - message_range.block, count)
+        stored = block.headers(first - message_range.block, count)
         finished = [
             (message_format.extension_of(data).sender, known.get(first + offset)) for offset, data in enumerate(stored)
         ]

@@ -383,7 +383,7 @@ class Results(Feature):
             self._state.waiting.reasons.find_all(queue.number, message_range) if message_range.failures else {}
         )
         block = self._state.blocks.block_of(queue.number, message_range)
-        stored = block.messages(message_range.first - message_range.block, message_range.count)
+        stored = block.headers(message_range.first - message_range.block, message_range.count)
         return {
             number: message_format.extension_of(data).last_reason(message_range.failures, stored_reasons.get(number))
             for number, data in enumerate(stored, message_range.first)

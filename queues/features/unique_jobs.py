@@ -133,6 +133,7 @@ class UniqueJobs(Feature):
         record.expires_ms = keys.after(now_ms, max(age_ms, CHECK_DELAY_MS))
         self._put(key, record)
         step.budget -= 1
+        step.read_budget -= message_range.bytes // message_range.count
 
 
 def _key(queue: QueueRecord, dedup_id: str) -> bytes:

@@ -88,11 +88,11 @@ class LeaseReads(BaseReads):
         return found
 
     def _leased_page(
-        self, queue: QueueRecord, limit: int, first_lease: int, first_slot: int
+        self, queue: QueueRecord, limit: int, bytes_max: int, first_lease: int, first_slot: int
     ) -> tuple[list[LeasedMessage], str | None]:
         found: list[LeasedMessage] = []
         low, high = keys.lease(queue.number, first_lease), keys.queue_prefix(keys.LEASE, queue.number + 1)
-        seen = size = 0
+        seen = size = found_bytes = 0
         for key, value in self._state.txn.scan(low, high):
             lease_id = keys.lease_of(key)
             if seen >= LEASES_SCANNED_MAX or size > LEASES_BYTES_MAX:
@@ -103,9 +103,10 @@ class LeaseReads(BaseReads):
             for slot, message_range, number in records.unsettled_slots(lease):
                 if lease_id == first_lease and slot < first_slot:
                     continue
-                if len(found) >= limit:
+                if len(found) >= limit or found_bytes >= bytes_max:
                     return found, f"{lease_id}-{slot}"
                 found.append(LeasedMessage(lease_id, slot, self._leased(queue, lease, slot, message_range, number)))
+                found_bytes += len(found[-1].message.data)
         return found, None
 
     def _leased_message(

@@ -49,7 +49,7 @@ class PeekReads(WaitingReads, LeaseReads):
         if state == "any":
             return self._any_page(queue, limit, cursor, bytes_max)
         if state == "leased":
-            held, cursor = self.leased(key, limit, cursor)
+            held, cursor = self.leased(key, limit, cursor, bytes_max)
             return [leased.message for leased in held], cursor
         priority, number = _parse_cursor(cursor, (keys.PRIORITY_MAX, 0))
         if priority > keys.PRIORITY_MAX:
@@ -57,7 +57,9 @@ class PeekReads(WaitingReads, LeaseReads):
         messages = self._delayed if state == "delayed" else self._ready
         return _page(messages(queue, priority, number), limit, bytes_max)
 
-    def leased(self, key: str, limit: int, cursor: str | None = None) -> tuple[list[LeasedMessage], str | None]:
+    def leased(
+        self, key: str, limit: int, cursor: str | None = None, bytes_max: int = PAGE_BYTES_MAX
+    ) -> tuple[list[LeasedMessage], str | None]:
         """Return a page of leased messages like `peek`, each with its lease id and slot.
 
         Raises the same errors as `peek`.
@@ -65,7 +67,7 @@ class PeekReads(WaitingReads, LeaseReads):
         queue = self._state.queues.get(key)
         if queue is None:
             raise KeyError(key)
-        return self._leased_page(queue, limit, *_parse_cursor(cursor, (0, 0)))
+        return self._leased_page(queue, limit, bytes_max, *_parse_cursor(cursor, (0, 0)))
 
     def message(self, key: str, priority: int, number: int) -> PeekedMessage | None:
         """Return one live message, or None."""

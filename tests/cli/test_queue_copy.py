@@ -70,7 +70,7 @@ TABLES = {
     "subscription": [*b"0"],
     "batch": [*b"VH\x98"],
     "cancelled": [*b"\xc1"],
-    INTERNAL: [*b"anzgrKIxdws\xb8\xb9\xba\xbb\xbd\xc8", *b"mejE123457", *b"CAUyY8TtM\x84\x88\x93"],
+    INTERNAL: [*b"anzgrKIxdws\xb8\xb9\xba\xbb\xbd\xc8", *b"mejE123457\xca\xcb\xcc", *b"CAUyY8TtM\x84\x88\x93"],
 }
 FIELDS: dict[Any, dict[str, str]] = {
     QueueSettings: {

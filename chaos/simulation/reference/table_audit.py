@@ -21,6 +21,7 @@ import msgspec
 from raftq.chaos.simulation.reference import (
     age_audit,
     batch_audit,
+    derived_tables_audit,
     fair_queue_audit,
     message_history_audit,
     message_options,
@@ -99,6 +100,7 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     because it is released: a fair queue's round robin may count messages that do not exist, and a batch that is being
     deleted may lack its counts of dead letters.
     """
+    derived_tables_audit.check(txn)
     txn = quarantine_audit.without_parking(txn)
     queues = {queue.number: queue for queue in _read_queues(txn)}
     deleted = {keys.queue_of(key) for key, _ in _table(txn, keys.DELETED)}

@@ -23,10 +23,9 @@ from heapq import merge
 from itertools import chain, islice
 
 from raftq.queues import keys, message_format, records
-from raftq.queues.blocks import Block
 from raftq.queues.command_base import Effect, Refused, handles
 from raftq.queues.enqueue_part import EnqueuePart
-from raftq.queues.expiry import QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
+from raftq.queues.expiry import BYTE_LIMITS_VERSION, QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
 from raftq.queues.features.groups.fair_rotation import EXACT_TURNS_VERSION, Rotation
 from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE, FairSchedules, schedule_key
 from raftq.queues.features.groups.fair_subqueues import SUBQUEUE_ENTRY, Subqueues, bits_of, subrange
@@ -46,6 +45,10 @@ MIGRATION = table(b"5", cleanup_order=44)
 
 #: Maximum number of messages of a fair queue that are not yet sorted into their groups after a command.
 MAIN_LIST_MAX = 2_000
+#: From `BYTE_LIMITS_VERSION` on, an enqueue also sorts these messages if they would exceed this size, assuming that all
+#: are as large as the new ones. This needs no stored total. The n-th message then has at most 1/n of this size, so even
+#: messages that get smaller and smaller add up to less than nine times this size.
+MAIN_LIST_BYTES = 4 * 1024 * 1024
 
 
 class NackToTail(Nack, tag=48):
@@ -63,9 +66,9 @@ class FairQueues(Feature):
         self._groups, self._rotation = state.component(GroupLimits), state.component(Rotation)
         self._subqueues, self._schedules = state.component(Subqueues), FairSchedules(state, self)
         self._rotation.migrating.update(queues_in(state.txn, MIGRATION))
-        #: Queues that may have more than `MAIN_LIST_MAX` messages that are not sorted into groups. `on_flush` checks
-        #: them.
-        self._overfull_queues: list[QueueRecord] = []
+        #: (queue, limit) of the queues that may have too many messages that are not sorted into groups. `on_flush`
+        #: checks them.
+        self._overfull_queues: list[tuple[QueueRecord, int]] = []
 
     @override
     def applies_to(self, queue: QueueRecord) -> bool:
@@ -117,7 +120,9 @@ class FairQueues(Feature):
         command allows.
         """
         step.before_change(queue)
-        step.budget -= self._move_to_groups(queue, LeaseSelection(step.budget, step.bytes_budget)) + 1
+        selection = LeaseSelection(step.budget, min(step.bytes_budget, step.read_budget))
+        step.budget -= self._move_to_groups(queue, selection) + 1
+        step.read_budget -= sum([message_range.bytes for message_range in selection.ranges])
         if not _ungrouped_count(queue):
             self.before_clear(queue)
 
@@ -136,16 +141,19 @@ class FairQueues(Feature):
         count = message_format.count(part.blob)
         if queue.settings.max_leased_per_group is not None or queue.number in self._rotation.migrating:
             return [True] * count
-        if queue.ready + count > MAIN_LIST_MAX and _ungrouped_count(queue) + count > MAIN_LIST_MAX:
-            self._overfull_queues.append(queue)
+        limit = MAIN_LIST_MAX
+        if self._state.cluster.version >= BYTE_LIMITS_VERSION:
+            limit = min(limit, MAIN_LIST_BYTES * count // len(part.blob))
+        if queue.ready + count > limit and _ungrouped_count(queue) + count > limit:
+            self._overfull_queues.append((queue, limit))
             self._state.hooks.pending_flush.append(self)
         return None
 
     @override
     def on_flush(self) -> None:
         overfull, self._overfull_queues = self._overfull_queues, []
-        for queue in overfull:
-            if _ungrouped_count(queue) > MAIN_LIST_MAX:
+        for queue, limit in overfull:
+            if _ungrouped_count(queue) > limit:
                 self._move_to_groups(queue, _select_all(queue))
         self._schedules.flush()
 
@@ -302,13 +310,13 @@ class FairQueues(Feature):
 
     def sizes(self, queue: QueueRecord, head: Head) -> Iterator[int]:
         """Yield the size of each message of a priority, in round-robin delivery order."""
-        in_main_list: dict[bytes, list[tuple[Block, int]]] = {}
+        in_main_list: dict[bytes, list[int]] = {}
         for block, start in self._blocks.blocks_from_head(queue.number, head):
             for offset, group in enumerate(block.groups()[start:], start):
-                in_main_list.setdefault(group, []).append((block, offset))
+                in_main_list.setdefault(group, []).append(block.size(offset, 1))
         waiting, scheduled_sizes = deque[Iterator[int]](), self._schedules.sizes(queue, head.priority)
         for group in self._groups_in_turn_order(queue, head, in_main_list):
-            last = (block.size(offset, 1) for block, offset in in_main_list.get(group, ()))
+            last = in_main_list.get(group, ())
             waiting.append(
                 chain(scheduled_sizes.get(group, ()), self._subqueues.sizes(queue, group, head.priority), last)
             )

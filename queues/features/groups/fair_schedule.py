@@ -216,7 +216,7 @@ class FairSchedules:
                     self._spill_group(queue, self._get_for_update(queue, head.priority), name, scheduled)
 
     def _spill_group(self, queue: QueueRecord, schedule: FairSchedule, group: bytes, scheduled: ScheduledGroup) -> None:
-        for message_range, _ in list(self.ranges(queue, schedule, scheduled.numbers)):
+        for message_range in [found for found, _ in self.ranges(queue, schedule, scheduled.numbers)]:
             self._subqueues.put(queue, group, message_range, message_range.first, (1 << message_range.count) - 1)
             schedule.adjust_count(message_range, -message_range.count)
         scheduled.in_subqueue += len(scheduled.numbers)

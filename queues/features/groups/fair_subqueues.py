@@ -205,10 +205,9 @@ class Subqueues:
     def sizes(self, queue: QueueRecord, group: bytes, priority: int) -> Iterator[int]:
         """Yield the size of each message in a group's subqueue."""
         for entry in self.entries_of_group(queue, group, priority):
-            for message_range in self._runs(queue, entry):
-                yield from self._blocks.block_of(queue.number, message_range).sizes(
-                    message_range.first - message_range.block, message_range.count
-                )
+            for start, count in records.bit_runs(entry.bitmap()):
+                # The caller has one suspended iterator for each group, so this must not hold the block.
+                yield from self._blocks.block_of(queue.number, entry).sizes(entry.first - entry.block + start, count)
 
 
 def subrange(message_range: MessageRange, first: int, count: int, block: Block) -> MessageRange:

@@ -5,6 +5,8 @@ The state machine implements this in `queues/expiry.py`.
 
 from __future__ import annotations
 
+import sys
+from dataclasses import dataclass
 from typing import Any
 
 from raftq.chaos.simulation.reference.batch_model import Batch
@@ -22,80 +24,143 @@ from raftq.chaos.simulation.reference.queue_model.pauses import end_pause, name_
 from raftq.chaos.simulation.reference.queue_model.redrives import step_redrive
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, RedriveState, size_of
 from raftq.queues import replies, retries
-from raftq.queues.expiry import OVERDUE_COST
+from raftq.queues.expiry import BYTE_LIMITS_VERSION, OVERDUE_COST, READ_BYTES_MAX
 from raftq.queues.features import tokens
 from raftq.queues.features.batches.follow_up_backlog import FOLLOW_UP_COST
 from raftq.queues.features.message_ttl import RECORD_COST, RECORD_COST_VERSION
 from raftq.queues.features.pauses import RESUME_COST, Pause
 from raftq.queues.replies import Reply
+from raftq.queues.timer_turns import TURNS_MAX, TURNS_VERSION
 from raftq.replication.state_machine import Meta
 
 
+@dataclass
+class _Step:
+    budget: int
+    bytes_left: int
+    #: The state machine checks this limit after each range and not after each message. Both agree for large messages.
+    reads_left: int
+    done: replies.Expired
+
+    @property
+    def is_exhausted(self) -> bool:
+        return min(self.budget, self.bytes_left, self.reads_left) <= 0
+
+
 def expire(model: ModelState, meta: Meta, limit: int) -> Reply:
-    budget, done = limit, replies.Expired(0, 0, 0, more=False)
-    bytes_left = retries.MOVED_BYTES_MAX
-    for _, queue, which in due_by_lease_time(model, meta):
-        if budget <= 0 or bytes_left <= 0:
+    reads_max = READ_BYTES_MAX if model.version >= BYTE_LIMITS_VERSION else sys.maxsize
+    step = _Step(limit, retries.MOVED_BYTES_MAX, reads_max, replies.Expired(0, 0, 0, more=False))
+    if model.next_timer_turn is not None:
+        _take_turns(model, meta, step, model.next_timer_turn)
+    _run_timers(model, meta, step, None)
+    has_backlog = model.version >= TURNS_VERSION and _all_due(model, meta)
+    model.next_timer_turn = (model.next_timer_turn or 0) if has_backlog else None
+    model.batches.expire()
+    step.done.more = bool(_all_due(model, meta))
+    return step.done
+
+
+def _all_due(model: ModelState, meta: Meta) -> list[tuple[Any, Any, Any]]:
+    return [*due_by_lease_time(model, meta), *due_by_wall_time(model, meta)]
+
+
+def _turn_of(model: ModelState, timer: tuple[Any, Any, Any]) -> int | None:
+    """Return the queue number in whose turn a timer runs, or None for dedup ids and cached replies."""
+    order, owner, record = timer
+    if isinstance(owner, dict) and owner is not model.tokens:
+        return None
+    return int(order[2]) if isinstance(owner, Queue) and not isinstance(record, Pause) else 0
+
+
+def _take_turns(model: ModelState, meta: Meta, step: _Step, first: int) -> None:
+    def waiting() -> set[int]:
+        return {number for timer in _all_due(model, meta) if (number := _turn_of(model, timer)) is not None}
+
+    line, reserved = sorted(waiting(), key=lambda number: (number < first, number)), step.budget // 2
+    unserved, line = line, line[:TURNS_MAX]
+    this_round = list(line)
+    while this_round and step.budget > reserved and not step.is_exhausted:
+        others = step.budget - max((step.budget - reserved) // len(this_round), 1)
+        turn = this_round.pop(0)
+        step.budget -= others
+        _run_timers(model, meta, step, turn)
+        step.budget += others
+        unserved = [number for number in unserved if number != turn]
+        if not this_round:
+            line = [number for number in line if number in waiting()]
+            this_round = list(line)
+    model.next_timer_turn = unserved[0] if unserved else first
+
+
+def _run_timers(model: ModelState, meta: Meta, step: _Step, turn: int | None) -> None:
+    """Run the due timers of the queue number `turn`, or all due timers, until the budget is used up."""
+
+    def is_chosen(timer: tuple[Any, Any, Any]) -> bool:
+        return turn is None or _turn_of(model, timer) == turn
+
+    done = step.done
+    for _, queue, which in filter(is_chosen, due_by_lease_time(model, meta)):
+        if step.is_exhausted:
             break
         if isinstance(which, str):
             moved = queue.windows[which].slide(meta.lease_ms)
             if not queue.windows[which].leased:
                 del queue.windows[which]
             queue.announce_all = queue.announce_all or not which
-            budget -= 1 + (moved if which else 0)
+            step.budget -= 1 + (moved if which else 0)
             continue
         dead: list[Message] = []
-        returned = _expire_lease(model, meta, queue, which, budget, dead)
-        budget -= max(returned, 1)
-        done.leases += returned
+        returned = _expire_lease(model, meta, queue, which, step.budget, dead)
+        step.budget -= max(len(returned), 1)
+        step.reads_left -= size_of(returned)
+        done.leases += len(returned)
         done.dead += len(dead)
-        bytes_left -= size_of(dead) if queue.settings.dead_letter_queue else 0
+        step.bytes_left -= size_of(dead) if queue.settings.dead_letter_queue else 0
         dead_letter(model, meta, queue, dead, "max_failures")
-    while budget > 0 and bytes_left > 0 and (found := due_by_wall_time(model, meta)):
+    while not step.is_exhausted and (found := list(filter(is_chosen, due_by_wall_time(model, meta)))):
         _, owner, record = min(found, key=lambda due: due[0])
-        budget -= 1
+        step.budget -= 1
         if record is model.batches.backlog:
             announced = {queue for queue in model.queues.values() if queue.announce_all}
-            budget -= FOLLOW_UP_COST * model.batches.send_next(meta) - 1
+            step.budget -= FOLLOW_UP_COST * model.batches.send_next(meta) - 1
             for queue in model.queues.values():  # these follow-ups wake polls only if the whole step adds messages
                 queue.announce_all = queue in announced
         elif isinstance(record, Batch):
             done.records_removed += owner.on_due(meta, record)
         elif isinstance(record, Pause):
-            budget -= RESUME_COST * end_pause(model, owner.key) - 1
+            step.budget -= RESUME_COST * end_pause(model, owner.key) - 1
         elif isinstance(record, GroupPauseTimer):
             del owner.group_pauses[record.group]
-            budget -= RESUME_COST + 2 * (owner.settings.max_leased_per_group or 0) - 1
+            step.budget -= RESUME_COST + 2 * (owner.settings.max_leased_per_group or 0) - 1
         elif isinstance(record, RedriveState):
-            scanned, size = step_redrive(model, meta, owner, record, budget + 1)
-            budget -= max(scanned - 1, 0)
-            bytes_left -= size
+            scanned, size = step_redrive(model, meta, owner, record, step.budget + 1)
+            step.budget -= max(scanned - 1, 0)
+            step.bytes_left -= size
         elif isinstance(record, Message) and model.message_options.is_overdue(owner, record, model.version):
-            budget -= OVERDUE_COST - 1
+            step.budget -= OVERDUE_COST - 1
             done.dead += 1
-            bytes_left -= size_of([record])
+            step.bytes_left -= size_of([record])
             dead_letter(model, meta, owner, [record], "retention")
         elif isinstance(record, Message):
             owner.end_delay(record, record.due_ms, model.version)
             done.delays += 1
+            step.reads_left -= size_of([record])
         elif isinstance(record, HeldDedupId):
+            step.reads_left -= size_of([record.message]) if record.message in owner.messages else 0
             done.records_removed += model.message_options.check_held_id(owner, record)
         elif isinstance(record, Queue | ExpiringMessages):
-            dead = _select_expired(owner, record, budget + 1, bytes_left)
-            budget -= max(len(dead) - 1, 0)
+            dead = _select_expired(owner, record, step.budget + 1, step.bytes_left)
+            step.budget -= max(len(dead) - 1, 0)
             if isinstance(record, ExpiringMessages) and model.version >= RECORD_COST_VERSION:
-                budget -= RECORD_COST
+                step.budget -= RECORD_COST
             done.dead += len(dead)
-            bytes_left -= size_of(dead)
+            step.bytes_left -= size_of(dead)
             dead_letter(model, meta, owner, dead, "retention")
             if isinstance(record, Queue):
                 record.reschedule_retention_check()
         else:
             del owner[record]
             done.records_removed += 1
-    model.batches.expire()
-    done.more = bool(due_by_lease_time(model, meta) or due_by_wall_time(model, meta))
-    return done
 
 
 def _select_expired(queue: Queue, which: Queue | ExpiringMessages, count: int, bytes_max: int) -> list[Message]:
@@ -132,7 +197,9 @@ def due_by_lease_time(model: ModelState, meta: Meta) -> list[tuple[Any, Queue, i
     return sorted((item for item in found if item[0][0] <= meta.lease_ms), key=lambda item: item[0])
 
 
-def _expire_lease(model: ModelState, meta: Meta, queue: Queue, lease_id: int, limit: int, dead: list[Message]) -> int:
+def _expire_lease(
+    model: ModelState, meta: Meta, queue: Queue, lease_id: int, limit: int, dead: list[Message]
+) -> list[Message]:
     lease = queue.leases[lease_id]
     passed = [slot for slot in lease if slot.deadline_ms <= meta.lease_ms]
     held = [slot for slot in passed if slot.state == "held"]
@@ -154,12 +221,12 @@ def _expire_lease(model: ModelState, meta: Meta, queue: Queue, lease_id: int, li
             requeue(meta, queue, slot.message, requeue_delay_ms(model, queue, slot.message, 0))
     later = [slot.deadline_ms for slot in lease if slot.deadline_ms > meta.lease_ms]
     if len(held) > limit:
-        return limit
+        return [slot.message for slot in held[:limit]]
     if not later:
         del queue.leases[lease_id]
     for slot in passed if later else []:
         slot.deadline_ms = min(later)
-    return len(held)
+    return [slot.message for slot in held]
 
 
 def due_by_wall_time(model: ModelState, meta: Meta) -> list[tuple[Any, Any, Any]]:

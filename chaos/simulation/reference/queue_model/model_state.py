@@ -50,6 +50,8 @@ class ModelState(ABC):
         self.message_options = MessageOptions()
         self.last_queue = self.last_lease = self.incarnation = 0
         self.version = 1
+        #: The queue number whose timers have the next turn, or None if the last `Expire` left no due timer behind.
+        self.next_timer_turn: int | None = None
         #: `first_number` is the sequence number of a new queue's first message. `skip_after` is the log index of a
         #: pending `SkipIds` command, which makes ids jump ahead at the next log entry after a restore.
         self.first_number = 1
