@@ -23,7 +23,7 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.encoding import tracing
 from raftq.client.errors import LeaseLost
 from raftq.client.models import Transacted
-from raftq.client.pauses import asks_for_group_pause, pause_fields, requested_pause_seconds
+from raftq.client.pauses import pause_fields, requested_pause_seconds
 from raftq.client.settings import Backoff
 from raftq.client.testing import simulated_checkpoints
 from raftq.client.testing.recorded_message import RecordedLease, RecordedMessage
@@ -31,10 +31,11 @@ from raftq.client.testing.simulated_cluster import Job, SimulatedCluster
 from raftq.client.worker import queue_setup, unawaited_coroutines
 from raftq.client.worker.bulk.handler import BulkHandler, call_context, record_outcomes
 from raftq.client.worker.bulk.splitting import OUTAGE_RELEASE_SECONDS, Splitter
-from raftq.client.worker.circuit_breaker import CircuitBreaker, CircuitBreakers, release_seconds
+from raftq.client.worker.circuit_breaker import CircuitBreaker, CircuitBreakers
+from raftq.client.worker.decision import Decision, decide
 from raftq.client.worker.delivery import CompletedAwaitable, HandlerDelivery, Rejected
 from raftq.client.worker.failure_log import one_line
-from raftq.client.worker.handler import DEFAULT_BACKOFF_SECONDS, DEFAULT_BACKOFF_SECONDS_MAX, Handler
+from raftq.client.worker.handler import Handler
 from raftq.client.worker.kind_routing import select_handler
 from raftq.client.worker.lifespan import LifespanRunner
 from raftq.client.worker.parameters import check_intact
@@ -331,17 +332,21 @@ class SimulatedWorker:
                     lease.settlement = "ack", {"result": _stored_result(handler, delivery, lease, result)}
                 except Rejected as error:
                     failure = error
-            if failure is not None and (seconds := requested_pause_seconds(failure)):
+            settings = {**self._settings(job), "dead_letter_queue": self._dead_queue(job, handler)}
+            decision = decide(failure, delivery, handler.retries, settings, is_outage=is_outage)
+            if failure is not None and not decision.pause_seconds:
+                failures.append(failure)
+            if decision.action == "release":
                 options = pause_fields(
-                    delivery.queue, delivery.group, None, seconds, pause_group=asks_for_group_pause(failure)
+                    delivery.queue,
+                    delivery.group,
+                    decision.delay_seconds,
+                    decision.pause_seconds,
+                    pause_group=decision.pause_group,
                 )
                 lease.settlement = lease.settlement or ("release", options)
-            elif failure is not None:
-                failures.append(failure)
-                if is_outage:
-                    lease.settlement = "release", {"delay_seconds": release_seconds(delivery)}
-                elif lease.settlement is None:
-                    self._fail(job, handler, failure, handler.traceback(delivery, failure))
+            elif failure is not None and lease.settlement is None:
+                self._fail(job, handler, failure, decision, handler.traceback(delivery, failure))
             if lease.settlement is not None:
                 self._settle(job, handler, *lease.settlement)
             lease.settlement = lease.settlement or ("nack", {})
@@ -399,22 +404,24 @@ class SimulatedWorker:
             reason, dead_queue = _rejected(options["reason"]), self._dead_queue(job, handler)
             self._messages += self._jobs.give_up(job, reason, dead_queue, options["traceback"])
 
-    def _fail(self, job: Job, handler: Handler, error: BaseException, traceback: str | None) -> None:
+    def _fail(
+        self, job: Job, handler: Handler, error: BaseException, decision: Decision, traceback: str | None
+    ) -> None:
         reason, dead_queue = one_line(error), self._dead_queue(job, handler)
         if not self._follow_failures:
             job.failures, job.nack_reason = job.failures + 1, reason
             if isinstance(error, Rejected):
                 self._jobs.mark_dead(job, _rejected(reason))
-        elif isinstance(error, Rejected) and dead_queue is not None:
+        elif decision.action == "dead letter":
             self._messages += self._jobs.give_up(job, _rejected(reason), dead_queue, traceback)
         else:
-            self._nack(job, handler, reason, self._backoff_seconds(job, handler), traceback)
+            self._nack(job, handler, reason, self._backoff_seconds(job, decision), traceback)
 
     def _nack(
         self, job: Job, handler: Handler, reason: str | None, delay_seconds: float, traceback: str | None
     ) -> None:
         retries, dead_queue = handler.retries.maximum, self._dead_queue(job, handler)
-        if dead_queue is not None and retries is not None and job.failures >= retries:
+        if dead_queue is not None and handler.retries.are_used_up(job.failures):
             self._messages += self._jobs.give_up(job, _rejected(reason), dead_queue, traceback)
             return
         job.failures, job.nack_reason = job.failures + 1, reason
@@ -425,12 +432,11 @@ class SimulatedWorker:
         if max_failures is not None and job.failures >= max_failures:
             self._messages += self._jobs.give_up(job, "max_failures", dead_queue, traceback)
 
-    def _backoff_seconds(self, job: Job, handler: Handler) -> float:
+    def _backoff_seconds(self, job: Job, decision: Decision) -> float:
         """Return the delay before the next attempt, without jitter, so that tests are deterministic."""
-        if handler.retries.backoff_seconds is not None:
-            return handler.retries.delay_seconds(job.failures)
-        configured = self._settings(job).get("backoff")
-        backoff = msgspec.convert(configured, Backoff) if configured else _DEFAULT_BACKOFF
+        if decision.delay_seconds is not None:
+            return decision.delay_seconds
+        backoff = msgspec.convert(self._settings(job)["backoff"], Backoff)
         return float(min(backoff.initial_seconds * backoff.factor ** min(job.failures, 64), backoff.max_seconds))
 
     def _settings(self, job: Job) -> Mapping[str, Any]:
@@ -438,9 +444,6 @@ class SimulatedWorker:
 
     def _dead_queue(self, job: Job, handler: Handler) -> str | None:
         return self._settings(job).get("dead_letter_queue") or handler.dead_letter_queue
-
-
-_DEFAULT_BACKOFF = Backoff(initial_seconds=DEFAULT_BACKOFF_SECONDS, factor=2, max_seconds=DEFAULT_BACKOFF_SECONDS_MAX)
 
 
 @contextmanager

@@ -22,6 +22,7 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import Refused
 from raftq.client.log import Log
 from raftq.client.pauses import requested_pause_seconds
+from raftq.client.worker.decision import release_seconds
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.failure_log import one_line
 
@@ -33,9 +34,6 @@ SUCCESSES_TO_END_PROTECTION = 5
 RELEASED_MAX = 10_000
 #: Interval between the starts of two jobs while the breaker is open.
 START_INTERVAL_SECONDS = 0.1
-#: Maximum redelivery delay of a message that fails while the breaker is open. The delay is 1 s after the first
-#: delivery, and doubles with each further delivery.
-RELEASE_SECONDS_MAX = 30.0
 #: Minimum interval between two warnings that the breaker has opened. If only some jobs fail, a breaker may open and
 #: close many times a second.
 LOG_INTERVAL_SECONDS = 10.0
@@ -229,11 +227,6 @@ async def release(
     except Refused:
         await asyncio.sleep(min(delay_seconds or pause_seconds or 0.0, 1.0))
         await delivery.release()
-
-
-def release_seconds(delivery: Delivery) -> float:
-    """Return the delay for a message whose job has failed while the breaker was open."""
-    return min(2.0 ** min(delivery.deliveries - 1, 64), RELEASE_SECONDS_MAX)
 
 
 def deferral_seconds(delivery: Delivery) -> float:

@@ -34,7 +34,9 @@ from raftq.client.validation import (
 from raftq.client.worker import metrics, unawaited_coroutines
 from raftq.client.worker.bulk.function_types import BulkDecorator
 from raftq.client.worker.bulk.handler import BulkHandler, check_bulk_options, refuse_middlewares
-from raftq.client.worker.handler import Handler, Middleware, Retries
+from raftq.client.worker.decision import Retries
+from raftq.client.worker.handler import Handler
+from raftq.client.worker.handler_context import Middleware
 from raftq.client.worker.handler_function import HandlerFunction
 from raftq.client.worker.lifespan import Lifespan, Lifespans
 from raftq.client.worker.metrics import DeliveryCounts

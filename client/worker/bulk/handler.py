@@ -9,22 +9,21 @@ import asyncio
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import partial
 from typing import Any, NamedTuple
 
-from raftq.client.client import AsyncClient
 from raftq.client.consuming.current_delivery import bulk_call
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import WorkSpec
 from raftq.client.encoding import tracing
 from raftq.client.errors import LeaseLost
-from raftq.client.settings import QueueState
 from raftq.client.validation import check_count, check_seconds
-from raftq.client.worker import per_job_context, queue_setup, unawaited_coroutines
+from raftq.client.worker import per_job_context, unawaited_coroutines
 from raftq.client.worker.bulk.signature import MARK, BulkParameters, entry_converter, outcomes_of
 from raftq.client.worker.circuit_breaker import CircuitBreaker
+from raftq.client.worker.decision import Retries
 from raftq.client.worker.delivery import HandlerDelivery
-from raftq.client.worker.handler import Handler, HandlerContext, Retries
+from raftq.client.worker.handler import Handler
+from raftq.client.worker.handler_context import HandlerContext
 from raftq.client.worker.per_job_context import NO_CONTEXT
 from raftq.client.worker.processes.messages import JobResult, RemoteError, safe_pickle, safe_unpickle
 from raftq.client.worker.thread_pool import CLEAN_UP_SECONDS, Escaped, Outcome, cancel_and_wait, wait
@@ -56,9 +55,8 @@ class BulkHandler(Handler):
         self.expects_middleware = middleware
         # Without a kind, the handler is the only one of its queue. It still takes messages that name its body's type.
         self.kind, self.member_kinds = None, self.member_kinds.union(filter(None, [self.kind]))
-        #: Number of earlier failures -> retry delay. The nacks of a call share their jitter, and so their request.
-        self._delays: dict[int, float] = {}
-        self._settings_request: asyncio.Future[QueueState] | None = None
+        #: The nacks of a call share their jitter, and so their request.
+        self._jitter = 0.0
         with suppress(AttributeError):  # attributes cannot be set on bound methods
             setattr(function, MARK, True)
 
@@ -106,7 +104,7 @@ class BulkHandler(Handler):
         finally:
             is_stopped = not task.done()
             await cancel_and_wait(task, self.name, always=in_process)
-        self._delays.clear()
+        self._jitter = super().retry_jitter()
         self._finish(wrapped)
         if any(delivery.was_called for delivery in wrapped):
             await asyncio.sleep(0)  # a task that the function has started may be about to settle a message
@@ -124,9 +122,7 @@ class BulkHandler(Handler):
     def _wrap(self, delivery: Delivery, context: HandlerContext) -> HandlerDelivery:
         wrapped = HandlerDelivery(delivery, context.loop)
         wrapped.set_default_nack_reason(f"nacked by {self.name}")  # a failure without a reason looks like a crash
-        is_last = self.retries.maximum is not None and delivery.failures >= self.retries.maximum
-        if is_last or delivery.failures + 1 >= queue_setup.FAILURES_MAX:
-            wrapped.intercept_nack(partial(self._on_late_nack, delivery, context, is_last))
+        self.settler.watch_nack(wrapped, delivery, self.retries, context)
         return wrapped
 
     def _finish(self, deliveries: Sequence[HandlerDelivery]) -> None:
@@ -157,14 +153,8 @@ class BulkHandler(Handler):
         result = await self.attempt([delivery], context)
         return result.outcomes[0] if result.outcomes else Outcome(error=result.error)
 
-    def _retry_delay_seconds(self, retries: Retries, failures: int) -> float:
-        return self._delays.setdefault(failures, retries.delay_seconds(failures))
-
-    async def _read_settings(self, queue: str, client: AsyncClient) -> QueueState:
-        """Messages that fail together share one request."""
-        if self._settings_request is None or self._settings_request.done():
-            self._settings_request = asyncio.ensure_future(client.queue_settings(queue))
-        return await asyncio.shield(self._settings_request)
+    def retry_jitter(self) -> float:
+        return self._jitter
 
 
 def check_bulk_options(size: int, wait_seconds: float) -> None:

@@ -23,7 +23,8 @@ from raftq.client.worker.bulk.splitting import OUTAGE_RELEASE_SECONDS, Splitter,
 from raftq.client.worker.circuit_breaker import START_INTERVAL_SECONDS, CircuitBreaker
 from raftq.client.worker.concurrency_limit import ConcurrencyLimit
 from raftq.client.worker.failure_log import one_line
-from raftq.client.worker.handler import Handler, HandlerContext
+from raftq.client.worker.handler import Handler
+from raftq.client.worker.handler_context import HandlerContext
 from raftq.client.worker.metrics import DeliveryCounts
 from raftq.client.worker.thread_pool import Outcome
 
@@ -157,7 +158,7 @@ class BulkQueueRun:
         except kind_routing.UnknownKind:
             message.settle(partial(self._services.handle, delivery, _do_nothing))
         except Exception as error:  # Rejected, or an error of the program's own validators
-            message.settle(partial(handler.fail, delivery, error, self._context))
+            message.settle(partial(handler.settler.fail, delivery, error, self._context))
         else:
             return True
         return False
@@ -271,7 +272,11 @@ class BulkQueueRun:
         for message, outcome, is_outage in zip(
             call, outcomes, record_outcomes(breaker, deliveries, outcomes), strict=True
         ):
-            message.settle(partial(handler.settle, message.delivery, outcome, context, _do_nothing, is_outage))
+            message.settle(
+                partial(
+                    handler.settler.settle, message.delivery, outcome, handler.retries, context, _do_nothing, is_outage
+                )
+            )
         return [
             (message, error)
             for message, (_, error) in zip(call, outcomes, strict=True)

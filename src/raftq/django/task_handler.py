@@ -12,11 +12,12 @@ from django.utils.module_loading import import_string
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import WorkSpec
-from raftq.client.pauses import requested_pause_seconds
 from raftq.client.worker import queue_setup
 from raftq.client.worker.circuit_breaker import LastAttemptFailed
+from raftq.client.worker.decision import Retries, decide
 from raftq.client.worker.delivery import Rejected
-from raftq.client.worker.handler import Handler, HandlerContext, Retries
+from raftq.client.worker.handler import Handler
+from raftq.client.worker.handler_context import HandlerContext
 from raftq.django.backend import RaftqBackend
 from raftq.django.jobs import (
     UNKNOWN_WORKER,
@@ -110,16 +111,13 @@ def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Jo
                 f"the task did its work, but its return value is not JSON of up to 64 KiB: {invalid}"
             ) from invalid
     except Exception as error:
-        if requested_pause_seconds(error):
-            raise
-        retries = get_task_options(task).get("retries", backend.settings.retries)
-        is_rejected = isinstance(error, Rejected)
-        if not is_rejected and (delivery.failures < retries or delivery.circuit_breaker_open):
+        retries = Retries(get_task_options(task).get("retries", backend.settings.retries))
+        if decide(error, delivery, retries, is_outage=delivery.circuit_breaker_open).action != "dead letter":
             raise
         update_result(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
         result.errors.append(task_error(error))
         task_finished.send(type(backend), task_result=result)
-        raise (Rejected if is_rejected else LastAttemptFailed)(failure_reason(error)) from error
+        raise (Rejected if isinstance(error, Rejected) else LastAttemptFailed)(failure_reason(error)) from error
     update_result(result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=value)
     task_finished.send(type(backend), task_result=result)
     return stored

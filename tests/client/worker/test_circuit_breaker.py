@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftq import AsyncClient, Client, NewMessage, QueueSettings, Worker
-from raftq.client.worker import circuit_breaker
+from raftq.client.worker import circuit_breaker, decision
 from raftq.queues.commands import VERSION_MAX, ReleaseLater, ReleaseWithReason
 from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
@@ -60,7 +60,7 @@ def sync(number: int) -> None:
 async def test_a_group_keeps_its_order_through_an_outage(
     node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch, version: int
 ) -> None:
-    monkeypatch.setattr(circuit_breaker, "RELEASE_SECONDS_MAX", 0.001)
+    monkeypatch.setattr(decision, "RELEASE_SECONDS_MAX", 0.001)
     monkeypatch.setattr(circuit_breaker, "START_INTERVAL_SECONDS", 0.001)
     node.replica.apply(SetVersion(version))
     worker, failed, done = Worker(client, concurrency=1), list[int](), list[int]()

@@ -21,11 +21,11 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection.transport import Exchange, NotSent, Response
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.encoding import tracing
-from raftq.client.errors import Unauthorized
+from raftq.client.errors import Rejected, Unauthorized
 from raftq.client.models import Attribute, NewMessage
 from raftq.client.transactions import Enqueue
 from raftq.client.worker import run_loop
-from raftq.client.worker.handler import Rejected, Retries
+from raftq.client.worker.decision import Retries
 from raftq.client.worker.worker import Worker
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
@@ -172,7 +172,7 @@ def test_the_delay_doubles_up_to_an_hour() -> None:
 
 def test_without_options_the_delay_grows_from_a_second_to_minutes() -> None:
     for failures, most in ((0, 1), (1, 2), (2, 4), (10_000, 300)):
-        assert 0.75 * most <= Retries().delay_seconds(failures) <= most
+        assert [Retries().delay_seconds(failures, jitter) for jitter in (0, 1)] == [most, 0.75 * most]
 
 
 async def test_a_message_is_dead_lettered_after_its_retries(

@@ -1,0 +1,103 @@
+"""Decides how a job ends: with an ack, a retry, a release or a dead letter.
+
+This module performs no I/O, and reads neither a clock nor random numbers. Ordinary handlers, bulk handlers, Django
+tasks and the `Recorder` all follow `decide`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Literal, NamedTuple, Protocol
+
+from raftq.client.errors import Rejected
+from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
+
+#: Maximum retry delay for a handler with `backoff_seconds`.
+BACKOFF_SECONDS_MAX = 3600.0
+#: Initial and maximum retry delay if neither the handler nor its queue sets a backoff. Jitter shortens each delay by up
+#: to the fraction JITTER.
+DEFAULT_BACKOFF_SECONDS = 1.0
+DEFAULT_BACKOFF_SECONDS_MAX = 300.0
+JITTER = 0.25
+#: Maximum redelivery delay of a message that fails during an outage. The delay is 1 s after the first delivery, and
+#: doubles with each further delivery.
+RELEASE_SECONDS_MAX = 30.0
+
+
+class Retries(NamedTuple):
+    #: Number of retries, counting expired leases, before a message is dead-lettered. None: only the queue's
+    #: `max_failures` applies.
+    maximum: int | None = None
+    #: Delay before the first retry, which doubles for each further retry. None: the queue's `backoff`.
+    backoff_seconds: float | None = None
+    #: The longest time that the circuit breaker stays open. While it is open, failures do not use up retries. None or
+    #: 0: no breaker.
+    circuit_breaker_seconds: float | None = None
+
+    def are_used_up(self, failures: int) -> bool:
+        """Return whether the attempt that follows this many failures is the last."""
+        return self.maximum is not None and failures >= self.maximum
+
+    def delay_seconds(self, failures: int, jitter: float = 0.0) -> float:
+        """Return the delay before the next attempt. `failures` does not include the current failure."""
+        factor = 2.0 ** min(failures, 64)
+        if self.backoff_seconds is not None:
+            return min(self.backoff_seconds * factor, BACKOFF_SECONDS_MAX)
+        return min(DEFAULT_BACKOFF_SECONDS * factor, DEFAULT_BACKOFF_SECONDS_MAX) * (1 - JITTER * jitter)
+
+
+class Attempt(Protocol):
+    """The counts of a message at the start of its job, as in `Delivery`."""
+
+    deliveries: int
+    failures: int
+
+
+class Decision(NamedTuple):
+    action: Literal["ack", "retry", "release", "dead letter"]
+    #: Time until a retried or released message is ready again. For a retry, None means the queue's `backoff`.
+    delay_seconds: float | None = None
+    #: For a release: how long to pause the queue, or with `pause_group` only the message's group.
+    pause_seconds: float | None = None
+    pause_group: bool = False
+
+
+_ACK = Decision("ack")
+
+
+def decide(
+    error: BaseException | None,
+    attempt: Attempt,
+    retries: Retries,
+    settings: Mapping[str, Any] | None = None,
+    *,
+    is_outage: bool = False,
+    jitter: float = 0.0,
+) -> Decision:
+    """Return how to settle a message whose handler has not settled it.
+
+    error: the job's exception, or None if the job has succeeded.
+    settings: the queue's settings, which matter only for a retry or a dead letter. None stands for a queue with a
+        dead-letter queue and no `backoff`.
+    is_outage: a circuit breaker protects the message.
+    jitter: a random number from 0 to 1, which shortens the default backoff.
+    """
+    if error is None:
+        return _ACK
+    if pause_seconds := requested_pause_seconds(error):
+        return Decision("release", pause_seconds=pause_seconds, pause_group=asks_for_group_pause(error))
+    is_rejected = isinstance(error, Rejected)
+    if is_outage and not is_rejected:
+        return Decision("release", release_seconds(attempt))
+    # Without a dead-letter queue, a reject would discard the message.
+    has_dead_letter_queue = settings is None or settings.get("dead_letter_queue") is not None
+    if has_dead_letter_queue and (is_rejected or retries.are_used_up(attempt.failures)):
+        return Decision("dead letter")
+    if retries.backoff_seconds is None and settings and settings.get("backoff"):
+        return Decision("retry")
+    return Decision("retry", retries.delay_seconds(attempt.failures, jitter))
+
+
+def release_seconds(attempt: Attempt) -> float:
+    """Return the delay for a message whose job has failed during an outage."""
+    return min(2.0 ** min(attempt.deliveries - 1, 64), RELEASE_SECONDS_MAX)

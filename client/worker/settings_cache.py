@@ -1,0 +1,39 @@
+"""`SettingsCache`: the settings of a handler's queue, which decide what happens to a failed message."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Mapping
+from typing import Any
+
+from raftq.client.client import AsyncClient
+from raftq.client.errors import RaftqError
+from raftq.client.settings import QueueState
+
+#: How long the settings of a queue are cached.
+CACHE_SECONDS = 10.0
+
+
+class SettingsCache:
+    def __init__(self) -> None:
+        self._settings: Mapping[str, Any] = {}
+        #: The monotonic time at which `_settings` expire.
+        self._until = 0.0
+        self._request: asyncio.Future[QueueState] | None = None
+
+    async def read(self, client: AsyncClient, queue: str) -> QueueState:
+        """Return the current settings. Messages that fail together share one request. Raises RaftqError."""
+        if self._request is None or self._request.done():
+            self._request = asyncio.ensure_future(client.queue_settings(queue))
+        return await asyncio.shield(self._request)
+
+    async def cached(self, client: AsyncClient, queue: str) -> Mapping[str, Any]:
+        """Return settings that are at most CACHE_SECONDS old. Empty if no node responds."""
+        if time.monotonic() >= self._until:
+            try:
+                self._settings = await self.read(client, queue)
+            except RaftqError:
+                self._settings = {}
+            self._until = time.monotonic() + CACHE_SECONDS
+        return self._settings
