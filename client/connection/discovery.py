@@ -8,7 +8,7 @@ can be replaced over time. The seeds are kept as a last resort. All of this stat
 leader says so, and the client tries another.
 
 Nodes advertise each other by their `api_url`. If the client cannot reach the leader at that URL, for example because
-Docker publishes other ports, it asks another node to forward its requests.
+Docker publishes other ports or a route has failed, it asks another node to forward its requests.
 
 The token is sent only to the seeds, and to nodes that `/v1/cluster` of such a node lists. Redirects to other URLs are
 not followed. If a seed has an https URL, nodes with http URLs are contacted only if they are seeds.
@@ -46,13 +46,15 @@ class Discovery:
         self._has_token = has_token
         self._secure = any(seed.startswith("https:") for seed in self.seeds)
         self.leader: str | None = None
+        #: The Raft term of the newest leader that `/v1/cluster` has named.
+        self.term = 0
         self._probe = probe
         self._known: list[str] = []
         #: Whether spreading requests over followers pays off. Followers of raftq 0.1 only proxy requests, which adds to
         #: the leader's load.
         self._can_spread = True
         self._round_robin_index = 0
-        #: Nodes that have responded at least once, and nodes to which no connection has succeeded so far.
+        #: Nodes that have responded at least once, and nodes that have not responded since a connection failed.
         self._reached: set[str] = set()
         self._unreachable: set[str] = set()
         #: URL of the leader to which a request failed most recently. Followers keep naming it as the leader until they
@@ -98,7 +100,7 @@ class Discovery:
         """Return the next node in round robin order, trying `preferred` nodes first and skipping nodes that failed
         recently.
         """
-        nodes = self.nodes()
+        nodes = [url for url in self.nodes() if url not in self._unreachable] or self.nodes()
         first = [url for url in nodes if url in preferred] or nodes
         self._round_robin_index = (self._round_robin_index + 1) % len(first)
         rotation = [
@@ -131,8 +133,10 @@ class Discovery:
                 return
 
     def best_first(self) -> list[str]:
-        """Return all node URLs: the leader first, then nodes that have responded, then the rest."""
-        return sorted(self.nodes(), key=lambda url: (url != self.leader, url not in self._reached))
+        """Return all node URLs: the leader first, then nodes that have responded, and unreachable nodes last."""
+        return sorted(
+            self.nodes(), key=lambda url: (url != self.leader, url in self._unreachable, url not in self._reached)
+        )
 
     async def follow_redirect(self, location: str) -> bool:
         """Adopt the leader that a redirect names, even if that node failed before.
@@ -171,6 +175,9 @@ class Discovery:
             self.leader, self._failed_leader = leader, None
         elif self._is_allowed(leader):
             self._refresh_at = 0.0
+        if url in self._unreachable:
+            self._unreachable.remove(url)
+            self._forwarded_to = None
 
     def has_responded(self, url: str) -> bool:
         return url in self._reached
@@ -190,31 +197,31 @@ class Discovery:
         for url in list(self._unreachable):
             if await self._probe(url) is not None:
                 self._unreachable.discard(url)
-            elif url == self._forwarded_to:
+            elif url == self._forwarded_to and self.leader is None:
                 _log.warning(
                     f"cannot reach the leader at its api_url {url}: another node forwards the requests, which is "
-                    "slower. Set the api_url of each node to a URL that clients can reach"
+                    "slower. Check the network, and set the api_url of each node to a URL that clients can reach"
                 )
         probed_url = self.choose()
         cluster = await self._probe(probed_url)
         if cluster is None:
             self._refresh_at = now + 1.0
         elif self.leader is None or self.leader == probed_url:
-            self._update_leader(cluster)
+            self.update_leader(cluster)
         else:
             self._update_nodes(cluster)
 
     def record_failure(self, url: str, *, connected: bool = True) -> None:
+        """Avoid the node for a while. If it was not `connected`, avoid it until it responds to a probe."""
         self._failed_at[url] = asyncio.get_running_loop().time()
-        if not connected and url not in self._reached and url not in self.seeds:
+        if not connected:
             self._unreachable.add(url)
         if self.leader == url:
             self.leader, self._failed_leader = None, url
 
-    def mark_unreachable(self, leader: str) -> None:
-        """Record that other nodes report this leader, but that it has never responded to this client."""
-        self.record_failure(leader)
-        self._unreachable.add(leader)
+    def update_soon(self) -> None:
+        """Have the next operation look up the leader in the background."""
+        self._refresh_at = 0.0
 
     async def refresh(self) -> None:
         """Query all known nodes concurrently, until one reports a leader that has not just failed."""
@@ -222,13 +229,13 @@ class Discovery:
         try:
             for probe in asyncio.as_completed(probes):
                 cluster = await probe
-                if cluster is not None and self._update_leader(cluster):
+                if cluster is not None and self.update_leader(cluster):
                     return
         finally:
             for pending in probes:
                 pending.cancel()
 
-    def _update_leader(self, cluster: Cluster) -> bool:
+    def update_leader(self, cluster: Cluster) -> bool:
         """Update the node list and the leader from a `/v1/cluster` response.
 
         Return whether it names a usable leader.
@@ -247,6 +254,9 @@ class Discovery:
         self._known = list(urls.values()) or self._known
         self._can_spread = not any((node.version or "").startswith("0.1.") for node in cluster.nodes)
         self._failed_at = {url: at for url, at in self._failed_at.items() if url in self.nodes()}
+        self._unreachable.intersection_update(self.nodes())
+        if cluster.leader is not None:
+            self.term = max(self.term, cluster.term)
         return urls
 
     def _is_allowed(self, url: str) -> bool:

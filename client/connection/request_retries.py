@@ -29,6 +29,7 @@ from msgspec import structs
 from raftq.client.connection.attempt_ids import ATTEMPT_HEADER, AttemptId, AttemptIds
 from raftq.client.connection.discovery import Discovery
 from raftq.client.connection.event_loop_binding import EventLoopBinding
+from raftq.client.connection.failure_detector import Abandoned, FailureDetector, WatchedSocket
 from raftq.client.connection.shared_probes import SharedProbes
 from raftq.client.connection.transport import Distrusted, Exchange, Headers, Lost, NotSent, Response, Socket, Transport
 from raftq.client.errors import Busy, OutcomeUnknown, Refused, Unavailable, error_for_refusal
@@ -73,10 +74,10 @@ class Patience(msgspec.Struct, frozen=True, kw_only=True):
         timeout_seconds: Timeout of the whole operation, including all attempts. The waiting time of a long poll is
             added. The last attempt starts one second before the deadline, or after three quarters of a shorter
             timeout. 0 allows a single attempt.
-        attempt_seconds: Timeout of one attempt. Choose more than a busy node needs, and less than you want to wait
-            for a frozen node. A request over 512 KiB may take longer, as long as its node responds to other
-            requests.
-        look_seconds: Timeout of a request that asks a node for the current leader.
+        attempt_seconds: Timeout of one attempt. Choose more than a busy node needs. A request over 512 KiB may take
+            longer, as long as its node responds to other requests.
+        look_seconds: Timeout of a request that asks a node for the current leader. Also how long a node may be silent
+            before the client checks whether it has failed.
         first_delay_seconds, max_delay_seconds: The exponential backoff between attempts. The delay doubles each
             time, with jitter.
         waits_for_queue: Retry while the queue is full or quarantined. If false, the operation raises `Busy` at once.
@@ -159,7 +160,10 @@ class AttemptFailure(NamedTuple):
     busy: Busy | None = None
     #: The server's TLS certificate is not trusted. Retrying will not help.
     untrusted: bool = False
+    #: False if nothing has come from the node since the attempt began, not even the response to a probe.
     connected: bool = True
+    #: The failure detector has ended the attempt, and has already chosen the node for the next one.
+    abandoned: bool = False
     #: True if `reason` comes from a node's response, which makes it more informative than a connection error.
     from_node: bool = False
 
@@ -271,6 +275,7 @@ class RequestSender:
         self.patience = patience
         self._probe = SharedProbes(self._probe_now)
         self.discovery = Discovery(seeds, self._probe, has_token=token is not None)
+        self._detector = FailureDetector(self.discovery, self._probe_now, self._probe, patience.look_seconds)
         self._transport = transport
         # Nodes show the `Raftq-Worker` name in their list of a queue's consumers.
         self._headers = Headers({"Accept": MSGPACK, "Raftq-Worker": f"{socket.gethostname()}:{os.getpid()}"})
@@ -294,6 +299,7 @@ class RequestSender:
         self._discovery_task = self._warned = None
         self._attempt_ids = AttemptIds()  # a forked child must not use the ids of its parent
         self._probe.reset()
+        self._detector.reset()
         self._in_flight = 0
 
     async def close(self) -> None:
@@ -301,6 +307,7 @@ class RequestSender:
         if discovery_task is not None:
             discovery_task.cancel()
             await asyncio.wait([discovery_task])
+        await self._detector.close()
 
     def access(self, ca_file: str | Path | None) -> ClusterAccess:
         """Return the URLs, headers and CA file for the helper process that extends leases while this process is
@@ -379,7 +386,11 @@ class RequestSender:
             attempts.record_failure(outcome, began_at)
             if self._loop.is_closed:
                 attempts.give_up(_CLOSED)
-            attempts.raise_if_exhausted(len(self.discovery.nodes()))
+            try:
+                attempts.raise_if_exhausted(len(self.discovery.nodes()))
+            except (Unavailable, OutcomeUnknown):
+                self._record_last_failure(outcome, url)
+                raise
             await self._find_leader(outcome, url, attempts.last_start)
             # Follow the first redirect without a delay. Later redirects may be a loop between two nodes that name each
             # other as the leader.
@@ -435,20 +446,23 @@ class RequestSender:
                         break
                     url = self.discovery.choose()
                     try:
-                        found = await self._transport.connect(url + path, self._headers, protocol)
+                        found = await self._detector.watch(
+                            url, self._transport.connect(url + path, self._headers, protocol)
+                        )
                         outcome = _classify_response(found, url) if isinstance(found, Response) else found
                     except (NotSent, Lost) as error:
-                        outcome = AttemptFailure(str(error), maybe_applied=False)
+                        outcome = AttemptFailure(str(error), maybe_applied=False, connected=False)
                     if isinstance(outcome, Refused):
                         raise outcome
                     if not isinstance(outcome, Response | AttemptFailure):
-                        return outcome
-                    reason = (
-                        outcome.reason if isinstance(outcome, AttemptFailure) else f"{url} answered {outcome.status}"
-                    )
+                        self._detector.record_response(url, served=True)
+                        return WatchedSocket(outcome, url, self._detector)
+                    if isinstance(outcome, Response):
+                        outcome = AttemptFailure(f"{url} answered {outcome.status}", maybe_applied=False)
+                    reason = outcome.reason
+                    self.discovery.record_failure(url, connected=outcome.connected)
                     if not timeout:
                         break
-                    self.discovery.record_failure(url)
                     await self.discovery.refresh()
                     await asyncio.sleep(delay)
         raise Unavailable(f"no node accepted the connection in time ({reason})")
@@ -488,18 +502,25 @@ class RequestSender:
         if request.content_type != MSGPACK or request.accept != MSGPACK:
             headers = Headers({**headers, "Content-Type": request.content_type, "Accept": request.accept})
         exchange = Exchange(request.method, url + request.path, headers, request.body, timeout)
+        responses = self._detector.responses(url)
         try:
             if timeout < seconds and request.body is not None and len(request.body) > LARGE_BYTES:
-                response = await self._send_large(exchange, url, seconds)
+                response = await self._detector.watch(url, self._send_large(exchange, url, seconds))
             else:
-                response = await self._transport.send(exchange)
+                response = await self._detector.watch(url, self._transport.send(exchange))
+        except Abandoned as error:
+            return AttemptFailure(f"{url}: {error}", maybe_applied=True, abandoned=True)
         except NotSent as error:
             reason = str(error) if url in self.discovery.seeds else f"{error} (the api_url of a node)"
             return AttemptFailure(reason, maybe_applied=False, untrusted=isinstance(error, Distrusted), connected=False)
         except Lost as error:
             is_plain = url.startswith("http:") and not self.discovery.has_responded(url)
             hint = " (if the node has a certificate, write https://)" if is_plain else ""
-            return AttemptFailure(f"{url}: {error}{hint}", maybe_applied=True)
+            connected = self._detector.responses(url) != responses
+            return AttemptFailure(f"{url}: {error}{hint}", maybe_applied=True, connected=connected)
+        if _is_gateway_error(response):
+            return _classify_response(response, url)
+        self._detector.record_response(url, served=response.status < 500 and not request.any_node)
         # Followers serve some reads but no writes, so only a successful write identifies the leader.
         leads = response.status < 300 and not request.is_read
         self.discovery.record_response(url, response.headers.get(LEADER_HEADER), leads=leads)
@@ -525,11 +546,18 @@ class RequestSender:
         finally:
             sending.cancel()
 
+    def _record_last_failure(self, failure: AttemptFailure, url: str) -> None:
+        """Spare the next operation the node at which this one has ended, unless that node is only slow or busy."""
+        if failure.busy is None and (failure.from_node or not failure.connected):
+            self.discovery.record_failure(url, connected=failure.connected)
+            self.discovery.update_soon()
+
     async def _find_leader(self, failure: AttemptFailure, url: str, until: float) -> None:
         """Find the node for the next attempt after `url` has failed. Gives up at event loop time `until`."""
         with suppress(TimeoutError):
             async with asyncio.timeout_at(until):
-                if failure.leader is None or not await self.discovery.follow_redirect(failure.leader):
+                is_redirected = failure.leader is not None and await self.discovery.follow_redirect(failure.leader)
+                if not is_redirected and not failure.abandoned:
                     if failure.busy is not None:  # an overloaded leader is still the leader
                         return
                     self.discovery.record_failure(url, connected=failure.connected)
@@ -547,22 +575,24 @@ class RequestSender:
             return
         await self._probe(leader)
         if not self.discovery.has_responded(leader):
-            self.discovery.mark_unreachable(leader)
+            self.discovery.record_failure(leader, connected=False)
 
-    async def _probe_now(self, url: str) -> Cluster | None:
-        found = await self._get_cluster(url)
+    async def _probe_now(self, url: str, seconds: float | None = None) -> Cluster | None:
+        found = await self._get_cluster(url, seconds)
         if not isinstance(found, Cluster):
             return None
         self.releases = {node.version for node in found.nodes if node.version}
         return found
 
-    async def _get_cluster(self, url: str) -> Cluster | Refused | AttemptFailure:
+    async def _get_cluster(self, url: str, seconds: float | None = None) -> Cluster | Refused | AttemptFailure:
         if self._loop.is_closed:
             return _CLOSED
-        exchange = Exchange("GET", url + "/v1/cluster", self._headers, None, self.patience.look_seconds)
+        exchange = Exchange("GET", url + "/v1/cluster", self._headers, None, seconds or self.patience.look_seconds)
         try:
             response = await self._transport.send(exchange)
-            self.discovery.record_response(url, None, leads=False)
+            if not _is_gateway_error(response):
+                self.discovery.record_response(url, None, leads=False)
+                self._detector.record_response(url, served=False)
             if (corrected := _corrected_url(response, url)) is not None:
                 self.discovery.replace_seed(url, corrected)
                 return await self._get_cluster(corrected)
@@ -591,8 +621,14 @@ def _classify_response(response: Response, url: str) -> Response | Refused | Att
             reason, maybe_applied=False, retry_after_seconds=_retry_after_seconds(response), busy=busy, from_node=True
         )
     if response.status >= 500 and response.status != 507:
-        return AttemptFailure(reason, maybe_applied=problem.get("applied") != "no", from_node=True)
+        maybe_applied, connected = problem.get("applied") != "no", not _is_gateway_error(response)
+        return AttemptFailure(reason, maybe_applied=maybe_applied, connected=connected, from_node=True)
     return error_for_refusal(response.status, problem)
+
+
+def _is_gateway_error(response: Response) -> bool:
+    """Return whether a proxy has responded in place of the node. A node's own errors are problem documents."""
+    return response.status in (502, 503, 504) and "problem" not in response.headers.get("Content-Type", "")
 
 
 def _corrected_url(response: Response, url: str) -> str | None:

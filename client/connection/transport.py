@@ -11,7 +11,7 @@ import asyncio
 import math
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
@@ -26,6 +26,8 @@ _NOT_REPEATED = frozenset(("GET", "POST", "PATCH"))
 #: Timeout of a WebSocket handshake, and the idle time after which the client pings the node.
 _HANDSHAKE_SECONDS = 5.0
 _HEARTBEAT_SECONDS = 20.0
+#: How long to wait for a node to confirm that a WebSocket is closed. A silent node never does.
+_CLOSE_SECONDS = 1.0
 #: OpenSSL's errors when a server responds to a TLS handshake in plain HTTP.
 _PLAIN_HTTP_ERRORS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 #: OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED.
@@ -243,7 +245,9 @@ class _AiohttpSocket:
         raise Lost(f"closed with {self._socket.close_code} {message.extra or ''}".rstrip())
 
     async def close(self) -> None:
-        await self._socket.close()
+        with suppress(TimeoutError):  # aiohttp drops the connection when its `close` is cancelled
+            async with asyncio.timeout(_CLOSE_SECONDS):
+                await self._socket.close()
 
 
 def _no_retry_arguments(exchange: Exchange) -> dict[str, Any]:

@@ -155,19 +155,24 @@ class Guard:
                 self._request(request.queue, "release", request.lease_seconds, receipts=receipts)
 
     def _request(self, queue: str, verb: str, lease_seconds: float, /, **body: Any) -> dict[str, Any] | None:
-        """POST the request to each node in turn. Return the first successful response, or None."""
+        """POST the request to each node in turn. Return the first successful response, or None.
+
+        A node that fails is tried last from then on. Otherwise a silent node would cost one timeout for each queue, and
+        the leases of the last queues would expire meanwhile.
+        """
         import http.client
         import json
 
         seconds = min(REQUEST_TIMEOUT_SECONDS_MAX, lease_seconds / 4)
-        for url in self._access["nodes"]:
-            try:
+        nodes = self._access["nodes"]
+        for url in list(nodes):
+            with suppress(OSError, http.client.HTTPException, ValueError):
                 status, response_body = self._post(url, f"/v1/queues/{queue}/{verb}", json.dumps(body), seconds)
                 if status == 200:
                     found: dict[str, Any] = json.loads(response_body)
                     return found
-            except (OSError, http.client.HTTPException, ValueError):  # try the next node
-                continue
+            nodes.remove(url)
+            nodes.append(url)
         return None
 
     def _post(self, url: str, path: str, body: str, seconds: float) -> tuple[int, bytes]:

@@ -21,7 +21,7 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import Leases, WorkSpec
 from raftq.client.lease_guard import guard as guard_module
 from raftq.client.lease_guard.guard import ClusterAccess, LeaseGuard, SharedLeases, shared_file
-from raftq.client.lease_guard.process import MEMORY_BYTES, RECORDS, SILENT_SECONDS_MAX, overdue_leases
+from raftq.client.lease_guard.process import MEMORY_BYTES, RECORDS, SILENT_SECONDS_MAX, Guard, overdue_leases
 from raftq.client.models import LeasedMessage, NewMessage
 from raftq.client.testing.server import Server
 from raftq.queues import commands
@@ -41,6 +41,26 @@ def memory() -> Iterator[tuple[SharedLeases, mmap.mmap]]:
     """Yield the memory as the program and as its guard see it."""
     with shared_file() as file:
         yield SharedLeases(file), mmap.mmap(file.fileno(), MEMORY_BYTES)
+
+
+def test_a_silent_node_costs_one_timeout_for_all_queues(memory, monkeypatch) -> None:
+    leases, seen = memory
+    for queue in "abc":
+        leases.add(f"{queue} 1.2.3", 30.0, monotonic() + 30, 0.0)
+    asked = []
+
+    def post(url, *_):
+        asked.append(url)
+        if url == "silent":
+            raise TimeoutError
+        return 200, b'{"results": [{"status": "done"}]}'
+
+    guard = Guard(seen)
+    guard._access, guard._post = {"nodes": ["silent", "healthy"]}, post
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "monotonic", lambda: monotonic() + 20)
+        guard._handle_overdue()
+    assert asked == ["silent", "healthy", "healthy", "healthy"]
 
 
 def test_only_leases_that_the_program_neglects_are_late(memory: tuple[SharedLeases, mmap.mmap]) -> None:

@@ -1,0 +1,234 @@
+"""Notices a node that has gone silent, before the requests to it time out.
+
+A frozen or unplugged machine closes no connections, and its silence looks like that of a long poll. So if the client
+waits for a node that has served it nothing for one interval, the detector probes that node. If the probe does not
+promptly show a node with a leader, the detector asks the other nodes, the *witnesses*, one in each round.
+
+A missed probe proves nothing, because the node may only be slow, and repeated requests would slow it down further. The
+attempts at a node are abandoned only if a witness has a leader, and one of these holds:
+
+- The witness names a newer leader than the node can have known when it last served the client.
+- The node itself says that it has no leader, although it was asked after the witness.
+- The node has sent nothing at all for BROKEN_ROUNDS, so the route to it is broken.
+
+The state belongs to the node and not to a request. All requests share the probes, and a check continues after its
+requests have timed out or were cancelled, so that the next request benefits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import math
+import random
+from collections.abc import Awaitable, Callable, Iterable
+from contextvars import Context
+from dataclasses import dataclass, field
+from typing import TypeVar
+
+from raftq.client.connection.discovery import Discovery, Probe
+from raftq.client.connection.transport import Lost, Socket
+from raftq.client.models import Cluster
+from raftq.urls import node_url
+
+T = TypeVar("T")
+
+INTERVAL_SECONDS_MIN = 0.5
+ROUNDS_PER_INTERVAL = 4
+#: Silence is counted in rounds and not in seconds, so that a blocked event loop is not mistaken for a silent node.
+BROKEN_ROUNDS = 10
+
+
+class Abandoned(Lost):
+    """The detector has ended an attempt, and has told `Discovery` where to send the next one."""
+
+
+@dataclass
+class _Node:
+    url: str
+    #: One timeout for each attempt in flight. It has no deadline until the attempt is abandoned.
+    attempts: set[asyncio.Timeout] = field(default_factory=set)
+    #: Event loop time since which the client has waited without being served. None if it has nothing to wait for.
+    quiet_since: float | None = None
+    #: Number of responses of any kind, including errors and responses to probes.
+    responses: int = 0
+    #: The highest Raft term that the client knew when the node last served it. 0 if it knew none.
+    term: int = 0
+    #: The timer that starts the next check, or the task of the running check.
+    check: asyncio.TimerHandle | asyncio.Task[None] | None = None
+    #: Why attempts were last abandoned.
+    reason: str = ""
+
+
+class FailureDetector:
+    """probe: requests `/v1/cluster` from a suspected node, with the given timeout in seconds.
+    ask_witness: the same for a witness, with the usual timeout.
+    """
+
+    def __init__(
+        self,
+        discovery: Discovery,
+        probe: Callable[[str, float], Awaitable[Cluster | None]],
+        ask_witness: Probe,
+        interval_seconds: float,
+    ) -> None:
+        self._discovery, self._probe, self._ask_witness = discovery, probe, ask_witness
+        self._interval_seconds = max(interval_seconds, INTERVAL_SECONDS_MIN)
+        self._nodes: dict[str, _Node] = {}
+
+    def reset(self) -> None:
+        """Forget the attempts and checks of a previous event loop."""
+        self._nodes = {}
+
+    async def close(self) -> None:
+        checks = [node.check for node in self._nodes.values() if node.check is not None]
+        self.reset()
+        for check in checks:
+            check.cancel()
+        if tasks := [check for check in checks if isinstance(check, asyncio.Task)]:
+            await asyncio.wait(tasks)
+
+    async def watch(self, url: str, attempt: Awaitable[T]) -> T:
+        """Await something from the node at `url`. Raises Abandoned if that node has failed."""
+        node = self._nodes.get(url) or self._nodes.setdefault(url, _Node(url))
+        if node.quiet_since is None:
+            node.quiet_since = asyncio.get_running_loop().time()
+        if node.check is None:
+            self._schedule(node)
+        timeout = asyncio.Timeout(None)
+        try:
+            async with timeout:
+                node.attempts.add(timeout)
+                return await attempt
+        except TimeoutError:
+            if timeout.expired():
+                raise Abandoned(node.reason) from None
+            raise
+        finally:
+            node.attempts.discard(timeout)
+
+    def record_response(self, url: str, *, served: bool) -> None:
+        """served: the response shows that the node has a leader, and not merely that it can be reached."""
+        if (node := self._nodes.get(url)) is not None:
+            node.responses += 1
+            if served:
+                node.term = self._discovery.term
+                _restart_interval(node)
+
+    def responses(self, url: str) -> int:
+        """Return a counter of the node's responses."""
+        return self._nodes[url].responses if url in self._nodes else 0
+
+    def _schedule(self, node: _Node) -> None:
+        node.check = None
+        if node.quiet_since is not None and self._interval_seconds < math.inf:
+            node.check = asyncio.get_running_loop().call_at(
+                node.quiet_since + self._interval_seconds, self._on_timer, node, node.quiet_since, context=Context()
+            )
+
+    def _on_timer(self, node: _Node, quiet_since: float) -> None:
+        if node.quiet_since == quiet_since:
+            node.check = asyncio.create_task(self._check(node))
+        else:
+            self._schedule(node)
+
+    async def _check(self, node: _Node) -> None:
+        if witnesses := [url for url in self._discovery.nodes() if url != node.url]:
+            random.shuffle(witnesses)  # so that the clients of a failed leader do not all ask the same node
+            await self._investigate(node, witnesses)
+        _restart_interval(node)
+        self._schedule(node)
+
+    async def _investigate(self, node: _Node, witnesses: list[str]) -> None:
+        """Return when the node has proved to work, when its attempts are abandoned, or when no attempt is left."""
+        quiet_since, responses, silent_rounds = node.quiet_since, node.responses, 0
+        round_seconds = self._interval_seconds / ROUNDS_PER_INTERVAL
+        probe_seconds = 2 * BROKEN_ROUNDS * round_seconds
+        probe = asyncio.ensure_future(self._probe(node.url, probe_seconds))
+        questions: dict[str, asyncio.Future[Cluster | None]] = {}
+        last_replies: dict[str, Cluster | None] = {}
+        #: What a witness with a leader had reported before the current probe was sent.
+        earlier_view: Cluster | None = None
+        try:
+            await asyncio.wait([probe], timeout=round_seconds)
+            for number, witness in enumerate(itertools.cycle(witnesses)):
+                own_view = probe.result() if probe.done() else None
+                if own_view is not None and own_view.leader is not None:
+                    node.term = own_view.term
+                    return
+                if node.quiet_since != quiet_since or (number > 2 * BROKEN_ROUNDS and not node.attempts):
+                    return
+                if own_view is not None and earlier_view is not None and _leads_elsewhere(earlier_view, node.url):
+                    self._abandon(node, earlier_view, "it has lost contact with the leader", connected=True)
+                    return
+                silent_rounds = silent_rounds + 1 if node.responses == responses else 0
+                replies = {url: questions.pop(url).result() for url in list(questions) if questions[url].done()}
+                last_replies |= replies
+                responses, view = node.responses, _newest_view(replies.values())
+                if view is not None and own_view is None and (reason := _failure(node, view, silent_rounds)):
+                    for url, reply in last_replies.items():
+                        if reply is None:  # the next attempt must not go to another silent node
+                            self._discovery.record_failure(url, connected=False)
+                    self._abandon(node, view, reason, connected=False)
+                    return
+                # Probe once in each interval, and at once if a witness has a leader that the node did not have.
+                if probe.done() and ((view and own_view) or (number + 1) % ROUNDS_PER_INTERVAL == 0):
+                    probe, earlier_view = asyncio.ensure_future(self._probe(node.url, probe_seconds)), view
+                if witness not in questions:
+                    questions[witness] = asyncio.ensure_future(self._ask_witness(witness))
+                # After a long outage, a second more matters less than the load of all clients' questions.
+                await asyncio.sleep(round_seconds if number < 2 * BROKEN_ROUNDS else self._interval_seconds)
+        finally:
+            for request in (probe, *questions.values()):
+                request.cancel()
+
+    def _abandon(self, node: _Node, view: Cluster, reason: str, *, connected: bool) -> None:
+        self._discovery.record_failure(node.url, connected=connected)
+        self._discovery.update_leader(view)
+        node.reason = reason
+        while node.attempts:
+            node.attempts.pop().reschedule(0)
+
+
+class WatchedSocket:
+    """A `Socket` whose `receive` raises Abandoned when its node has failed."""
+
+    def __init__(self, socket: Socket, url: str, detector: FailureDetector) -> None:
+        self._socket, self._url, self._detector = socket, url, detector
+
+    async def send(self, frame: bytes) -> None:
+        await self._socket.send(frame)
+
+    async def receive(self) -> bytes:
+        frame = await self._detector.watch(self._url, self._socket.receive())
+        self._detector.record_response(self._url, served=True)
+        return frame
+
+    async def close(self) -> None:
+        await self._socket.close()
+
+
+def _restart_interval(node: _Node) -> None:
+    node.quiet_since = asyncio.get_running_loop().time() if node.attempts else None
+
+
+def _newest_view(views: Iterable[Cluster | None]) -> Cluster | None:
+    """Of the views that name a leader, return the one with the highest term."""
+    return max((view for view in views if view and view.leader), key=lambda view: view.term, default=None)
+
+
+def _failure(node: _Node, view: Cluster, silent_rounds: int) -> str | None:
+    """Return why a node that has missed its probe has failed, given a witness's view. None if it may only be slow."""
+    # Without a term to compare, a URL that no member advertises could be another name of the same leader.
+    is_comparable = node.term or _member_at(view, node.url)
+    if is_comparable and view.term > node.term and _leads_elsewhere(view, node.url):
+        return f"it does not respond, and {view.leader} is the leader now"
+    return "it does not respond, although other nodes do" if silent_rounds >= BROKEN_ROUNDS else None
+
+
+def _leads_elsewhere(view: Cluster, url: str) -> bool:
+    return view.leader != _member_at(view, url)
+
+
+def _member_at(view: Cluster, url: str) -> str | None:
+    return next((node.id for node in view.nodes if node.api_url and node_url(node.api_url) == url), None)

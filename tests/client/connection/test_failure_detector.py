@@ -1,0 +1,285 @@
+"""A client leaves a node that has gone silent, and stays with one that is only slow. All times are virtual."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+from contextlib import suppress
+from functools import wraps
+
+import msgspec
+import pytest
+
+from raftq import AsyncClient, NewMessage, OutcomeUnknown, Patience, RaftqError, Unavailable
+from raftq.client.connection.transport import Lost, NotSent, Response
+from tests.client.fake_nodes import answer, problem
+from tests.client.worker.virtual_time import now, run
+
+A, B, C = NODES = "http://a:1", "http://b:1", "http://c:1"
+HELLO = [NewMessage(body="hello")]
+ELECTION_SECONDS = 1.1
+
+
+class Nodes:
+    """A transport to three nodes, of which A leads at first."""
+
+    def __init__(self):
+        self.leader, self.term = A, 1
+        #: URL -> delay of all its responses, or the error or response that the client gets instead.
+        self.routes = {}
+        #: Nodes that respond to probes without naming a leader, and to nothing else.
+        self.stuck = set()
+        self.commit_seconds = 0.0
+        #: (URL, body) of each write, and the URL of each probe.
+        self.writes, self.probes = [], []
+
+    async def client(self, token=None, **patience):
+        """Return a client that has found the leader."""
+        client = AsyncClient(NODES, transport=self, patience=Patience(**patience), token=token)
+        for _ in range(2):
+            with suppress(Unavailable):
+                await client.enqueue("jobs", HELLO)
+            await asyncio.sleep(2)
+        self.writes, self.probes = [], []
+        return client
+
+    def freeze(self):
+        self.routes[A] = math.inf
+        self.elect()
+
+    def hang_disk(self):
+        self.stuck.add(A)
+        self.elect()
+
+    def elect(self):
+        asyncio.get_running_loop().call_later(ELECTION_SECONDS, vars(self).update, {"leader": B, "term": 2})
+
+    async def send(self, exchange):
+        url, _, path = exchange.url.partition("/v1/")
+        if path == "cluster":
+            self.probes.append(url)
+        else:
+            self.writes.append((url, msgspec.msgpack.decode(exchange.body)))
+        route = self.routes.get(url, 0.001)
+        if isinstance(route, Exception):
+            raise route
+        if isinstance(route, Response):
+            return route
+        try:
+            async with asyncio.timeout(exchange.timeout_seconds):
+                await asyncio.sleep(route)
+                return self._view(url) if path == "cluster" else await self._write(url, exchange)
+        except TimeoutError:
+            raise Lost("TimeoutError") from None
+
+    def _view(self, url):
+        nodes = [{"id": each, "api_url": each} for each in NODES]
+        leader = None if url in self.stuck else self.leader
+        return answer({"cluster_id": "c", "leader": leader, "term": self.term, "nodes": nodes})
+
+    async def _write(self, url, exchange):
+        leader = self.leader
+        if url != leader and not {"Raftq-Forward", "Authorization"} & exchange.headers.keys():
+            return Response(307, {"Location": leader}, b"")
+        if exchange.url.endswith("/lease"):  # only a new leader ends a long poll early
+            await asyncio.sleep(msgspec.msgpack.decode(exchange.body)["wait_seconds"] if url == A else 0)
+        await asyncio.sleep(math.inf if url in self.stuck else self.commit_seconds)
+        response = answer({"messages": [], "index": 7})
+        return response if url == leader else response._replace(headers={"Raftq-Leader": leader})
+
+    async def connect(self, url, headers, protocol):
+        await asyncio.sleep(self.routes.get(url.partition("/v1/")[0], 0))
+        return IdleSocket()
+
+    async def close(self):
+        pass
+
+
+class IdleSocket:
+    async def send(self, frame):
+        pass
+
+    async def receive(self):
+        await asyncio.Event().wait()
+
+    async def close(self):
+        pass
+
+
+@pytest.fixture
+def nodes(monkeypatch):
+    for module in ("failure_detector", "request_retries"):
+        monkeypatch.setattr(f"raftq.client.connection.{module}.random", random.Random(1))
+    return Nodes()
+
+
+def virtual(test):
+    @wraps(test)
+    def in_virtual_time(**arguments):
+        run(test(**arguments))
+
+    return in_virtual_time
+
+
+async def seconds_until_enqueued(client, cancel_after=None):
+    began = now()
+    while True:
+        with suppress(RaftqError, TimeoutError):
+            async with asyncio.timeout(cancel_after):
+                await client.enqueue("jobs", HELLO)
+            return now() - began
+        await asyncio.sleep(0.05)
+
+
+LIMITS = pytest.mark.parametrize(
+    ("timeout", "cancel_after"), [(30, None), (5, None), (2, None), (0.3, None), (0, None), (30, 3), (30, 0.2)]
+)
+
+
+@LIMITS
+@pytest.mark.parametrize("fault", [Nodes.freeze, Nodes.hang_disk])
+@virtual
+async def test_a_client_with_any_timeout_leaves_a_replaced_leader(nodes, fault, timeout, cancel_after):
+    client = await nodes.client(timeout_seconds=timeout)
+    fault(nodes)
+    assert await seconds_until_enqueued(client, cancel_after) < 2.5
+
+
+@LIMITS
+@pytest.mark.parametrize("token", [None, f"rq_{'0' * 12}_{'a' * 43}"], ids=["redirects", "token"])
+@pytest.mark.parametrize("route", [math.inf, NotSent("refused"), Lost("reset"), Response(502, {}, b"Bad Gateway")])
+@virtual
+async def test_followers_forward_while_the_route_to_the_leader_is_broken(nodes, route, token, timeout, cancel_after):
+    client = await nodes.client(token, timeout_seconds=timeout)
+    nodes.routes[A] = route
+    assert await seconds_until_enqueued(client, cancel_after) < 5
+    nodes.writes.clear()
+    for _ in range(10):
+        await asyncio.sleep(7)
+        await client.enqueue("jobs", HELLO)
+    assert A not in dict(nodes.writes)
+    nodes.routes.clear()
+    for _ in range(10):
+        await asyncio.sleep(7)
+        await seconds_until_enqueued(client)
+    assert [url for url, _ in nodes.writes[-2:]] == [A, A]
+
+
+@pytest.mark.parametrize("fault", [Nodes.freeze, Nodes.hang_disk])
+@pytest.mark.parametrize("after", [0.1, 0.9, 3.1, 3.6])
+@virtual
+async def test_a_long_poll_moves_to_the_new_leader_with_its_request_id(nodes, fault, after):
+    client = await nodes.client()
+    poll = asyncio.create_task(client.lease("jobs", wait_seconds=20))
+    await asyncio.sleep(after)
+    fault(nodes)
+    await asyncio.wait_for(poll, 2.5)
+    assert [url for url, _ in nodes.writes] == [A, B]
+    assert len({body["request_id"] for _, body in nodes.writes}) == 1
+
+
+@virtual
+async def test_an_abandoned_write_without_a_request_id_has_an_unknown_outcome(nodes):
+    client = await nodes.client()
+    nodes.freeze()
+    with pytest.raises(OutcomeUnknown, match="is the leader now"):
+        await client.enqueue("jobs", HELLO, request_id=None)
+    assert len(nodes.writes) == 1
+
+
+@virtual
+async def test_a_single_cancelled_call_finds_the_leader_for_the_next(nodes):
+    client = await nodes.client()
+    nodes.freeze()
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(client.enqueue("jobs", HELLO), 0.1)
+    await asyncio.sleep(5)
+    assert await seconds_until_enqueued(client) < 0.1
+
+
+@virtual
+async def test_a_single_attempt_at_a_node_without_a_leader_is_not_followed_by_another(nodes):
+    client = await nodes.client(timeout_seconds=0)
+    nodes.routes[A], nodes.leader = problem(503, "no"), B
+    await seconds_until_enqueued(client)
+    assert [url for url, _ in nodes.writes].count(A) == 1
+
+
+@pytest.mark.parametrize("follower", [B, C])
+@virtual
+async def test_one_reachable_follower_is_enough(nodes, follower):
+    client = await nodes.client()
+    nodes.routes = dict.fromkeys((A, follower), math.inf)
+    assert await seconds_until_enqueued(client) < 5
+
+
+@virtual
+async def test_a_new_client_leaves_a_frozen_seed(nodes):
+    nodes.routes[B] = math.inf
+    assert await seconds_until_enqueued(AsyncClient(NODES, transport=nodes)) < 2.5
+    assert nodes.writes[0][0] == B
+
+
+@pytest.mark.parametrize(("delay", "commit_seconds"), [(0.001, 4.5), (2.0, 2.5)])
+@virtual
+async def test_a_slow_leader_gets_each_request_once_and_shared_probes(nodes, delay, commit_seconds):
+    client = await nodes.client()
+    nodes.routes[A], nodes.commit_seconds = delay, commit_seconds
+    await asyncio.gather(*[client.enqueue("jobs", HELLO) for _ in range(16)])
+    assert [url for url, _ in nodes.writes] == [A] * 16
+    assert nodes.probes.count(A) <= 4
+
+
+@virtual
+async def test_no_probe_is_sent_while_the_leader_responds_or_nothing_waits(nodes):
+    client = await nodes.client()
+    poll = asyncio.create_task(client.lease("jobs", wait_seconds=10))
+    while not poll.done():
+        await client.enqueue("jobs", HELLO)
+        await asyncio.sleep(0.8)
+    await asyncio.sleep(60)
+    assert nodes.probes == []
+
+
+@virtual
+async def test_missed_probes_alone_abandon_nothing(nodes):
+    client = await nodes.client()
+    poll = asyncio.create_task(client.lease("jobs", wait_seconds=20))
+    await asyncio.sleep(0.1)
+    nodes.routes = dict.fromkeys(NODES, math.inf)
+    await poll
+    assert len(nodes.writes) == 1
+    await asyncio.sleep(10)
+    assert asyncio.all_tasks() == {asyncio.current_task()}
+
+
+@virtual
+async def test_a_stream_ends_when_its_node_is_replaced_and_not_while_it_is_idle(nodes):
+    client = await nodes.client()
+    async with client.stream() as stream:
+        poll = asyncio.create_task(stream.lease("jobs", wait_seconds=20))
+        await asyncio.sleep(15)
+        assert not poll.done()
+        nodes.freeze()
+        with pytest.raises(OutcomeUnknown, match="is the leader now"):
+            await asyncio.wait_for(poll, 2.5)
+
+
+@virtual
+async def test_a_stream_opens_although_followers_still_name_a_frozen_leader(nodes):
+    client = await nodes.client()
+    nodes.freeze()
+    async with asyncio.timeout(2.5), client.stream():
+        assert nodes.leader == B
+
+
+@virtual
+async def test_closing_the_client_ends_its_checks(nodes):
+    client = await nodes.client()
+    nodes.routes = dict.fromkeys(NODES, math.inf)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(client.enqueue("jobs", HELLO), 2)
+    await client.close()
+    await asyncio.sleep(0.01)
+    assert asyncio.all_tasks() == {asyncio.current_task()}
