@@ -438,7 +438,7 @@ class Queue:
                 self.name, messages, request_id=request_id, request_seconds=request_seconds
             )
         except Refused as error:
-            if "request takes at most" in str(error):
+            if error.fields.get("reason") == "too_many_items":
                 error.add_note("To let enqueue_many send several requests, pass atomic=False.")
             raise
 

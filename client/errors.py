@@ -25,17 +25,11 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
-#: Regex and replacement for the error with which an older node refuses the unknown setting `max_leased`. The node's own
-#: text would suggest another setting, which has a different meaning.
-OLDER_NODE_HINT = (r"^max_leased: there is no such field.*", "max_leased needs raftq 0.5.0: upgrade every node")
+from raftq.client.older_errors import UPGRADE_HINTS, with_new_fields
+
 #: Pairs of pattern and replacement that turn the HTTP requests in a node's error text into the equivalent Python calls.
 IN_PYTHON = (
-    OLDER_NODE_HINT,
-    (r"^seconds: there is no such field$", "a pause with `seconds` needs raftq 0.5.0: upgrade every node"),
-    (
-        r"^(progress has [\d,]+ bytes as JSON, and may have 1,024).*",
-        r"\1: larger progress and checkpoints need raftq 0.6.0. Finish the upgrade of every node",
-    ),
+    *UPGRADE_HINTS,
     (r"PUT /v1/queues/([\w.-]*\w)", r'client.queue("\1").define()'),
     (r"PUT /v1/topics/([\w.-]*\w)", r'client.define_topic("\1")'),
     (r"PUT /v1/schedules/([\w.-]*\w)", r'client.define_schedule("\1", ...)'),
@@ -91,7 +85,7 @@ class Refused(NotApplied):
         #: The node's own text, which suggests HTTP requests. `str()` of this exception suggests Python calls instead.
         self.detail = str(problem.get("detail", ""))
         #: The whole problem document, including extension fields.
-        self.fields = problem
+        self.fields = with_new_fields(status, problem)
         super().__init__(reword(self.detail or self.title, IN_PYTHON))
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -144,10 +138,20 @@ class Busy(Refused, Unavailable):
 def error_for_refusal(status: int, problem: dict[str, Any]) -> Refused:
     """Return the exception for a refused request. For a refused WebSocket handshake, only the status is known."""
     for refusal in (problem, *problem.get("operations", ())) if status == 409 else ():
-        if re.match(r"[Tt]he batch \S+ was cancelled", detail := str(refusal.get("detail"))):
-            return BatchCancelled(status, problem | {"detail": detail})
+        if with_new_fields(status, refusal).get("batch_cancelled"):
+            return BatchCancelled(status, problem | {"detail": str(refusal.get("detail")), "batch_cancelled": True})
     kind = {401: Unauthorized, 403: Forbidden, 404: NotFound}.get(status, Refused)
     return kind(status, problem or ({} if kind is Refused else {"title": kind.__doc__}))
+
+
+def unknown_field(error: Refused) -> str | None:
+    """Return the path of the field that the node does not know, such as `query.body` or `operations[0].nack.reason`."""
+    return error.fields.get("field") if error.fields.get("reason") == "unknown_field" else None
+
+
+def is_content_error(error: BaseException) -> bool:
+    """Return whether a node refused the request as malformed, too large or invalid, so that no retry can help."""
+    return isinstance(error, Refused) and error.status in (400, 413, 422)
 
 
 class LeaseLost(RaftqError):

@@ -4,14 +4,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
 
 from raftq.client.encoding.body_encoding import as_new_message, prepare_messages
-from raftq.client.errors import Refused
+from raftq.client.errors import Refused, unknown_field
 from raftq.client.models import NewMessage, NextMessage
 from raftq.requests import WORKER_PAUSE_SECONDS_MAX, NackOperation, RejectOperation, ReleaseOperation, SettleOperation
 
@@ -73,10 +72,8 @@ def unsupported_field(error: Refused) -> str | None:
 
     The caller then retries without that field.
     """
-    found = re.search(
-        r"\b(reason|traceback|results|progress|pause_seconds|pause_group): there is no such field", error.detail
-    )
-    return found and found[1]
+    name = (unknown_field(error) or "").rpartition(".")[2]
+    return name if name in ("reason", "traceback", "results", "progress", *_PAUSE_FIELDS) else None
 
 
 def without_field(operation: Mapping[str, Any], field: str) -> Mapping[str, Any]:

@@ -164,7 +164,7 @@ def _validation_problem(text: str, data: bytes | None, kind: Any, within: str) -
     field = within + path
     if unknown := _UNKNOWN.match(error_text):
         name = unknown[1]
-        return problems.invalid(f"{field}.{name}" if field else name, _unknown_field(name, path, data, kind))
+        return problems.unknown_field(f"{field}.{name}" if field else name, _unknown_field(name, path, data, kind))
     if missing := _MISSING.match(error_text):
         name = missing[1]
         return problems.invalid(field or "request", f"{name} is missing{_example(name)}")

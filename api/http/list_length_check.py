@@ -66,4 +66,4 @@ def _present(items: _Items | None) -> list[msgspec.Raw]:
 
 def _too_long() -> Problem:
     detail = f"The request has too many items: a request takes at most {_ITEMS_MAX:,} messages or receipts."
-    return Problem("too-large", detail)
+    return Problem("too-large", detail, reason="too_many_items")

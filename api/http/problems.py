@@ -7,6 +7,7 @@ says whether the request took effect: `no` is certain. After `unknown`, the clie
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Any, Literal
 
@@ -136,6 +137,14 @@ def invalid(field: str, detail: str) -> Problem:
     return Problem("invalid", f"{field}: {detail}", field=field)
 
 
+def unknown_field(field: str, detail: str) -> Problem:
+    return Problem("invalid", f"{field}: {detail}", field=field, reason="unknown_field")
+
+
+def too_many_items(field: str, detail: str) -> Problem:
+    return Problem("too-large", detail, field=field, reason="too_many_items")
+
+
 def too_large(field: str, detail: str, *, close: bool = False) -> Problem:
     return Problem("too-large", detail, close=close, field=field)
 
@@ -166,8 +175,19 @@ def from_refusal(reason: str, detail: str, queue: str) -> Problem:
         case "full":
             name = queue.partition("/")[2]
             what = f"The queue {name} is full: {detail}. Retry, lease and ack more, or raise the limit."
-            return Problem("queue-full", what, retry_after=1, queue=name)
-    return Problem("conflict", f"{detail or reason}. Nothing was changed.", reason=reason)
+            return Problem("queue-full", what, retry_after=1, queue=name, **refusal_fields(reason, detail))
+    return Problem(
+        "conflict", f"{detail or reason}. Nothing was changed.", reason=reason, **refusal_fields(reason, detail)
+    )
+
+
+def refusal_fields(reason: str, detail: str) -> dict[str, Any]:
+    """Return the facts in the text of a `Refused` reply as fields. The released reply cannot get fields itself."""
+    if reason == "batch_ended" and " was cancelled" in detail:
+        return {"batch_cancelled": True}
+    if reason == "full" and (found := re.match(r"max_bytes is (\d+), the queue has \d+, and (\d+) ", detail)):
+        return {"max_bytes": int(found[1]), "new_bytes": int(found[2])}
+    return {}
 
 
 def unknown(kind: str, key: str) -> Problem:

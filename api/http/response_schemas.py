@@ -896,6 +896,16 @@ class ProblemResponse(msgspec.Struct):
     field: str | UnsetType = UNSET
     #: The node's setting whose limit was reached.
     limit: str | UnsetType = UNSET
+    #: A stable code that narrows down the type, such as `unknown_field` or `too_many_items`.
+    reason: str | UnsetType = UNSET
+    #: The batch that is missing or quarantined, or to which the token may not add parts.
+    batch: str | UnsetType = UNSET
+    #: True if a part was refused because its batch was cancelled.
+    batch_cancelled: bool | UnsetType = UNSET
+    #: The full queue's limit in bytes.
+    max_bytes: int | UnsetType = UNSET
+    #: The size of the messages that did not fit into the full queue.
+    new_bytes: int | UnsetType = UNSET
     #: The current epoch for the header `Rq-Attempt`.
     epoch: int | UnsetType = UNSET
 

@@ -208,7 +208,7 @@ class RequestContext:
             raise Problem("malformed", "The query string could not be read: percent-encode it as UTF-8.") from error
         for name, value in pairs:
             if name not in allowed:
-                raise problems.invalid(f"query.{name}", _unknown_parameter(name, allowed, request_schema))
+                raise problems.unknown_field(f"query.{name}", _unknown_parameter(name, allowed, request_schema))
             if name in self.query:
                 raise problems.invalid(f"query.{name}", "is there twice: give it once")
             self.query[name] = value

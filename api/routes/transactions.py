@@ -212,7 +212,7 @@ def _refuse(plans: list[_PlannedOperation], reply: replies.Transacted) -> NoRetu
         elif obstacle.reason == "unknown_queue":
             operation["detail"] = problems.unknown("queue", command.queue).detail
         else:
-            operation["detail"] = obstacle.detail
+            operation.update(detail=obstacle.detail, **problems.refusal_fields(obstacle.reason, obstacle.detail))
     which = ", ".join(map(str, refused))
     detail = f"Nothing was done: operations {which} (counted from 0) cannot be done. Leave them out, or lease again."
     raise Problem("transaction-refused", detail, operations=list(refused.values()))

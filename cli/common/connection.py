@@ -21,7 +21,6 @@ from raftq.cli.common.output import echo, echo_exact
 from raftq.cli.common.suggested_commands import complete_commands
 from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.errors import (
-    OLDER_NODE_HINT,
     Busy,
     FileRefused,
     OutcomeUnknown,
@@ -30,6 +29,7 @@ from raftq.client.errors import (
     Unavailable,
     reword,
 )
+from raftq.client.older_errors import OLDER_NODE_HINT
 from raftq.client.validation import checked_token
 from raftq.node import local_credentials, secret_file
 from raftq.node.cluster_file import ClusterFile, LocalClusterState

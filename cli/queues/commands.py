@@ -30,7 +30,7 @@ from raftq.cli.common.table_output import format_pause, format_utc, format_value
 from raftq.cli.monitoring.stats import QUEUE_COLUMNS, queue_counts
 from raftq.cli.queues.queue_setting_options import settings_options, to_api_settings
 from raftq.cli.queues.redrive import redrive
-from raftq.client.errors import NotFound, Refused
+from raftq.client.errors import NotFound, Refused, unknown_field
 from raftq.client.validation import queue_name
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.requests import DELAY_SECONDS_MAX, ArchiveMode
@@ -240,7 +240,7 @@ def pause(queue: str, seconds: float | None, group: str | None) -> None:
         try:
             return await client.pause(queue, seconds=seconds, group=group)
         except Refused as error:
-            if "seconds: there is no such field" not in error.detail:
+            if unknown_field(error) != "seconds":
                 raise
             advice = "upgrade the older nodes, or leave it out and resume the queue yourself"
             raise Fatal(Exit.REFUSED, f"--for needs 0.5.0 on every node: {advice}") from error

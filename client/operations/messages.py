@@ -10,7 +10,7 @@ from raftq.client.connection.request_ids import FRESH, RequestId, RequestOptions
 from raftq.client.connection.request_retries import ApiRequest
 from raftq.client.encoding.body_encoding import as_new_message, encode, prepare_messages
 from raftq.client.encoding.tracing import producer_span
-from raftq.client.errors import Refused
+from raftq.client.errors import Refused, unknown_field
 from raftq.client.models import (
     AllManaged,
     Enqueued,
@@ -147,9 +147,10 @@ class MessageOperations(BaseOperations, SettleOperations):
                 break
             except Refused as error:
                 field = unsupported_field(error)
-                if field is None:
+                reduced = [without_field(operation, field) for operation in encoded] if field else encoded
+                if reduced == encoded:  # also if the field is a mistake in a new message
                     raise
-                encoded = [without_field(operation, field) for operation in encoded]
+                encoded = reduced
         for operation, result in zip(encoded, done.operations, strict=False):
             if isinstance(enqueue := operation.get("enqueue"), Enqueue):
                 warn_of_duplicate_parts(enqueue.queue, enqueue.messages, result.messages)
@@ -198,8 +199,8 @@ class MessageOperations(BaseOperations, SettleOperations):
         try:
             return await self._get(queue_path(queue, "/messages"), Page, consistency, group=group, batch=batch, **query)
         except Refused as error:
-            name, is_unknown, _ = error.detail.removeprefix("query.").partition(": is not a query parameter")
-            if not is_unknown or name not in ("group", "batch"):
+            name = (unknown_field(error) or "").removeprefix("query.")
+            if name not in ("group", "batch"):
                 raise
             detail = f"The node is older than 0.6.0, and cannot filter by {name}: upgrade the cluster."
             raise Refused(error.status, error.fields | {"detail": detail}) from None

@@ -8,7 +8,7 @@ from typing import Any, Unpack
 
 from raftq.client.connection.request_ids import RequestOptions, request_fields
 from raftq.client.connection.request_retries import ApiRequest
-from raftq.client.errors import Refused
+from raftq.client.errors import Refused, unknown_field
 from raftq.client.models import MoveStep, Purged, Redrive
 from raftq.client.operations.base import BaseOperations, Consistency, queue_path
 from raftq.client.settings import Filter, QueueSettings, QueueState
@@ -119,7 +119,7 @@ class QueueOperations(BaseOperations):
         try:
             return await self._exchange(ApiRequest("POST", path, idempotent=True), QueueState, fields)
         except Refused as error:
-            if not error.detail.startswith("group: there is no such field"):
+            if unknown_field(error) != "group":
                 raise
             detail = "Pausing or resuming a group needs raftq 0.6.0: upgrade every node."
             raise Refused(409, {"detail": detail, "reason": "version"}) from error

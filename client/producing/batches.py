@@ -21,7 +21,7 @@ from raftq.client.connection.request_retries import ApiRequest
 from raftq.client.encoding.codec import PayloadCodec, require_decoded
 from raftq.client.encoding.recipients import recipients
 from raftq.client.encoding.tracing import outgoing_attributes
-from raftq.client.errors import NotApplied, NotFound, OutcomeUnknown, Refused
+from raftq.client.errors import NotApplied, NotFound, OutcomeUnknown, Refused, unknown_field
 from raftq.client.models import (
     BatchCancellation,
     BatchResults,
@@ -116,7 +116,7 @@ class Batch:
             try:
                 return await self._exchange(request, BatchState, {**definition, "trace": trace})
             except Refused as error:
-                if "trace: there is no such field" not in error.detail:
+                if unknown_field(error) != "trace":
                     raise
         return await self._exchange(request, BatchState, definition)
 

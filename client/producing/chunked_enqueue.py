@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from raftq.client.connection.request_ids import RequestId
 from raftq.client.encoding.body_encoding import encode
-from raftq.client.errors import Busy, Refused
+from raftq.client.errors import Busy, is_content_error
 from raftq.client.models import Enqueued, EnqueuedMessage, NewMessage
 from raftq.client.producing.producer import Batching
 from raftq.client.validation import check_list
@@ -38,7 +38,7 @@ async def enqueue_in_chunks(
         try:
             response = await send(messages[start:end], request_id=chunk_id, waits_if_full=waits_if_full)
         except Exception as error:
-            if isinstance(error, Refused) and error.status in (400, 413, 422) and is_divisible:
+            if is_content_error(error) and is_divisible:
                 count = count_max = (end - start) // 2
                 continue
             if isinstance(error, Busy) and error.is_queue_full and not waits_if_full:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from raftq.client.errors import Refused
+from raftq.client.errors import Refused, unknown_field
 from raftq.client.models import Job, with_checkpoints
 from raftq.client.producing.batches import SendRequest, long_poll
 
@@ -22,7 +22,7 @@ class JobPoller:
             try:
                 job = await long_poll(exchange, self._path, Job, wait_seconds, "&body=false")
             except Refused as error:
-                if "query.body" not in error.detail:
+                if unknown_field(error) != "query.body":
                     raise
                 self._can_omit_body = False
             else:

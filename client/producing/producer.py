@@ -17,7 +17,7 @@ import msgspec
 from raftq.client.connection.event_loop_binding import CLOSED
 from raftq.client.connection.request_coalescing import Coalescer, Coalescers, PendingCall, fail_calls
 from raftq.client.encoding.body_encoding import encode
-from raftq.client.errors import Busy, Refused, Unavailable
+from raftq.client.errors import Busy, Refused, Unavailable, is_content_error
 from raftq.client.models import EnqueuedMessage, NewMessage
 from raftq.client.producing.dropped_message_warnings import on_part_enqueued
 from raftq.client.validation import check_seconds
@@ -123,7 +123,7 @@ class _QueueCoalescer(Coalescer[_Call]):
             self._last_error = None
         except Exception as error:
             self._last_error = first_error = error if isinstance(error, Unavailable) else None
-            if len(calls) == 1 or not _is_content_error(error):
+            if len(calls) == 1 or not _may_succeed_in_parts(error):
                 fail_calls(calls, error)
                 return
             middle = len(calls) // 2
@@ -135,7 +135,7 @@ class _QueueCoalescer(Coalescer[_Call]):
             await self.send(calls[middle:])
 
 
-def _is_content_error(error: Exception) -> bool:
+def _may_succeed_in_parts(error: Exception) -> bool:
     """Return whether a node refused the request because of its content or size, so that a subset of its messages may
     succeed.
     """
@@ -144,5 +144,5 @@ def _is_content_error(error: Exception) -> bool:
     if not isinstance(error, Refused):
         return False
     if error.status == 403:
-        return " on the batch " in str(error)
-    return error.status in (400, 413, 422) or error.type.endswith(("/unknown-batch", "/conflict"))
+        return "batch" in error.fields
+    return is_content_error(error) or error.type.endswith(("/unknown-batch", "/conflict"))

@@ -17,7 +17,7 @@ from raftq.client.consuming.current_delivery import current_delivery, in_bulk_ca
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.encoding.body_encoding import encode_limited
 from raftq.client.encoding.codec import CodecFailure
-from raftq.client.errors import Refused
+from raftq.client.errors import Refused, is_content_error
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
 from raftq.client.worker.parameters import check_intact, result_converter
 from raftq.client.worker.thread_pool import has_type, name_of
@@ -146,7 +146,7 @@ class _Checkpoint:
         except (TypeError, ValueError) as error:
             raise Rejected(f"checkpoint {self._name!r} cannot be saved: {error}. {_STORABLE}") from error
         except Refused as error:
-            if error.status not in (400, 413, 422):
+            if not is_content_error(error):
                 raise
             # An old leader has a lower limit. Each retry would call the function again, and fail in the same way.
             raise Rejected(f"checkpoint {self._name!r} cannot be saved: {error}") from error

@@ -75,4 +75,4 @@ def _require_worker(ctx: RequestContext, view: View, batches: list[str]) -> None
             refused.add(queue)
         else:
             lacks = f"produce on the batch {batch} in the namespace {namespace}, or consume on a queue with its parts"
-            raise Problem("forbidden", f"This token lacks {lacks}. Use one that has it.")
+            raise Problem("forbidden", f"This token lacks {lacks}. Use one that has it.", batch=batch)

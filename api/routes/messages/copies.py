@@ -115,7 +115,9 @@ async def enqueue_copies(ctx: RequestContext, source: FromArchive | None) -> Res
     payload = await ctx.decode(COPY)
     messages, request = payload.messages, request_key(payload.request_id, payload.request_seconds)
     if len(messages) > ctx.node.limits.batch_messages:
-        raise problems.too_large("messages", f"A request takes at most {ctx.node.limits.batch_messages:,} messages.")
+        raise problems.too_many_items(
+            "messages", f"A request takes at most {ctx.node.limits.batch_messages:,} messages."
+        )
     message_options.refuse_options(messages, "messages[{}].", "batch")
     if ctx.token is not None:
         await batch_access.authorize(ctx, messages)

@@ -91,7 +91,7 @@ def checked_messages(ctx: RequestContext, payload: PublishRequest) -> list[Messa
     maximum = ctx.node.limits.batch_messages
     if len(messages) > maximum:
         detail = f"A request takes at most {maximum:,} messages, this has {len(messages):,}: send several requests."
-        raise problems.too_large("messages", detail)
+        raise problems.too_many_items("messages", detail)
     if not messages:
         raise problems.invalid("messages", "give at least one message")
     if _message_fields(payload) != _DEFAULT_FIELDS:

@@ -215,7 +215,7 @@ async def _settle_payload(ctx: RequestContext, payload: G, build_factory: Factor
 def _check_receipt_count(ctx: RequestContext, receipts: Sequence[str]) -> None:
     """Raises Problem 413 or 422."""
     if len(receipts) > (maximum := ctx.node.limits.lease_messages):
-        raise problems.too_large(
+        raise problems.too_many_items(
             "receipts", f"A request takes at most {maximum:,} receipts, this has {len(receipts):,}."
         )
     if not receipts:

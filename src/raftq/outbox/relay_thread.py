@@ -12,7 +12,6 @@ down the application's commits.
 from __future__ import annotations
 
 import math
-import re
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -23,7 +22,16 @@ from typing import Any, NamedTuple
 
 from raftq.client.connection.request_retries import Patience
 from raftq.client.encoding.codec import CodecFailure
-from raftq.client.errors import Busy, NotFound, OutcomeUnknown, RaftqError, Refused, Unavailable, one_line
+from raftq.client.errors import (
+    Busy,
+    NotFound,
+    OutcomeUnknown,
+    RaftqError,
+    Refused,
+    Unavailable,
+    is_content_error,
+    one_line,
+)
 from raftq.client.log import Log
 from raftq.client.models import NewMessage
 from raftq.client.sync import Client
@@ -50,10 +58,6 @@ CLIENT_TIMEOUTS = Patience(timeout_seconds=5, waits_for_queue=False)
 #: How long nodes remember the request id of a message with `dedup_until`. Its dedup id may be forgotten early, so the
 #: request id is what keeps a resent row from being enqueued twice.
 REQUEST_SECONDS = 86_400.0
-#: HTTP statuses which mean that a message in the request is malformed, too large, or invalid.
-CONTENT_ERROR_STATUSES = (400, 413, 422)
-#: Matches the limit and the size of the new messages in the refusal of a full queue. Nodes of all versions write this.
-_BYTES_LIMIT = re.compile(r"max_bytes is (\d+), the queue has \d+, and (\d+) more would come")
 
 _log = Log("raftq.worker")
 
@@ -420,16 +424,15 @@ def _send_part(
 def _is_permanent(error: Refused | ValueError) -> bool:
     """Return whether the same request would fail again, however long the relay waits."""
     if isinstance(error, Refused):
-        return error.status in CONTENT_ERROR_STATUSES or _never_fits(error) is not None
+        return is_content_error(error) or _never_fits(error) is not None
     # The client has refused the request, for example because a row that was written by hand has an invalid queue name.
     return not isinstance(error, CodecFailure)
 
 
 def _never_fits(error: Exception) -> str | None:
     """Return the reason if the error says that the request would not even fit into the empty queue."""
-    found = _BYTES_LIMIT.search(error.detail) if isinstance(error, Busy) else None
-    if found is None or int(found[2]) <= int(found[1]):
+    fields = error.fields if isinstance(error, Busy) else {}
+    new_bytes, max_bytes = fields.get("new_bytes", 0), fields.get("max_bytes", 0)
+    if new_bytes <= max_bytes:
         return None
-    return (
-        f"The message has {int(found[2]):,} bytes, and max_bytes of its queue is {int(found[1]):,}: raise that limit."
-    )
+    return f"The message has {new_bytes:,} bytes, and max_bytes of its queue is {max_bytes:,}: raise that limit."
