@@ -1,0 +1,153 @@
+"""What a seed does: its features, and the queues and messages that follow from them.
+
+A new handler option or queue setting needs only a row in HANDLER_OPTIONS or QUEUE_SETTINGS.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any
+
+GRACE_SECONDS, TIMEOUT_SECONDS, PAUSE_SECONDS, BACKOFF_SECONDS, EXPIRES_SECONDS = 3.0, 5.0, 1.0, 0.5, 2.0
+#: The duration of a slow job, which is longer than the short leases.
+SLOW_SECONDS = 8.0
+#: Faults begin before this time.
+FAULT_SECONDS = 10.0
+
+#: Option -> the feature that switches it on (None: always on), and its values. A handler gets the options that its
+#: decorator accepts.
+HANDLER_OPTIONS = {
+    "concurrency": (None, [1, 2, 3, 4]),
+    "retries": (None, [0, 1, 2, 3]),
+    "lease_seconds": (None, [3.0, 6.0, 30.0]),
+    "backoff_seconds": (None, [BACKOFF_SECONDS]),
+    "timeout_seconds": ("hangs", [TIMEOUT_SECONDS]),
+    "circuit_breaker_seconds": ("breaker", [60.0]),
+    "prefetch": ("prefetch", [0, 10]),
+    "wait_seconds": ("wait", [0.5, 2.0]),
+    "result_seconds": ("results", [600.0]),
+}
+QUEUE_SETTINGS = {
+    "dead_letter_queue": (None, ["dead"]),
+    "max_leased": ("max-leased", range(1, 9)),
+    "max_leased_per_group": ("ordered", [1]),
+    "rate_limit": ("rate", [20]),
+}
+SHAPES = {
+    "bulk": "the handlers take lists",
+    "returns": "bulk handlers return their exceptions",
+    "two-queues": "each worker serves two queues",
+    "two-workers": "two workers run",
+    "total": "the workers have a total_concurrency",
+    "late-queue": "the workers start before their queues exist",
+    "trickle": "messages arrive five at a time",
+    "batch": "the messages of each queue are a batch with a callback",
+    "chain": "every third message has a follow-up message",
+    "checkpoints": "ordinary jobs save a checkpoint and report progress",
+}
+#: The kinds of message besides "good".
+KINDS = {
+    "flaky": "fails at its first attempt",
+    "bad": "always fails",
+    "rejected": "raises Rejected",
+    "hangs": "times out at its first attempt",
+    "slow": "takes longer than a short lease",
+    "pauses": "pauses its queue once",
+    "pauses-group": "pauses its group once",
+    "acks": "is acked by the handler",
+    "nacks": "is nacked by the handler",
+    "transacts": "is acked in a transaction",
+    "poison": "kills the worker",
+    "expires": "has expires_seconds",
+}
+#: Each fault strikes twice. See `faults.py`.
+FAULTS = (
+    "lossy", "unanswered", "silent-node", "outage", "partition", "kill", "stop", "stop-twice", "pause", "cancel",
+    "cancel-batch", "delete", "dependency",
+)  # fmt: skip
+#: The faults that may make any lease expire.
+LOSES_LEASES = frozenset({"kill", "partition", "unanswered", "silent-node"})
+#: The faults that keep a worker from learning news in time.
+DELAYS_RESPONSES = frozenset({"lossy", "unanswered", "silent-node", "outage", "partition"})
+
+FEATURES = {*SHAPES, *KINDS, *FAULTS} | {name for name, _ in (HANDLER_OPTIONS | QUEUE_SETTINGS).values() if name}
+
+
+def features_of(seed):
+    """Each feature has its own random number, so that a new row changes few seeds."""
+    share = Random(seed).choice([0.1, 0.2, 0.35])
+    shares = {"bulk": 0.5, "returns": 0.5}
+    return {name for name in FEATURES if Random(f"{seed}/{name}").random() < shares.get(name, share)}
+
+
+@dataclass
+class Message:
+    number: int
+    kind: str
+    group: str | None = None
+    batch: str | None = None
+    has_follow_up: bool = False
+    id: str | None = None
+    may_be_removed: bool = False
+    cancelled_at: float | None = None
+    has_paused: bool = False
+    has_checkpoint: bool = False
+    successes: int = 0
+    crashes: int = 0
+    #: Receipt -> the verb that has ended this lease. None: the lease is open, or has expired.
+    leases: dict[str, str | None] = field(default_factory=dict)
+
+    def count(self, *verbs):
+        return sum(verb in verbs for verb in self.leases.values())
+
+
+@dataclass
+class QueuePlan:
+    name: str
+    #: The size of a list, or 0 for an ordinary handler.
+    size: int
+    call_seconds: float
+    options: dict[str, Any]
+    settings: dict[str, Any]
+    batch: str | None
+    messages: list[Message] = field(default_factory=list, repr=False)
+    calls: int = 0
+
+
+class Plan:
+    def __init__(self, seed, features):
+        self._seed, self._features = seed, features
+        #: All messages, by number.
+        self.messages = []
+        self.total_concurrency = Random(seed).randint(1, 4) if "total" in features else None
+        self.queues = [self._queue(name) for name in "ab"[: 1 + ("two-queues" in features)]]
+
+    def add(self, queue, kind):
+        self.messages.append(message := Message(len(self.messages), kind))
+        queue.messages.append(message)
+        return message
+
+    def _queue(self, name):
+        rng, features = Random(f"{self._seed}/{name}"), self._features
+        size = rng.choice([4, 20, 50] if name == "a" else [0, 10]) * ("bulk" in features)
+        options, settings = self._choose(name, HANDLER_OPTIONS), self._choose(name, QUEUE_SETTINGS)
+        batch = name if features & {"batch", "cancel-batch"} else None
+        queue = QueuePlan(name, size, rng.choice([0.01, 0.2, 1.0]), options, settings, batch)
+        common = "flaky", "slow", "expires"
+        shares = {kind: rng.choice([0.03, 0.25] if kind in common else [0.01, 0.05]) for kind in KINDS}
+        for index in range(rng.randint(15, 40) + 2 * size):
+            kinds = [kind for kind, share in shares.items() if rng.random() < share and kind in features]
+            message, group = self.add(queue, [*kinds, "good"][0]), f"{name}{rng.randrange(8)}"
+            message.group = group if "ordered" in features else None
+            message.has_follow_up = "chain" in features and index % 3 == 0
+            message.batch = None if message.has_follow_up else batch
+            message.may_be_removed = message.kind == "expires"
+        return queue
+
+    def _choose(self, queue, table):
+        return {
+            name: Random(f"{self._seed}/{queue}/{name}").choice(values)
+            for name, (feature, values) in table.items()
+            if feature is None or feature in self._features
+        }

@@ -1,0 +1,125 @@
+"""Simulated processes, and the network between them and the node."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+import sys
+from collections import Counter
+from contextlib import ExitStack, suppress
+from unittest.mock import patch
+
+from raftq import AsyncClient
+from raftq.chaos.simulation.event_loop import Clock, NodeLoop
+from raftq.client.connection.transport import Lost, NotSent
+from raftq.client.errors import OutcomeUnknown, Unavailable
+from tests.client.memory_node import EPOCH_SECONDS, URL, MemoryConnection
+
+#: A second address of the node, which stands for the rest of the cluster while `URL` is silent.
+OTHER_URL = "http://y"
+
+
+class Process(NodeLoop):
+    """Each process has its own event loop, so a killed worker cleans nothing up."""
+
+    def __init__(self, world, name):
+        self.clock, self.random = Clock(world.scheduler, monotonic=0, wall=0), world.scheduler.rng_for(name)
+        super().__init__(
+            world.scheduler, self.clock, self.random, lambda error: world.check(False, "exception", (name, error))
+        )
+        self.world, self.name, self.worker, self.partitioned_until = world, name, None, 0.0
+        #: Queue -> the number of running calls, and its maximum.
+        self.running, self.peak = Counter(), Counter()
+
+    def client(self, **options):
+        urls = [URL, OTHER_URL] if "silent-node" in self.world.features else URL
+        return AsyncClient(urls, transport=Network(self), **options)
+
+
+class Network:
+    """The transport of one process."""
+
+    def __init__(self, process):
+        self._process, self._world = process, process.world
+
+    async def send(self, exchange):
+        world, server, connection = self._world, self._world.server, MemoryConnection()
+        if self._is_down() or self._strikes(world.lossy_until, 0.1):
+            await asyncio.sleep(0.001)
+            raise NotSent("refused") if self._is_down() else Lost("reset")
+        future, arrives_at = self._process.create_future(), world.now + world.latency()
+        if not self._is_silent(exchange):
+            server.deliver(arrives_at, lambda: server.create_task(self._serve(exchange, connection, future)))
+        try:
+            async with asyncio.timeout(exchange.timeout_seconds):
+                response = await future
+        except TimeoutError:
+            raise Lost("timeout") from None
+        finally:
+            if not future.done() or future.cancelled():
+                server.deliver(max(world.now, arrives_at) + 0.001, connection.close)
+        if self._is_down() or self._strikes(world.lossy_until, 0.1):
+            world.trace(self._process.name, "loses the response of", exchange.url)
+            raise Lost("reset")
+        return response
+
+    async def close(self): ...
+
+    async def _serve(self, exchange, connection, future):
+        world, process = self._world, self._process
+        response = await world.node.send(exchange, connection)
+        world.safety.on_response(process, exchange, response)
+        if self._is_silent(exchange) or (process.worker and self._strikes(world.unanswered_until, 0.05)):
+            world.trace(process.name, "never gets the response of", exchange.url)
+        else:
+            process.deliver(world.now + world.latency(), lambda: future.done() or future.set_result(response))
+
+    def _is_down(self):
+        return self._world.now < max(self._process.partitioned_until, self._world.down_until)
+
+    def _is_silent(self, exchange):
+        return self._process.worker and self._world.now < self._world.silent_until and exchange.url.startswith(URL)
+
+    def _strikes(self, until, share):
+        return self._world.now < until and self._process.random.random() < share
+
+
+async def persist(request, *arguments, **options):
+    """Repeat an idempotent request until the node responds."""
+    while True:
+        with suppress(Unavailable, OutcomeUnknown):
+            return await request(*arguments, **options)
+
+
+def deterministic(scheduler):
+    """Replace the host's clocks and random numbers, and the hashes by address, which decide the order of sets."""
+    stack, numbers = ExitStack(), itertools.count()
+
+    def now():
+        return scheduler.now
+
+    def hash_in_order(self):
+        if not hasattr(self, "_number"):
+            self._number = next(numbers)
+        return self._number
+
+    for name, module in list(sys.modules.items()):
+        for clock in ("monotonic", "thread_time", "perf_counter") if name.startswith("raftq.") else ():
+            if clock in vars(module):
+                stack.enter_context(patch.object(module, clock, now))
+    for target, value in {
+        "time.monotonic": now,
+        "time.thread_time": now,
+        "time.perf_counter": now,
+        "time.time": lambda: EPOCH_SECONDS + scheduler.now,
+        "secrets.token_bytes": random.randbytes,
+        "raftq.client.worker.bulk.queue_run.Random": lambda: random.Random(random.random()),
+        "raftq.client.consuming.delivery.Delivery.__hash__": lambda self: hash(self.own_receipt),
+        "raftq.client.consuming.consumer.Consumer.__hash__": hash_in_order,
+        "asyncio.Task": type("Task", (asyncio.Task,), {"__hash__": hash_in_order}),
+        "asyncio.Future": type("Future", (asyncio.Future,), {"__hash__": hash_in_order}),
+    }.items():
+        stack.enter_context(patch(target, value))
+    random.seed(scheduler.seed)
+    return stack

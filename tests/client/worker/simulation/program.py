@@ -1,0 +1,154 @@
+"""The simulated user's program: a producer, and a worker whose handlers act out the kind of each message."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from functools import partial
+from typing import Any
+
+from raftq import (
+    Delivery,
+    Enqueue,
+    NewMessage,
+    NextMessage,
+    PauseQueue,
+    Rejected,
+    Worker,
+    acheckpoint,
+)
+from tests.client.worker.simulation import plan
+from tests.client.worker.simulation.processes import persist
+
+#: The duration of the jobs that test whether all slots are free.
+PROBE_SECONDS = 4.0
+
+
+async def produce(world, client, queue):
+    await asyncio.sleep(2.0 * ("late-queue" in world.features))
+    await persist(client.queue(queue.name).define, **queue.settings)
+    callback = NextMessage(queue="out", body=f"batch {queue.name}", when="always")
+    batch = client.batch(queue.name, then=callback, dead="count")
+    if queue.batch:
+        await persist(batch.create)
+    messages = list(queue.messages)
+    step = 5 if "trickle" in world.features else len(messages)
+    for start in range(0, len(messages), step):
+        await asyncio.sleep(0.2 * bool(start))
+        await enqueue(client, queue, messages[start : start + step])
+    if queue.batch:
+        await persist(batch.close)
+
+
+async def enqueue(client, queue, messages):
+    new = [
+        NewMessage(
+            body={"number": each.number, "intact": True},
+            group=each.group,
+            batch=each.batch,
+            expires_seconds=plan.EXPIRES_SECONDS if each.kind == "expires" else None,
+            then=[NextMessage(queue="out", body=f"after {each.number}")] if each.has_follow_up else None,
+        )
+        for each in messages
+    ]
+    sent = await persist(client.queue(queue.name).enqueue_many, new, atomic=False, request_id=f"r{messages[0].number}")
+    for message, stored in zip(messages, sent.messages, strict=True):
+        message.id = stored.id
+
+
+async def work(process):
+    world = process.world
+    try:
+        async with process.client() as client:
+            process.worker = Worker(
+                client,
+                total_concurrency=world.plan.total_concurrency,
+                grace_seconds=plan.GRACE_SECONDS,
+                dead_letter_queue=None if "late-queue" in world.features else "dead",
+            )
+            for queue in world.plan.queues:
+                Handler(process, queue).register()
+            await process.worker.run(signals=False)
+    except (Exception, asyncio.CancelledError) as error:
+        world.check(process.is_closed(), "worker-raised", error)
+    world.restart(process)
+
+
+class Handler:
+    def __init__(self, process, queue):
+        self._process, self._queue, self._world = process, queue, process.world
+
+    def register(self):
+        async def one(body: Any, delivery: Delivery) -> None:
+            await self._call([body], [delivery])
+
+        async def many(bodies: list[Any], deliveries: list[Delivery]) -> Any:
+            return await self._call(bodies, deliveries)
+
+        queue, worker = self._queue, self._process.worker
+        decorator, function = (worker.bulk_handler, many) if queue.size else (worker.handler, one)
+        accepted = inspect.signature(decorator).parameters
+        options = {name: value for name, value in (queue.options | {"size": queue.size}).items() if name in accepted}
+        decorator(queue.name, **options)(function)
+
+    async def _call(self, bodies, deliveries):
+        world, safety = self._world, self._world.safety
+        jobs = [(world.plan.messages[body["number"]], each) for body, each in zip(bodies, deliveries, strict=True)]
+        for body in bodies:
+            world.check(body.pop("intact", False), "changed-body", body)
+        with safety.call(self._process, self._queue, jobs):
+            await self._do_work(jobs)
+        errors = [self._error_of(*job) for job in jobs]
+        if any(errors) and not (self._queue.size and "returns" in world.features):
+            if len(jobs) == 1:
+                safety.verdicts[deliveries[0].receipt] = "failed"
+            raise next(filter(None, errors))
+        for (message, delivery), error in zip(jobs, errors, strict=True):
+            safety.on_verdict(message, delivery, has_failed=error or message.kind == "nacks")
+        for (message, delivery), error in zip(jobs, errors, strict=True):
+            transact = partial(delivery.transact, [Enqueue("out", [NewMessage(body=f"with {message.number}")])])
+            settle = {"acks": delivery.ack, "nacks": delivery.nack, "transacts": transact}.get(message.kind)
+            if error is None and settle is not None:
+                await self._request(delivery, settle())
+        return errors
+
+    async def _do_work(self, jobs):
+        world, queue = self._world, self._queue
+        if "checkpoints" in world.features and not queue.size and jobs[0][0].kind != "probe":
+            await self._request(jobs[0][1], self._save_checkpoint(*jobs[0]))
+        kinds = {message.kind for message, delivery in jobs if message.kind != "hangs" or not delivery.failures}
+        slow_seconds = plan.TIMEOUT_SECONDS - 1 if "hangs" in world.features else plan.SLOW_SECONDS
+        seconds = {"hangs": 1e6, "probe": PROBE_SECONDS, "slow": slow_seconds}
+        await asyncio.sleep(max(seconds.get(kind, queue.call_seconds) for kind in kinds | {"good"}))
+        world.check(queue.size or not jobs[0][1].lost, "runs-without-lease", jobs[0][0])
+        if "poison" in kinds:
+            next(message for message, _ in jobs if message.kind == "poison").crashes += 1
+            world.restart(self._process)
+            await self._process.create_future()
+
+    async def _save_checkpoint(self, message, delivery):
+        def step() -> int:
+            self._world.check(not message.has_checkpoint, "checkpoint-repeated", message)
+            return message.number
+
+        self._world.check(delivery.progress == "saved" or not message.has_checkpoint, "progress-lost", message)
+        self._world.check(await acheckpoint("step", step) == message.number, "checkpoint-changed", message)
+        await delivery.report("saved")
+        message.has_checkpoint = True
+
+    async def _request(self, delivery, request):
+        """A job whose own request fails or is slow may fail, whatever the kind of its message."""
+        verdicts, began = self._world.safety.verdicts, self._world.now
+        verdict, verdicts[delivery.receipt] = verdicts[delivery.receipt], "unknown"
+        await request
+        if self._world.now - began < 0.9:
+            verdicts[delivery.receipt] = verdict
+
+    def _error_of(self, message, delivery):
+        if message.kind.startswith("pauses") and not message.has_paused:
+            message.has_paused = True
+            return PauseQueue(plan.PAUSE_SECONDS, group=message.kind == "pauses-group")
+        if message.kind == "rejected":
+            return Rejected("never")
+        fails = message.kind == "bad" or (message.kind == "flaky" and not delivery.failures)
+        return OSError("failed") if fails or self._world.now < self._world.dependency_down_until else None

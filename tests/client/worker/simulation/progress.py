@@ -1,0 +1,77 @@
+"""The progress checks: after the faults, the backlog drains within a bound of calls and time, and all slots return."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import Counter
+
+from tests.client.worker.simulation import plan, program
+
+
+async def check_drain(world, client):
+    """Wait until the queues are empty. Return False if that takes too long."""
+    queues = world.plan.queues
+    calls_in_outage = [queue.calls * ("dependency" in world.features) for queue in queues]
+    until, pause_seconds = world.now + _seconds_max(world), 0.3
+    while True:
+        await asyncio.sleep(pause_seconds := min(pause_seconds * 1.5, 10))
+        stats = [await client.stats(queue.name) for queue in queues]
+        left = [(state, each[state]) for each in stats for state in ("ready", "delayed", "leased") if each[state]]
+        if not left or world.now > until:
+            break
+    world.check(not left, "progress-time", left)
+    for queue, excused in zip(queues, calls_in_outage, strict=True):
+        calls, bound = queue.calls - excused, _calls_max(world, queue)
+        world.check(calls <= bound, "progress-calls", f"{calls} for {len(queue.messages)} messages, bound {bound:.0f}")
+    return not left
+
+
+def _calls_max(world, queue):
+    """Lists are a third full on average. An exception may cost a search of its list, and a fault one of each list."""
+    features, retries = world.features, queue.options["retries"]
+    size = 1 if features & {"ordered", "max-leased", "rate"} else max(queue.size, 1)
+    size = min(size, 5) if "trickle" in features else size
+    attempts, search = retries + 2, 2 * math.log2(max(queue.size, 1)) + 1
+    cheap = {"good", "slow", "acks", "transacts", "expires"} | ({"flaky"} if "returns" in features else set())
+    troubled = sum(message.kind not in cheap for message in queue.messages)
+    lists = queue.options["concurrency"] * (1 + ("two-workers" in features))
+    faults = 2 * len(features & set(plan.FAULTS) - {"lossy", "pause", "cancel", "cancel-batch"})
+    faults += sum(message.crashes for message in world.plan.messages)
+    last_attempts = sum(  # these run alone
+        message.count("nack", None) >= retries + (not message.count("nack")) for message in queue.messages
+    )
+    return (
+        10 + 3 * len(queue.messages) / size + troubled * (search + attempts) + faults * (lists + search) + last_attempts
+    )
+
+
+def _seconds_max(world):
+    """One message at a time, plus all waits that the program has asked for."""
+    seconds = 45.0 + 180 * ("breaker" in world.features)
+    for queue in world.plan.queues:
+        kinds, attempts = Counter(message.kind for message in queue.messages), queue.options["retries"] + 2
+        calls = _calls_max(world, queue) + kinds.total()
+        seconds += calls * (queue.call_seconds + queue.options.get("wait_seconds", 0) + 0.1)
+        seconds += (kinds["hangs"] + kinds["slow"]) * plan.SLOW_SECONDS * 8 + kinds["poison"] * attempts * 35
+        backoff_seconds = plan.BACKOFF_SECONDS * 2**attempts if "ordered" in world.features else 1
+        seconds += (kinds.total() - kinds["good"]) * backoff_seconds
+    return seconds
+
+
+async def check_slots(world, client, queue):
+    """With enough slow messages, each worker must reach its concurrency again."""
+    await client.queue(queue.name).define(dead_letter_queue="dead")
+    await asyncio.sleep(1.5)  # a worker that has just ended starts again
+    workers, wanted = world.workers(), min(queue.options["concurrency"], world.plan.total_concurrency or math.inf)
+    for process in workers:
+        process.peak.clear()
+    count = max(queue.size, 2) if queue.options.get("wait_seconds", 0) > 0.5 else 2  # a full list does not wait
+    for _ in range(120):
+        await program.enqueue(client, queue, [world.plan.add(queue, "probe") for _ in range(count)])
+        await asyncio.sleep(0.3)
+        if all(process.peak[queue.name] >= wanted for process in workers):
+            break
+    else:
+        world.check(False, "slot-leak", ([process.peak for process in workers], wanted, queue.name))
+    await client.pause(queue.name)

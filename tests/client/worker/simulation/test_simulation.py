@@ -1,0 +1,21 @@
+"""Fixed seeds of the worker's simulation. They run in a process of their own, which has a fixed hash seed."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "0 5 --twice --features batch,chain,checkpoints,flaky,bad,kill,silent-node",
+    ],
+)
+def test_workers_are_safe_and_make_progress(arguments, pytestconfig):
+    command = [sys.executable, "-m", "tests.client.worker.simulation", *arguments.split()]
+    done = subprocess.run(command, cwd=pytestconfig.rootpath, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr

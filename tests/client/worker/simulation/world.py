@@ -1,0 +1,103 @@
+"""`World`: one run of the simulation, with a node, workers, and a director that produces, injects faults and checks."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+from raftq import Batching
+from raftq.chaos.simulation.event_loop import Scheduler
+from tests.client.memory_node import MemoryNode
+from tests.client.worker.simulation import program, progress
+from tests.client.worker.simulation.faults import Fault
+from tests.client.worker.simulation.plan import FAULTS, Plan
+from tests.client.worker.simulation.processes import Process, deterministic
+from tests.client.worker.simulation.safety import Safety
+
+STEPS_MAX, SECONDS_MAX = 500_000, 5_000
+
+
+class World:
+    def __init__(self, seed, features, is_traced=False):
+        self.scheduler, self.features, self.is_traced = Scheduler(seed), features, is_traced
+        self.plan, self.safety = Plan(seed, features), Safety(self)
+        #: Rule -> its violation. The run ends at the first.
+        self.violations = {}
+        self._processes = []
+        self.down_until = self.lossy_until = self.unanswered_until = self.silent_until = 0.0
+        self.dependency_down_until = 0.0
+        rng = self.scheduler.rng_for("network")
+        self.latency = partial(rng.uniform, 0.0005, rng.choice([0.002, 0.02]))
+
+    @property
+    def now(self):
+        return self.scheduler.now
+
+    def trace(self, *parts):
+        if self.is_traced:
+            print(f"{self.now:9.3f}", *parts)
+
+    def check(self, holds, rule, detail):
+        if not holds and not self.scheduler.stopped:
+            self.trace("VIOLATION", rule, detail)
+            self.violations.setdefault(rule, f"at {self.now:.1f} s: {detail!r}")
+            self.scheduler.stopped = True
+
+    def workers(self):
+        return [process for process in self._processes if process.worker and not process.is_closed()]
+
+    def restart(self, process):
+        """Kill a worker, and start another one a second later."""
+        if not process.is_closed():
+            self.trace(process.name, "ends")
+            process.close()
+            self.scheduler.after(1.0, self._spawn, "worker", program.work)
+
+    def run(self):
+        scheduler = self.scheduler
+        self.trace(sorted(self.features), self.plan.total_concurrency, self.plan.queues)
+        with deterministic(scheduler):
+            self.server = self._spawn("node", self._serve)
+            while not scheduler.stopped and scheduler.steps < STEPS_MAX and self.now < SECONDS_MAX:
+                scheduler.run(self.now + 5)
+            self.check(scheduler.stopped, "does-not-end", scheduler.steps)
+            scheduler.stopped = True
+            for process in self._processes:
+                process.close()
+        return self
+
+    def _spawn(self, name, main):
+        self._processes.append(process := Process(self, f"{name}{len(self._processes)}"))
+        process.create_task(main(process))
+        return process
+
+    async def _serve(self, _process):
+        self.node = MemoryNode()
+        self._spawn("director", self._direct)
+
+    async def _direct(self, process):
+        try:
+            await self._run_scenario(process.client(batching=Batching(messages_max=50)))
+        except Exception as error:
+            self.check(False, "director", error)
+        for each in self._processes:
+            each._reap_tasks()  # reports the exceptions that nobody has retrieved
+        self.scheduler.stopped = True
+
+    async def _run_scenario(self, client):
+        await client.queue("out").define()
+        for _ in range(1 + ("two-workers" in self.features)):
+            self._spawn("worker", program.work)
+        faults = [
+            Fault(self, client, self.scheduler.rng_for(f"{name}{count}")).strike(name)
+            for name in FAULTS
+            if name in self.features
+            for count in range(2)
+        ]
+        await asyncio.gather(*(program.produce(self, client, queue) for queue in self.plan.queues), *faults)
+        self.trace("the faults have ended")
+        if await progress.check_drain(self, client):
+            await asyncio.sleep(0.1)  # the node sends follow-up messages
+            await self.safety.check_ends(client)
+            for queue in self.plan.queues:
+                await progress.check_slots(self, client, queue)
