@@ -27,6 +27,7 @@ from raftq.node.recovery import FolderSummary
 from raftq.replication import entries
 from raftq.replication.commands import UnknownCommand
 from raftq.replication.halts import promises
+from raftq.replication.members import backup_identity
 from raftq.replication.raft.journal import REGULAR
 from raftq.replication.replica import MEMORY_ERROR
 from raftq.storage import checkpoint, digest, snapshot
@@ -156,6 +157,10 @@ def _open_folders(folders: Sequence[Path], stack: ExitStack, warnings: list[str]
     if len(clusters) > 1:
         listed = ", ".join(f"{folder} to {cluster}" for cluster, folder in clusters.items())
         raise Fatal(Exit.USAGE, f"these folders belong to different clusters ({listed}): name only those of one")
+    backups = {backup_identity.stored_in(folder.reader.log.named): folder.summary.folder for folder in opened}
+    if len(backups.keys() - {""}) > 1:
+        listed = ", ".join(f"{folder} from {backup}" for backup, folder in backups.items() if backup)
+        raise Fatal(Exit.USAGE, f"these folders {backup_identity.MISMATCH} ({listed}): name only those of one")
     return opened
 
 

@@ -13,6 +13,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from xxhash import xxh3_64_hexdigest
+
 from raftq.node import data_folders, identity
 from raftq.node.cluster_file import ClusterFile, LocalClusterState
 from raftq.node.exit_codes import Exit, Fatal
@@ -25,7 +27,7 @@ from raftq.replication.entries import Clocks
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import REGULAR
 from raftq.replication.raft.membership import Memberships
-from raftq.replication.raft.metadata_keys import MEMBERSHIP, decode_clocks
+from raftq.replication.raft.metadata_keys import BACKUP, MEMBERSHIP, decode_clocks
 from raftq.storage import snapshot
 from raftq.storage.errors import open_failure
 from raftq.storage.fsync import create_folder, sync_folder
@@ -56,11 +58,24 @@ def restore_node(
             f"{file} is of the cluster {cluster_id} itself: give the new one another cluster_id, so that what is left "
             f"of the old one cannot mix with it",
         )
-    named = {identity.IDENTITY_KEY: identity.encode(identity.new(cluster_id, node_id))}
+    named = {
+        identity.IDENTITY_KEY: identity.encode(identity.new(cluster_id, node_id)),
+        BACKUP: identify_backup(head, wall_ms).encode(),
+    }
     values = {MEMBERSHIP: Memberships((0, membership.bootstrap(members))).encode()}
     command = incarnation_entry(decode_clocks(head.clocks), wall_ms)
     with data_folders.keep_owner(folder), data_folders.errors_as_fatal(folder), _restore_marker(folder):
         return snapshot.restore(file, folder, named=named, values=values, command=command)
+
+
+def identify_backup(head: SnapshotHead, wall_ms: int) -> str:
+    """Return a text that is equal for two restores if they start from the same tables and the same log.
+
+    Nodes compare the text and show it to operators, so its format must not change.
+    """
+    first_entry = incarnation_entry(decode_clocks(head.clocks), wall_ms)
+    content = f"{head.cluster_id} {head.term} {head.digest} ".encode() + first_entry
+    return f"backup {xxh3_64_hexdigest(content)} at entry {head.index}"
 
 
 @contextmanager

@@ -128,6 +128,8 @@ class Hello(msgspec.Struct, tag="hello", tag_field="kind"):
     reseed: ReseedRequest | None = None
     #: True if the sender serves no clients, because a recovery has replaced its cluster.
     replaced: bool = False
+    #: Identifies the backup from which the sender's cluster was restored. Empty if there is none, or it is unknown.
+    backup: Name = ""
 
 
 class Refusal(msgspec.Struct, tag="refusal", tag_field="kind"):

@@ -23,7 +23,7 @@ from raftq.queues.state import State
 from raftq.replication import entries
 from raftq.replication.commands import Retry, SetVersion, Void
 from raftq.replication.entries import Clocks
-from raftq.replication.raft import membership
+from raftq.replication.raft import membership, metadata_keys
 from raftq.replication.raft.journal import CONFIGURATION, NO_OP, REGULAR
 from raftq.storage import damage_record, snapshot
 from raftq.storage.environment import Environment
@@ -232,3 +232,13 @@ def test_a_folder_of_every_release_gives_the_tables_that_its_node_had(made: Path
         expected.clocks,
         expected.digest,
     )
+
+
+def test_folders_that_were_restored_from_different_backups_are_not_combined(tmp_path: Path, backup: Backup) -> None:
+    first, second, unknown = (folder_of(tmp_path / name, entry(put(b"1"))) for name in ("n1", "n2", "n3"))
+    for folder in (first, second):
+        with closing(Environment(folder)) as environment:
+            environment.append({metadata_keys.BACKUP: folder.name.encode()})
+    assert backup(first, unknown)[0] == [b"1"]
+    with pytest.raises(Fatal, match="restored from different backups"):
+        backup(first, second)

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from raftq.chaos.simulation.reference.data_folder_check import read_log
 from raftq.node import identity, restore
@@ -23,7 +24,7 @@ from raftq.replication.entries import Clocks
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import NO_OP, REGULAR
 from raftq.replication.raft.membership import Memberships, decode_base
-from raftq.replication.raft.metadata_keys import CLOCKS, FENCED, MEMBERSHIP, ROSTER
+from raftq.replication.raft.metadata_keys import BACKUP, CLOCKS, FENCED, MEMBERSHIP, ROSTER
 from raftq.storage import snapshot
 from raftq.storage.database import u64
 from raftq.storage.environment import Environment
@@ -65,6 +66,7 @@ def test_a_node_begins_with_the_tables_and_nothing_else_of_the_old_cluster(file:
     assert stored is not None
     assert decode_base(stored) == (0, membership.bootstrap(NEW))
     assert environment.applied() == 4
+    assert environment.log.named.pop(BACKUP).endswith(b" at entry 4")
     assert environment.log.named == {identity.IDENTITY_KEY: identity.encode(owner), "term": u64(3), "vote": b""}
     boundary, (command, index, term) = read_log(environment)
     assert (boundary, index, term) == ((NO_OP, 4, 2), 5, 3)
@@ -200,3 +202,10 @@ def test_a_compressed_backup_is_recognized(file: Path, tmp_path: Path) -> None:
     file.write_bytes(gzip.compress(file.read_bytes()))
     with pytest.raises(Fatal, match="is compressed with gzip: unpack it"):
         make(file, tmp_path / "a")
+
+
+def test_restores_have_the_same_identity_only_with_the_same_tables_and_log(file: Path) -> None:
+    head = restore.verify_backup(file)
+    assert restore.identify_backup(head, 0) == restore.identify_backup(replace(head, membership=b""), 60)
+    heads = [head, replace(head, index=5), replace(head, term=3), replace(head, digest="other")]
+    assert len({restore.identify_backup(each, wall_ms) for each in heads for wall_ms in (0, 70)}) == 8
