@@ -156,6 +156,8 @@ _Command = Annotated[bytes, Meta(min_length=1)]
 _Encoded = Annotated[bytes, Meta(min_length=2)]
 #: Milliseconds since the Unix epoch. Negative on a node whose clock was never set.
 _Wall = Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)]
+#: Uuids of the data folders of which the sender's tables are an unverified copy. See `verification.lineage`.
+_SOURCES: Final = {"sources": NotRequired[list[Name]]}
 
 #: Message type -> its fields besides `type`. Unknown fields are dropped when a message is decoded.
 MESSAGES: Final[dict[str, dict[str, Any]]] = {
@@ -203,7 +205,9 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
     "ping": {},
     # The sender is shutting down gracefully.
     "stopping": {},
-    "digest": {"index": Number, "digest": str},
+    "digest": {"index": Number, "digest": str, **_SOURCES},
+    # Sent while a member is halted, which may then be overruled without a digest.
+    "sources": _SOURCES,
     # A client waits for the digest at this log index, so it is not throttled.
     "digest_awaited": {"index": Number},
     # The sender still works on its digests up to this log index.
@@ -250,7 +254,14 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
     "waiting": {"queues": dict[str, tuple[Number, Number]]},
     # Queue key -> number of long polls for that queue that the receiving node should wake.
     "wake": {"queues": dict[str, Number]},
-    "snapshot_offer": {"term": Number, "index": Number, "snapshot_term": Number, "bytes": Number, "id": str},
+    "snapshot_offer": {
+        "term": Number,
+        "index": Number,
+        "snapshot_term": Number,
+        "bytes": Number,
+        "id": str,
+        **_SOURCES,
+    },
     "snapshot_ask": {"term": Number, "id": str, "offset": Number},
     "snapshot_chunk": {"term": Number, "id": str, "offset": Number, "data": bytes, "checksum": int},
 }

@@ -17,6 +17,8 @@ ROSTER: Final = "roster"
 PROMISES: Final = "promises"
 #: Key of the last verification of the data, see `verification.verifier`.
 VERIFICATION: Final = "verification"
+#: Key of the folders of which the tables are an unverified copy, see `verification.lineage`.
+LINEAGE: Final = "lineage"
 #: Key of the identity of the backup from which the cluster was restored, see `members.backup_identity`.
 BACKUP: Final = "backup"
 #: Key of a standby's recovery point, see `standby.recovery_point`.

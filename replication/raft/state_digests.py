@@ -18,6 +18,7 @@ from collections.abc import Callable
 import structlog
 
 from raftq.replication.raft.metadata_keys import decode_clocks
+from raftq.replication.raft.state import PeerMessage
 from raftq.storage import digest
 from raftq.storage.environment import Environment
 from raftq.storage.errors import StorageError
@@ -47,6 +48,8 @@ class Digests:
         self.on_digest: Callable[[str, int, str], None] = lambda _node, _index, _digest: None
         #: Called with (error, log index) if the tables cannot be read.
         self.on_failure: Callable[[StorageError, int], None] = lambda _error, _index: None
+        #: Returns further fields for the message that announces this node's digest.
+        self.extra_fields: Callable[[], PeerMessage] = dict
         #: Digests up to this log index are not throttled.
         self.hurried = 0
         self._is_draining = False

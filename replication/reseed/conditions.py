@@ -169,6 +169,7 @@ def is_halted_alone(status: Status) -> bool:
     The leader must have applied the entry. All other members, at least two, must be reachable voters that run the same
     release, and are neither halted nor in doubt since the last verification. The state machine is deterministic, so the
     data of this node must differ from theirs, and it can be re-seeded. Standbys other than this node do not count.
+    The others must not all be copies of one node, whose damage they would share.
     """
     peers = [peer for peer in status.peers if not peer.standby or peer.id == status.node_id]
     others = {peer.id for peer in peers} - {status.node_id}
@@ -184,6 +185,7 @@ def is_halted_alone(status: Status) -> bool:
         return False
     return (
         len(peers) >= VOTERS_MIN
+        and not verification.copies_in_halt
         and all((peer.voter or peer.standby) and peer.reachable for peer in peers)
         and len({peer.version for peer in peers}) == 1
     )

@@ -69,6 +69,7 @@ class SnapshotSender:
         term: Callable[[], int],
         on_failure: Callable[[BaseException], None],
         queued_bytes: Callable[[str], int] = lambda _node: 0,
+        offer_fields: Callable[[], PeerMessage] = dict,
         reserve_bytes: int = 0,
         chunk_bytes: int = CHUNK_BYTES,
     ) -> None:
@@ -77,7 +78,7 @@ class SnapshotSender:
         `queued_bytes` returns how many bytes are in the send buffer of a node's snapshot connection.
         """
         self._environment, self._cluster_id = environment, cluster_id
-        self._send, self._term = send, term
+        self._send, self._term, self._offer_fields = send, term, offer_fields
         self._queued_bytes, self._reserve_bytes, self._chunk_bytes = queued_bytes, reserve_bytes, chunk_bytes
         self._file = environment.folder / "snapshots" / "outgoing.snapshot"
         for leftover in (self._file, self._file.with_name(self._file.name + PART)):
@@ -227,7 +228,8 @@ class SnapshotSender:
         if nodes:
             self._contacted_at |= dict.fromkeys(nodes, self._now)
             message = {"type": "snapshot_offer", "term": self._term(), "id": current.id, "bytes": current.bytes}
-            self._send(nodes, message | {"index": current.head.index, "snapshot_term": current.head.term})
+            message |= {"index": current.head.index, "snapshot_term": current.head.term}
+            self._send(nodes, message | self._offer_fields())
 
     async def _send_chunk(self, current: _Snapshot, node: str, offset: int) -> None:
         try:

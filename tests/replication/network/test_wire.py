@@ -60,6 +60,7 @@ WHOLE: dict[str, dict[str, Any]] = {
     "result": {"number": 1, "error": None, "data": b""},
     "waiting": {"queues": {"default/jobs": (1, 0)}},
     "wake": {"queues": {"default/jobs": 1}},
+    "sources": {},
     "snapshot_offer": {"term": 3, "index": 8, "snapshot_term": 3, "bytes": 100, "id": "x"},
     "snapshot_ask": {"term": 3, "id": "x", "offset": 0},
     "snapshot_chunk": {"term": 3, "id": "x", "offset": 0, "data": b"\xff", "checksum": (1 << 64) - 1},
