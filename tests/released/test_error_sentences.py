@@ -10,6 +10,8 @@ import pytest
 from raftq import AsyncClient, BatchCancelled, Refused
 from raftq.client.connection.transport import Exchange
 from raftq.client.errors import error_for_refusal
+from tests.api.conftest import serve  # noqa: F401 - a fixture
+from tests.api.routes.messages.test_batch_access import bearer, with_batch
 from tests.client.memory_node import URL, MemoryNode
 
 JOBS, PART = "/v1/queues/jobs", {"body": 1, "batch": "import"}
@@ -70,6 +72,14 @@ async def test_a_refusal_has_its_released_sentence_and_equivalent_fields(route, 
     response = await node.send(Exchange(method, URL + path, headers, body and json.dumps(body).encode(), 60))
     problem = json.loads(response.body)
     check_refusal(response.status, problem.get("operations", [problem])[0], sentence, fields)
+
+
+async def test_a_forbidden_part_names_its_batch(serve) -> None:  # noqa: F811
+    client = await with_batch(serve)
+    refused = await client(
+        "POST", f"{JOBS}/messages", {"body": 1, "batch": "pay"}, headers=bearer(client, "produce:jobs")
+    )
+    check_refusal(refused.status, refused.json, " on the batch ", {"batch": "pay"})
 
 
 async def test_an_unknown_field_that_cannot_be_left_out_is_not_retried_forever() -> None:
