@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from raftq.cli.apply.reads import if_exists
 from raftq.cli.apply.sources import Table
 from raftq.cli.apply.values import shown
+from raftq.cli.common.suggested_commands import suggest
 from raftq.client.errors import NotApplied
 
 if TYPE_CHECKING:
@@ -54,6 +55,8 @@ class Plan:
     changes: list[Change] = field(default_factory=list)
     #: Queue -> its settings and subscriptions that the file does not name, and that therefore stay.
     kept: dict[str, Table] = field(default_factory=dict)
+    #: Queue that is not in the file -> the topics to which it stays subscribed.
+    undeclared_subscribers: dict[str, list[str]] = field(default_factory=dict)
 
     @property
     def is_empty(self) -> bool:
@@ -71,13 +74,20 @@ class Plan:
             lines.append(change.line())
             if change.kind == "queue" and change.name in kept:
                 lines.append(kept.pop(change.name))
-        return lines + [line for queue, text in kept.items() for line in (f"  queue {queue}", text)]
+        lines += [line for queue, text in kept.items() for line in (f"  queue {queue}", text)]
+        for queue, topics in self.undeclared_subscribers.items():
+            for topic in topics:
+                command = suggest("topics unsubscribe", topic, queue)
+                lines.append(f"! queue {queue}: not in the file, but stays subscribed to {topic}")
+                lines.append(f"    without a worker, it fills up and may block the topic. To retire it: {command}")
+        return lines
 
     def as_json(self) -> Table:
         return {
             "changes": [change.as_json() for change in self.changes if change.action != "adopt"],
             "adoptions": [change.as_json() for change in self.changes if change.action == "adopt"],
             "kept": self.kept,
+            "undeclared_subscribers": self.undeclared_subscribers,
         }
 
     async def run(self, client: AsyncClient) -> None:

@@ -54,7 +54,12 @@ def apply(files: tuple[Path, ...], dry_run: bool, discard: bool, yes: bool) -> i
     refusal = f"the plan discards waiting messages of {discarding}: set a dead_letter_queue, or add --discard"
     if dry_run or not plan.changes:
         if not print_if_json(plan.as_json()):
-            echo("No changes: the cluster matches the file." if plan.is_empty else "Dry run: nothing was changed.")
+            exception = ", except for the subscriptions marked with !" if plan.undeclared_subscribers else ""
+            echo(
+                f"No changes: the cluster matches the file{exception}."
+                if plan.is_empty
+                else "Dry run: nothing was changed."
+            )
         if discarding:
             echo(f"raftq: {refusal}", err=True)
         return 0 if plan.is_empty else Exit.CHANGES_PLANNED

@@ -63,6 +63,8 @@ class Declarations:
         self.topics = {path[1]: self._topic(path, value) for path, value in self._entries(top, "topics")}
         #: Schedule -> the request that defines it.
         self.schedules = {path[1]: self._schedule(path, value) for path, value in self._entries(top, "schedules")}
+        #: The schedules with `enabled = false`. They were validated too, which finds a misspelt name in a later file.
+        self.disabled_schedules = {name for name in self.schedules if not top["schedules"][name].get("enabled", True)}
 
     def _entries(self, top: Table, kind: str) -> Iterator[tuple[KeyPath, Any]]:
         for name, value in self._table((kind,), top.get(kind, {})).items():
@@ -122,7 +124,9 @@ class Declarations:
         for key in _MESSAGE_KEYS:
             if isinstance(value, dict) and key in value:
                 raise self.error((*path, key), f"this is a field of the message: write message.{key}")
-        fields = self._durations(path, self._table(path, value, SCHEDULE_KEYS))
+        fields = self._durations(path, self._table(path, value, (*SCHEDULE_KEYS, "enabled")))
+        if not isinstance(fields.pop("enabled", True), bool):
+            raise self.error((*path, "enabled"), "give true or false, without quotes")
         for first, second in (("cron", "interval_seconds"), ("queue", "topic")):
             if (first in fields) == (second in fields):
                 raise self.error(path, f"give either {first} or {second}")
@@ -220,7 +224,8 @@ def _refuse_date(value: object) -> None:
 
 def _explain_unknown(key: str, keys: Collection[str]) -> str:
     if key == "paused":
-        return "a file cannot pause or resume: use `raftq queues pause` or `raftq schedules pause`"
+        instead = ", or switch the schedule off with enabled = false" if "enabled" in keys else ""
+        return f"a file cannot pause or resume: use `raftq queues pause` or `raftq schedules pause`{instead}"
     if key in ("name", "prefix"):
         return f"move {key} to the top of the file, above the first table"
     close = next((other for other in keys if other == f"{key}_seconds"), None) or closest_name(key, keys)

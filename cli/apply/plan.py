@@ -197,16 +197,17 @@ class _Planner:
 
     async def _subscriptions(self) -> None:
         wanted = {name: q.subscriptions for name, q in self._declared.queues.items() if q.subscriptions is not None}
-        if not wanted:
-            return
-        topics = {topic["name"] for topic in await self._list(self._client.topics)}
-        topics |= {topic for subscriptions in wanted.values() for topic in subscriptions}
+        named = {*self._declared.topics, *(topic for subscriptions in wanted.values() for topic in subscriptions)}
+        others = await self._list(self._client.topics) if wanted or self._declared.prefix else []
+        topics = named | {topic["name"] for topic in others}
         current: dict[str, dict[str, Table]] = {queue: {} for queue in wanted}
         listed = await read_each(sorted(topics), lambda topic: if_exists(self._client.subscriptions(topic)))
         by_sns = set[tuple[str, str]]()
         for topic, existing in listed.items():
             for found in existing or []:
                 current.get(found["queue"], {})[topic] = found["filter"]
+                if found["queue"] not in wanted and (topic in named or self._declared.prefix):
+                    self._keep_subscription(found["queue"], topic)
                 if found.get("sns"):
                     by_sns.add((found["queue"], topic))
         # Deletions come last, so the subscriptions that will be removed still count.
@@ -229,7 +230,14 @@ class _Planner:
                 if topic in self._declared.topics and (queue, topic) not in by_sns:
                     self._delete("subscription", f"of {queue} to {topic}", _request("unsubscribe", topic, queue))
                 else:
-                    self._plan.kept.setdefault(queue, {}).setdefault("subscriptions", []).append(topic)
+                    self._keep_subscription(queue, topic)
+
+    def _keep_subscription(self, queue: str, topic: str) -> None:
+        """Show a subscription that the file lacks. It has no mark, so it may belong to another application."""
+        if queue in self._declared.queues:
+            self._plan.kept.setdefault(queue, {}).setdefault("subscriptions", []).append(topic)
+        elif queue.startswith(self._declared.prefix):
+            self._plan.undeclared_subscribers.setdefault(queue, []).append(topic)
 
     async def _schedules(self) -> None:
         listed = {state["name"]: state for state in await self._list(self._client.schedules)}
@@ -246,6 +254,10 @@ class _Planner:
         path, owner = ("schedules", name), None if state is None else values.owner_of(state)
         if owner not in (None, self._declared.name):
             raise self._error(path, f"the schedule belongs to the file named {owner!r}: choose another name for it")
+        if name in self._declared.disabled_schedules:
+            if state is not None:
+                self._delete("schedule", name, _request("delete_schedule", name), "enabled = false")
+            return
         if "topic" in request and request["topic"] != (state or {}).get("topic"):
             await self._require_topic((*path, "topic"), request["topic"])
         before = {} if state is None else _flat(values.schedule_definition(state))
@@ -305,8 +317,10 @@ class _Planner:
                 error.detail += ' For a token with narrow grants, add a line such as prefix = "shop." to the file.'
             raise
 
-    def _delete(self, kind: changes.Kind, name: str, run: changes.Request) -> None:
-        change = Change("delete", kind, name, lambda client: if_exists(run(client)), remark="no longer in the file")
+    def _delete(
+        self, kind: changes.Kind, name: str, run: changes.Request, remark: str = "no longer in the file"
+    ) -> None:
+        change = Change("delete", kind, name, lambda client: if_exists(run(client)), remark=remark)
         self._deletions.append(change)
 
 

@@ -464,3 +464,33 @@ async def test_the_test_server_applies_a_file(raftq_server: Server, tmp_path: Pa
         assert (await client.queue_settings("mails"))["rate_limit"] == 10
     with pytest.raises(ValueError, match=r"wrong\.toml, line 2"):
         raftq_server.apply(tmp_path / "queues.toml", tmp_path / "wrong.toml")
+
+
+@pytest.mark.parametrize(
+    "rest", ['[topics."a.sales"]', 'prefix = "a."', '[queues.b]\nsubscriptions = { "a.sales" = {} }']
+)
+async def test_the_plan_shows_a_subscribed_queue_that_has_left_the_file(raftq: Raftq, rest: str) -> None:
+    await apply(raftq, '[topics."a.sales"]\n[queues."a.old"]\nsubscriptions = { "a.sales" = {} }')
+    ended = await apply(raftq, rest)
+    assert "! queue a.old" in ended.out
+    assert "matches the file." not in ended.out
+    planned = await apply(raftq, rest, "--dry-run", "--json")
+    assert (planned.code, planned.json["undeclared_subscribers"]) == (0, {"a.old": ["a.sales"]})
+    assert (await raftq(*ended.out.partition(": raftq ")[2].splitlines()[0].split())).code == 0
+    assert "a.old" not in (await apply(raftq, rest)).out
+
+
+async def test_a_later_file_switches_a_schedule_off(raftq: Raftq, client: AsyncClient) -> None:
+    async def override(text: str, flag: str = "--yes") -> int:
+        (raftq.folder / "staging.toml").write_text(text)
+        return (await apply(raftq, SHOP, "staging.toml", flag)).code
+
+    await client.define_schedule("digest", by_hand())
+    for enabled, names in ("false", []), ("true", ["digest"]), ("false", []):
+        assert await override(f"schedules.digest.enabled = {enabled}") == 0
+        assert await schedule_names(client) == names
+    assert await override("schedules.digest.enabled = false", "--dry-run") == 0
+    assert await override("schedules.digets.enabled = false") == Exit.FILE_REFUSED
+    assert await override('schedules.digest.enabled = "false"') == Exit.FILE_REFUSED
+    await apply(raftq, schedule("digest"), name="other")
+    assert await override("schedules.digest.enabled = false") == Exit.FILE_REFUSED
