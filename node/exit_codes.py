@@ -53,7 +53,7 @@ class Exit(enum.IntEnum):
     NEEDED = 37, "the cluster needs the node now: do not restart it yet"
     VERIFY_FAILED = 38, "`raftq cluster verify` found damaged data, or nodes that differ"
     VERIFY_UNFINISHED = 39, "`raftq cluster verify` found nothing wrong, but could not compare all nodes"
-    CHECK_FAILED = 40, "`raftq check` found errors, or with `--strict` warnings or incomplete checks"
+    CHECK_FAILED = 40, "`raftq check` found errors, or findings that `--fail-on-reject` or `--strict` treat as errors"
     CHANGES_PLANNED = 41, "`raftq apply --dry-run` found changes to make"
 
 

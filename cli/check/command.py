@@ -47,9 +47,12 @@ _HINTS = ErrorHints("check that the cluster runs, or set RAFTQ_URL", "nothing wa
     type=Number(1),
     default=LIMIT,
     metavar="N",
-    help=f"Maximum number of waiting messages to read from each queue.  [{LIMIT}]",
+    help=f"Maximum number of waiting messages, and of archived ones, to read from each queue.  [{LIMIT}]",
 )
 @click.option("--details", is_flag=True, help="Add the texts of validators, which may contain values of messages.")
+@click.option(
+    "--fail-on-reject", is_flag=True, help="Also fail for warnings about messages that the worker would reject."
+)
 @click.option("--strict", is_flag=True, help="Treat warnings and incomplete checks as errors.")
 @json_option
 @namespace_option
@@ -60,6 +63,7 @@ def check(
     since: datetime | None,
     limit: int,
     details: bool,
+    fail_on_reject: bool,
     strict: bool,
 ) -> None:
     """Check that a worker's handlers accept the messages in the cluster.
@@ -67,8 +71,8 @@ def check(
     Run it from a new release, before its workers start. MODULE:NAME names a raftq.Worker, as for `raftq worker`, and
     the command connects as that worker would.
 
-    It checks waiting messages, the newest 500 acked messages in the archive, schedules and dead letters. It only reads,
-    and calls no handler. The exit code is 40 if there are errors.
+    It checks waiting messages, the newest 500 acked messages of each handler, schedules and dead letters. It only
+    reads, and calls no handler. The exit code is 40 if there are errors.
 
     \b
     Example:
@@ -88,12 +92,12 @@ def check(
     for finding in () if details else findings:
         finding.details = None
     failing = ("error", "warning", "incomplete") if strict else ("error",)
-    has_passed = not any(finding.level in failing for finding in findings)
+    has_passed = not any(finding.level in failing or (fail_on_reject and finding.rejects) for finding in findings)
     not_checked = NOT_CHECKED
     if not all(report.has_all_schedules for report in reports):
         not_checked = f"schedules without the prefix `{prefix}` (the token cannot list them), {NOT_CHECKED}"
     if wants_json():
-        fields = "queue", "namespace", "worker", "status", "exists", "checked", "findings"
+        fields = "queue", "namespace", "worker", "status", "exists", "checked", "handlers", "findings"
         listed = [{name: getattr(report, name) for name in fields} for report in reports]
         print_json({"passed": has_passed, "queues": listed, "not_checked": not_checked})
     else:
@@ -123,7 +127,14 @@ def _print_reports(reports: Sequence[QueueReport]) -> None:
             if finding.level == "incomplete":
                 counts = f"Checked: {checked or 'nothing'}"
             print_entry(finding.level, f"{name}: {finding.text}", counts, _example(report, finding), finding.details)
-        if not report.findings:
+        if len(report.handlers) > 1 and report.checked:
+            is_complete = all(finding.level != "incomplete" for finding in report.findings)
+            for handler, result in sorted(report.handlers.items()):
+                if not result.checked:
+                    print_entry("no data", f"{name}: `{handler}`: none waiting, and none of {report.searched:,} recent")
+                elif result.status == "ok" and is_complete:
+                    print_entry("ok", f"{name}: `{handler}`: {_counts_text(result.checked)}")
+        elif not report.findings:
             nothing = "no waiting or recent messages" if report.exists else "the queue does not exist"
             print_entry(report.status, f"{name}: {checked or nothing}")
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import re
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from types import NoneType, UnionType
-from typing import Any, Union, cast, get_args, get_origin
+from typing import Any, Protocol, Union, cast, get_args, get_origin, runtime_checkable
 
 from raftq.cli.check.error_texts import describe, safe_name
 from raftq.cli.check.ignored_fields import declared_names, ignored_fields
-from raftq.cli.check.report import Problem
+from raftq.cli.check.report import Problem, Verdict
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import one_line
 from raftq.client.models import Message
@@ -21,6 +23,23 @@ from raftq.client.worker.run_loop import QueueBinding
 from raftq.client.worker.worker import Worker
 
 _CONTAINERS = (dict, Mapping, list, Sequence, tuple)
+#: Errors of pydantic's types that are written in Python. They look like those of a program's validators, but depend
+#: only on the body. The errors about files, imports and time zones depend on the machine, and are not listed.
+_PYDANTIC_ERRORS = re.compile(
+    "base64_decode|byte_size(_unit)?|color_error|fraction_parsing|sequence_str|(bytes|path)_type"
+    "|ip_(any|v4|v6)_(address|interface|network)|pattern_(regex|(bytes_|str_)?type)|payment_card_number_.*"
+)
+
+
+@runtime_checkable
+class RunsTasks(Protocol):
+    """A worker whose handler calls the task that the body names, as for Django."""
+
+    def _task_name(self, body: Any, /) -> str: ...
+
+    def _task_names(self, queue: str, /) -> list[str]: ...
+
+    def _task_problem(self, queue: str, body: Any, /) -> Problem | None: ...
 
 
 class _Unleased:
@@ -44,12 +63,41 @@ class Inspector:
         self._declared = {
             handler: declared_names(body.kind) for handler in self.handlers if (body := handler.parameters.body)
         }
+        self._tasks = worker if isinstance(worker, RunsTasks) else None
+        #: Whether several handlers or tasks share the queue.
+        self.is_shared = self._tasks is not None or len(self.handlers) > 1
+        uses = Counter(handler.name for handler in self.handlers)
+        self._names = {
+            handler: handler.name + (f" #{number}" if uses[handler.name] > 1 else "")
+            for number, handler in enumerate(self.handlers, 1)
+        }
 
-    def __call__(self, message: Message) -> list[Problem] | None:
+    def __call__(self, message: Message) -> Verdict | None:
         """Return the problems of a message, or None if the worker would not lease it."""
+        binding = self._binding(message)
+        return None if binding is None else Verdict(self._problems(binding, message), self.handler_name(message))
+
+    def handler_names(self) -> list[str]:
+        """Return the names of the queue's handlers or tasks. This may import the program's modules."""
+        return self._tasks._task_names(self._bindings[0].queue) if self._tasks else [*self._names.values()]
+
+    def handler_name(self, message: Message) -> str | None:
+        """Return the name of the handler or task that would get the message, if there is one."""
+        if (binding := self._binding(message)) is None:
+            return None
+        delivery = cast("HandlerDelivery", _Unleased(message))
+        try:
+            handler = select_handler(binding.queue, binding.handlers, delivery)
+            if self._tasks is not None and (convert := handler.parameters.body) is not None:
+                return safe_name(self._tasks._task_name(convert(delivery)))
+        except Exception:  # `_problems` reports the error
+            return None
+        return self._names[handler]
+
+    def _binding(self, message: Message) -> QueueBinding | None:
         for binding in self._bindings:
             if not binding.options["groups"] or message.group in binding.options["groups"]:
-                return self._problems(binding, message)
+                return binding
         return None
 
     def _problems(self, binding: QueueBinding, message: Message) -> list[Problem]:
@@ -76,8 +124,8 @@ class Inspector:
             return [Problem("untyped", f"`{handler.name}` declares no fields, so its bodies were not checked")]
         arguments = arguments[0] if isinstance(handler, BulkHandler) else arguments
         value = next((argument for argument in arguments if argument is not delivery), None)
-        if (problem := self._worker._call_problem(binding.queue, value)) is not None:
-            return [Problem("error", *problem)]
+        if self._tasks and (problem := self._tasks._task_problem(binding.queue, value)) is not None:
+            return [problem]
         *_, body = interpretations(message.body)
         paths = ignored_fields(body, value, self._declared[handler])
         return [Problem("warning", f"`{handler.name}` would ignore the field `{path}`") for path in paths]
@@ -90,7 +138,7 @@ class Inspector:
         elif isinstance(cause, Exception) and _may_pass(cause, self._declared[handler]):
             unless = ", unless its validator decides differently in the worker"
         text = f"`{handler.name}` would reject the body{unless}: {reason}"
-        return Problem("warning" if unless else "error", text, str(error) if cause else one_line(error))
+        return Problem("warning" if unless else "error", text, str(error) if cause else one_line(error), rejects=True)
 
 
 def _is_untyped(kind: Any) -> bool:
@@ -108,11 +156,18 @@ def _may_pass(error: Exception, declared: Collection[str]) -> bool:
 
     The location of an error names the member of a union. Such an error is not final, since another member may fit.
     """
-    details = errors() if callable(errors := getattr(error, "errors", None)) else ()
-    return may_pass_elsewhere(error) and not any(
-        is_deterministic(detail) and all(isinstance(step, int) or step in declared for step in detail["loc"])
-        for detail in details
+    if not callable(errors := getattr(error, "errors", None)):
+        return may_pass_elsewhere(error)
+    certain = [detail for detail in errors() if _is_certain(detail)]
+    return len(certain) < len(errors()) and not any(
+        all(isinstance(step, int) or step in declared for step in detail["loc"]) for detail in certain
     )
+
+
+def _is_certain(detail: Mapping[str, Any]) -> bool:
+    """Return whether one of pydantic's own deterministic rules has raised the error."""
+    is_of_email = detail["msg"].startswith("value is not a valid email address")  # its type is only `value_error`
+    return is_deterministic(detail) or is_of_email or _PYDANTIC_ERRORS.fullmatch(detail["type"]) is not None
 
 
 def _routing_text(handlers: Sequence[Handler], message: Message) -> str:

@@ -22,6 +22,14 @@ class Problem(NamedTuple):
     text: str
     #: The text of the validator or the codec, which may contain values.
     details: str | None = None
+    #: True for a warning about a message that the worker would probably reject. Errors need not set it.
+    rejects: bool = False
+
+
+class Verdict(NamedTuple):
+    problems: list[Problem]
+    #: The name of the handler or Django task that would get the message.
+    handler: str | None = None
 
 
 class Origin(msgspec.Struct):
@@ -41,6 +49,19 @@ class Finding(msgspec.Struct):
     example: Origin | None = None
     #: `Problem.details` of the example.
     details: str | None = None
+    #: Whether the worker would reject the messages, even if the level is only a warning.
+    rejects: bool = False
+
+
+class HandlerReport(msgspec.Struct):
+    """What was checked for one handler or Django task."""
+
+    status: Level | Literal["ok", "no data"] = "no data"
+    checked: dict[Source, int] = {}
+
+    def count(self, source: Source, levels: list[Level]) -> None:
+        self.checked[source] = self.checked.get(source, 0) + 1
+        self.status = next((level for level in LEVELS if level in (self.status, *levels)), "ok")
 
 
 class QueueReport:
@@ -50,6 +71,9 @@ class QueueReport:
         self.queue, self.namespace, self.worker = queue, namespace, worker
         #: Number of checked messages by source.
         self.checked: dict[Source, int] = {}
+        self.handlers: dict[str, HandlerReport] = {}
+        #: Number of archived messages from which the sample was taken.
+        self.searched = 0
         self.exists = self.has_all_schedules = True
         self._findings: dict[str, Finding] = {}
 
@@ -59,22 +83,26 @@ class QueueReport:
 
     @property
     def status(self) -> str:
-        return self.findings[0].level if self._findings else "ok" if self.checked else "no data"
+        has_data = self.checked and all(handler.checked for handler in self.handlers.values())
+        return self.findings[0].level if self._findings else "ok" if has_data else "no data"
 
     def note(self, level: Level, text: str) -> None:
         """Add a finding that concerns no particular message."""
         self._findings[text] = Finding(level, text)
 
-    def count(self, origin: Origin, problems: list[Problem]) -> None:
+    def count(self, origin: Origin, verdict: Verdict) -> None:
         """Count a checked message and its problems."""
         self.checked[origin.source] = self.checked.get(origin.source, 0) + 1
-        counted = set[str]()
-        for level, text, details in problems:
+        counted, levels = set[str](), list[Level]()
+        for level, text, details, rejects in verdict.problems:
+            rejects |= level == "error"
             if level == "error" and origin.source in ("failed", "dead"):  # the deployment is not what broke it
                 level = "warning"
             if text not in self._findings and len(self._findings) >= FINDINGS_MAX:
                 text = f"more {level} findings than can be listed"
             finding = self._findings.setdefault(text, Finding(level, text))
+            finding.rejects |= rejects
+            levels.append(level)
             if finding.example is None or LEVELS.index(level) < LEVELS.index(finding.level):
                 finding.level, finding.example, finding.details = level, origin, details
             if text not in counted:
@@ -82,3 +110,5 @@ class QueueReport:
                 finding.counts[origin.source] = finding.counts.get(origin.source, 0) + 1
                 if origin.source == "schedule":
                     finding.schedules.append(origin.id)
+        if verdict.handler is not None:
+            self.handlers.setdefault(verdict.handler, HandlerReport()).count(origin.source, levels)

@@ -9,7 +9,8 @@ from datetime import datetime
 from functools import partial
 
 from raftq.cli.check.inspection import Inspector
-from raftq.cli.check.report import Origin, Problem, QueueReport, Source
+from raftq.cli.check.report import HandlerReport, Origin, Problem, QueueReport, Source, Verdict
+from raftq.cli.check.sample import Sample
 from raftq.cli.check.sources import Incomplete, Sources
 from raftq.client.errors import Forbidden, NotFound
 from raftq.client.models import Message
@@ -19,7 +20,7 @@ from raftq.client.worker.worker import Worker
 LIMIT = 100_000
 
 #: Returns the problems of a message, or None if the message is not to be checked.
-Inspect = Callable[[Message], list[Problem] | None]
+Inspect = Callable[[Message], Verdict | None]
 
 _SOURCE_NAMES = {"waiting": "waiting messages", "recent": "recent messages", "dead": "dead letters"}
 
@@ -73,6 +74,8 @@ async def _check_handled(report: QueueReport, sources: Sources, inspector: Inspe
     settings = await sources.settings(report.queue)
     report.exists = settings is not None
     await _check_traffic(report, sources, inspector)
+    for name in await asyncio.to_thread(inspector.handler_names):
+        report.handlers.setdefault(name, HandlerReport())
     dead = settings["dead_letter_queue"] if settings else None
     if dead is None and not any(handler.dead_letter_queue for handler in inspector.handlers):
         failures = settings and settings["max_failures"]
@@ -93,8 +96,8 @@ async def _check_dead_letters(sources: Sources, dead: str, checks: Sequence[tupl
 
     def check(message: Message) -> None:
         for report, inspect in by_origin.get(message.dead_letter.queue, ()) if message.dead_letter else ():
-            if (problems := inspect(message)) is not None:
-                report.count(Origin("dead", dead, message.id), problems)
+            if (verdict := inspect(message)) is not None:
+                report.count(Origin("dead", dead, message.id), verdict)
 
     if (text := await _scan("dead", sources.stored(dead), check)) is not None:
         for report, _ in checks:
@@ -102,8 +105,10 @@ async def _check_dead_letters(sources: Sources, dead: str, checks: Sequence[tupl
 
 
 async def _check_unhandled(sources: Sources, bindings: Sequence[QueueBinding], prefix: str) -> list[QueueReport]:
-    def inspect(message: Message) -> list[Problem] | None:
-        return None if message.dead_letter else [Problem("error", "none of the given workers handles this queue")]
+    def inspect(message: Message) -> Verdict | None:
+        return (
+            None if message.dead_letter else Verdict([Problem("error", "none of the given workers handles this queue")])
+        )
 
     listed = await sources.client.queues(prefix=prefix)
     exempt = {binding.queue for binding in bindings} | {queue["dead_letter_queue"] for queue in listed}
@@ -130,19 +135,20 @@ async def _check_unhandled(sources: Sources, bindings: Sequence[QueueBinding], p
     return [report for report in reports if report.findings]
 
 
-def _inspect_group(handled: set[str], message: Message) -> list[Problem]:
+def _inspect_group(handled: set[str], message: Message) -> Verdict:
     if message.group in handled or message.dead_letter:
-        return []
-    return [Problem("error", "none of the given workers handles the group", f"group: {message.group}")]
+        return Verdict([])
+    return Verdict([Problem("error", "none of the given workers handles the group", f"group: {message.group}")])
 
 
 async def _check_traffic(report: QueueReport, sources: Sources, inspect: Inspect) -> None:
     """Read the archive after the queue, so that a message that is acked meanwhile is in at least one of them."""
+    sample = Sample(report, inspect if isinstance(inspect, Inspector) else None)
 
     def check(source: Source, queue: str, message: Message) -> None:
-        if (problems := inspect(message)) is not None:
+        if (source != "recent" or sample.admit(message)) and (verdict := inspect(message)) is not None:
             has_failed = source == "waiting" and message.failures and report.worker is not None
-            report.count(Origin("failed" if has_failed else source, queue, message.id), problems)
+            report.count(Origin("failed" if has_failed else source, queue, message.id), verdict)
 
     async def scan(source: Source, queue: str, read: Callable[[str], AsyncIterator[Sequence[Message]]]) -> None:
         if (text := await _scan(source, read(queue), partial(check, source, queue))) is not None:
@@ -154,7 +160,7 @@ async def _check_traffic(report: QueueReport, sources: Sources, inspect: Inspect
             await scan("waiting", holding, sources.stored)
         except Forbidden as error:
             report.note("incomplete", f"cannot check the messages that wait in {holding}: {error.detail}")
-    await scan("recent", report.queue, sources.recent)
+    await scan("recent", report.queue, partial(sources.recent, is_enough=sample.is_complete))
     await scan("schedule", report.queue, sources.scheduled)
     report.has_all_schedules = sources.has_all_schedules
 

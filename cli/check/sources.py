@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from datetime import datetime
 from typing import Any
 
@@ -13,8 +13,6 @@ from raftq.client.errors import Forbidden, NotFound
 from raftq.client.models import Message
 from raftq.client.settings import QueueState, ScheduleState
 
-#: Number of acked messages that are read from the archive of a queue.
-RECENT_MESSAGES = 500
 _PAGE_MESSAGES = 500
 
 #: Schedules that send to a queue, and the filter of its subscription if they send through a topic.
@@ -91,11 +89,12 @@ class Sources:
                 if (left := left - len(messages)) < 0:
                     raise Incomplete(f"{queue} has more than {self._limit:,} messages: raise --limit")
 
-    async def recent(self, queue: str) -> AsyncIterator[Sequence[Message]]:
-        """Yield pages of the newest acked messages. Raises Incomplete if the archive does not keep their bodies."""
-        left, cursor, lacks_bodies = RECENT_MESSAGES, None, False
-        while left:
-            page = await self.client.archived(queue, since=self._since, outcomes=["acked"], limit=left, cursor=cursor)
+    async def recent(self, queue: str, is_enough: Callable[[], Awaitable[bool]]) -> AsyncIterator[Sequence[Message]]:
+        """Yield pages of acked messages, newest first. Raises Incomplete if the archive does not keep their bodies."""
+        left, cursor, lacks_bodies = max(self._limit, _PAGE_MESSAGES), None, False
+        while left and not lacks_bodies and not await is_enough():
+            limit = min(left, _PAGE_MESSAGES)
+            page = await self.client.archived(queue, since=self._since, outcomes=["acked"], limit=limit, cursor=cursor)
             yield [message for message in page.messages if message.has_body]
             lacks_bodies |= page.mode != "on" or not all(message.has_body for message in page.messages)
             if not page.enabled or page.mode == "off":

@@ -551,13 +551,6 @@ class Worker:
         async with self._client.opened() as (client, _):
             yield [binding._replace(client=client) for binding in bindings]
 
-    def _call_problem(self, _queue: str, _body: Any, /) -> tuple[str, str | None] | None:
-        """Return why a converted body cannot be run: a text without its values, and details that may have values.
-
-        For subclasses whose handler calls a function that the body names.
-        """
-        return None
-
     def _select_bindings(self, queues: Sequence[str]) -> list[QueueBinding]:
         if not self._bindings:
             raise ValueError(

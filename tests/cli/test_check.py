@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import random
+import re
 import sys
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, make_dataclass
 from datetime import date
 from functools import partial
+from ipaddress import IPv4Network
 from types import ModuleType
 from typing import Annotated, Any, Literal, cast
 
@@ -17,7 +19,7 @@ import pydantic
 import pytest
 
 from raftq import AsyncClient, Delivery, Forbidden, NewMessage, SyncDelivery, Worker
-from raftq.cli.check import sources
+from raftq.cli.check import sample, sources
 from raftq.client.connection.request_retries import Patience
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion, Void
@@ -137,7 +139,7 @@ async def test_an_empty_queue_is_checked_against_its_archive(
     ended = await raftq("check", "release:worker")
     assert (ended.code, ended.out.splitlines()[:2]) == (40, [f"error    mails: {MISSING}", "         1 of 3 recent"])
     assert (await raftq("check", "release:worker", "--since=2200-01-01")).out.startswith("no data")
-    monkeypatch.setattr(sources, "RECENT_MESSAGES", 2)
+    monkeypatch.setattr(sample, "RECENT_MESSAGES", 2)
     assert (await raftq("check", "release:worker", "--strict")).out.startswith("ok       mails: 2 recent\n")
 
 
@@ -152,6 +154,7 @@ async def test_a_check_without_archived_bodies_is_incomplete(
     ended, first = await raftq("check", "release:worker"), "incomplete  mails: cannot check all recent messages"
     assert ended.code == 0
     assert ended.out.splitlines()[:2] == [f"{first}: the archive {reason}", "            Checked: 1 waiting"]
+    assert (await raftq("check", "release:worker", "--fail-on-reject")).code == 0
     assert (await raftq("check", "release:worker", "--strict")).code == 40
 
 
@@ -176,6 +179,7 @@ async def test_a_renamed_required_field_is_an_error_and_a_renamed_optional_field
     ended, ignored = await raftq("check", "release:worker", "--json"), "`send` would ignore the field `comment`"
     assert (ended.code, findings(ended)) == (0, [("warning", ignored, {"waiting": 1})])
     assert (await raftq("check", "release:worker", "--strict")).code == 40
+    assert (await raftq("check", "release:worker", "--fail-on-reject")).code == 0
     await enqueue(client, "refunds", {"amount": 1})
     ended = await raftq("check", "release:worker")
     assert (ended.code, "missing field `cents`" in ended.out) == (40, True)
@@ -396,6 +400,8 @@ async def test_middlewares_and_own_validators_turn_errors_into_warnings(
     ended = await raftq("check", "release:worker", "release:other", "--json")
     assert (ended.code, [level for level, *_ in findings(ended)]) == (0, ["warning", "warning"])
     assert "4711" not in ended.out
+    for worker in "release:worker", "release:other":
+        assert (await raftq("check", worker, "--fail-on-reject")).code == 40
     assert "-4711 is negative" in (await raftq("check", "release:other", "--details")).out
 
 
@@ -457,6 +463,56 @@ async def test_a_check_that_cannot_run_does_not_pass(raftq: Raftq, release: Any,
     release.worker = Worker(AsyncClient(node.url, transport=transport, patience=patience))
     handle(release.worker)
     assert (await raftq("check", "release:worker")).code == 30
+
+
+@pytest.mark.parametrize("verb", ["nack", "reject"])
+@pytest.mark.parametrize("attributes", [{}, {"kind": "Email", "raftq_kind_for": "mails"}])
+async def test_with_fail_on_reject_an_earlier_failure_is_no_excuse(raftq, client, release, verb, attributes) -> None:
+    await client.define_queue("mails", {"dead_letter_queue": "dead"})
+    await enqueue(client, "mails", OLD, attributes=attributes)
+    await settle(client, verb, "mails")
+    handle(release.worker)
+    assert (await raftq("check", "release:worker")).code == 0
+    assert (await raftq("check", "release:worker", "--fail-on-reject")).code == 40
+
+
+async def test_a_refusal_by_a_deterministic_type_of_pydantic_is_an_error(raftq, client, release) -> None:
+    certain = [pydantic.EmailStr, pydantic.NameEmail, pydantic.IPvAnyAddress, pydantic.ByteSize, pydantic.Base64Str]
+    certain += [pydantic.HttpUrl, Sequence[str], re.Pattern, IPv4Network, pydantic.EmailStr | int]
+    doubtful = [pydantic.FilePath, pydantic.ImportString, Annotated[str, pydantic.AfterValidator(int)]]
+    for number, kind in enumerate(certain + doubtful):
+        await enqueue(client, f"q{number}", {"to": "(a"})
+        handle(release.worker, f"q{number}", pydantic.create_model("Body", to=(kind, ...)))
+    levels = [level for level, *_ in findings(await raftq("check", "release:worker", "--json"))]
+    assert levels == ["error"] * len(certain) + ["warning"] * len(doubtful)
+
+
+@pytest.mark.parametrize("has_kinds", [True, False])
+async def test_a_frequent_kind_does_not_hide_a_rare_one(raftq, client, release, monkeypatch, has_kinds) -> None:
+    monkeypatch.setattr(sources, "_PAGE_MESSAGES", 2)
+    monkeypatch.setattr(sample, "RECENT_MESSAGES", 2)
+    monkeypatch.setattr(sample, "SEARCHED_MESSAGES", 4)
+    for kind, body in [("Refund", {"euros": 1}), *[("Mail", NEW)] * 8]:
+        await enqueue(client, "mails", body, attributes={"kind": kind, "raftq_kind_for": "mails"} if has_kinds else {})
+        await settle(client, "ack", "mails")
+    handle(release.worker)
+
+    @release.worker.handler("mails")
+    def repay(refund: Refund) -> None: ...
+
+    ended = await raftq("check", "release:worker")
+    assert (ended.code, "1 of 3 recent" in ended.out) == (40, True)
+    ended = await raftq("check", "release:worker", "--limit=6", "--strict")
+    assert (ended.code, re.findall(r"(?m)^(.*?) +mails: `(\w+)`", ended.out)) == (
+        0,
+        [("no data", "repay"), ("ok", "send")],
+    )
+    [report] = (await raftq("check", "release:worker", "--limit=6", "--json")).json["queues"]
+    assert (report["status"], report["handlers"]["send"]) == ("no data", {"status": "ok", "checked": {"recent": 2}})
+    release.worker = Worker()  # has deleted the rare handler
+    handle(release.worker)
+    monkeypatch.setattr(sample, "SEARCHED_MESSAGES", 10)
+    assert (await raftq("check", "release:worker")).code == (40 if has_kinds else 0)
 
 
 #: The type of a field -> values that a producer with this type sends.

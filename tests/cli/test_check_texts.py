@@ -15,7 +15,7 @@ from typing_extensions import TypedDict
 
 from raftq import Worker
 from raftq.cli.check.inspection import Inspector
-from raftq.cli.check.report import FINDINGS_MAX, Origin, Problem, QueueReport
+from raftq.cli.check.report import FINDINGS_MAX, Origin, Problem, QueueReport, Verdict
 from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.models import Message
 
@@ -118,13 +118,13 @@ def test_a_finding_has_paths_but_no_values(kind: Any, body: Any, expected: list[
     run.__annotations__["body"], worker = kind, Worker()
     worker.handler("jobs")(run)
     inspect = Inspector(worker, [worker._bindings[0]._replace(client=Mock(_coding=PayloadCodec()))])
-    texts = [problem.text for problem in inspect(Message(id="1-0-1", body=body)) or []]
+    texts = [problem.text for problem in inspect(Message(id="1-0-1", body=body)).problems]
     assert [text[-len(end) :] for text, end in zip(texts, expected, strict=True)] == expected
     assert "s3cret" not in str(texts)
 
 
 def test_many_warnings_neither_grow_a_report_nor_hide_an_error() -> None:
     report, origin = QueueReport("jobs", None, "tasks:worker"), Origin("waiting", "jobs", "1-0-1")
-    report.count(origin, [Problem("warning", f"field {number}") for number in range(1000)])
-    report.count(origin, [Problem("error", "late")])
+    report.count(origin, Verdict([Problem("warning", f"field {number}") for number in range(1000)]))
+    report.count(origin, Verdict([Problem("error", "late")]))
     assert (len(report.findings), report.status) == (FINDINGS_MAX + 2, "error")

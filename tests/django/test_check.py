@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from contextlib import nullcontext
+from functools import wraps
 from typing import Any
 from unittest import mock
 
 import pytest
 from django.core.management import CommandError, call_command
+from django.db import transaction
 
 import raftq.django
 from raftq import Client
@@ -34,6 +37,53 @@ def test_tasks_that_fit_pass_and_are_not_run(client: Client, capsys: pytest.Capt
         ("reports", "office", {}, "incomplete"),
     ]
     assert not tasks.done
+
+
+def test_each_task_has_its_own_result(client: Client, capsys: pytest.CaptureFixture[str]) -> None:
+    tasks.note.enqueue("first")
+    call_command("raftq_check", "--json")
+    default, mails, _ = (report["handlers"] for report in json.loads(capsys.readouterr().out)["queues"])
+    assert [default[f"tests.django.tasks.{name}"]["status"] for name in ("note", "fail")] == ["ok", "no data"]
+    assert "tests.django.tasks.note" not in mails
+
+
+def with_session(function):
+    @wraps(function)
+    def wrapper(*args, **kwargs):
+        kwargs["session"] = "open"
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
+def with_tenant(function):
+    @wraps(function)
+    def wrapper(tenant, *args, **kwargs):
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
+@pytest.mark.parametrize(
+    ("decorator", "args", "status"),
+    [
+        (with_session, [1], "untyped"),
+        (mock.patch("os.getlogin"), [1], "untyped"),
+        (with_tenant, [1, 2, 3], "untyped"),
+        (with_tenant, [], "error"),
+        (transaction.atomic, [1, 2], "ok"),
+        (transaction.atomic, [1], "error"),
+    ],
+)
+def test_a_decorated_task_fails_only_if_it_certainly_cannot_run(client, capsys, monkeypatch, decorator, args, status):
+    def bill(order, session): ...
+
+    bill.__qualname__ = "bill"
+    monkeypatch.setattr(tasks, "bill", tasks.task(decorator(bill)), raising=False)
+    client.queue("default").enqueue({"task": "tests.django.tasks.bill", "args": args})
+    with pytest.raises(CommandError) if status == "error" else nullcontext():
+        call_command("raftq_check", "--json", "--queue=default", "--fail-on-reject")
+    assert json.loads(capsys.readouterr().out)["queues"][0]["handlers"]["tests.django.tasks.bill"]["status"] == status
 
 
 @pytest.mark.parametrize(

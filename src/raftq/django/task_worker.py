@@ -10,6 +10,7 @@ from typing import Any
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 
+from raftq.cli.check.report import Problem
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.log import Log
@@ -83,7 +84,13 @@ class TaskWorker(Worker):
             clients = await self._open_clients(chosen, stack)
             yield [each._replace(client=clients[each.queue]) for each in self._select_bindings(chosen)]
 
-    def _call_problem(self, queue: str, job: Job, /) -> tuple[str, str | None] | None:
+    def _task_name(self, job: Job, /) -> str:
+        return job.task
+
+    def _task_names(self, queue: str, /) -> list[str]:
+        return self._check.task_names(queue, self._owner(queue).alias)
+
+    def _task_problem(self, queue: str, job: Job, /) -> Problem | None:
         return self._check.problem(job, queue, self._owner(queue).alias)
 
     def _all_queues(self) -> list[str]:

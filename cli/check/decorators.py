@@ -1,0 +1,51 @@
+"""Finds the signatures that a call of a decorated function must fit, without making the call.
+
+`inspect.signature` shows only the innermost function, although a decorator may add, remove or rename arguments.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import sys
+import textwrap
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+_OPTIONS: dict[str, Any] = {"follow_wrapped": False}
+if sys.version_info >= (3, 14):  # annotations may use names that are not imported
+    from annotationlib import Format
+
+    _OPTIONS["annotation_format"] = Format.FORWARDREF
+
+
+class Layer(NamedTuple):
+    signature: inspect.Signature
+    #: Whether all wrappers around this function certainly pass on the caller's arguments unchanged.
+    gets_same_arguments: bool
+
+
+def layers(function: Any) -> Iterator[Layer]:
+    """Yield the wrappers from the outside in, and then the decorated function."""
+    gets_same_arguments, innermost = True, inspect.unwrap(function)
+    while True:
+        if inspect.isfunction(function):
+            yield Layer(inspect.signature(function, **_OPTIONS), gets_same_arguments)
+        if function is innermost:
+            return
+        gets_same_arguments &= _only_forwards(function)
+        function = function.__wrapped__
+
+
+def _only_forwards(wrapper: Any) -> bool:
+    """Return whether the wrapper takes `*args, **kwargs`, and uses them only in `wrapped(*args, **kwargs)`."""
+    try:
+        tree = ast.parse(textwrap.dedent(inspect.getsource(wrapper.__code__)))
+        named, args, kwargs = inspect.getargs(wrapper.__code__)
+        closure = inspect.getclosurevars(wrapper).nonlocals
+    except (AttributeError, OSError, SyntaxError, TypeError, ValueError):  # not a function, or without its source
+        return False
+    forms = {f"{name}(*{args}, **{kwargs})" for name, value in closure.items() if value is wrapper.__wrapped__}
+    calls = sum(isinstance(node, ast.Call) and ast.unparse(node) in forms for node in ast.walk(tree))
+    uses = sum(isinstance(node, ast.Name) and node.id in (args, kwargs) for node in ast.walk(tree))
+    return not named and 0 < uses == 2 * calls
