@@ -26,6 +26,7 @@ from raftq.queues.features import partition_routing
 from raftq.queues.features.archive_options import ForgetArchive, SetArchiveMode
 from raftq.queues.features.attempts import Attempt, CheckAttempts
 from raftq.queues.features.batches.batches import BATCH_ATTRIBUTES
+from raftq.queues.features.batches.cancelled_parts import CancelMessages
 from raftq.queues.features.batches.commands import PARTS_MAX, CancelBatch, CloseBatch, CreateBatch, InBatch
 from raftq.queues.features.bulk_actions import ManageMessages
 from raftq.queues.features.coalesced_enqueues import EnqueueSingles

@@ -6,13 +6,14 @@ change. An expired record has no effect, whether or not an `Expire` step has rem
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 import msgspec
 
 from raftq.queues import keys, records
 from raftq.queues.command_base import Reply, decode_reply
-from raftq.queues.records import QueueRecord
+from raftq.queues.records import MessagePosition, QueueRecord
 from raftq.queues.reply_cache import CachedReply
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
@@ -23,6 +24,8 @@ IdempotentCommand = Any
 #: instead of the queue's dedup window. Clients cannot send these prefixes, and older machine versions ignore them.
 ID_OWNERS: Final[dict[str, type[DedupIdOwner]]] = {}
 _ID_OWNERS_VERSION: Final = 10
+#: Tests by which features free a dedup id before its window ends. Each receives the position of the id's message.
+FREED_ID_TESTS: Final[list[Callable[[State, MessagePosition], bool]]] = []
 
 
 class DedupRecord(msgspec.Struct, array_like=True, gc=False):
@@ -78,9 +81,12 @@ def find_original(state: State, meta: Meta, queue: QueueRecord, dedup_id: str) -
 
 
 def _is_expired(state: State, meta: Meta, queue: QueueRecord, record: DedupRecord) -> bool:
-    """Return whether the dedup id has no effect any more, because it expired or a purge discarded it."""
+    """Return whether the dedup id has no effect any more, because it expired, or a purge or a feature freed it."""
     if record.expires_ms <= meta.wall_ms:
         return True
+    for is_freed in FREED_ID_TESTS:
+        if is_freed(state, (record.queue_number or queue.number, record.priority, record.number)):
+            return True
     value = state.txn.get(keys.queue_prefix(keys.DEDUP_FLOOR, queue.ids_number))
     return value is not None and record.number < _decode_number(value)
 

@@ -129,6 +129,12 @@ class Feature:
 
     # Hooks for leased messages
 
+    def skip_selected(self, meta: Meta, queue: QueueRecord, selection: LeaseSelection) -> Sequence[MessageRange]:
+        """Called before the selected messages are leased. Remove those that must never be delivered, from the selection
+        and from the queue, and return them.
+        """
+        return ()
+
     def on_lease(self, queue: QueueRecord, count: int) -> None:
         """Called after `count` messages of the queue were leased."""
 

@@ -39,6 +39,7 @@ from raftq.queues.records import (
     decode_bits,
     encode_bits,
 )
+from raftq.queues.skip_budget import SkipBudget
 from raftq.queues.state import LastLease, State
 from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
@@ -266,11 +267,14 @@ def lease(state: State, meta: Meta, command: Lease) -> tuple[Leased | Refused, l
     maximum, features = command.max, state.hooks.by_queue[queue.number]
     for feature in features:
         maximum = feature.leasable_count(queue, maximum)
-    selection = LeaseSelection(maximum, command.max_bytes, command.whole_groups)
-    if command.groups is None:
-        state.waiting.ready.take(queue, selection)
-    else:
-        state.waiting.ready.take_from_groups(queue, command.groups, selection)
+    while True:
+        selection = LeaseSelection(maximum, command.max_bytes, command.whole_groups)
+        if command.groups is None:
+            state.waiting.ready.take(queue, selection)
+        else:
+            state.waiting.ready.take_from_groups(queue, command.groups, selection)
+        if not features or not _skip_selected(state, meta, queue, selection):
+            break
     state.queues.mark_changed(queue)
     ranges, count = selection.ranges, 0
     if not ranges:
@@ -290,6 +294,18 @@ def lease(state: State, meta: Meta, command: Lease) -> tuple[Leased | Refused, l
         _store_lease(state, meta, queue, selection, count, lease_ms, getattr(command, "worker", None))
     deadline_ms = keys.after(meta.wall_ms, lease_ms)
     return Leased(queue.number, state.cluster.last_lease, merge_ranges(ranges), deadline_ms), []
+
+
+def _skip_selected(state: State, meta: Meta, queue: QueueRecord, selection: LeaseSelection) -> bool:
+    """Let the features remove selected messages. Return whether none is left, and the lease may select again."""
+    for feature in state.hooks.by_queue[queue.number]:
+        if skipped := feature.skip_selected(meta, queue, selection):
+            budget = state.component(SkipBudget)
+            budget.charge(meta, sum([run.count for run in skipped]), sum([run.bytes for run in skipped]))
+            if not selection.ranges:
+                state.hooks.flush()
+                return not budget.has_stopped(meta)
+    return False
 
 
 def _store_lease(

@@ -18,6 +18,7 @@ from raftq.queues.features import partitions
 from raftq.queues.features.archive_options import ArchiveOptions
 from raftq.queues.features.attempts import CheckAttempts, Revocations
 from raftq.queues.features.batches.batches import Batches
+from raftq.queues.features.batches.cancelled_parts import CancelledParts
 from raftq.queues.features.groups.fair_queues import FairQueues
 from raftq.queues.features.groups.group_limits import GroupLimits
 from raftq.queues.features.groups.rate_limits import RateLimits
@@ -49,9 +50,9 @@ from raftq.replication.state_machine import Meta, Tables
 __all__ = ["InvariantBroken", "Machine"]
 
 #: All features, in the order in which their hooks run. Group limits decide what can be leased before rate limits and
-#: lease limits reduce it.
+#: lease limits reduce it. `CancelledParts` looks up a dropped part before `Batches` forgets it.
 FEATURES: Final[tuple[type[Feature], ...]] = (
-    *(MessageHistory, Results, Batches, MessageTtls, UniqueJobs, ReplaceKeys, GroupLimits, RateLimits),
+    *(MessageHistory, Results, CancelledParts, Batches, MessageTtls, UniqueJobs, ReplaceKeys, GroupLimits, RateLimits),
     *(LeaseLimits, FairQueues),
     *(QueueOptions, QueueMetadata, Partitions, Pauses, Topics, Schedules, Tokens, IdSkips),
     ArchiveOptions,

@@ -17,6 +17,7 @@ from raftq.queues.archive.recorder import Recorder, Sink
 from raftq.queues.command_base import Effect, QueueCommand
 from raftq.queues.commands import VERSION_MAX, Command, Guarded
 from raftq.queues.expiry import Expire
+from raftq.queues.features.batches.part_canceller import PartCanceller
 from raftq.queues.features.quarantine import blame, refusals
 from raftq.queues.features.quarantine.failed_commands import FailedCommands
 from raftq.queues.features.quarantine.quarantines import QUARANTINE_VERSION
@@ -80,6 +81,7 @@ class QueueMachine(Machine, StateMachine[View]):
         self._timings = self._state.component(JobTimings)
         self._recorder = None if archive is None else Recorder.attach(self._state, archive)
         self._due_commands = DueCommands(self, self._recorder)
+        self._part_canceller = PartCanceller(self._state)
 
     def apply(self, meta: Meta, command: Command, *, asked: bool) -> Any:
         if type(command) is Guarded:
@@ -192,7 +194,12 @@ class QueueMachine(Machine, StateMachine[View]):
             raise TokenRefused
 
     def due(self, clocks: Clocks, *, has_room: bool) -> DueWork:
-        return self._due_commands.due(clocks, has_room)
+        work = self._due_commands.due(clocks, has_room)
+        cancellations, next_ms = self._part_canceller.due(clocks.lease_ms)
+        if next_ms is None:
+            return work
+        lease_ms = next_ms if work.lease_ms is None else min(next_ms, work.lease_ms)
+        return DueWork([*work.commands, *cancellations], lease_ms, work.wall_ms)
 
 
 #: Minimum interval between two `Expire` commands, because each needs a log entry. It does not apply if the previous

@@ -220,9 +220,14 @@ class SimulatedCluster:
         self._final_states[old.id] |= {"dead_letter": job.dead_letter, "progress": job.progress}
         job.deliveries = job.failures = 0
         dead_letter = self._send(job, queue=dead_letter_queue, delay_seconds=None)
-        if job.has_failure_message or (old.batch is not None and self._batches[old.batch].counts_dead):
+        if job.has_failure_message or self._counts_dead(job):
             return [dead_letter, *self._complete(job, "lost")]
         return [dead_letter]
+
+    def _counts_dead(self, job: Job) -> bool:
+        """Return whether the job, or a later step of its chain, is a part of a batch with `dead="count"`."""
+        name = job.message.batch
+        return (name is not None and self._batches[name].counts_dead) or any(map(self._counts_dead, job.then))
 
     def complete_batches(self) -> list[RecordedMessage]:
         """Complete each closed batch whose parts have all completed, and return the follow-up messages."""

@@ -58,6 +58,10 @@ class MessageOption(msgspec.Struct, array_like=True, forbid_unknown_fields=True,
         """Return whether a follow-up message with this option was cancelled while it was waiting to be sent."""
         return False
 
+    def stops_at_dead_letter(self, state: State) -> bool:
+        """Return whether a follow-up message with this option must not wait for a step that is a dead letter."""
+        return False
+
     def on_drop(self, state: State) -> Sequence[FollowUp]:
         """Called when a follow-up message with this option will never be sent. Return that message's own follow-ups."""
         return ()

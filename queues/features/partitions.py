@@ -25,6 +25,7 @@ from raftq.queues.keys import table
 from raftq.queues.leases import Lease, Leased
 from raftq.queues.queue_lifecycle import DefineQueue, DeleteQueue, QueueDefined, QueueDeleted
 from raftq.queues.records import QueueRecord
+from raftq.queues.skip_budget import SkipBudget
 from raftq.queues.state import PartitionedName, State
 from raftq.replication.state_machine import Meta
 
@@ -248,7 +249,7 @@ def lease(state: State, meta: Meta, command: Lease) -> tuple[Reply, list[Effect]
         reply, effects = apply(state, meta, replace(command, queue=record.partitions[offset % record.count]))
         if not isinstance(reply, Leased):
             return reply, effects
-        if reply.ranges:
+        if reply.ranges or state.component(SkipBudget).has_stopped(meta):
             record.next_lease_partition = (offset + 1) % record.count
             table.put(record)
             return reply, effects

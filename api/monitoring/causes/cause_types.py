@@ -340,8 +340,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`{batch}` was cancelled, but still has parts in `{part_queue}` that the cancellation has not reached.",
         "",
         "Unless the cancellation is still running, repeat it: `raftq batches cancel {batch}`.",
-        "A cancellation removes the parts of a batch in steps. If it is interrupted, parts remain, and workers may "
-        "lease them.",
+        "The leader removes the parts of a cancelled batch in steps. Parts in a quarantined queue wait. Until every "
+        "node runs 0.7.0, an interrupted cancellation leaves parts that workers may lease.",
     ),
     "silent-node": CauseTemplate(
         "stuck",

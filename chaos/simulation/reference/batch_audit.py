@@ -30,6 +30,7 @@ from raftq.queues.features.batches.batches import (
     decode_results,
 )
 from raftq.queues.features.batches.cancellations import CANCELLED
+from raftq.queues.features.batches.cancelled_parts import REMOVED_PARTS, decode_removed_parts
 from raftq.queues.features.batches.commands import InBatch
 from raftq.queues.features.batches.follow_up_backlog import BACKLOG
 from raftq.queues.features.batches.follow_ups import SendCondition
@@ -48,6 +49,10 @@ def expected_timers(txn: Tables) -> Iterator[tuple[int, bytes]]:
     yield from ((batch.ended_ms or 0, key) for key, batch in _table(txn, BACKLOG, decode_batch))
     owners = {key[1:9] for key, _ in _table(txn, DEAD_PARTS, bytes)}
     yield from ((0, dead_parts_key(int.from_bytes(owner))) for owner in owners if txn.get(BATCH + owner) is None)
+
+
+def expected_cleanup_timers(txn: Tables) -> Iterator[tuple[int, bytes]]:
+    return ((removed.expires_ms, key) for key, removed in _table(txn, REMOVED_PARTS, decode_removed_parts))
 
 
 def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]], *, from_version_10: bool) -> None:

@@ -19,12 +19,13 @@ from raftq.queues.command_base import TOO_EARLY
 from raftq.queues.commands import CancelBatch, CloseBatch, CreateBatch, EnqueuePart, FollowUp, InBatch
 from raftq.queues.features import message_options
 from raftq.queues.features.batches import batches as real_batches
+from raftq.queues.features.batches import cancelled_parts, follow_up_backlog
 from raftq.queues.features.batches import commands as limits
-from raftq.queues.features.batches import follow_up_backlog
 from raftq.queues.features.batches.batch_reads import BatchState
 from raftq.queues.features.batches.failed_jobs import FAILURE_VERSION
-from raftq.queues.features.batches.follow_ups import OUTCOME_VERSION, SendCondition
+from raftq.queues.features.batches.follow_ups import DEAD_CHAIN_VERSION, OUTCOME_VERSION, SendCondition
 from raftq.queues.replies import Refused, Reply
+from raftq.queues.skip_budget import SkipBudget
 from raftq.replication.state_machine import Meta
 
 _INVALID: Final = Refused("invalid")
@@ -55,6 +56,10 @@ class BatchPart:
         """
         return self.batch.parent_part or self
 
+    def on_removal(self, first_id: tuple[int, int, int]) -> None:
+        if self.batch.owner.cancelled_by(self) is not None:
+            self.batch.owner.removed_parts.add(first_id)
+
     def delivery_fields(self) -> tuple[str | None, bool]:
         """Return the fields `batch` and `drops_result` of the message's `Delivery`.
 
@@ -65,7 +70,7 @@ class BatchPart:
         is_needed = bool(definition.keep_ms) or any(pending.follow_up.takes_result for pending in self.batch.then)
         return (definition.batch, not is_needed) if definition.batch or is_needed else (None, False)
 
-    def on_move(self, *, is_redrive: bool) -> BatchPart | None:
+    def on_move(self, version: int, *, is_redrive: bool) -> BatchPart | None:
         """Called when this job's message is dead-lettered or redriven.
 
         Return `self` if the batch still waits for the moved message, or None if the job or its batch has finished.
@@ -77,7 +82,8 @@ class BatchPart:
             self.named_part.batch.final_state is None and self.named_part.batch.definition.dead_letter_ends_part
         )
         stops = not self.batch.definition.batch and any(
-            step.when in ("failed", "always") for step in _flatten(self.batch.then)
+            step.when in ("failed", "always") or (version >= DEAD_CHAIN_VERSION and step.counts_dead_letters())
+            for step in _flatten(self.batch.then)
         )
         if not is_redrive and (is_counted or stops):
             self.complete("lost")
@@ -94,6 +100,10 @@ class PendingFollowUp:
     #: The outcome on which the follow-up is sent. None selects the default: "always" for a follow-up of a named batch,
     #: and "succeeded" for the next step of a chain.
     when: str | None
+
+    def counts_dead_letters(self) -> bool:
+        batch = None if self.part is None else self.part.batch
+        return batch is not None and batch.final_state is None and batch.definition.dead_letter_ends_part
 
     def drop(self) -> None:
         if self.part is not None:
@@ -113,6 +123,7 @@ def _after_failure(then: list[PendingFollowUp], default: str) -> Iterator[Pendin
 
 @dataclass(eq=False)
 class Batch:
+    owner: Batches = field(repr=False)
     number: int
     #: The command that created the batch. A step of a chain is modelled as a batch of one job, whose name is "".
     definition: CreateBatch
@@ -179,6 +190,15 @@ class Batches:
         self.backlog: list[tuple[int, Batch]] = []
         #: Number of follow-ups that the log entry at `_index` has sent or dropped.
         self._sent = self._index = 0
+        self.skip_budget = SkipBudget()
+        #: The ids with which the removed parts of cancelled batches were enqueued.
+        self.removed_parts: set[tuple[int, int, int]] = set()
+
+    def cancelled_by(self, part: BatchPart | None) -> str | None:
+        """Return who cancelled the batch of this part, if leases must skip the part."""
+        if part is None or self._version() < cancelled_parts.VERSION or part.named_part.batch not in self.stored:
+            return None
+        return part.named_part.batch.cancelled_by
 
     def find(self, key: str) -> Batch | None:
         return next((batch for batch in self.stored if batch.definition.batch == key), None)
@@ -193,7 +213,7 @@ class Batches:
 
     def _new(self, definition: CreateBatch, then: list[PendingFollowUp], **fields: Any) -> Batch:
         self._last += 1
-        self.stored.append(Batch(self._last, definition, then, **fields))
+        self.stored.append(Batch(self, self._last, definition, then, **fields))
         return self.stored[-1]
 
     # Batch commands and their validation

@@ -19,7 +19,7 @@ from raftq.chaos.simulation.reference.batch_model import BatchPart
 from raftq.chaos.simulation.reference.round_robin import RoundRobin
 from raftq.queues import message_format
 from raftq.queues.commands import EnqueuePart, QueueSettings, Redrive
-from raftq.queues.features.message_history import Entry, FinishedHistoryRecord
+from raftq.queues.features.message_history import Entry, FinishedHistoryRecord, Move
 from raftq.queues.features.pauses import Pause
 from raftq.queues.features.queue_options import RATE_MS
 from raftq.queues.features.topics import filters
@@ -512,6 +512,8 @@ class Queue:
             why = f"{reason}: {message.reason}" if reason == "max_failures" and message.reason else reason
             message.part.failure = self.key, "-".join(map(str, self.id_of(message))), why
         if message.part is not None and not is_dead_letter:
+            if state == "dead":
+                message.part.on_removal(self.first_id_of(message))
             if state == "acked" and not (
                 self.outcomes.dead_letter_stays_dead and message.part.named_part.is_dead_letter
             ):
@@ -526,6 +528,11 @@ class Queue:
                 1, message.enqueued_at_ms, sender, message_history_audit.visible_history(message.history)
             )
         self.outcomes.add(self.options.get("result_ms"), self.key, self.id_of(message), message.original_id, outcome)
+
+    def first_id_of(self, message: Message) -> MessageId:
+        """Return the id with which the message was enqueued."""
+        origin = next((entry.origin for entry in message.history if isinstance(entry, Move)), None)
+        return self.id_of(message) if origin is None else (origin.queue_number, origin.priority, origin.number)
 
     def id_of(self, message: Message) -> MessageId:
         return self.number, message.priority, message.number

@@ -149,6 +149,7 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     _expect_equal("deadlines", _read_timers(txn, keys.DEADLINE), _expected_lease_timers(txn))
     _expect_equal("timers by wall time", _read_timers(txn, keys.WALL_TIMER), _expected_wall_timers(txn))
     ends = Counter((decode_outcome(value).expires_ms, key) for key, value in _table(txn, OUTCOME))
+    ends.update(batch_audit.expected_cleanup_timers(txn))
     shared = [(key, decode_shared(value)) for key, value in _table(txn, keys.REQUEST) if is_shared(key)]
     ends.update((cleanup_ms(item.expires_ms), key) for key, item in shared)
     _expect_equal("timers of outcomes and shared replies", _read_timers(txn, keys.CLEANUP_TIMER), ends)

@@ -155,6 +155,11 @@ class Batches(Feature):
         #: The batches that the current command may have changed, by number. `after_command` writes them.
         self._dirty: dict[int, BatchRecord] = {}
         self._backlog = follow_up_backlog.FollowUpBacklog(state)
+        #: Number of each cancelled batch that may still have parts -> who cancelled it.
+        self.cancelled: dict[int, str] = {}
+        for _, value in state.txn.scan(UNFINISHED, UNFINISHED + b"\xff"):
+            if (by := cancellations.cancelled_by(state, number := int.from_bytes(value, "big"))) is not None:
+                self.cancelled[number] = by
 
     @override
     def applies_to(self, queue: QueueRecord) -> bool:
@@ -238,6 +243,21 @@ class Batches(Feature):
         if not record.closed:
             record.closed = True
             self._state.wall_timers.remove(record.due_ms, _key(number))
+
+    def cancel(self, number: int, by: str) -> None:
+        cancellations.add(self._state, number, by)
+        if not self.cancelled:
+            self._state.hooks.by_queue.clear()
+        self.cancelled.setdefault(number, by)
+
+    def _end_cancellation(self, number: int) -> None:
+        if self.cancelled.pop(number, None) is not None and not self.cancelled:
+            self._state.hooks.by_queue.clear()
+
+    def counts_dead_letters(self, number: int) -> bool:
+        """Return whether the batch is running, and does not wait for dead letters."""
+        record = self._read_or_none(number)
+        return record is not None and record.ended_ms is None and record.dead_letter_ends_part
 
     @override
     def after_command(self, meta: Meta) -> Iterator[QueueRecord]:
@@ -337,6 +357,7 @@ class Batches(Feature):
         self._results.completed.append(((0, 0, number), 1))
         if not record.failed:
             self._txn.delete(name_key(record.key, UNFINISHED))
+            self._end_cancellation(number)
 
     def _send(self, meta: Meta, follow_up: FollowUp, record: BatchRecord, queue: QueueRecord) -> None:
         """Enqueue one follow-up message, even if the target queue is full. Dead letters bypass queue limits too."""
@@ -381,6 +402,7 @@ class Batches(Feature):
             del self._dirty[number]
             queues_with_parts.on_forget(self._state, number)
             cancellations.on_forget(self._state, number)
+            self._end_cancellation(number)
             self._txn.delete(key)
             for names in (BATCH_NAME, UNFINISHED):
                 self._txn.delete(name_key(record.key, names))
@@ -488,6 +510,13 @@ class Batches(Feature):
             begin, (_, batch) = keys.position_of(key)[1], self.named_batch(record.batch)
             for number in range(max(first, begin), min(first + count, begin + record.count)):
                 yield number - first, batch
+
+    def cancelled_parts(self, queue: int, priority: int, first: int, count: int) -> Iterator[tuple[range, str]]:
+        """Yield (sequence numbers, who cancelled) for each run of these messages that belongs to a cancelled batch."""
+        for key, record in self._overlapping_parts(queue, priority, first, count) if queue in self._queues else ():
+            if (by := self.cancelled.get(self.named_batch(record.batch)[0])) is not None:
+                begin = keys.position_of(key)[1]
+                yield range(max(first, begin), min(first + count, begin + record.count)), by
 
     @override
     def before_delivery(
@@ -637,7 +666,11 @@ class Batches(Feature):
         if record is None:
             return
         parent = None if record.parent is None else self._running_for_update(record.parent[0])
-        if not is_redriven and (record.dead_letter_ends_part or (parent is not None and parent.dead_letter_ends_part)):
+        if not is_redriven and (
+            record.dead_letter_ends_part
+            or (parent is not None and parent.dead_letter_ends_part)
+            or (not record.key and follow_ups.stop_at_dead_letter(self._state, record.then))
+        ):
             self.part_ended(part_id, 1, "lost", dead=part.dead)
             return
         for affected in [record] if parent is None else [record, parent]:

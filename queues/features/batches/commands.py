@@ -15,7 +15,7 @@ from raftq.queues.features import message_options
 from raftq.queues.features.batches import cancellations
 from raftq.queues.features.batches.batch_reads import BatchState, state_of
 from raftq.queues.features.batches.batches import Batches, BatchRecord, PartId
-from raftq.queues.features.batches.follow_ups import FAILURE_MESSAGE_AHEAD, has_failure_message
+from raftq.queues.features.batches.follow_ups import FAILURE_MESSAGE_AHEAD, has_failure_message, stop_at_dead_letter
 from raftq.queues.features.message_options import FollowUp, MessageOption, consecutive_runs
 from raftq.queues.records import MessagePosition
 from raftq.queues.state import State
@@ -74,7 +74,7 @@ class CloseBatch(QueueCommand, tag=45):
 class CancelBatch(CloseBatch, tag=131):
     """Close a batch, refuse all further parts, and send no follow-up that needs a success of the batch or of a part.
 
-    The command removes no part: the API cancels the parts afterwards, in steps, with `CancelMessageBy`. A part that is
+    The command removes no part: leases and the leader do that afterwards (see `cancelled_parts`). A part that is
     a follow-up is dropped when it would be sent. A batch that is done stays as it is. A batch that has failed can be
     cancelled, because its parts are still in their queues.
     """
@@ -132,6 +132,11 @@ class InBatch(MessageOption, tag=1):
     @override
     def is_cancelled(self, state: State) -> bool:
         return self.part is not None and cancellations.cancelled_by(state, self.part[0]) is not None
+
+    @override
+    def stops_at_dead_letter(self, state: State) -> bool:
+        is_counted = self.part is not None and state.component(Batches).counts_dead_letters(self.part[0])
+        return is_counted or stop_at_dead_letter(state, self.then)
 
     @override
     def on_drop(self, state: State) -> list[FollowUp]:
@@ -222,7 +227,7 @@ def close(state: State, meta: Meta, command: CloseBatch) -> tuple[BatchState | R
         return Refused("unknown_batch", f"there is no batch {command.batch.partition('/')[2]}", command.batch), []
     if isinstance(command, CancelBatch):
         if record.ended_ms is None or record.failed:
-            cancellations.add(state, number, command.by)
+            batches.cancel(number, command.by)
     elif record.failed:
         return Refused("batch_ended", "the batch was not closed in time, and has failed"), []
     if record.ended_ms is None:

@@ -29,6 +29,9 @@ from raftq.requests import When
 #: From this machine version on, the outcome decides which follow-ups are sent, and acking a dead letter is not a
 #: success. In older versions, a chain continues however its step finished.
 OUTCOME_VERSION: Final = 11
+#: From this machine version on, a dead letter stops its chain if a later step is a part of a batch that counts dead
+#: letters. In older versions, that batch waits.
+DEAD_CHAIN_VERSION: Final = 16
 
 
 class SendCondition(MessageOption, tag=87):
@@ -78,6 +81,13 @@ _FAILURE_OPTIONS: Final = (
 def has_failure_message(then: Sequence[FollowUp]) -> bool:
     """Return whether any of these stored follow-ups, at any depth, is sent when the previous step fails."""
     return any(raw in _FAILURE_OPTIONS for follow_up in then for raw in follow_up.options)
+
+
+def stop_at_dead_letter(state: State, then: Sequence[FollowUp]) -> bool:
+    """Return whether any of these stored follow-ups, at any depth, must not wait for a step that is a dead letter."""
+    return state.cluster.version >= DEAD_CHAIN_VERSION and any(
+        message_options.decode(raw).stops_at_dead_letter(state) for follow_up in then for raw in follow_up.options
+    )
 
 
 def select(state: State, then: Sequence[FollowUp], default: When, *, succeeded: bool) -> tuple[list[FollowUp], int]:

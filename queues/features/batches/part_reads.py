@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice, takewhile
 from operator import gt
@@ -11,16 +11,19 @@ from typing import NamedTuple
 from raftq.queues import dedup, keys, message_format
 from raftq.queues.enqueue import Enqueue, Enqueued, in_request_order
 from raftq.queues.features import message_options, partition_routing
-from raftq.queues.features.batches import queues_with_parts
+from raftq.queues.features.batches import cancellations, queues_with_parts
 from raftq.queues.features.batches.batches import PARTS, Batches, decode_parts
 from raftq.queues.features.batches.commands import InBatch
-from raftq.queues.features.message_options import FollowUp
+from raftq.queues.features.message_options import EnqueueWithOptions, FollowUp
 from raftq.queues.features.partitions import Partitions
 from raftq.queues.features.results import Results, queues_in
 from raftq.queues.reads import Reads
 from raftq.queues.ready_messages import floor_key
 from raftq.queues.records import MessagePosition
 from raftq.replication.state_machine import Meta
+
+#: `parts_to_cancel` stops after it has read blocks of this size.
+CANCEL_BYTES_MAX = 2 * 1024 * 1024
 
 
 class PendingPart(NamedTuple):
@@ -66,7 +69,9 @@ class PartReads(Reads):
                 found += [PendingPart(queue, (record.number, priority, number), parts.dead) for number in numbers]
         return found, None
 
-    def parts_to_cancel(self, batch: int, limit: int, cursor: bytes | None) -> tuple[list[PendingPart], bytes | None]:
+    def parts_to_cancel(
+        self, batch: int, limit: int, cursor: bytes | None, skips_queue: Callable[[str], bool] = lambda _key: False
+    ) -> tuple[list[PendingPart], bytes | None]:
         """Return the next live parts of a batch that are not cancelled yet, and a cursor, which is None at the end.
 
         The scan covers all queues. Each message of the batch, each record of another batch and each skipped queue
@@ -75,6 +80,7 @@ class PartReads(Reads):
         txn, batches, jobs = self._state.txn, self._state.component(Batches), self._state.component(Results)
         listed = queues_with_parts.read_if_complete(self._state, batch)
         found: list[PendingPart] = []
+        block_key, bytes_left = (0, 0), CANCEL_BYTES_MAX
         low = PARTS if cursor is None else floor_key(txn, PARTS, keys.queue_of(cursor), *keys.position_of(cursor))
         low = low or cursor or PARTS
         while (entry := next(iter(txn.scan(low, PARTS + b"\xff" * keys.POSITION_KEY_BYTES)), None)) is not None:
@@ -85,14 +91,18 @@ class PartReads(Reads):
             queue, low = self.key_of(queue_number), key + b"\0"
             # The record before the cursor may have been counted by the previous call. Counting it again could stall.
             cost = 0 if start > key else 1
-            if queue is None or (listed is not None and queue not in listed):
+            if queue is None or (listed is not None and queue not in listed) or skips_queue(queue):
                 low = keys.queue_prefix(PARTS, queue_number + 1)
             elif batches.named_batch(parts.batch)[0] == batch:
                 live = self._state.blocks.live_from(queue_number, [priority], keys.position_of(start)[1])
-                for number in takewhile(partial(gt, first + parts.count), (number for number, _ in live)):
-                    position = queue_number, priority, number
-                    if limit <= 0:
+                for number, block in live:
+                    position, is_new_block = (queue_number, priority, number), block_key != (queue_number, block.first)
+                    if number < first + parts.count and (limit <= 0 or (is_new_block and bytes_left <= 0)):
                         return found, keys.position_key(PARTS, *position)
+                    if is_new_block:
+                        block_key, bytes_left = (queue_number, block.first), bytes_left - block.bytes
+                    if number >= first + parts.count:
+                        break
                     limit, cost, job = limit - 1, 0, jobs.find(position)
                     if job is None or not job.cancelled:
                         found.append(PendingPart(queue, position, parts.dead))
@@ -107,11 +117,23 @@ class PartReads(Reads):
         found = self._state.component(Batches).find(key)
         return [] if found is None else list(flatten_follow_ups(found[1].then))
 
+    def _names_cancelled_batch(self, command: Enqueue) -> bool:
+        pending = [applied.option for applied in command.options] if isinstance(command, EnqueueWithOptions) else []
+        while pending:
+            if isinstance(option := message_options.decode(pending.pop()), InBatch):
+                number = self._state.component(Batches).number_of(option.batch) if option.batch else None
+                if number is not None and cancellations.cancelled_by(self._state, number) is not None:
+                    return True
+                pending += [raw for follow_up in option.then for raw in follow_up.options]
+        return False
+
     def reply_if_all_duplicates(self, command: Enqueue, now: Meta) -> Enqueued | None:
         """Return the reply that an enqueue would get if all its messages are duplicates.
 
-        Return None if at least one message is new.
+        Return None if at least one message is new, or is for a cancelled batch.
         """
+        if self._names_cancelled_batch(command):
+            return None
         name = self._state.component(Partitions).get(command.queue)
         if name is None:
             count = sum(len(message_format.unpack(part.blob)) for part in command.parts)

@@ -170,3 +170,13 @@ async def test_the_scope_cancel_permits_no_other_route(serve: Serve) -> None:
         if route.needs.name not in ("NOTHING", "TOKEN", "HEALTH", "EACH", "CANCEL_MESSAGE", "CANCEL_BATCH"):
             path = route.pattern.replace("{", "").replace("}", "")
             assert (await client(route.method, path, headers=headers)).status == 403, route.pattern
+
+
+async def test_a_cancelled_batch_refuses_even_the_duplicate_of_a_finished_part(client: Client) -> None:
+    await client("PUT", BATCH, {})
+    part = {"body": 1, "batch": "import-7", "dedup_id": "import-7-1"}
+    await client("POST", f"{JOBS}/messages", part)
+    await client("POST", f"{JOBS}/ack", {"receipts": [message["receipt"] for message in await client.lease(max=1)]})
+    await cancel(client)
+    refused = await client("POST", f"{JOBS}/messages", part)
+    assert (refused.status, refused.json["reason"]) == (409, "batch_ended")

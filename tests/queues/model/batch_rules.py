@@ -16,6 +16,7 @@ from raftq.queues.commands import (
     AppliedOption,
     CancelBatch,
     CancelMessage,
+    CancelMessages,
     CloseBatch,
     CreateBatch,
     DefineQueue,
@@ -44,7 +45,7 @@ from tests.queues.model.strategies import ATTRIBUTES, KEPT_MS, QUEUES, REQUESTS,
 NAMES = st.sampled_from(["default/x", "default/x", "default/y"])
 #: What happens to some parts of a batch, or to the whole batch.
 WORK = ["ack", "ack", "ack", "result", "reject", "nack", "cancel", "delete", "redrive", "add", "then", "wait"]
-WORK += ["cancel the batch"]
+WORK += ["cancel the batch", "cancel several", "add with ids", "repeat the ids"]
 WORKS = st.lists(st.tuples(st.sampled_from(WORK), st.integers(0, 3)), min_size=2, max_size=12)
 WHENS = [None, None, SendCondition("succeeded"), SendCondition("failed"), SendCondition("always")]
 
@@ -139,11 +140,30 @@ class BatchRules(RuleBasedStateMachine):
     ) -> None:
         self.do(EnqueueWithOptions(queue, given, request, auto_create, self.chosen(given, data)))
 
+    @precondition(lambda self: self.model.version >= CancelBatch.since)
+    @rule(queue=QUEUES, given=parts(), others=parts(), count=st.sampled_from([1, 2, 1_000]), settle=st.booleans())
+    def a_lease_meets_a_cancelled_batch(
+        self, queue: str, given: list[EnqueuePart], others: list[EnqueuePart], count: int, settle: bool
+    ) -> None:
+        name = f"default/c{len(self.model.batches.stored)}"
+        self.do(CreateBatch(name, [], 600_000, 0))
+        self.do(EnqueueWithOptions(queue, given, options=[AppliedOption(raw(InBatch(name)))]))
+        self.do(EnqueueWithOptions(queue, others))
+        self.do(CancelBatch(name, "web"))
+        self.lease(queue, count, None, None, 8 << 20, settle)
+        self.do(EnqueueWithOptions(queue, given))
+
     @initialize(works=st.lists(WORKS, max_size=1), data=st.data())
     def a_batch_was_worked_on(self, works: list[Any], data: st.DataObject) -> None:
         for steps in works:
             self.do(
-                SetVersion(data.draw(st.sampled_from([CancelBatch.since, BACKLOG_VERSION, EnqueueWithOptions.since])))
+                SetVersion(
+                    data.draw(
+                        st.sampled_from(
+                            [CancelMessages.since, CancelBatch.since, BACKLOG_VERSION, EnqueueWithOptions.since]
+                        )
+                    )
+                )
             )
             self.do(CreateBatch("default/x", data.draw(then_of((), self.has_when)), 600_000, 1_000))
             self.a_batch_is_worked_on(steps, data)
@@ -184,6 +204,13 @@ class BatchRules(RuleBasedStateMachine):
                 self.add_parts(data.draw(options_of(self.batches(data), self.has_when)), 1 + which // 2)
             case "cancel the batch":
                 self.do(CancelBatch(name, f"token{which}"))
+            case "cancel several":
+                for place in self.places(queue, data, 1):
+                    self.do(CancelMessages(queue, *place, "web", 2 + which))
+            case "add with ids" | "repeat the ids":
+                given = [msgspec.structs.replace(small(b"part", 2)[0], dedup_ids=["page", f"page{which}"])]
+                options = [AppliedOption(raw(InBatch(name)))] if what == "add with ids" else []
+                self.do(EnqueueWithOptions("default/a", given, options=options))
             case "redrive":
                 self.do(Redrive("default/dead", "default/a"))
                 self.time_passes(1, 600, 1_000)

@@ -117,3 +117,8 @@ def create_batch(load: Workload, kind: Any) -> Any:
 @generates(c.CloseBatch)
 def close_batch(load: Workload, kind: Any) -> Any:
     return kind(batch_key(load))
+
+
+@generates(c.CancelMessages)
+def cancel_messages(load: Workload, kind: Any) -> Any:
+    return kind(*load.recent(load.message_ids, 40), "operator", 4) if load.message_ids else None

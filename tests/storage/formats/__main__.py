@@ -33,6 +33,7 @@ from raftq.queues.commands import (
     CancelBatch,
     CancelMessage,
     CancelMessageBy,
+    CancelMessages,
     CancelRedrive,
     CheckAttempts,
     CheckedSlots,
@@ -687,12 +688,16 @@ class Story:
         await self._do(EnqueueSingles("default/clicks", _part("d", "e", dedup_ids="xx"), ["c-3", "c-4"], MONTH_MS))
 
     async def _cancelled_batch(self) -> None:
-        """A cancelled batch whose parts still wait, and a token that may cancel it."""
+        """A cancelled batch whose parts the leader and a lease remove, and a token that may cancel it."""
         await self._do(CreateToken("0000000000ee", b"\xee" * 32, "web", "default", [Grant("cancel", "stopped")]))
         await self._do(CreateBatch("default/stopped", [], MONTH_MS, 0))
         in_batch = [AppliedOption(_raw(InBatch("default/stopped")))]
         await self._do(EnqueueWithOptions("default/chunks", [_part("a", "b")], options=in_batch))
+        named = [_part("c", "d", "e", dedup_ids="cde")]
+        added = await self._do(EnqueueWithOptions("default/chunks", named, options=in_batch))
         await self._do(CancelBatch("default/stopped", "web"))
+        await self._do(CancelMessages("default/chunks", *added.messages()[0][:3], "web", 2))
+        await self._do(Lease("default/chunks", 1))
 
     async def _extended_late(self) -> None:
         """A lease that has expired and continues, for one of its messages."""

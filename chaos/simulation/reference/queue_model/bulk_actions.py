@@ -21,6 +21,11 @@ def remove_message(
 ) -> Reply:
     if model.version < command.since:
         return TOO_EARLY
+    if isinstance(command, commands.CancelMessages):
+        numbers = range(command.number, command.number + command.count)
+        fields = command.queue, command.queue_number, command.priority
+        found = [remove_message(model, meta, commands.CancelMessageBy(*fields, n, command.by), queue) for n in numbers]
+        return replies.Cancelled(leased=replies.Cancelled(leased=True) in found)
     message_id = command.queue_number, command.priority, command.number
     message = next((message for message in queue.messages if queue.id_of(message) == message_id), None)
     if message is None:

@@ -92,9 +92,19 @@ def _dedup_applies(queue: Queue, dedup_id: str) -> bool:
 def _find_duplicate(model: ModelState, queue: Queue, dedup_id: str) -> tuple[int, int, int] | None:
     """Return (priority, sequence number, queue number) of the earlier message with this dedup id, or None."""
     if not dedup_id.startswith(HELD_PREFIX):
-        return queue.find_duplicate(dedup_id) if _dedup_applies(queue, dedup_id) else None
+        found = queue.find_duplicate(dedup_id) if _dedup_applies(queue, dedup_id) else None
+        return None if found is None or _is_cancelled_part(model, queue, (found[2], *found[:2])) else found
     message = model.message_options.holder(queue, dedup_id)
     return None if message is None else (message.priority, message.number, queue.number)
+
+
+def _is_cancelled_part(model: ModelState, source: Queue, first_id: tuple[int, int, int]) -> bool:
+    return first_id in model.batches.removed_parts or any(
+        queue.first_id_of(message) == first_id
+        for queue in (model.queues.values() if first_id[0] == source.number else ())
+        for message in queue.messages
+        if model.batches.cancelled_by(message.part) is not None
+    )
 
 
 def add_moved(
@@ -126,7 +136,7 @@ def add_successor(
     message.original_id = model.outcomes.record_move(
         before.options.get("result_ms"), first, message_id, meta.wall_ms, is_redrive=is_redrive
     )
-    message.part = older.part and older.part.on_move(is_redrive=is_redrive)
+    message.part = older.part and older.part.on_move(model.version, is_redrive=is_redrive)
     message.progress = older.progress if model.version >= 10 else b""
     message.history = [*older.history, Move(move)] if model.version >= 10 else []
     queue.add(message)

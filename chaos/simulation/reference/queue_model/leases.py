@@ -18,6 +18,7 @@ from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_E
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, Slot, size_of
 from raftq.queues import commands, message_format, receipt_checks, replies, retries
 from raftq.queues.commands import Ack, Extend, Lease, Nack, QueueSettings, Reject
+from raftq.queues.features.message_history import Cancel
 from raftq.queues.replies import DONE, GONE, Leased, Refused, Reply, Settled
 from raftq.replication.state_machine import Meta
 
@@ -44,8 +45,7 @@ def lease_messages(model: ModelState, meta: Meta, command: Lease, queue: Queue) 
         taken.append(message)
     if not taken or queue.settings.paused or command.replay_only:
         return Leased(queue.number, 0, [], 0)
-    model.last_lease += 1
-    model.last_leased = taken
+    skipped = {m: by for m in taken if (by := model.batches.cancelled_by(m.part)) is not None}
     lease_ms = queue.settings.lease_ms if command.lease_ms is None else command.lease_ms
     groups = Counter(message.group for message in taken)
     several = {group for group, count in groups.items() if count > 1}
@@ -55,12 +55,25 @@ def lease_messages(model: ModelState, meta: Meta, command: Lease, queue: Queue) 
         message.deliveries += 1
         message.leased_with_group = whole and queue.settings.max_leased_per_group == 1
         message.leased_with_group = message.leased_with_group and message.group in several | before_leased.keys()
-    queue.counts["delivered"] += len(taken)
     del groups[""]
-    for group, count in [("", len(taken)), *groups.items()]:
+    for group, count in groups.items():
         queue.count_leased(group, meta.lease_ms, count)
     queue.round_robin.mark_served(taken if uses_round_robin else [])
     queue.update_round_robin()
+    for message, by in skipped.items():
+        taken.remove(message)
+        message.history.append(Cancel(meta.wall_ms, by))
+        queue.remove(message, "cancelled")
+    if skipped:
+        queue.announce_all = True
+        model.batches.skip_budget.charge(meta, len(skipped), size_of(list(skipped)))
+    if not taken:
+        has_stopped = model.batches.skip_budget.has_stopped(meta)
+        return Leased(queue.number, 0, [], 0) if has_stopped else lease_messages(model, meta, command, queue)
+    model.last_lease += 1
+    model.last_leased = taken
+    queue.counts["delivered"] += len(taken)
+    queue.count_leased("", meta.lease_ms, len(taken))
     if command.settle:
         for message in taken:
             record_attempt(model, meta, queue, message, 0, "acked")

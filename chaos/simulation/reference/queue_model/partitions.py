@@ -59,7 +59,7 @@ def apply_to_partitioned(model: ModelState, meta: Meta, command: Any, partitione
                 reply = lease_messages(model, meta, command, partitions[at % len(partitions)])
                 if isinstance(reply, Refused):
                     return reply
-                if isinstance(reply, Leased) and reply.ranges:
+                if isinstance(reply, Leased) and (reply.ranges or model.batches.skip_budget.has_stopped(meta)):
                     partitioned.next_lease_partition = (at + 1) % len(partitions)
                     return reply
             return Leased(partitioned.number, 0, [], 0)
