@@ -244,6 +244,9 @@ class RaftReplica(Cycle[View]):
             self._schedule()
         if self._write_started_at is None and self._raft.is_receiving:
             self._echo(self._raft.round)
+        has_stepped_down = self._raft.is_leader and self._applier.leading_term is None
+        # Judge the log write as of the previous tick: it may have completed while the event loop was blocked.
+        self._read_keepalive.on_tick(now, may_send=not (has_stepped_down or self._is_write_stalled(now - elapsed)))
 
     def _is_due(self, now: float) -> bool:
         """Return whether a timer is due, so that the replication loop must run although no message has arrived.

@@ -45,10 +45,13 @@ class TablesReader:
         "_next_low",
         "_records",
         "_txn",
+        "on_read",
     )
 
     def __init__(self, begin_read: Callable[[], Transaction], records: Records) -> None:
         self._begin_read, self._records = begin_read, records
+        #: Called after each access to LMDB, which may have waited for the disk. It must not use the tables.
+        self.on_read: Callable[[], None] = lambda: None
         self._begin()
 
     def _begin(self) -> None:
@@ -84,6 +87,7 @@ class TablesReader:
                 stored = self._records.join_parts(self._txn, key)
         except lmdb.Error as exc:
             raise read_failure(f"table 'tables' at key {key.hex()}", exc) from exc
+        self.on_read()
         if stored is None:
             if self._verify_pair(key)[1] == key:
                 raise out_of_order("tables", key)
@@ -113,6 +117,7 @@ class TablesReader:
                 key, stored = cursor.item()
                 if key >= low and xxh3_64_digest(key + stored[:-8]) == stored[-8:]:
                     self._next_low = key + b"\0"
+                    self.on_read()
                     return key
             key = self._verify_pair(low)[1]
             if cursor.set_range(low):
@@ -135,6 +140,7 @@ class TablesReader:
             pair = before, after = neighbours("tables", self._cursor, key, self._is_split)
         except lmdb.Error as exc:
             raise read_failure(f"table 'tables' around key {key.hex()}", exc) from exc
+        self.on_read()
         if len(self._afters) > _PAIRS_MAX:
             self._clear_pairs()
         at = bisect_left(self._afters, after)

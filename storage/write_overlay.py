@@ -10,7 +10,7 @@ Only keys with a value are kept sorted. A deleted key is a tombstone that hides 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from raftq.storage.database import Database
@@ -97,8 +97,10 @@ class Overlay:
     Use it from one thread. It can be read and modified between `begin_flush` and `end_flush`.
     """
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, on_read: Callable[[], None] = lambda: None) -> None:
+        """`on_read` is called after each access to LMDB."""
         self._committed = database.tables_reader()
+        self._committed.on_read = on_read
         self._current = Layer()
         self._changes = self._current.changes
         self._flushing: Layer | None = None

@@ -45,6 +45,12 @@ class SlowDiskDetector:
         if now - self._started_at < _SLOW * self._limit:
             self._since = None
 
+    def discount(self, elapsed: float, now: float) -> None:
+        """Do not count `elapsed` seconds in which the event loop was blocked, and could not see a write complete."""
+        self._started_at = min(self._started_at + elapsed, now)
+        if self._since is not None:
+            self._since = min(self._since + elapsed, now)
+
     def too_slow(self, now: float, inbox: Iterable[tuple[str, PeerMessage]]) -> tuple[bool, str | None]:
         """Leader, during a log write: return (whether to step down, follower that should campaign at once or None).
 
