@@ -27,6 +27,8 @@ _FILL_SECONDS: Final = 0.4
 _FILL_DELAY_MS: Final = 300
 #: Time after which a supervisor restarts a damaged node that has exited.
 _RESTART_SECONDS: Final = 0.1
+#: Interval at which the operator checks for a difference between nodes that only a person can decide.
+_DISPUTE_SECONDS: Final = 2.0
 #: A queue that no client reads, and the body of one of its messages. Only a scan finds "cold" damage there.
 COLD: Final = "healthy/cold"
 COLD_BODY: Final = b"nobody reads this"
@@ -151,6 +153,19 @@ class ContainmentNemesis:
             arguments = {name: node.id if value == "same" else value for name, value in aim.arguments.items()}
             self._nemesis.fault_counts[f"aimed at {step}"] += 1
             self._nemesis.later(aim.after, self._nemesis.inject, Fault(self._scheduler.now, aim.kind, arguments))
+
+    def decide_disputes(self) -> None:
+        """Play the operator who replaces the damaged node if the others are too few witnesses to overrule it."""
+        self._scheduler.after(_DISPUTE_SECONDS, self.decide_disputes)
+        leader = self._target.leader()
+        if leader is None or leader.replica is None or not self._nemesis.has_healed or self._nemesis.pending_tasks:
+            return
+        status = leader.replica.status().verification
+        if status.copies_in_halt or (status.last is not None and status.last.copies):
+            for node in [node for node in self._damaged if node.id in self._target.members()]:
+                self._nemesis.fault_counts["repair by hand"] += 1
+                self._nemesis.join(node, replaces=node.id)
+                self._target.checkers.extend_recovery(self._scheduler.now)
 
     # Events of the nodes. Those that check something raise Violation.
 

@@ -78,7 +78,10 @@ def clocks_ahead(rng: Random, seconds: float) -> list[Fault]:
 
 def persistent_fault(rng: Random) -> Fault:
     """Return a fault that persists after all others have ended, and under which the cluster must make progress."""
-    if rng.random() < 0.5:
+    choice = rng.random()
+    if 0.35 <= choice < 0.65:
+        return Fault(0.0, "slow_disks", {"seconds": 0.5})
+    if choice < 0.5:
         return Fault(0.0, "full_links", {"bytes_per_second": round(SATURATION_BYTES / (1.0 + rng.random()))})
     seconds = rng.choice((1, -1)) * (2 + 30 * rng.random())
     return Fault(0.0, "wrong_clocks", {"seconds": round(seconds, 3)})

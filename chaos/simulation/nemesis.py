@@ -290,6 +290,14 @@ class Nemesis:
         device.slow = factor
         self._repair_after(lasts, lambda: setattr(device, "slow", 1.0))
 
+    def _slow_disks(self, seconds: float) -> None:
+        """Make every sync of every node take `seconds`, and restart the leader."""
+        for node in self._target.nodes.values():
+            for limit in ("seconds_min", "seconds_max"):
+                self._repair_after(_FOREVER, partial(setattr, node.device, limit, getattr(node.device, limit)))
+                setattr(node.device, limit, seconds)
+        self._crash("leader", seconds, power=False)
+
     def _hang_disk(self, node: str, seconds: float) -> None:
         self.resolve_node(node).device.hang = seconds
 

@@ -47,6 +47,7 @@ from raftq.chaos.simulation.history import NodeView, Op, ReadResult, Violation
 from raftq.chaos.simulation.nemesis import Nemesis
 from raftq.chaos.simulation.network import Network
 from raftq.chaos.simulation.node import SimNode
+from raftq.chaos.simulation.pairs import copies
 from raftq.chaos.simulation.pairs import faults as pair_faults
 from raftq.chaos.simulation.pairs.run import PairNemesis
 from raftq.chaos.simulation.run_results import Failure, Options, Result
@@ -120,7 +121,8 @@ class Simulation:
         self.options, self.folder = options, folder
         self._is_short = options.weather in containment_faults.WEATHERS
         self._has_standbys = options.weather == containment_faults.STANDBYS
-        has_pairs = options.weather == containment_faults.PAIRS
+        has_copies = options.weather == containment_faults.COPIES
+        has_pairs = has_copies or options.weather == containment_faults.PAIRS
         share = containment_faults.SHORT_SHARE if self._is_short else 1.0
         self._seconds, self._operations = share * options.seconds, share * options.operations
         self.scheduler = scheduler = Scheduler(seed)
@@ -130,7 +132,7 @@ class Simulation:
         self.network = Network(scheduler, self.trace)
         self.network.bytes_per_second = rng.choice([50e6, 1e6, 200e3])
         sizes = pair_faults.VOTERS if has_pairs else (3, 3, 3, 5) if self._is_short else (3, 3, 3, 5, 5, 7)
-        size = options.nodes or rng.choice(sizes)
+        size = options.nodes or (3 if has_copies else rng.choice(sizes))
         self._names = [f"n{number}" for number in range(1, size + 1)]
         self._profile = _choose_profile(scheduler, options)
         self._limits = _choose_limits(scheduler, self._profile)
@@ -143,6 +145,8 @@ class Simulation:
         )
         if self._contained is not None:
             self._limits |= _CONTAINMENT_LIMITS
+        if has_copies:
+            self._limits["verify_interval"] = 0
         if large:
             self.network.bytes_per_second = 1e9
             self._limits = {name: self._limits[name] for name in _NON_SIZE_SETTINGS}
@@ -181,7 +185,9 @@ class Simulation:
             large=large,
         )
         self.nemesis = Nemesis(self)
-        self._containment = (PairNemesis if has_pairs else ContainmentNemesis)(self)
+        self._containment = (copies.CopyNemesis if has_copies else PairNemesis if has_pairs else ContainmentNemesis)(
+            self
+        )
         rng = scheduler.rng_for("faults")
         if self._is_short:
             self.faults = []
@@ -190,7 +196,9 @@ class Simulation:
             self.faults = ahead + schedule(rng, self._names, options.seconds)
         else:
             self.faults = storm(rng, self._names, options.seconds, self._profile)
-        if has_pairs:
+        if has_copies:
+            self.faults = copies.schedule(own_rng)
+        elif has_pairs:
             standby_faults.StandbyOperator(self)
             self.faults = pair_faults.schedule(own_rng, self._names, self._seconds)
         elif self._contained is not None:
@@ -212,6 +220,8 @@ class Simulation:
         self.clients.call_soon(self.workload.start)
         if self._contained == containment_faults.DEFECTS:
             self._containment.operator.start()
+        elif self._contained == containment_faults.DAMAGE:
+            self._containment.decide_disputes()
         self.scheduler.run(self._seconds)
         while self.workload.operations.total() < self._operations and not self.scheduler.stopped:
             self.scheduler.run(self.scheduler.now + 1.0)
@@ -310,8 +320,9 @@ class Simulation:
             self.nemesis.inject_persistent(fault)
         seconds = _PERSISTENT_FAULT_SHARE * self.options.seconds
         until = self.scheduler.now + seconds
+        sync_seconds = fault.arguments["seconds"] if fault is not None and fault.kind == "slow_disks" else 0.0
         stability = self.checkers.liveness = StabilityChecker(
-            self.scheduler.now, ELECTION_SECONDS, self._live_members()
+            self.scheduler.now, max(ELECTION_SECONDS, 2 * sync_seconds), self._live_members()
         )
         fills = fault is not None and fault.kind == "full_links"
         self.clients.call_soon(self.workload.write_for, seconds, *(_SATURATING_LOAD if fills else _LIGHT_LOAD))

@@ -43,7 +43,7 @@ _PROGRESS_SECONDS = 30.0
 @click.option(
     "--weather",
     type=click.Choice([MIXED, *FAULT_PROFILES, *WEATHERS]),
-    help="Kind of faults to inject. The last five choices give short runs.  [default: by seed]",
+    help="Kind of faults to inject. The last six choices give short runs.  [default: by seed]",
 )
 @click.option("--keep", help="Keep only these faults of the schedule: numbers such as 0,3,17, or `none`.")
 @click.option(

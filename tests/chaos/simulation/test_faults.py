@@ -52,7 +52,7 @@ def test_some_seeds_begin_with_clocks_that_are_ahead() -> None:
 
 def test_each_fault_that_stays_is_drawn_and_known_to_the_nemesis() -> None:
     drawn = [persistent_fault(Random(seed)) for seed in range(20)]
-    assert {fault.kind for fault in drawn} == {"full_links", "wrong_clocks"}
+    assert {fault.kind for fault in drawn} == {"full_links", "slow_disks", "wrong_clocks"}
     for fault in drawn:
         inspect.signature(getattr(Nemesis, f"_{fault.kind}")).bind(None, **fault.arguments)
 

@@ -21,6 +21,7 @@ QUICK = (
     "commit-without-a-majority",
     "count-votes-twice",
     "applied-index-without-its-tables",
+    "a-copy-is-a-second-witness",
 )
 
 

@@ -72,6 +72,7 @@ def test_a_chosen_weather_repeats_exactly(weather: str) -> None:
         ("damage", 21, "damaged"),
         ("standbys", 8, "void"),
         ("pairs", 7, "repair by hand"),
+        ("copies", 1, "damage copied"),
         ("pairs", 191, "halted"),
     ],
 )
