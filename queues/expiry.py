@@ -306,6 +306,8 @@ def _requeue_expired(step: ExpiryStep, queue: QueueRecord, ranges: list[MessageR
         last = is_last_failure is not None and is_last_failure(message_range)
         message_range.failures += 1
         step.state.waiting.reasons.on_failure(queue.number, message_range)
+        for feature in step.state.hooks.by_queue[queue.number]:
+            feature.after_lease_expiry(queue, message_range)
         if last:
             dead.append(message_range)
         else:

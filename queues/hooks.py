@@ -158,6 +158,9 @@ class Feature:
         """
         return ranges
 
+    def after_lease_expiry(self, queue: QueueRecord, message_range: MessageRange) -> None:
+        """Called when an expired lease has counted as a failure, before the messages are requeued or dead-lettered."""
+
     def find_expired(self, queue: QueueRecord, message_range: MessageRange) -> range | None:
         """Return the sequence numbers of the first consecutive messages in `message_range` whose TTL has passed, or
         None.

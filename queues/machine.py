@@ -19,6 +19,7 @@ from raftq.queues.features.archive_options import ArchiveOptions
 from raftq.queues.features.attempts import CheckAttempts, Revocations
 from raftq.queues.features.batches.batches import Batches
 from raftq.queues.features.batches.cancelled_parts import CancelledParts
+from raftq.queues.features.expiry_reasons import ExpiryReasons
 from raftq.queues.features.groups.fair_queues import FairQueues
 from raftq.queues.features.groups.group_limits import GroupLimits
 from raftq.queues.features.groups.rate_limits import RateLimits
@@ -53,7 +54,7 @@ __all__ = ["InvariantBroken", "Machine"]
 #: lease limits reduce it. `CancelledParts` looks up a dropped part before `Batches` forgets it.
 FEATURES: Final[tuple[type[Feature], ...]] = (
     *(MessageHistory, Results, CancelledParts, Batches, MessageTtls, UniqueJobs, ReplaceKeys, GroupLimits, RateLimits),
-    *(LeaseLimits, FairQueues),
+    *(LeaseLimits, FairQueues, ExpiryReasons),
     *(QueueOptions, QueueMetadata, Partitions, Pauses, Topics, Schedules, Tokens, IdSkips),
     ArchiveOptions,
 )

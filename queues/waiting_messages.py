@@ -198,8 +198,8 @@ class WaitingMessages:
 class FailureReasons:
     """Stores the reason of each message's last failure.
 
-    Only a nack with a reason adds a record. Every other failure removes the record, so that the text never describes an
-    earlier failure.
+    Only a failure with a reason adds a record. Every other failure removes the record, so that the text never describes
+    an earlier failure.
     """
 
     def __init__(self, txn: Tables) -> None:
@@ -209,6 +209,10 @@ class FailureReasons:
         """Return the reason given with the message's last nack in this queue, or None."""
         value = self._txn.get(keys.position_key(keys.REASON, queue, priority, number))
         return None if value is None else value.decode()
+
+    def put(self, queue: int, priority: int, number: int, reason: bytes) -> None:
+        """Give a reason to the failure that was just counted for one message."""
+        self._txn.put(keys.position_key(keys.REASON, queue, priority, number), reason)
 
     def on_failure(self, queue: int, message_range: MessageRange, reason: str = "") -> None:
         """Store the reason of a failure that `message_range.failures` already counts.

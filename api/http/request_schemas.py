@@ -22,6 +22,7 @@ from raftq.queues.features.tokens import GRANTS_MAX
 from raftq.requests import (
     DELAY_SECONDS_MAX,
     PERIOD_SECONDS_MAX,
+    REASON_BYTES_MAX,
     RETENTION_SECONDS_MAX,
     BackoffFields,
     Delay,
@@ -380,6 +381,8 @@ class AckOperation(SettleOperation, frozen=True):
 class ExtendWithProgressRequest(ExtendRequest):
     #: Progress of the job: any value. It is stored with the messages until the next report replaces it.
     progress: msgspec.Raw | UnsetType = UNSET
+    #: The `nack_reason` that the messages get if this lease expires: up to 1,024 bytes.
+    expiry_reason: Annotated[str, Meta(max_length=REASON_BYTES_MAX)] | None = None
 
 
 class OperationRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):

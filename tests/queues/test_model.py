@@ -55,6 +55,7 @@ from raftq.queues.commands import (
     Extend,
     ExtendAndReport,
     ExtendLate,
+    ExtendWithReason,
     Grant,
     Lease,
     LeaseBy,
@@ -436,6 +437,8 @@ class MachineModel(
         self.do(Enqueue("default/a", small(b"fails", 5)))
         for kind, options in ((NackWithReason, {"reason": "no answer"}), (again, {})):
             self.lease("default/a", count, 500, None, 8 << 20, False)
+            for queue, number, lease_id, _ in self.leases[-1:]:
+                self.do(ExtendWithReason(queue, number, [Slots(lease_id, [0, kept])], 500, reason="ran alone"))
             if kind is None or not self.leases:
                 self.time_passes(500, 600, 1_000)
                 continue

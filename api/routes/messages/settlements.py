@@ -189,6 +189,12 @@ def extend_factory(
             raise problems.too_large(
                 "receipts", f"A request with {len(progress):,} bytes of progress takes at most {maximum:,} receipts."
             )
+    if reason := payload.expiry_reason:
+        if len(reason.encode()) > REASON_BYTES_MAX:
+            raise problems.invalid("expiry_reason", f"give at most {REASON_BYTES_MAX:,} bytes of text")
+        return partial(
+            commands.ExtendWithReason, queue, lease_ms=lease_ms, request=request, progress=progress, reason=reason
+        )
     return partial(commands.ExtendAndReport, queue, lease_ms=lease_ms, request=request, progress=progress)
 
 

@@ -252,6 +252,7 @@ class Slot:
     deadline_ms: int
     #: "held" while the message is leased, then "acked", or "gone" after any other end of the lease.
     state: str = "held"
+    expiry_reason: str = ""
 
 
 @dataclass(eq=False)

@@ -34,6 +34,7 @@ from raftq.queues.dedup import decode_dedup
 from raftq.queues.expiry import EXCUSED_LEASES
 from raftq.queues.features import attempts, tokens
 from raftq.queues.features.archive_options import ARCHIVE_MODE
+from raftq.queues.features.expiry_reasons import EXPIRY_REASON
 from raftq.queues.features.groups import tables
 from raftq.queues.features.groups.fair_queues import MIGRATION
 from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE
@@ -346,6 +347,7 @@ class _QueueAudit:
         leased = self._count_leased()
         self._check_replace_keys(waiting)
         self._check_reasons()
+        self._check_expiry_reasons(waiting)
         self._check_jobs(waiting)
         self._check_groups(set(self.holders) - waiting)
         queue = self.queue
@@ -521,6 +523,11 @@ class _QueueAudit:
         for key, reason in self._scan_table(keys.REASON):
             if keys.position_of(key) not in self.failed or not 0 < len(reason) <= REASON_BYTES_MAX:
                 raise_invariant_broken(f"reason {reason!r} of {keys.position_of(key)} in {self.queue.key}")
+
+    def _check_expiry_reasons(self, waiting: set[_Position]) -> None:
+        for key, _ in self._scan_table(EXPIRY_REASON):
+            if (position := keys.position_of(key)) not in self.live or position in waiting:
+                raise_invariant_broken(f"{position} in {self.queue.key} has an expiry reason, but no lease")
 
     def _check_jobs(self, waiting: set[_Position]) -> None:
         """Check that only live messages have a job record, only leased messages are marked as cancelled, and outcome

@@ -62,6 +62,7 @@ from raftq.queues.commands import (
     Extend,
     ExtendAndReport,
     ExtendLate,
+    ExtendWithReason,
     FollowUp,
     ForgetArchive,
     Grant,
@@ -196,6 +197,7 @@ class Story:
         await self._cancelled_batch()
         await self._outage()
         await self._tracebacks()
+        await self._expiry_reason()
         await self._paused_groups()
         await self._revoked_attempts()
         await self._do(SkipIds())
@@ -669,6 +671,13 @@ class Story:
         await self._do(
             ReleaseWithReason(name, leased.queue_number, held, RequestKey("r-1", MINUTE_MS), MINUTE_MS, "503")
         )
+
+    async def _expiry_reason(self) -> None:
+        name = "default/suspects"
+        await self._do(Enqueue(name, [_part("a")]))
+        leased = await self._do(Lease(name, 1))
+        held = name, leased.queue_number, [Slots(leased.lease_id, [0])]
+        await self._do(ExtendWithReason(*held, 20 * MINUTE_MS, RequestKey("x-1", MINUTE_MS), b"5", "ran alone"))
 
     async def _tracebacks(self) -> None:
         """Two dead letters that say where their jobs failed."""

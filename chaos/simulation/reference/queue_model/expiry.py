@@ -215,9 +215,12 @@ def _expire_lease(
         slot.message.failures += 1
         slot.message.reason = ""
         queue.counts["expired"] += 1
-        if last and not queue.drop(slot.message):
+        if queue.drop(slot.message):
+            continue
+        slot.message.reason = slot.expiry_reason
+        if last:
             dead.append(slot.message)
-        elif not last:
+        else:
             requeue(meta, queue, slot.message, requeue_delay_ms(model, queue, slot.message, 0))
     later = [slot.deadline_ms for slot in lease if slot.deadline_ms > meta.lease_ms]
     if len(held) > limit:

@@ -182,6 +182,7 @@ def extend_leases(model: ModelState, meta: Meta, command: Extend, queue: Queue) 
         cancelled.append(bytes(slot is not None and slot in held and slot.message.cancelled for slot in slots))
         for slot in held:
             slot.message.progress = getattr(command, "progress", b"") or slot.message.progress
+            slot.expiry_reason = getattr(command, "reason", "") or slot.expiry_reason
         # A lease also remembers its messages that were already settled, for example to answer a repeated ack. Each
         # extension moves their deadline too, which is when they are forgotten.
         for slot in queue.leases[named.lease_id] if held else []:

@@ -1,0 +1,30 @@
+"""The reason that a worker leaves for the case that its lease expires."""
+
+from __future__ import annotations
+
+from raftq.queues.commands import VERSION_MAX, Expire, ExtendAndReport, ExtendWithReason, Release, Slots
+from raftq.queues.features.expiry_reasons import EXPIRY_REASON
+from raftq.replication.commands import SetVersion
+from tests.queues.conftest import QUEUE
+
+
+def test_only_an_expired_lease_leaves_its_reason_and_the_progress_stays(driver):
+    driver.do(SetVersion(VERSION_MAX))
+    driver.enqueue(b"expires", b"released", b"acked", b"unmarked")
+    leased = driver.lease()
+
+    def named(*slots):
+        return QUEUE, leased.queue_number, [Slots(leased.lease_id, list(slots))]
+
+    driver.do(ExtendAndReport(*named(0), progress=b"5"))
+    driver.do(ExtendWithReason(*named(0, 1, 2), reason="ran alone"))
+    driver.restart()
+    driver.do(Release(*named(1)))
+    driver.settle(leased, 2)
+    driver.lease()
+    driver.do(ExtendAndReport(*named(0)))
+    driver.lease_ms += 31_000
+    driver.do(Expire())
+    found = [(each.failures, each.nack_reason, each.progress) for each in driver.machine.deliveries(driver.lease())]
+    assert found == [(1, "ran alone", b"5"), (1, None, b""), (1, None, b"")]
+    assert not driver.keys(EXPIRY_REASON)
