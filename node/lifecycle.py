@@ -23,7 +23,7 @@ from raftq.api.app import Api
 from raftq.api.interfaces import Backup, BackupRefused, Limits, NodeMetric, SecretState
 from raftq.api.request import advertised_urls
 from raftq.api.state.member_reports import CertificateExpiry, MemberReport
-from raftq.node import damage, first_token, listen_sockets, startup_checks
+from raftq.node import damage, first_token, listen_sockets, log_buffer, startup_checks
 from raftq.node.archive.archive import Archive
 from raftq.node.archive.store import Budget
 from raftq.node.backups import Backups
@@ -196,6 +196,7 @@ class Node:
             other_nodes=old_site.other_nodes(),
             stopped_by=old_site.stopped_by,
             certificate=expiry,
+            dropped_log_lines=log_buffer.current_gap().lines,
         )
 
     async def _on_peer_request(self, name: str, data: bytes) -> bytes:

@@ -7,14 +7,18 @@ the standard `logging` module are included.
 from __future__ import annotations
 
 import logging
+import os
 import re
+import stat
 import sys
+from contextlib import suppress
 from typing import Any, Literal
 
 import structlog
 from structlog.typing import EventDict, Processor
 
 from raftq import terminals
+from raftq.node.log_buffer import BufferedHandler
 
 Format = Literal["auto", "json", "logfmt", "human"]
 
@@ -34,7 +38,7 @@ def setup(level: str, log_format: Format, node_id: str) -> None:
 
     stamp = structlog.processors.TimeStamper(fmt="iso", utc=True, key="time")
     common: list[Processor] = [structlog.stdlib.add_log_level, stamp, name_node]
-    handler = logging.StreamHandler(sys.stderr)
+    handler = _stderr_handler()
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
             foreign_pre_chain=common, processors=_final_processors(resolve_format(log_format))
@@ -50,6 +54,14 @@ def setup(level: str, log_format: Format, node_id: str) -> None:
         logger_factory=structlog.stdlib.LoggerFactory(),
         cache_logger_on_first_use=True,
     )
+
+
+def _stderr_handler() -> logging.Handler:
+    """A pipe, a socket or a terminal blocks when its reader stops. A file has no reader, and is written directly."""
+    with suppress(AttributeError, OSError):  # stderr is closed, or has no file descriptor
+        if not stat.S_ISREG(os.fstat(sys.stderr.fileno()).st_mode):
+            return BufferedHandler(sys.stderr.fileno(), sys.stderr.encoding)
+    return logging.StreamHandler(sys.stderr)
 
 
 def resolve_format(log_format: Format) -> Literal["json", "logfmt", "human"]:

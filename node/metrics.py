@@ -9,6 +9,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 from raftq.api.interfaces import NodeMetric
 from raftq.node.archive.archive import Archive
 from raftq.node.config import Config
+from raftq.node.log_buffer import dropped_total
 from raftq.node.reseed.upkeep import ReseedUpkeep
 from raftq.node.security import Security
 from raftq.queues.archive.records import FINISHED, PURGED
@@ -67,6 +68,13 @@ def _metrics() -> Iterator[Metric]:
     yield Metric("raftq_reseed_kept_bytes", "gauge", text, lambda node: node.reseed.kept_bytes)
     text = "Number of times that this node has seen a new leader."
     yield Metric("raftq_leaders_met_total", "counter", text, lambda node: node.leaders_met)
+    text = "Number of times that this node has transferred the leadership, because its disk was much slower than "
+    text += "the other voters' disks."
+    yield Metric("raftq_slow_disk_transfers_total", "counter", text, lambda node: node.replica.disk_latency.transfers)
+    text = "Log lines that were dropped, because the node's stderr was not read. Audit lines are included."
+    yield Metric("raftq_dropped_log_lines_total", "counter", text, lambda _node: dropped_total().lines)
+    text = "Audit lines that were dropped, because the node's stderr was not read."
+    yield Metric("raftq_dropped_audit_lines_total", "counter", text, lambda _node: dropped_total().audit_lines)
     text = "Earliest expiry of this node's certificates and CA certificates, as Unix time. +Inf if there are none."
     yield Metric("raftq_certificate_expires_timestamp_seconds", "gauge", text, _first_expiry)
     text = "Time since the last data verification, regardless of its result. +Inf if there was none."

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
@@ -57,6 +57,9 @@ class RaftReplica(Cycle[View]):
             halts=applier.halts.members(),
             halt=applier.decisions.summary({peer.id for peer in peers if peer.reachable} - damaged, damaged),
             upgrade_waits_for=self._members.standbys_delaying_upgrade() if raft.standbys else [],
+            connected=self._members.failure_detector.connected_members(),
+            write_seconds=self.writer.last_seconds,
+            reseed_obstacles=self._verifier.corruption.obstacles(),
         )
 
     def _peer_status(self, node: str) -> PeerStatus:
@@ -157,6 +160,10 @@ class RaftReplica(Cycle[View]):
 
     async def _verify_data(self) -> Mapping[str, str]:
         return (await self._verifier.run()).nodes
+
+    def keep_vote_while(self, obstacle: Callable[[], str]) -> None:
+        """After a scan has found corruption, keep voting while `obstacle` returns a reason against a re-seed."""
+        self._verifier.corruption.find_obstacle = obstacle
 
     def has_rejoined(self) -> bool:
         """Return whether the applied configuration has this data folder as a voter or a standby."""

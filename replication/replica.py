@@ -149,7 +149,7 @@ class PeerStatus(msgspec.Struct):
     disk_low: bool = False
 
 
-ProblemKind = Literal["disk-low", "disk-near", "clock", "ahead", "lag", "behind"]
+ProblemKind = Literal["disk-low", "disk-near", "disk-slow", "clock", "ahead", "lag", "behind"]
 
 
 class MemberProblem(msgspec.Struct, frozen=True):
@@ -161,9 +161,10 @@ class MemberProblem(msgspec.Struct, frozen=True):
     #: How long the problem has lasted. A lower bound, because a new leader counts from its election.
     seconds: float
     #: Depending on `kind`: free bytes on the disk, entries that the member is behind, or milliseconds that a clock is
-    #: ahead.
+    #: ahead or that a log write takes.
     amount: int
-    #: For a disk that is low: a text with how much space it has and how much it needs.
+    #: For a disk that is low: a text with how much space it has and how much it needs. For a slow disk: the fastest
+    #: voter.
     text: str = ""
 
 
@@ -235,6 +236,8 @@ class Reseed(msgspec.Struct, frozen=True):
     reason: str = ""
     #: False if the member waits for an operator.
     automatic: bool = True
+    #: True if the member's own machine rules out the re-seed, so that waiting does not help.
+    is_blocked: bool = False
 
 
 class Status(msgspec.Struct):
@@ -267,6 +270,12 @@ class Status(msgspec.Struct):
     halt: HaltSummary | None = None
     #: The standbys that a new machine version waits for, because they run an older release or have not connected.
     upgrade_waits_for: list[str] = []
+    #: The members to which this node has an open connection, whether they respond or not.
+    connected: list[str] = []
+    #: Duration of this node's last log write.
+    write_seconds: float = 0.0
+    #: Corrupt voter -> why its own machine rules out a re-seed.
+    reseed_obstacles: dict[str, str] = {}
 
 
 def entries_behind(last: int, committed: int, match: int | None, applied: int | None) -> int:

@@ -177,7 +177,11 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "backup from each, and replace the nodes that you do not trust.",
     },
     "unverified": {"length": "2 days"},
-    "no-majority": {"others": ", and does not reach `n1` and `n3`"},
+    "no-majority": {
+        "others": ", and does not reach `n1` and `n3`",
+        "advice": "More than half of the voters must reach each other. There is no connection to `n1` and `n3`: start "
+        "what is down, or repair the network.",
+    },
     "halted": {
         "entry": "4711",
         "error": "KeyError",
@@ -186,7 +190,14 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "obstacle": "n3 did not promise to skip the entry",
         "advice": "Start `n3`, or [skip the entry without that node](halts.md#when-the-cluster-has-halted).",
     },
-    "disk": {"state": "900 MiB of free disk. Below its reserve, the cluster refuses enqueues"},
+    "disk": {"state": "900 MiB of free disk. Below its reserve, the cluster refuses enqueues", "advice": ""},
+    "slow-disk": {
+        "write_ms": "120",
+        "fastest": "n1",
+        "effect": "It leads, so every request waits for it",
+        "advice": "",
+    },
+    "dropped-log-lines": {"lines": "1,200 lines"},
     "lagging-node": {"entries": "4,000 entries", "did": "reduced its lag", "length": "2 min"},
     "lagging-standby": {
         "node": "dr1",

@@ -54,6 +54,8 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     #: The recovery because of which the member serves no clients.
     stopped_by: Recovery | None = None
     certificate: CertificateExpiry | None = None
+    #: The lines that the member has dropped since its stderr was last read.
+    dropped_log_lines: int = 0
 
 
 class MemberReports:

@@ -52,6 +52,9 @@ class ReseedUpkeep:
         self._leader_index: int | None = None
         self._last_error = ""
         replica.reseeds.on_approved = self._on_approved
+        if config.reseed_damaged == "auto":
+            # The leader judges by its own tables, which may take somewhat more pages.
+            replica.keep_vote_while(lambda: self._obstacle(replica.environment.tables_bytes() * 9 // 8))
         # Write the copy before any peer sees the new start counter. A single node cannot be re-seeded, and needs none.
         self._addresses = _addresses(replica.status())
         if len(self._addresses) != 1 or (self._folder / member_file.FILE_NAME).exists():
@@ -139,10 +142,11 @@ class ReseedUpkeep:
 
     def _can_be_reseeded(self) -> bool:
         """A halted node still votes, so it is better left running if the leader would keep it waiting."""
-        environment = self._replica.environment
-        has_room = environment.free_bytes() - self._config.disk_reserve_bytes >= 2 * environment.used_bytes()
-        is_repeated = conditions.is_repeated(self._wall() - self.reseeded_seconds)
-        return self._config.reseed_damaged == "auto" and has_room and not is_repeated
+        return self._config.reseed_damaged == "auto" and not self._obstacle(self._replica.environment.used_bytes())
+
+    def _obstacle(self, data_bytes: int) -> str:
+        spare_bytes = self._replica.environment.free_bytes() - self._config.disk_reserve_bytes
+        return conditions.machine_obstacle(spare_bytes, data_bytes, self._wall() - self.reseeded_seconds)
 
     def _on_approved(self, node: str, request: ReseedRequest) -> None:
         self._record("re-seed started", node, {"cause": request.cause})

@@ -102,5 +102,8 @@ class FailureDetector:
             return 0.0
         return self._now - max(self._heard_at.get(node, float("-inf")), self._exempt_until[node])
 
+    def connected_members(self) -> list[str]:
+        return [node for node in self._raft.others if self._connected(node)]
+
     def reachable(self, node: str) -> bool:
         return self._connected(node) and self.silent_seconds(node) < SILENT_SECONDS

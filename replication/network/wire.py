@@ -193,6 +193,8 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
         "disk": NotRequired[tuple[Number, int, Number]],
         # Free bytes on the disk. Sent only by a node whose disk is approaching its reserve.
         "near": NotRequired[Number],
+        # See `DiskLatency.own`. Older versions do not send it.
+        "write_us": NotRequired[tuple[Number, Number]],
         # (first log index, last log index, sum of the hashes of their replies). Older versions do not send it.
         "replies": NotRequired[tuple[Number, Number, Number]],
     },
@@ -217,7 +219,8 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
     # The sender exits, because its data is damaged.
     "damaged": {},
     # A scan of the sender's tables at this log index has found a wrong checksum. The sender keeps voting.
-    "corrupt": {"index": Number},
+    # `obstacle` says why the sender's machine rules out a re-seed.
+    "corrupt": {"index": Number, "obstacle": NotRequired[str]},
     # Asks the leader for a digest, because an entry has failed once on the sender.
     "digest_asked": {},
     # Asks the leader for a quarantine, because entries keep failing once on the sender. The fields are those of `Void`.

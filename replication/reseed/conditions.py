@@ -73,9 +73,7 @@ def find_obstacle(applicant: Applicant, facts: ClusterFacts) -> ReseedDecision |
         return ReseedDecision("waiting", "a change of the members is in progress")
     if reason := _identity_obstacle(applicant, facts):
         return ReseedDecision("refused", reason)
-    reason = (
-        _cause_obstacle(applicant, facts) or _cluster_obstacle(applicant, facts) or _node_obstacle(applicant, facts)
-    )
+    reason = _cause_obstacle(applicant, facts) or _cluster_obstacle(applicant, facts) or node_obstacle(applicant, facts)
     return ReseedDecision("waiting", reason) if reason else None
 
 
@@ -134,18 +132,21 @@ def _cluster_obstacle(applicant: Applicant, facts: ClusterFacts) -> str:
     return ""
 
 
-def _node_obstacle(applicant: Applicant, facts: ClusterFacts) -> str:
+def node_obstacle(applicant: Applicant, facts: ClusterFacts) -> str:
     request = applicant.request
-    if any(is_repeated(seconds) for seconds in (request.reseeded_seconds_ago, facts.reseeded_seconds_ago)):
+    return machine_obstacle(
+        request.spare_bytes, facts.tables_bytes, request.reseeded_seconds_ago, facts.reseeded_seconds_ago
+    )
+
+
+def machine_obstacle(spare_bytes: int, tables_bytes: int, *reseeded_seconds_ago: float | None) -> str:
+    """Return why a node's own machine rules out a re-seed, or "". The node asks this before it gives up its vote."""
+    if any(seconds is not None and seconds < REPEAT_SECONDS for seconds in reseeded_seconds_ago):
         return "it was already re-seeded in the last 24 hours, so its disk or memory may be faulty"
-    needed = 2 * facts.tables_bytes  # a snapshot file, and the tables that are loaded from it
-    if request.spare_bytes < needed:
-        return f"its disk needs {((needed - request.spare_bytes) >> 20) + 1:,} MiB more for a copy and the reserve"
+    needed = 2 * tables_bytes  # a snapshot file, and the tables that are loaded from it
+    if spare_bytes < needed:
+        return f"its disk needs {((needed - spare_bytes) >> 20) + 1:,} MiB more for a copy and the reserve"
     return ""
-
-
-def is_repeated(reseeded_seconds_ago: float | None) -> bool:
-    return reseeded_seconds_ago is not None and reseeded_seconds_ago < REPEAT_SECONDS
 
 
 def digest_obstacle(others: Collection[str], results: Mapping[str, str]) -> str:

@@ -1,7 +1,7 @@
 """Handles a wrong checksum that a scan has found: a digest, a snapshot, a backup, or a listing for monitoring.
 
 No command needs that record yet, and every read verifies it again. So a voter does not give up its vote at once. It
-sends no snapshot or backup, tells the other members, and stops only when the other voters can re-seed it.
+sends no snapshot or backup, tells the other members, and stops only when a re-seed is possible.
 
 Invariant: a scan never takes away the majority. Of two voters that find corruption, neither stops, because each needs
 an intact digest from the other. Nothing is stored: after a restart, the next scan finds the corruption again.
@@ -29,6 +29,8 @@ class Finding(msgspec.Struct, frozen=True):
     #: The log index of the tables in the last scan that failed, and the cluster time of the first.
     index: int
     since_ms: int
+    #: Why the member's own machine rules out a re-seed, or "".
+    obstacle: str = ""
 
 
 class Corruption:
@@ -45,6 +47,8 @@ class Corruption:
         self.error: EnvironmentDamaged | None = None
         #: The members that keep running with corrupt data, including this node.
         self.findings: dict[str, Finding] = {}
+        #: Returns this node's `Finding.obstacle`.
+        self.find_obstacle: Callable[[], str] = str
 
     def register(self, registry: Registry) -> None:
         registry.in_cycle(self._on_report, "corrupt")
@@ -60,7 +64,7 @@ class Corruption:
         if self.error is None:
             _log.error(f"the data is damaged, and this node keeps voting until it can be repaired: {error}")
         self.error = error
-        self._record(raft.id, index)
+        self._record(raft.id, index, self.obstacles().get(raft.id, ""))
         self._report_to(raft.others)
 
     def on_digest(self, node: str, index: int) -> None:
@@ -73,6 +77,9 @@ class Corruption:
     def on_snapshot_installed(self) -> None:
         self.error = None
         self.findings.pop(self._raft.id, None)
+
+    def obstacles(self) -> dict[str, str]:
+        return {node: finding.obstacle for node, finding in self.findings.items() if finding.obstacle}
 
     def has_failed(self, node: str, index: int) -> bool:
         """Return whether no digest at `index` is to be expected from `node`."""
@@ -87,7 +94,13 @@ class Corruption:
         raft = self._raft
         if self.error is None:
             return
-        if raft.id not in raft.voters or (last is not None and self._are_others_intact(last)):
+        own, obstacle = self.findings[raft.id], self.find_obstacle()
+        if obstacle != own.obstacle:
+            if not own.obstacle:
+                _log.error(f"this damaged node keeps voting, because it cannot copy the data again: {obstacle}")
+            self._record(raft.id, own.index, obstacle)
+            self._report_to(raft.others)
+        if raft.id not in raft.voters or (not obstacle and last is not None and self._are_others_intact(last)):
             self._fail(self.error)
         elif raft.snapshot_candidates() and not raft.transferring and (successor := self._successor()):
             raft.transfer(successor)
@@ -116,17 +129,18 @@ class Corruption:
         able = (node for node in intact if raft.can_succeed(node))
         return next((node for node in able if halted_at.get(node) == halted_at.get(raft.id)), None)
 
-    def _record(self, node: str, index: int) -> None:
+    def _record(self, node: str, index: int, obstacle: str) -> None:
         known = self.findings.get(node, Finding(index, self._wall_ms()))
-        self.findings[node] = Finding(max(index, known.index), known.since_ms)
+        self.findings[node] = Finding(max(index, known.index), known.since_ms, obstacle)
 
     def _report_to(self, nodes: list[str]) -> None:
         if self.error is not None:
-            self._members.peers.send(nodes, {"type": "corrupt", "index": self.findings[self._raft.id].index})
+            own = self.findings[self._raft.id]
+            self._members.peers.send(nodes, {"type": "corrupt", "index": own.index, "obstacle": own.obstacle})
 
     def _on_report(self, node: str, message: PeerMessage) -> None:
         if node in self._raft.configuration.members:
-            self._record(node, message["index"])
+            self._record(node, message["index"], message.get("obstacle", ""))
 
     def _on_disconnected(self, node: str, _message: PeerMessage) -> None:
         self.findings.pop(node, None)

@@ -306,3 +306,44 @@ tests:
           - {labels: '{alertname="RaftqFewVoters", cluster="b"}', value: 1}
           - {labels: '{alertname="RaftqNodeCutOff", cluster="c"}', value: 1}
           - {labels: '{alertname="RaftqRenewCertificates", cluster="d"}', value: 1}
+
+  - name: One node has a full disk, a slow disk, or no reader for its log
+    interval: 30s
+    input_series:
+      - {series: 'raftq_causes{job="raftq", cluster="a", type="disk", level="stuck"}', values: "1x20"}
+      - {series: 'raftq_causes{job="raftq", cluster="b", type="disk", level="look"}', values: "1x20"}
+      - {series: 'raftq_causes{job="raftq", cluster="a", type="slow-disk", level="look"}', values: "1x20"}
+      - {series: 'raftq_slow_disk_transfers_total{job="raftq", cluster="b"}', values: "0 1x19"}
+      - {series: 'raftq_slow_disk_transfers_total{job="raftq", cluster="c"}', values: "1x20"}
+      - {series: 'raftq_dropped_log_lines_total{job="raftq", instance="n1"}', values: "0 9x19"}
+      - {series: 'raftq_dropped_log_lines_total{job="raftq", instance="n2"}', values: "9x20"}
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: RaftqEnqueuesRefused
+        exp_alerts:
+          - exp_labels: {severity: critical, job: raftq, cluster: a}
+            exp_annotations:
+              runbook_url: docs/runbooks.md#raftqenqueuesrefused
+              summary: "a refuses enqueues, because a node is below its disk reserve."
+              description: "`raftq why` names the node and the ways out. Leases and acks keep working."
+      - eval_time: 8m
+        alertname: RaftqSlowDisk
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq, cluster: a}
+            exp_annotations:
+              runbook_url: docs/runbooks.md#raftqslowdisk
+              summary: "The disk of a voter of a is, or recently was, much slower than the others."
+              description: "`raftq why` names the node while its disk is slow. Check the disk for errors and for a limit on IOPS."
+          - exp_labels: {severity: warning, job: raftq, cluster: b}
+            exp_annotations:
+              runbook_url: docs/runbooks.md#raftqslowdisk
+              summary: "The disk of a voter of b is, or recently was, much slower than the others."
+              description: "`raftq why` names the node while its disk is slow. Check the disk for errors and for a limit on IOPS."
+      - eval_time: 8m
+        alertname: RaftqLogLinesDropped
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq, instance: n1}
+            exp_annotations:
+              runbook_url: docs/runbooks.md#raftqloglinesdropped
+              summary: "n1 has dropped log lines, because its stderr was not read."
+              description: "Repair the log collector. raftq_dropped_audit_lines_total says whether audit lines are missing too."

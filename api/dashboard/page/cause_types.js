@@ -53,6 +53,8 @@ const CAUSE_TYPES = {
   "no-majority": { title: "No majority of the nodes" },
   halted: { title: "Halted at a log entry" },
   disk: { title: "Low on disk space" },
+  "slow-disk": { title: "The disk is slow" },
+  "dropped-log-lines": { title: "Log lines are dropped" },
   reseed: { title: "The node needs a new copy of the data" },
   "lagging-node": { title: "The node is behind" },
   "lagging-standby": { title: "The standby is behind" },

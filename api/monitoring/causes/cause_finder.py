@@ -162,6 +162,7 @@ class CauseFinder:
             *recovery_rules.find(status, reports, now_ms),
             *node_rules.find(status, now_ms, self._members.handshake_failures(), recovery_rules.replaced_by(reports)),
             *certificate_rules.find(reports, now_ms),
+            *node_rules.find_dropped_log_lines({node: report.dropped_log_lines for node, report in reports.items()}),
         ]
 
     async def _find_failures(self, keys: Sequence[str]) -> list[Finding]:

@@ -50,6 +50,8 @@ CauseType = Literal[
     "no-majority",
     "halted",
     "disk",
+    "slow-disk",
+    "dropped-log-lines",
     "lagging-node",
     "lagging-standby",
     "outdated-standby",
@@ -380,9 +382,9 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "stuck",
         "`{node}` has seen no leader for {length}{others}. Nothing is enqueued, leased or acked.",
         "",
-        "Start the nodes that are down: more than half of them must reach each other. If they are running, read their "
-        "logs.",
-        "The node that handles your request has seen no leader for 5 seconds.",
+        "{advice}",
+        "The node that handles your request has seen no leader for 5 seconds. Either it reaches too few voters, or the "
+        "elections fail, for example because the disks are slow.",
     ),
     "halted": CauseTemplate(
         "stuck",
@@ -395,9 +397,25 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "look",
         "`{node}` has {state}.",
         "",
-        "Ack or delete messages, purge a queue, delete other files on that disk, or use a larger disk.",
+        "Ack or delete messages, purge a queue, delete other files on that disk, or use a larger disk.{advice}",
         "The free disk space of a node has been close to `disk_reserve_bytes` for 5 minutes. When the cluster starts "
-        "to refuse enqueues, the cause is reported immediately, at the level `stuck`.",
+        "to refuse enqueues, the cause is reported immediately, at the level `stuck`. The advice then lists "
+        "[the ways to accept enqueues again](runbooks.md#raftqenqueuesrefused).",
+    ),
+    "slow-disk": CauseTemplate(
+        "look",
+        "A log write takes {write_ms} ms on `{node}`, at least five times as long as on `{fastest}`. {effect}.",
+        "",
+        "Check its disk for errors, for a limit on IOPS, and for other programs that use it.{advice}",
+        "In 8 of the last 10 seconds with writes, a voter's log writes took at least 20 ms, and five times as long as "
+        "another voter's. A slow leader [transfers the leadership](runbooks.md#raftqslowdisk) by itself.",
+    ),
+    "dropped-log-lines": CauseTemplate(
+        "look",
+        "`{node}` has dropped {lines} of its log, because its stderr is not being read.",
+        "",
+        "Repair the program that collects its log, such as journald or the log driver of its container.",
+        "The node's [buffer for log lines](monitoring.md#logs) is full, or the reader of its stderr has exited.",
     ),
     "lagging-node": CauseTemplate(
         "look",
@@ -432,8 +450,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "{advice}",
         "A node has damaged data or an empty folder, and must copy the data from the other nodes (a *re-seed*). The "
         "node first waits for the leader's permission. The cause is reported from then until one hour after the copy. "
-        "The level becomes `stuck` if the node has waited for 90 seconds. If the node needs your approval, the level "
-        "is `stuck` from the start.",
+        "The level becomes `stuck` if the node has waited for 90 seconds. If the node needs your approval, lacks disk "
+        "space, or was already re-seeded within 24 hours, the level is `stuck` from the start.",
     ),
     "clock": CauseTemplate(
         "look",

@@ -1,4 +1,4 @@
-"""Diagnostic rules for nodes: report a missing leader, unreachable or lagging nodes, full disks and wrong clocks.
+"""Diagnostic rules for nodes: report a missing leader, unreachable or lagging nodes, bad disks and wrong clocks.
 
 The rules use this node's cluster status, and read no clock. The leader knows the state of all nodes. Without a leader,
 a node can only report that there is none, and which nodes it cannot reach. The thresholds for disks and clocks match
@@ -8,7 +8,7 @@ the alerts in `deploy/prometheus/alerts.yml`.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -31,10 +31,13 @@ SILENT_SECONDS: Final = 10.0
 STOPPING_SECONDS: Final = 120.0
 #: Report a missing leader after this long. A normal election is faster.
 LEADERLESS_SECONDS: Final = 5.0
+#: Log writes that take this long can make elections fail.
+_SLOW_WRITE_SECONDS: Final = 0.1
 #: Kind of health issue -> how long the leader must observe the issue before it is reported.
 _GRACE_SECONDS: Final = {
     "disk-low": 0.0,
     "disk-near": 300.0,
+    "disk-slow": 0.0,
     "clock": 300.0,
     "ahead": 300.0,
     "lag": 60.0,
@@ -89,7 +92,13 @@ def find(
     yield from standby_rules.find(status, now_ms, failures)
     for issue in status.troubles:
         if issue.seconds >= _GRACE_SECONDS[issue.kind]:
-            yield _health_cause(issue, now_ms)
+            yield _health_cause(status, issue, now_ms)
+
+
+def find_dropped_log_lines(counts: Mapping[str, int]) -> Iterator[Finding]:
+    for node, count in sorted(counts.items()):
+        if count:
+            yield make_finding("dropped-log-lines", None, None, node=node, lines=format_count(count, "line", "lines"))
 
 
 def _no_majority_cause(status: Status, now_ms: int, failures: Mapping[str, str]) -> Finding:
@@ -99,9 +108,37 @@ def _no_majority_cause(status: Status, now_ms: int, failures: Mapping[str, str])
     duration_ms = round(1000 * status.leaderless_seconds)
     since_ms = now_ms - duration_ms
     text, node = "The cluster has no leader", status.node_id
+    length, advice = format_duration(duration_ms), _no_majority_advice(status, failures)
     return make_finding(
-        "no-majority", None, since_ms, headline=text, node=node, length=format_duration(duration_ms), others=others
+        "no-majority", None, since_ms, headline=text, node=node, length=length, others=others, advice=advice
     )
+
+
+def _no_majority_advice(status: Status, failures: Mapping[str, str]) -> str:
+    """Advise starting only the voters of which there is no sign that they run."""
+    voters = [peer for peer in status.peers if peer.voter]
+    missing = [peer.id for peer in voters if not peer.reachable]
+    silent = [f"`{node}`" for node in missing if node in status.connected and node not in failures]
+    absent = [f"`{node}`" for node in missing if node not in status.connected and node not in failures]
+    advice = ["More than half of the voters must reach each other."]
+    if 2 * len(missing) < len(voters):
+        advice = [
+            "Enough voters are running, but no election succeeds. Read their logs, and check their disks, their clocks "
+            "and the network between them. If the disks or the network stay slow, raise `election_ms_min` and "
+            "`election_ms_max`."
+        ]
+    if status.write_seconds >= _SLOW_WRITE_SECONDS:
+        advice.append(f"The disk of `{status.node_id}` is slow: its last log write took {status.write_seconds:.1f} s.")
+    if absent:
+        advice.append(f"There is no connection to {format_list(absent)}: start what is down, or repair the network.")
+    if silent:
+        advice.append(
+            f"Nothing arrives on the open connections to {format_list(silent)}: look for a frozen machine, a hanging "
+            "disk or a broken network."
+        )
+    if failures:
+        advice.append(f"For a node whose handshake fails: {HANDSHAKE_ADVICE}")
+    return " ".join(advice)
 
 
 def _halt_cause(halt: HaltSummary, leader: str | None, *, stops_work: bool) -> Finding:
@@ -140,17 +177,48 @@ def _silent_node_cause(peer: PeerStatus, seconds: float, now_ms: int, failure: s
     )
 
 
-def _health_cause(issue: MemberProblem, now_ms: int) -> Finding:
+def _low_disk_advice(status: Status, node: str | None) -> str:
+    """Return the ways to accept enqueues again without more space. None of them may cost the majority."""
+    advice = f" To gain time, restart `{node}` with a lower `disk_reserve_bytes`."
+    unfit = {issue.node for issue in status.troubles if issue.kind == "disk-low"}
+    unfit |= {*status.verification.corrupt, *(halt.node for halt in status.halts)}
+    voters = {peer.id: peer for peer in status.peers if peer.voter}
+    if 2 * sum(peer.reachable and name not in unfit for name, peer in voters.items()) <= len(voters):
+        return advice
+    advice += f" The other voters have room, so its disk no longer counts if you stop `{node}`"
+    if node not in voters:
+        return f"{advice}."
+    return (
+        f"{advice}, or make it a standby with `raftq cluster demote {node}`. Until it votes again, the cluster "
+        "tolerates fewer failures."
+    )
+
+
+def _slow_disk_cause(status: Status, issue: MemberProblem, since_ms: int) -> Finding:
+    effect, advice = "Requests wait for it whenever the faster voters are no majority", ""
+    if issue.node == status.leader:
+        effect = "It leads, so every request waits for it"
+        advice = f" If the other voters are healthy, run `raftq cluster transfer {issue.text}`."
+    facts: dict[str, Any] = {"write_ms": issue.amount, "fastest": issue.text, "effect": effect, "advice": advice}
+    return make_finding("slow-disk", None, since_ms, node=issue.node, **facts)
+
+
+def _health_cause(status: Status, issue: MemberProblem, now_ms: int) -> Finding:
     node, amount, duration_ms = issue.node, issue.amount, round(1000 * issue.seconds)
     since_ms, length = now_ms - duration_ms, format_duration(duration_ms)
     match issue.kind:
         case "disk-low":
             state = f"{issue.text}, so the cluster refuses enqueues"
             headline = f"New messages are refused: the disk of {node} is full"
-            return make_finding("disk", None, since_ms, level="stuck", node=node, state=state, headline=headline)
+            advice = _low_disk_advice(status, node)
+            return make_finding(
+                "disk", None, since_ms, level="stuck", node=node, state=state, headline=headline, advice=advice
+            )
+        case "disk-slow":
+            return _slow_disk_cause(status, issue, since_ms)
         case "disk-near":
             state = f"{amount >> 20:,} MiB of free disk. Below its reserve, the cluster refuses enqueues"
-            return make_finding("disk", None, since_ms, node=node, state=state)
+            return make_finding("disk", None, since_ms, node=node, state=state, advice="")
         case "lag" | "behind":
             entries, did = (
                 format_count(amount, "entry", "entries"),

@@ -18,10 +18,16 @@ from raftq.api.monitoring.causes.metrics_summary import CauseLabels
 #: A type that a release does not know -> the closest type that it knows. The texts of a cause stay the same.
 Translation = Mapping[CauseType, CauseType]
 
-ALL_TYPES: Final = "-0.6"
+ALL_TYPES: Final = "-0.7"
 
+#: Each type that was added after 0.6.0 -> the closest type of 0.4.0.
+TYPES_AFTER_0_6: Final[Translation] = {
+    "slow-disk": "lagging-node",
+    "dropped-log-lines": "lagging-node",
+}
 #: Each type that was added after 0.5.0 -> the closest type of 0.4.0.
 TYPES_AFTER_0_5: Final[Translation] = {
+    **TYPES_AFTER_0_6,
     "certificate": "clock",
     "other-cluster": "lagging-node",
     "few-voters": "lagging-node",
@@ -49,9 +55,11 @@ OLDER_TYPES: Final[Translation] = {
 
 def parse_request(name: str) -> tuple[str, Translation]:
     """Return the name of a peer request without its suffix, and the translation that its sender needs."""
-    if name.endswith(ALL_TYPES):
-        return name.removesuffix(ALL_TYPES), {}
-    return (name.removesuffix("-0.5"), TYPES_AFTER_0_5) if name.endswith("-0.5") else (name, OLDER_TYPES)
+    translations: dict[str, Translation] = {ALL_TYPES: {}, "-0.6": TYPES_AFTER_0_6, "-0.5": TYPES_AFTER_0_5}
+    for suffix, types in translations.items():
+        if name.endswith(suffix):
+            return name.removesuffix(suffix), types
+    return name, OLDER_TYPES
 
 
 def older_cause(cause: Cause, types: Translation) -> Cause:

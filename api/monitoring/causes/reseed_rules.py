@@ -9,6 +9,7 @@ from raftq.replication.replica import Reseed, Status
 
 #: A node that waits for longer than this probably needs a person. An empty folder must wait for a minute anyway.
 STUCK_SECONDS: Final = 90.0
+MACHINE_ADVICE: Final = "If it lacks room, enlarge its disk or delete other files there. If it is faulty, replace it."
 AFTER_THE_HALT: Final = "No node can be repaired or replaced while the cluster is halted, so end the halt first."
 
 
@@ -49,5 +50,8 @@ def finding(status: Status, reseed: Reseed, now_ms: int) -> Finding:
         state = f"has {what}, and waits to copy the data again: {reseed.reason}"
     else:
         state = f"runs with {what}, and takes no part until it is replaced"
-    level: Level = "look" if is_standby or (reseed.automatic and reseed.seconds < STUCK_SECONDS) else "stuck"
+    if reseed.is_blocked:
+        advice = f"{MACHINE_ADVICE} {advice}"
+    may_resolve = reseed.automatic and not reseed.is_blocked and reseed.seconds < STUCK_SECONDS
+    level: Level = "look" if is_standby or may_resolve else "stuck"
     return make_finding("reseed", None, since_ms, level=level, node=node, state=state, advice=advice)

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 from raftq.api.monitoring.causes.cause_types import Finding, format_duration, format_list, make_finding
-from raftq.api.monitoring.causes.reseed_rules import AFTER_THE_HALT, is_cluster_halted
+from raftq.api.monitoring.causes.reseed_rules import AFTER_THE_HALT, MACHINE_ADVICE, is_cluster_halted
 from raftq.replication.replica import Status
 from raftq.replication.verification_results import AGREEING_VOTERS_MIN
 
@@ -30,6 +30,10 @@ def find(cluster: Status, now_ms: int, repairing: Collection[str], *, is_leaderl
         if node not in status.damaged:
             state = "has found a wrong checksum in its data, and keeps voting until it can be repaired"
             advice = _corruption_advice(cluster)
+            if obstacle := cluster.reseed_obstacles.get(node):
+                state += f". It cannot copy the data again: {obstacle}"
+                is_alone = len(status.corrupt) == 1 and not status.damaged
+                advice = MACHINE_ADVICE if is_alone else f"{MACHINE_ADVICE} {advice}"
             yield make_finding("damaged-node", None, since_ms, node=node, state=state, advice=advice)
     if (last := status.last) is not None:
         undecided = [f"`{node}`" for node, outcome in last.nodes.items() if outcome == "undecided"]

@@ -37,11 +37,15 @@ class Scene:
             status=lambda: self.status,
             has_rejoined=lambda: self.votes,
             is_standby=False,
+            keep_vote_while=lambda obstacle: setattr(self, "obstacle", obstacle),
             reported_applied_index=lambda _node: self.leader_applied,
             wall_ms=lambda: 0,
             fail=self.failures.append,
             environment=SimpleNamespace(
-                value=lambda _name: self.members, free_bytes=lambda: self.free, used_bytes=lambda: GIB
+                value=lambda _name: self.members,
+                free_bytes=lambda: self.free,
+                used_bytes=lambda: GIB,
+                tables_bytes=lambda: GIB,
             ),
         )
         config = Config(node_id="n3", cluster_id="c1", data=folder, **settings)
@@ -114,3 +118,12 @@ async def test_a_halted_node_that_is_still_catching_up_keeps_its_data(tmp_path: 
     scene.leader_applied += 5  # a busy leader is always ahead
     await scene.steps(15)
     assert [type(error) for error in scene.failures] == [TablesDiffer]
+
+
+def test_a_corrupt_voter_knows_when_its_machine_rules_out_a_reseed(tmp_path):
+    scene = Scene(tmp_path)
+    assert "24 hours" in scene.obstacle()
+    scene.now += 86_400
+    assert scene.obstacle() == ""
+    scene.free = 2 * GIB
+    assert "MiB more" in scene.obstacle()

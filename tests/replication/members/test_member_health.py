@@ -23,7 +23,8 @@ class Leader:
         silence: Any = SimpleNamespace(reachable=lambda _node: self.reachable)
         clock: Any = SimpleNamespace(offset_of=self.clocks.get, offset_ms=0.0)
         disks: Any = self.disks
-        self.troubles = MemberHealth(raft, silence, disks, clock, lambda _node: self.loads)
+        latency: Any = SimpleNamespace(slow_voters=dict)
+        self.troubles = MemberHealth(raft, silence, disks, latency, clock, lambda _node: self.loads)
 
     def run(self, seconds: int, *, come: int = 100, taken: int = 100, applied: int = 100) -> dict[str, float]:
         """Let entries come each second. The follower takes and applies some. Return the troubles and their seconds."""

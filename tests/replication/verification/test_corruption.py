@@ -80,3 +80,19 @@ async def test_a_backup_that_finds_corruption_stops_the_node_only_after_the_othe
         await until(lambda: isinstance(cluster.fatal.get("n3"), EnvironmentDamaged))
         await until(lambda: leader.status().verification.last is not None)
         assert leader.status().verification.last.nodes == {"n1": "equal", "n2": "equal", "n3": "damaged"}
+
+
+@pytest.mark.long  # waits for several health checks
+async def test_a_corrupt_voter_keeps_its_vote_until_it_has_room_for_a_reseed(tmp_path):
+    async with replicas(tmp_path, verify_interval=0) as cluster:
+        leader = await enqueue_everywhere(cluster)
+        await restart_changed(cluster, "n3", with_wrong_checksum)
+        node = cluster.running["n3"]
+        node.keep_vote_while(lambda: "no room")
+        await leader.verify()
+        await until(lambda: leader.status().reseed_obstacles == {"n3": "no room"})
+        await until(lambda: (last := node.status().verification.last) is not None and last.nodes["n2"] == "equal")
+        node._verifier.tick()
+        assert not cluster.fatal
+        node.keep_vote_while(str)
+        await until(lambda: isinstance(cluster.fatal.get("n3"), EnvironmentDamaged))

@@ -140,3 +140,46 @@ async def test_without_a_majority_every_queue_is_stuck(client: Client, monkeypat
     for path in ("/v1/causes", "/v1/queues/jobs/causes"):
         causes = (await client("GET", path)).json["causes"]
         assert (causes[0]["type"], causes[0]["level"]) == ("no-majority", "stuck")
+
+
+def advice(seen, failures=None):
+    return next(node_rules.find(seen, NOW_MS, failures)).cause.help
+
+
+def test_running_nodes_are_not_to_be_started_when_elections_fail():
+    leaderless = {"leader": None, "leaderless_seconds": 9.0}
+    slow = advice(status(peer("n2"), peer("n3"), write_seconds=0.5, **leaderless))
+    assert ("no election succeeds" in slow, "took 0.5 s" in slow, "start" in slow.lower()) == (True, True, False)
+    silent = status(peer("n2", 9.0), peer("n3", 9.0), connected=["n2"], **leaderless)
+    assert "no connection to `n3`: start" in advice(silent)
+    assert "open connections to `n2`" in advice(silent)
+    assert "start" not in advice(silent, {"n3": "another secret"}).lower()
+
+
+@pytest.mark.parametrize(
+    ("low", "silent", "may_leave"), [(["n2"], None, True), (["n2", "n3"], None, False), (["n2"], 5.0, False)]
+)
+def test_a_full_follower_is_to_be_taken_out_only_if_a_majority_has_room(low, silent, may_leave):
+    troubles = [MemberProblem("disk-low", node, 1.0, 0, "9 MiB left") for node in low]
+    text = advice(status(peer("n2"), peer("n3", silent), troubles=troubles))
+    assert "lower `disk_reserve_bytes`" in text
+    assert ("stop `n2`" in text, "`raftq cluster demote n2`" in text) == (may_leave, may_leave)
+
+
+@pytest.mark.parametrize("node", ["n1", "n2"])
+def test_a_slow_disk_is_reported_with_a_transfer_only_for_the_leader(node):
+    seen = status(peer("n2"), peer("n3"), troubles=[MemberProblem("disk-slow", node, 0.0, 120, "n3")])
+    assert f"120 ms on `{node}`" in texts(seen)[0]
+    assert ("`raftq cluster transfer n3`" in advice(seen)) == (node == "n1")
+
+
+def test_a_corrupt_voter_without_room_is_stuck():
+    seen = status(peer("n2"), peer("n3"), reseed_obstacles={"n3": "its disk needs 9 MiB more"})
+    seen.verification.corrupt["n3"] = NOW_MS
+    [found] = node_rules.find(seen, NOW_MS)
+    assert (found.cause.level, "9 MiB more" in found.cause.text, "enlarge" in found.cause.help) == ("stuck", True, True)
+
+
+def test_only_nodes_that_drop_log_lines_are_reported():
+    [found] = node_rules.find_dropped_log_lines({"n1": 0, "n2": 1200})
+    assert found.cause.text.startswith("`n2` has dropped 1,200 lines")

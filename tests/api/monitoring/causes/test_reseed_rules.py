@@ -57,3 +57,8 @@ def test_a_node_whose_new_copy_is_damaged_too_is_not_reported_as_copying() -> No
 def test_the_old_site_does_not_report_an_earlier_copy_of_the_recovered_node() -> None:
     seen = status(peer("n2"), peer("dr1", 500.0), reseeds=[replace(WAITING, node="dr1", state="copying")])
     assert list(node_rules.find(seen, NOW_MS, replaced_by=RECOVERY)) == []
+
+
+def test_a_node_without_room_for_its_copy_is_stuck_at_once():
+    [found] = node_rules.find(status(peer("n2"), peer("n3", 1.0), reseeds=[replace(WAITING, is_blocked=True)]), NOW_MS)
+    assert (found.cause.level, "enlarge its disk" in found.cause.help) == ("stuck", True)
