@@ -21,13 +21,14 @@ from raftq.api.routes.messages.copies import CopyResult
 from raftq.client.errors import Forbidden, Refused
 from raftq.client.models import NewMessage, NextMessage
 from raftq.queues.features.queue_export import MessageCopy, QueueCopy
+from raftq.queues.features.replay_states import KEEP_MS
 from raftq.queues.reads import END
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
-#: How long the cluster remembers the id of an enqueue request, so that a rerun adds no duplicates.
-_REQUEST_SECONDS: Final = 3_600.0
+#: How long the cluster remembers the id of an enqueue request, so that a rerun adds no duplicates. As for an undo.
+_REQUEST_SECONDS: Final = KEEP_MS / 1000
 
 
 class QueueCopier:

@@ -37,7 +37,7 @@ def restore_queue(file: Path, queue: str, target: str, *, adds: bool) -> None:
 
     With `adds`, the target may already exist. Raises Fatal.
     """
-    advice = "To continue it, run the same command with --add within an hour: later, messages are added twice"
+    advice = "To continue it, run the same command with --add within 7 days: later, messages are added twice"
     with reporting_interruption(f"the restore of {target} is incomplete. {advice}"):
         head = restore.verify_backup(file)
         with open_backup(file) as view:

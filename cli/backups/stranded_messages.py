@@ -35,7 +35,7 @@ _SETTLED_MS = 500
 
 def restore_stranded(file: Path, queue: str | None) -> None:
     """Enqueue the stranded messages of one queue, or of all queues of the namespace. Raises Fatal."""
-    advice = "To continue, run the same command within an hour: later, messages are added twice"
+    advice = "To continue, run the same command within 7 days: later, messages are added twice"
     with reporting_interruption(f"some stranded messages are still missing. {advice}"):
         head = restore.verify_backup(file)
         with open_backup(file) as view:

@@ -74,6 +74,16 @@ async def test_a_restored_queue_that_was_purged_can_be_restored_again(raftq: Raf
     assert counts[1] == counts[0] > 0
 
 
+async def test_a_restore_that_is_resumed_after_six_days_adds_nothing_twice(raftq):
+    raftq.node.replica.apply(SetVersion(VERSION_MAX))
+    counts = []
+    for _ in range(2):
+        assert (await raftq("restore", str(BACKUP), "--queue", "jobs", "--add")).code == 0
+        counts.append(raftq.node.replica.stale().queue("default/jobs").enqueued)
+        raftq.node.replica.later(6 * 86_400)
+    assert counts[0] == counts[1] > 0
+
+
 async def test_a_partition_is_not_restored_as_a_plain_queue_of_its_name(raftq: Raftq) -> None:
     raftq.node.replica.apply(SetVersion(VERSION_MAX))
     restore = ("restore", str(BACKUP), "--queue")
