@@ -83,8 +83,8 @@ _NEXT_STEPS = """Next steps:
 @click.option(
     "--serve-again",
     is_flag=True,
-    help="Recover nothing, but let a node that --stop-old-site has stopped serve clients again, for good. The node may "
-    "be running.",
+    help="Recover nothing, but let a node that --stop-old-site has stopped serve clients again. A later recovery can "
+    "stop it again. The node may be running.",
 )
 @click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
 def recover(
@@ -169,12 +169,13 @@ def _serve_again(data: Path) -> None:
     data_folders.require_data_folder(data)
     try:
         with data_folders.keep_owner(data):
-            records.allow_serving(data)
+            overruled = records.allow_serving(data, time.time_ns() // 1_000_000)
     except OSError as error:
         raise Fatal(Exit.CONFIG, f"cannot write to {data}: {error.strerror}. Run this as the node's user") from error
+    which = "all recoveries so far" if overruled is None else f"the recovery as {overruled.cluster_id}"
     echo(
-        f"The node of {data} serves clients again, and no recovery stops it from now on. Repeat this on the other "
-        "nodes.\nWhile the recovered cluster runs too, both deliver the same messages."
+        f"The node of {data} serves clients again, despite {which}. A later recovery can stop it. Repeat this on the "
+        "other nodes.\nWhile the recovered cluster runs too, both deliver the same messages."
     )
 
 

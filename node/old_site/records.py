@@ -22,7 +22,7 @@ T = TypeVar("T")
 RECOVERIES: Final = "recoveries.json"
 #: The recovery that has stopped this node from serving clients.
 REPLACED: Final = "replaced.json"
-#: While this file exists, no recovery stops this node.
+#: A Unix time in milliseconds. An operator has overruled the recoveries up to this time, so they do not stop this node.
 SERVE_AGAIN: Final = "serve-again"
 
 _log = structlog.get_logger("raftq.node")
@@ -51,13 +51,29 @@ def write_replaced(folder: Path, recovery: Recovery) -> None:
     _write(folder / REPLACED, msgspec.json.encode(recovery))
 
 
-def may_serve_again(folder: Path) -> bool:
-    return (folder / SERVE_AGAIN).exists()
+def may_serve_again(folder: Path, recovery: Recovery) -> bool:
+    return recovery.at_ms <= _overruled_until_ms(folder)
 
 
-def allow_serving(folder: Path) -> None:
-    """Raises OSError."""
-    _write(folder / SERVE_AGAIN, b"")
+def allow_serving(folder: Path, now_ms: int) -> Recovery | None:
+    """Overrule the recovery that has stopped this node, and return it. Raises OSError.
+
+    A node that is not stopped may yet learn of the stop, so there all recoveries up to `now_ms` are overruled.
+    """
+    recovery = _read(folder / REPLACED, Recovery)
+    if recovery is not None and may_serve_again(folder, recovery):
+        recovery = None
+    until_ms = max(now_ms if recovery is None else recovery.at_ms, _overruled_until_ms(folder))
+    _write(folder / SERVE_AGAIN, msgspec.json.encode(until_ms))
+    return recovery
+
+
+def _overruled_until_ms(folder: Path) -> int:
+    path = folder / SERVE_AGAIN
+    try:
+        return int(path.read_bytes() or 1000 * path.stat().st_mtime)  # 0.6.0 wrote an empty file
+    except (OSError, ValueError):
+        return -1
 
 
 def forget_replacement(folder: Path) -> None:

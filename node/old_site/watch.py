@@ -105,18 +105,18 @@ class OldSiteWatch:
             self.step()
 
     def step(self) -> None:
-        if self.stopped_by is not None and records.may_serve_again(self._folder):
+        if self.stopped_by is not None and records.may_serve_again(self._folder, self.stopped_by):
             _log.warning("this node serves clients again, as an operator has decided")
             self.stopped_by = None
             self._on_stopped(False)
 
     def _stop(self, recovery: Recovery) -> bool:
         """Stop serving clients, unless an operator has ruled that out. Return whether the node has stopped."""
-        if records.may_serve_again(self._folder):
+        if records.may_serve_again(self._folder, recovery):
             return False
         _log.error(
             f"this node serves no clients, because {recovery.node} was recovered as the cluster {recovery.cluster_id} "
-            "with --stop-old-site. Its data is kept. To let it serve again, for good: raftq recover --serve-again "
+            "with --stop-old-site. Its data is kept. To let it serve again: raftq recover --serve-again "
             f"--data {self._folder}"
         )
         self.stopped_by = recovery

@@ -124,18 +124,39 @@ def test_a_node_learns_the_stop_from_a_member_unless_it_may_serve_again(
     tmp_path: Path, cluster_id: str, has_secret: bool, serves_again: bool, stops: list[bool]
 ) -> None:
     if serves_again:
-        records.allow_serving(tmp_path)
+        records.allow_serving(tmp_path, 9500)
     site = Site(tmp_path, cluster_id, has_secret=has_secret)
     for report in (MemberReport(), MemberReport(stopped_by=RECOVERY), MemberReport(stopped_by=RECOVERY)):
         site.watch.on_report(report)
     assert site.stops == Site(tmp_path, cluster_id).stops == stops
 
 
+@pytest.mark.parametrize("decision", ["while stopped", "in advance", "by 0.6.0"])
+def test_a_later_recovery_stops_a_node_that_serves_again(tmp_path, decision):
+    if decision != "in advance":
+        Site(tmp_path, "old").watch.on_refused("dr1", REFUSAL)
+    if decision == "by 0.6.0":
+        (tmp_path / records.SERVE_AGAIN).touch()
+        os.utime(tmp_path / records.SERVE_AGAIN, (10, 10))
+    else:
+        records.allow_serving(tmp_path, 99_000 if decision == "while stopped" else 10_000)
+    site = Site(tmp_path, "old")
+    site.watch.on_refused("dr1", REFUSAL)
+    assert site.stops == []
+    site.watch.on_refused("dr1", Refusal("", recovery=replace(RECOVERY, at_ms=20_000)))
+    site.watch.step()
+    assert site.stops == Site(tmp_path, "old").stops == [True]
+    records.allow_serving(tmp_path, 0)
+    site.watch.step()
+    site.watch.on_refused("dr1", REFUSAL)
+    assert site.stops == [True, False]
+
+
 def test_a_record_is_not_written_through_a_link_in_the_data_folder(tmp_path: Path) -> None:
     (other := tmp_path / "other").write_text("kept")
     for name in (records.SERVE_AGAIN, records.RECOVERIES):
         (tmp_path / f"{name}.part").symlink_to(other)
-    records.allow_serving(tmp_path)
+    records.allow_serving(tmp_path, 9500)
     records.write_recoveries(tmp_path, [RECOVERY])
     assert other.read_text() == "kept"
 
@@ -165,12 +186,13 @@ def test_a_node_that_has_copied_the_recovery_knows_the_old_site_until_it_is_shut
 
 def test_each_recovery_is_recorded_and_no_earlier_cluster_id_is_used_again(tmp_path: Path) -> None:
     folder = folder_of(tmp_path / "n1", (2, regular(7, 8000)))
-    records.allow_serving(folder)
+    records.allow_serving(folder, 9999)
     recovery.recover(folder, "c2", "h:1", 9000, stops_old_site=True)
     recovery.recover(folder, "c3", "h:1", 9500)
     first, second = records.read_recoveries(folder, "c3")
     assert (first.old_cluster_id, first.point_ms, first.at_ms, first.stops_old_site) == ("c1", 8000, 9000, True)
-    assert (second.old_cluster_id, second.stops_old_site, records.may_serve_again(folder)) == ("c2", False, False)
+    assert (second.old_cluster_id, second.stops_old_site) == ("c2", False)
+    assert not records.may_serve_again(folder, first)
     assert records.read_recoveries(folder, "c2") == [first], "the second one would count as interrupted"
     with pytest.raises(Fatal, match="needs another id than c1"):
         recovery.recover(folder, "c1", "h:1", 9900)

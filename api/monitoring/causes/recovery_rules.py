@@ -53,9 +53,7 @@ def _replaced_cause(status: Status, recovery: Recovery, reports: Mapping[str, Me
     )
     if stopped:
         state += f". {_names(stopped)} {'serves' if len(stopped) == 1 else 'serve'} no clients"
-        advice += (
-            "To let a node serve again, for good, run `raftq recover --serve-again --config FILE` on its machine. "
-        )
+        advice += "To let a node serve again, run `raftq recover --serve-again --config FILE` on its machine. "
     else:
         advice += "If the recovery was a drill, shut down the recovered node. "
         if status.leaderless_seconds > LEADERLESS_SECONDS:
