@@ -42,6 +42,7 @@ from raftq.client.worker.worker import Worker
 
 _NEW_MESSAGES = re.compile(r"/v1/(queue|topic)s/([^/]+)/messages")
 _QUEUE = re.compile(r"/v1/queues/([^/?]+)(\?.*)?")
+_SUBSCRIPTION = re.compile(r"/v1/topics/([^/]+)/subscriptions/([^/]+)")
 _PAUSE = re.compile(r"/v1/queues/([^/]+)/(pause|resume)")
 _BATCH = re.compile(r"/v1/batches/([^/?]+)(/close)?")
 
@@ -169,9 +170,7 @@ class Recorder:
             self._jobs.pauses.replace(found[1], body.get("group"), self._jobs.now_seconds + seconds)
             return self._jobs.settings.get(found[1], {})
         if method == "PUT":
-            if found := _QUEUE.fullmatch(path):
-                self._jobs.settings[found[1]] = body
-            return body
+            return self._define(path, body, namespace)
         if (method, path) == ("GET", "/v1/cluster"):  # every client sends this to discover the nodes
             return Cluster(cluster_id="recorder")
         if method == "POST" and (found := _NEW_MESSAGES.fullmatch(path)):
@@ -181,10 +180,25 @@ class Recorder:
             self.messages += new
             if kind == "queue":
                 return Enqueued(messages=_ids(new), index=1)
-            return Published(messages=[PublishedMessage(queues=1) for _ in new], index=1)
+            return Published(
+                messages=[PublishedMessage(queues=self._jobs.topics.publish(each)) for each in new], index=1
+            )
         if path == "/v1/transactions":
             return self.transacted(body["operations"], namespace)
         raise RuntimeError(f"a Recorder only takes new messages, not {method} {path}: {NEEDS_A_NODE}")
+
+    def _define(self, path: str, body: Mapping[str, Any], namespace: str | None) -> Mapping[str, Any]:
+        if found := _QUEUE.fullmatch(path):
+            self._routes.store_messages()  # earlier messages get the earlier settings
+            return self._jobs.define_queue(found[1], body, if_missing="if_missing=true" in path)
+        if found := _SUBSCRIPTION.fullmatch(path):
+            self._jobs.topics.subscribe(found[1], found[2], namespace, body["filter"])
+            self._jobs.created_queues.add(found[2])
+        elif path.startswith("/v1/schedules/"):
+            self._jobs.unsimulated.warn(["the ticks"], f"the schedule {path.rpartition('/')[2]}")
+        elif path.startswith("/v1/topics/"):
+            self._jobs.unsimulated.warn(body, f"the topic {path.rpartition('/')[2]}")
+        return body
 
     def transacted(self, operations: Sequence[dict[str, Any]], namespace: str | None = None) -> Transacted:
         """Record the messages of a transaction in a `namespace`. Raises RuntimeError for other operations."""

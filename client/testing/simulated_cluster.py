@@ -6,6 +6,7 @@ This module never calls handlers. The rules for `when` are the same as in the st
 
 from __future__ import annotations
 
+import math
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -17,6 +18,8 @@ from msgspec import structs
 from raftq.client.models import Attribute, DeadLetter
 from raftq.client.testing.recorded_message import RecordedLease, RecordedMessage
 from raftq.client.testing.simulated_pauses import SimulatedPauses
+from raftq.client.testing.simulated_topics import SimulatedTopics
+from raftq.client.testing.unsimulated import Unsimulated
 from raftq.requests import FAILURE_ATTRIBUTE, When
 
 JobOutcome = Literal["acked", "cancelled", "lost"]
@@ -79,7 +82,13 @@ class SimulatedCluster:
         #: The jobs that a handler is running.
         self.leases: dict[Job, RecordedLease] = {}
         #: Settings of the queues that the program has defined.
-        self.settings: dict[str, Mapping[str, Any]] = {}
+        self.settings: dict[str, dict[str, Any]] = {}
+        #: The queues that a message, a subscription, a worker or another queue's definition has created.
+        self.created_queues: set[str | None] = set()
+        self.topics = SimulatedTopics(new_id)
+        self.unsimulated = Unsimulated()
+        #: (queue, group key) -> id of the message of this group that was leased last.
+        self._last_leased: dict[tuple[str | None, str | None], str] = {}
         self.pauses = SimulatedPauses(self.settings)
         #: Jobs by message id. A dead letter gets a new id, but remains the same job.
         self._jobs: dict[str, Job] = {}
@@ -91,13 +100,46 @@ class SimulatedCluster:
         """Convert a simulated time, by default the current one, to milliseconds since the Unix epoch."""
         return round((self._start_seconds + (self.now_seconds if seconds is None else seconds)) * 1000)
 
+    def define_queue(self, queue: str, settings: Mapping[str, Any], *, if_missing: bool) -> Mapping[str, Any]:
+        if if_missing and (queue in self.settings or queue in self.created_queues):
+            return self.settings.get(queue, {})
+        if settings.get("paused") is False:
+            self.pauses.replace(queue, None, 0.0)
+        self.settings[queue] = dict(settings)
+        self.created_queues.add(settings.get("dead_letter_queue"))
+        self.unsimulated.check_settings(queue, settings)
+        return settings
+
+    def group_limit(self, message: RecordedMessage) -> float:
+        """Return how many messages of the message's group can be leased at once."""
+        limit = self.settings.get(message.queue or "", {}).get("max_leased_per_group")
+        return limit if limit and message.group is not None else math.inf
+
+    def leasable_seconds(self, job: Job) -> float:
+        """Return when the job's delay, its pauses, and the delay of a retry in its ordered group have all ended."""
+        message = job.message
+        last = self._last_leased.get((message.queue, message.group)) if self.group_limit(message) == 1 else None
+        retry_seconds = 0.0 if last is None or last in self._final_states else self._jobs[last].due_seconds
+        return max(job.due_seconds, self.pauses.until_seconds(message), retry_seconds)
+
+    def lease(self, job: Job, lease: RecordedLease) -> None:
+        job.deliveries += 1
+        self.leases[job] = lease
+        self._last_leased[job.message.queue, job.message.group] = job.message.id
+        self.unsimulated.check_message(job.message)
+
+    def _delay_seconds(self, job: Job) -> float:
+        if job.message.delay_seconds is None and job.dead_letter is None:
+            return self.settings.get(job.message.queue or "", {}).get("delay_seconds") or 0.0
+        return job.message.delay_seconds or 0.0
+
     def expires_at_ms(self, job: Job) -> int | None:
         """Return when a node would expire the message. The simulation itself expires nothing."""
         message, times = job.message, []
         if message.expires_seconds is not None and job.dead_letter is None:
             times.append(message.expires_seconds)
         if retention_seconds := self.settings.get(message.queue or "", {}).get("retention_seconds"):
-            times.append((message.delay_seconds or 0.0) + retention_seconds)
+            times.append(self._delay_seconds(job) + retention_seconds)
         return self.wall_ms(job.stored_seconds + min(times)) if times else None
 
     def pending(self, message: RecordedMessage) -> Job | None:
@@ -255,7 +297,8 @@ class SimulatedCluster:
 
     def _store(self, job: Job) -> None:
         job.stored_seconds = self.now_seconds
-        job.due_seconds = self.now_seconds + (job.message.delay_seconds or 0.0)
+        job.due_seconds = self.now_seconds + self._delay_seconds(job)
+        self.created_queues.add(job.message.queue)
         self._jobs[job.message.id] = job
 
     def _send(self, job: Job, **changes: Any) -> RecordedMessage:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Any
 
@@ -15,13 +16,15 @@ class SimulatedPauses:
     settings: queue name -> the settings that the program has defined.
     """
 
-    def __init__(self, settings: Mapping[str, Mapping[str, Any]]) -> None:
+    def __init__(self, settings: Mapping[str, dict[str, Any]]) -> None:
         self._settings = settings
         #: (queue, group) -> end of the pause.
         self._until_seconds: dict[tuple[str | None, str | None], float] = {}
 
     def until_seconds(self, message: RecordedMessage) -> float:
         """Return the time until which a pause keeps the message waiting."""
+        if self._settings.get(message.queue or "", {}).get("paused"):
+            return math.inf
         return max(self._until_seconds.get((message.queue, group), 0.0) for group in (None, message.group))
 
     def extend(self, queue: str, group: str | None, until_seconds: float) -> bool:
@@ -37,6 +40,8 @@ class SimulatedPauses:
         if group is not None and not self._can_pause_groups(queue):
             raise ValueError("group: only a queue with max_leased_per_group can pause one group")
         self._until_seconds[queue, group] = until_seconds
+        if group is None:
+            self._settings.get(queue, {}).pop("paused", None)
 
     def _can_pause_groups(self, queue: str) -> bool:
         """A queue that the program has not defined is assumed to have the limit."""

@@ -53,7 +53,7 @@ class SimulatedRoutes:
         return None
 
     def batch_state(self, name: str) -> BatchState:
-        self._store_messages()
+        self.store_messages()
         batch = self._batch(name)
         outcomes = [part.outcome for part in batch.parts]
         dead = [part.message.queue or "" for part in batch.parts if part.outcome is None and part.dead_letter]
@@ -79,13 +79,13 @@ class SimulatedRoutes:
                 raise BatchCancelled(409, {"title": "conflict", "detail": detail, "reason": "batch_ended"})
             self.refuse_parts_of_cancelled_batches(message.then)
 
-    def _store_messages(self) -> None:
-        for message in self._messages():
+    def store_messages(self) -> None:
+        for _, message in self._cluster.topics.with_copies(self._messages()):
             self._cluster.pending(message)
 
     def _catch_up(self) -> None:
         """Do what a cluster does without a worker: store the recorded messages, and complete batches."""
-        self._store_messages()
+        self.store_messages()
         self._messages().extend(self._cluster.complete_batches())
 
     def _count_poll(self, path: str, response: Any) -> None:
@@ -96,7 +96,9 @@ class SimulatedRoutes:
         self._polls[path] = response, count
 
     def _ids(self, queue: str) -> set[str]:
-        return {message.id for message in self._messages() if message.queue == queue}
+        return {
+            message.id for _, message in self._cluster.topics.with_copies(self._messages()) if message.queue == queue
+        }
 
     def _read_job(self, queue: str, message_id: str, query: dict[str, str]) -> dict[str, Any]:
         status = self._cluster.status(message_id) if message_id in self._ids(queue) else None

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import copy_context
@@ -46,6 +47,8 @@ from raftq.client.worker.worker import Worker
 #: example as its retry or as a message that it enqueued.
 DEPTH_MAX = 1000
 
+#: A queue and a group key.
+_Group = tuple[str | None, str | None]
 Steps = Generator[Coroutine[Any, Any, Outcome], Outcome, None]
 
 
@@ -126,12 +129,15 @@ class SimulatedWorker:
         #: Message id -> number of handler runs that led to this message, each caused by the previous one, during the
         #: current `Recorder.work` call. Used to detect endless loops.
         self._depths: dict[str, int] = {}
+        #: Queue -> the settings that the worker gives it, unless the test has defined a dead-letter queue.
+        self._wanted: dict[str, dict[str, Any]] = {}
         self._random = Random(0)  # noqa: S311 - seeded, so that each run of a test splits its lists in the same way
 
     def run(self, seconds: float | None) -> Awaitable[None]:
         """Run the simulation. Inside an event loop, run only up to the first async handler or lifespan, and return a
         coroutine for the rest.
         """
+        self._set_up()
         until_seconds = math.inf if seconds is None else self._jobs.now_seconds + seconds
         steps = self._within_lifespans(self._worker._lifespans.runners, self._steps(until_seconds))
         with _outside_of_the_loop() as has_loop:
@@ -143,6 +149,20 @@ class SimulatedWorker:
                 while step is not None:
                     step = _resume(steps, runner.run(step, context=copy_context()))
         return CompletedAwaitable()
+
+    def _set_up(self) -> None:
+        worker, warn = self._worker, self._jobs.unsimulated.warn
+        if worker._middlewares:
+            warn(["the middlewares"], "the worker")
+        if worker._on_start or worker._on_stop:
+            warn(["the hooks"], "the worker")
+        for (queue, _), handlers in self._handlers.items():
+            for handler in cast("list[Handler]", handlers):
+                if handler.work.timeout_seconds:
+                    warn(["timeout_seconds"], f"the handler {handler.name}")
+                if (dead := handler.dead_letter_queue) is not None:
+                    self._wanted.setdefault(queue, queue_setup.dead_letter_settings(dead, handler.retries.maximum))
+                    self._jobs.created_queues |= {queue, dead}
 
     def _within_lifespans(self, runners: Sequence[LifespanRunner], steps: Steps) -> Steps:
         if not runners:
@@ -176,22 +196,26 @@ class SimulatedWorker:
         jobs = self._jobs
         while True:
             has_worked, next_due = False, math.inf
-            for index, message in enumerate(self._messages):  # handlers append to this list during the iteration
+            # The groups with a limit in which this pass has left a ready message behind. No later one may overtake it.
+            blocked = set[_Group]()
+            for index, message in jobs.topics.with_copies(self._messages):  # handlers append to this list
                 job, handlers = jobs.pending(message), self._handlers_of(message)
-                if job is None or not handlers:
+                if job is None or not handlers or (message.queue, message.group) in blocked:
                     continue
-                due_seconds = max(job.due_seconds, jobs.pauses.until_seconds(message))
+                due_seconds = jobs.leasable_seconds(job)
                 if due_seconds > jobs.now_seconds:
                     next_due = min(next_due, due_seconds)
                 else:
                     has_worked = True
                     try:
                         if isinstance(handlers[0], BulkHandler):
-                            yield from self._handle_list(message.queue or "", handlers[0], index)
+                            yield from self._handle_list(message.queue or "", handlers[0], index, blocked)
                         else:
                             yield from self._handle(job, handlers)
                     finally:
                         self._messages += jobs.end_leases()
+                if jobs.group_limit(message) < math.inf and jobs.status(message.id)["state"] == "ready":
+                    blocked.add((message.queue, message.group))
             after_batches = jobs.complete_batches()
             self._messages += after_batches
             for message in after_batches:
@@ -216,8 +240,8 @@ class SimulatedWorker:
         message = job.message
         if self._depths.get(message.id, 0) >= DEPTH_MAX:
             raise RuntimeError(_endless_job_message(job, handler))
-        job.deliveries += 1
-        lease = self._jobs.leases[job] = self._lease_type(job, message.namespace or self._namespace)
+        lease = self._lease_type(job, message.namespace or self._namespace)
+        self._jobs.lease(job, lease)
         delivery = message.delivery(
             lease,
             attributes=message.attributes | job.attributes,
@@ -248,14 +272,18 @@ class SimulatedWorker:
         [is_outage] = self._record_outcomes(breaker, [leased], [outcome])
         self._conclude(handler, [(leased, outcome, is_outage)], recorded_before)
 
-    def _handle_list(self, queue: str, handler: BulkHandler, start: int) -> Steps:
+    def _handle_list(self, queue: str, handler: BulkHandler, start: int, blocked: set[_Group]) -> Steps:
         """Call a bulk handler with the due messages from `start` on. Only `follow_failures` splits a failed call."""
         breaker = self._breaker(queue, handler)
         size = 1 if breaker is not None and breaker.state() == "open" else handler.size
         accepted: list[_LeasedJob] = []
-        for message in map(self._messages.__getitem__, range(start, len(self._messages))):
+        size = min(size, self._jobs.settings.get(queue, {}).get("max_leased") or size)
+        taken = Counter[str | None]()
+        for _, message in self._jobs.topics.with_copies(self._messages, start):
             job = self._jobs.pending(message) if handler in self._handlers_of(message) else None
-            if job is not None and job.due_seconds <= self._jobs.now_seconds and not self._is_paused(job):
+            has_room = (queue, message.group) not in blocked and taken[message.group] < self._jobs.group_limit(message)
+            if job is not None and has_room and self._jobs.leasable_seconds(job) <= self._jobs.now_seconds:
+                taken[message.group] += 1
                 accepted.append(self._lease(job, handler))
                 if len(accepted) == size:
                     break
@@ -332,8 +360,7 @@ class SimulatedWorker:
                     lease.settlement = "ack", {"result": _stored_result(handler, delivery, lease, result)}
                 except Rejected as error:
                     failure = error
-            settings = {**self._settings(job), "dead_letter_queue": self._dead_queue(job, handler)}
-            decision = decide(failure, delivery, handler.retries, settings, is_outage=is_outage)
+            decision = decide(failure, delivery, handler.retries, self._settings(job), is_outage=is_outage)
             if failure is not None and not decision.pause_seconds:
                 failures.append(failure)
             if decision.action == "release":
@@ -356,7 +383,7 @@ class SimulatedWorker:
             self._depths[job.message.id], deepest = depth + (not is_outage), max(deepest, depth)
         if failures and not self._follow_failures:
             raise failures[0]
-        for caused in self._messages[recorded_before:]:
+        for _, caused in self._jobs.topics.with_copies(self._messages, recorded_before):
             self._depths[caused.id] = deepest + 1
 
     def _breaker(self, queue: str, handler: Handler) -> CircuitBreaker | None:
@@ -399,15 +426,21 @@ class SimulatedWorker:
                 if not self._jobs.pauses.extend(queue, options.get("pause_group"), until_seconds):
                     job.due_seconds = max(job.due_seconds, until_seconds)
         elif verb == "nack":
-            self._nack(job, handler, options["reason"], options["delay_seconds"] or 0.0, options.get("traceback"))
+            self._nack(
+                job,
+                handler,
+                options["reason"],
+                options["delay_seconds"],
+                options.get("traceback"),
+            )
         else:
-            reason, dead_queue = _rejected(options["reason"]), self._dead_queue(job, handler)
+            reason, dead_queue = _rejected(options["reason"]), self._dead_queue(job)
             self._messages += self._jobs.give_up(job, reason, dead_queue, options["traceback"])
 
     def _fail(
         self, job: Job, handler: Handler, error: BaseException, decision: Decision, traceback: str | None
     ) -> None:
-        reason, dead_queue = one_line(error), self._dead_queue(job, handler)
+        reason, dead_queue = one_line(error), self._dead_queue(job)
         if not self._follow_failures:
             job.failures, job.nack_reason = job.failures + 1, reason
             if isinstance(error, Rejected):
@@ -415,35 +448,42 @@ class SimulatedWorker:
         elif decision.action == "dead letter":
             self._messages += self._jobs.give_up(job, _rejected(reason), dead_queue, traceback)
         else:
-            self._nack(job, handler, reason, self._backoff_seconds(job, decision), traceback)
+            self._nack(job, handler, reason, decision.delay_seconds, traceback)
 
     def _nack(
-        self, job: Job, handler: Handler, reason: str | None, delay_seconds: float, traceback: str | None
+        self, job: Job, handler: Handler, reason: str | None, delay_seconds: float | None, traceback: str | None
     ) -> None:
-        retries, dead_queue = handler.retries.maximum, self._dead_queue(job, handler)
-        if dead_queue is not None and handler.retries.are_used_up(job.failures):
+        dead_queue = self._dead_queue(job)
+        is_last = dead_queue is not None and handler.retries.are_used_up(job.failures)
+        if is_last or isinstance(handler, BulkHandler):
+            reason = reason or f"nacked by {handler.name}"
+        if is_last:
             self._messages += self._jobs.give_up(job, _rejected(reason), dead_queue, traceback)
             return
+        job.due_seconds = self._jobs.now_seconds + (
+            self._backoff_seconds(job) if delay_seconds is None else delay_seconds
+        )
         job.failures, job.nack_reason = job.failures + 1, reason
-        job.due_seconds = self._jobs.now_seconds + delay_seconds
         max_failures = self._settings(job).get("max_failures")
-        if max_failures is None and dead_queue is not None and retries is None:
+        if max_failures is None and dead_queue is not None:
             max_failures = queue_setup.FAILURES_MAX
         if max_failures is not None and job.failures >= max_failures:
             self._messages += self._jobs.give_up(job, "max_failures", dead_queue, traceback)
 
-    def _backoff_seconds(self, job: Job, decision: Decision) -> float:
-        """Return the delay before the next attempt, without jitter, so that tests are deterministic."""
-        if decision.delay_seconds is not None:
-            return decision.delay_seconds
+    def _backoff_seconds(self, job: Job) -> float:
+        """Return the queue's delay before the next attempt, without jitter, so that tests are deterministic."""
+        if "backoff" not in self._settings(job):
+            return 0.0
         backoff = msgspec.convert(self._settings(job)["backoff"], Backoff)
         return float(min(backoff.initial_seconds * backoff.factor ** min(job.failures, 64), backoff.max_seconds))
 
     def _settings(self, job: Job) -> Mapping[str, Any]:
-        return self._jobs.settings.get(job.message.queue or "", {})
+        queue = job.message.queue or ""
+        defined = {name: value for name, value in self._jobs.settings.get(queue, {}).items() if value is not None}
+        return defined if "dead_letter_queue" in defined else self._wanted.get(queue, {}) | defined
 
-    def _dead_queue(self, job: Job, handler: Handler) -> str | None:
-        return self._settings(job).get("dead_letter_queue") or handler.dead_letter_queue
+    def _dead_queue(self, job: Job) -> str | None:
+        return self._settings(job).get("dead_letter_queue")
 
 
 @contextmanager

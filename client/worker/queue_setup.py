@@ -98,11 +98,17 @@ def settings_command(client: AsyncClient, queue: str) -> str:
     return f"raftq queues set {f'--namespace {client.namespace} ' if client.namespace else ''}{queue}"
 
 
-async def _set_dead_letter_queue(client: AsyncClient, queue: str, dead: str, retries: int | None) -> QueueState:
-    """Set the dead-letter queue if the queue has none, and return the queue's settings after the change."""
+def dead_letter_settings(dead: str, retries: int | None) -> dict[str, Any]:
+    """Return the settings that a handler wants for a queue without a dead-letter queue."""
     wanted: dict[str, Any] = {"dead_letter_queue": dead}
     if retries is not None and retries + EXTRA_ATTEMPTS >= FAILURES_MAX:
         wanted["max_failures"] = retries + 1 + EXTRA_ATTEMPTS
+    return wanted
+
+
+async def _set_dead_letter_queue(client: AsyncClient, queue: str, dead: str, retries: int | None) -> QueueState:
+    """Set the dead-letter queue if the queue has none, and return the queue's settings after the change."""
+    wanted = dead_letter_settings(dead, retries)
     try:
         state = await client.queue_settings(queue)
     except NotFound:

@@ -75,10 +75,10 @@ INEXPRESSIBLE = [
     f"{_TASKS}, access=sender elsewhere",
     f"{_TASKS}, handler=bulk|Recorder|SQS consumer",
     "send=Django task, codec=sender only",
-    # The recorder replaces the cluster, so there are no queue settings, no keys and no commands of an operator.
-    "handler=Recorder, send=concurrent requests|late attempt|stream|command|topic|schedule|SQS|SNS",
+    # The recorder replaces the cluster, so there are no keys, no commands of an operator, and only some settings.
+    "handler=Recorder, send=concurrent requests|late attempt|stream|command|schedule|SQS|SNS",
     "handler=Recorder, option=dedup id|unique job|replace key",
-    "handler=Recorder, queue=*",
+    "handler=Recorder, queue=fair|partitioned|ordered partitions|no dedup window|SQS FIFO",
     "handler=Recorder, event=*",
     "handler=Recorder, failure=redrive|event hits dead letters",
     "handler=Recorder, meanwhile=worker|check|export + apply",

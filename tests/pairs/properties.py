@@ -46,8 +46,8 @@ def check_delivery(scenario: Scenario) -> None:
         _check_error_callbacks(scenario)
     if scenario.options(0).keys() & {"delay_seconds", "eta"}:
         expect("messages that kept their delay", scenario.delayed, len(scenario.sent))
+    _check_group_order(scenario, handled)
     if not Recorder.running:
-        _check_group_order(scenario, handled)
         _check_cluster(scenario)
 
 
@@ -95,7 +95,7 @@ def _check_error_callbacks(scenario: Scenario) -> None:
 def _check_group_order(scenario: Scenario, handled: list[int]) -> None:
     options = scenario.options(0)
     # A message with a delay has no position in its group.
-    if scenario.settings["max_leased_per_group"] and "group" in options and not scenario.delayed:
+    if scenario.settings.get("max_leased_per_group") and "group" in options and not scenario.delayed:
         for parity in (0, 1):
             group = [n for n in handled if n % 2 == parity and n != LATE]
             expect("order of a group", group, sorted(group))

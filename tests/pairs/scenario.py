@@ -90,15 +90,14 @@ class Scenario(Program):
     # The course of a scenario.
 
     def set_up(self) -> None:
-        if not Recorder.running:
-            settings = QUEUE[self.rows["queue"]] | {"dead_letter_queue": self.dead}
-            settings.setdefault("dedup_window_seconds", NEVER_SECONDS)
-            if self.rows["queue"] == "SQS FIFO":
-                attributes = {"FifoQueue": "true", "ContentBasedDeduplication": "true"}
-                self.sqs.create_queue(QueueName=self.queue, Attributes=attributes)
-                self.settings = self.admin.change_queue(self.queue, {"dead_letter_queue": self.dead})
-            else:
-                self.settings = self.admin.define_queue(self.queue, settings)
+        settings = QUEUE[self.rows["queue"]] | {"dead_letter_queue": self.dead}
+        settings.setdefault("dedup_window_seconds", NEVER_SECONDS)
+        if self.rows["queue"] == "SQS FIFO":
+            attributes = {"FifoQueue": "true", "ContentBasedDeduplication": "true"}
+            self.sqs.create_queue(QueueName=self.queue, Attributes=attributes)
+            self.settings = self.admin.change_queue(self.queue, {"dead_letter_queue": self.dead})
+        else:
+            self.settings = self.admin.define_queue(self.queue, settings)
         if self.rows["send"] == "topic":
             self.admin.define_topic(self.name)
             self.admin.subscribe(self.name, self.queue)
@@ -154,6 +153,8 @@ class Scenario(Program):
         """Run the handlers until their queues are empty. mode: see `set_mode`."""
         self.set_mode(mode)
         if Recorder.running:
+            if self.rows["queue"] == "paused":
+                self.admin.resume(self.queue)
             Recorder.running.work(self.worker, follow_failures=True, seconds=NEVER_SECONDS / 2)
             waiting = len(self.sent) - len(self.calls("job"))
             Recorder.running.work(self.worker, follow_failures=True)
