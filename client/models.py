@@ -847,6 +847,8 @@ class Cluster(Model, kw_only=True):
     halt: Halt | None = None
     #: The recoveries from which this cluster descends, the oldest first.
     recoveries: list[Recovery] = []
+    #: False if the responding node cannot serve now, for example because its disk hangs. `leader` may then be outdated.
+    ready: bool = True
 
 
 class Action(Model, kw_only=True):

@@ -76,6 +76,7 @@ async def describe(ctx: RequestContext) -> Response:
         node.handshake_failure = None if node.reachable else failures.get(node.id)
     halt = msgspec.convert(status.halt, response_schemas.Halt | None, from_attributes=True)
     cluster = response_schemas.Cluster(status.cluster_id, status.leader, status.term, nodes, halt=halt)
+    cluster.ready = status.ready
     cluster.recoveries = msgspec.convert(members.recoveries, list[response_schemas.Recovery], from_attributes=True)
     cluster.verifying, cluster.damaged = status.verification.running, list(status.verification.damaged)
     if (last := status.verification.last) is not None:

@@ -2,13 +2,14 @@
 
 A frozen or unplugged machine closes no connections, and its silence looks like that of a long poll. So if the client
 waits for a node that has served it nothing for one interval, the detector probes that node. If the probe does not
-promptly show a node with a leader, the detector asks the other nodes, the *witnesses*, one in each round.
+promptly show a node that can serve, the detector asks the other nodes, the *witnesses*, one in each round.
 
 A missed probe proves nothing, because the node may only be slow, and repeated requests would slow it down further. The
-attempts at a node are abandoned only if a witness has a leader, and one of these holds:
+attempts at a node are abandoned only if a witness can serve, and one of these holds:
 
-- The witness names a newer leader than the node can have known when it last served the client.
-- The node itself says that it has no leader, although it was asked after the witness.
+- The witness names a newer leader than the node does, or than the node knew when it last served the client.
+- The node says that it has no leader, although it was asked after the witness.
+- The node is a follower, and says for BROKEN_ROUNDS that it is not ready, for example because its disk hangs.
 - The node has sent nothing at all for BROKEN_ROUNDS, so the route to it is broken.
 
 The state belongs to the node and not to a request. All requests share the probes, and a check continues after its
@@ -24,7 +25,7 @@ import random
 from collections.abc import Awaitable, Callable, Iterable
 from contextvars import Context
 from dataclasses import dataclass, field
-from typing import TypeVar
+from typing import TypeGuard, TypeVar
 
 from raftq.client.connection.discovery import Discovery, Probe
 from raftq.client.connection.transport import Lost, Socket
@@ -37,6 +38,8 @@ INTERVAL_SECONDS_MIN = 0.5
 ROUNDS_PER_INTERVAL = 4
 #: Silence is counted in rounds and not in seconds, so that a blocked event loop is not mistaken for a silent node.
 BROKEN_ROUNDS = 10
+#: After this many rounds, a check ends if no attempt is left, and otherwise slows down to one round per interval.
+ROUNDS_MAX = 20
 
 
 class Abandoned(Lost):
@@ -141,49 +144,51 @@ class FailureDetector:
 
     async def _investigate(self, node: _Node, witnesses: list[str]) -> None:
         """Return when the node has proved to work, when its attempts are abandoned, or when no attempt is left."""
+        now, round_seconds = asyncio.get_running_loop().time, self._interval_seconds / ROUNDS_PER_INTERVAL
         quiet_since, responses, silent_rounds = node.quiet_since, node.responses, 0
-        round_seconds = self._interval_seconds / ROUNDS_PER_INTERVAL
-        probe_seconds = 2 * BROKEN_ROUNDS * round_seconds
-        probe = asyncio.ensure_future(self._probe(node.url, probe_seconds))
+        probe = asyncio.ensure_future(self._probe(node.url, ROUNDS_MAX * round_seconds))
         questions: dict[str, asyncio.Future[Cluster | None]] = {}
         last_replies: dict[str, Cluster | None] = {}
-        #: What a witness with a leader had reported before the current probe was sent.
-        earlier_view: Cluster | None = None
+        #: The first round in which a witness could serve.
+        serving_since: int | None = None
         try:
             await asyncio.wait([probe], timeout=round_seconds)
-            for number, witness in enumerate(itertools.cycle(witnesses)):
-                own_view = probe.result() if probe.done() else None
-                if own_view is not None and own_view.leader is not None:
+            for number, witness in enumerate(itertools.cycle(witnesses), 1):
+                round_ends = now() + (round_seconds if number <= ROUNDS_MAX else self._interval_seconds)
+                if not _can_serve(_result(probe)):
+                    if witness not in questions:
+                        questions[witness] = asyncio.ensure_future(self._ask_witness(witness))
+                    await asyncio.wait([questions[witness]], timeout=round_seconds)
+                own_view = _result(probe)
+                if _can_serve(own_view):
                     node.term = own_view.term
                     return
-                if node.quiet_since != quiet_since or (number > 2 * BROKEN_ROUNDS and not node.attempts):
+                if node.quiet_since != quiet_since or (number > ROUNDS_MAX and not node.attempts):
                     return
-                if own_view is not None and earlier_view is not None and _leads_elsewhere(earlier_view, node.url):
-                    self._abandon(node, earlier_view, "it has lost contact with the leader", connected=True)
-                    return
-                silent_rounds = silent_rounds + 1 if node.responses == responses else 0
+                silent_rounds, responses = silent_rounds + 1 if node.responses == responses else 0, node.responses
                 replies = {url: questions.pop(url).result() for url in list(questions) if questions[url].done()}
                 last_replies |= replies
-                responses, view = node.responses, _newest_view(replies.values())
-                if view is not None and own_view is None and (reason := _failure(node, view, silent_rounds)):
-                    for url, reply in last_replies.items():
-                        if reply is None:  # the next attempt must not go to another silent node
-                            self._discovery.record_failure(url, connected=False)
-                    self._abandon(node, view, reason, connected=False)
-                    return
-                # Probe once in each interval, and at once if a witness has a leader that the node did not have.
-                if probe.done() and ((view and own_view) or (number + 1) % ROUNDS_PER_INTERVAL == 0):
-                    probe, earlier_view = asyncio.ensure_future(self._probe(node.url, probe_seconds)), view
-                if witness not in questions:
-                    questions[witness] = asyncio.ensure_future(self._ask_witness(witness))
-                # After a long outage, a second more matters less than the load of all clients' questions.
-                await asyncio.sleep(round_seconds if number < 2 * BROKEN_ROUNDS else self._interval_seconds)
+                if (view := _newest_view(replies.values())) is not None:
+                    serving_since = serving_since or number
+                    if own_view is None:
+                        reason = _why_silent_node_failed(node, view, silent_rounds)
+                    else:
+                        reason = _why_unready_node_failed(node, own_view, view, number - serving_since)
+                    if reason is not None:
+                        self._abandon(node, view, reason, {**last_replies, node.url: own_view})
+                        return
+                # Probe once in each interval, and at once if the node may have learned what the witness knows.
+                if probe.done() and (number == serving_since or number % ROUNDS_PER_INTERVAL == 0):
+                    probe = asyncio.ensure_future(self._probe(node.url, ROUNDS_MAX * round_seconds))
+                await asyncio.sleep(round_ends - now())
         finally:
             for request in (probe, *questions.values()):
                 request.cancel()
 
-    def _abandon(self, node: _Node, view: Cluster, reason: str, *, connected: bool) -> None:
-        self._discovery.record_failure(node.url, connected=connected)
+    def _abandon(self, node: _Node, view: Cluster, reason: str, replies: dict[str, Cluster | None]) -> None:
+        for url, reply in replies.items():
+            if url == node.url or reply is None:  # the next attempt must not go to another silent node
+                self._discovery.record_failure(url, connected=reply is not None)
         self._discovery.update_leader(view)
         node.reason = reason
         while node.attempts:
@@ -212,18 +217,37 @@ def _restart_interval(node: _Node) -> None:
     node.quiet_since = asyncio.get_running_loop().time() if node.attempts else None
 
 
+def _result(probe: asyncio.Future[Cluster | None]) -> Cluster | None:
+    return probe.result() if probe.done() else None
+
+
+def _can_serve(view: Cluster | None) -> TypeGuard[Cluster]:
+    return view is not None and view.leader is not None and view.ready
+
+
 def _newest_view(views: Iterable[Cluster | None]) -> Cluster | None:
-    """Of the views that name a leader, return the one with the highest term."""
-    return max((view for view in views if view and view.leader), key=lambda view: view.term, default=None)
+    """Of the views of nodes that can serve, return the one with the highest term."""
+    return max(filter(_can_serve, views), key=lambda view: view.term, default=None)
 
 
-def _failure(node: _Node, view: Cluster, silent_rounds: int) -> str | None:
+def _why_silent_node_failed(node: _Node, view: Cluster, silent_rounds: int) -> str | None:
     """Return why a node that has missed its probe has failed, given a witness's view. None if it may only be slow."""
     # Without a term to compare, a URL that no member advertises could be another name of the same leader.
     is_comparable = node.term or _member_at(view, node.url)
     if is_comparable and view.term > node.term and _leads_elsewhere(view, node.url):
         return f"it does not respond, and {view.leader} is the leader now"
     return "it does not respond, although other nodes do" if silent_rounds >= BROKEN_ROUNDS else None
+
+
+def _why_unready_node_failed(node: _Node, own_view: Cluster, view: Cluster, rounds: int) -> str | None:
+    """The same for a node that responds, but cannot serve. A witness has been able to serve for `rounds`."""
+    if not _leads_elsewhere(view, node.url):
+        return None
+    if own_view.leader is None:
+        return "it has lost contact with the leader" if rounds else None
+    if view.term > own_view.term:
+        return f"it is not ready, and {view.leader} is the leader now"
+    return "it is not ready, although other nodes are" if rounds >= BROKEN_ROUNDS else None
 
 
 def _leads_elsewhere(view: Cluster, url: str) -> bool:

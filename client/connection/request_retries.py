@@ -438,8 +438,10 @@ class RequestSender:
         timeout, reason = self.patience.timeout_seconds, "no answer"
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout if 0 < timeout < math.inf else None):
-                # A WebSocket stays connected to one node for a long time, so look up the current leader first.
-                await self.discovery.refresh()
+                # A WebSocket stays connected to one node for a long time, so look up the current leader first. The
+                # lookup would only wait in vain for a leader that this client cannot reach.
+                if not self.discovery.needs_forwarding:
+                    await self.discovery.refresh()
                 for delay in self.patience.delays():
                     if self._loop.is_closed:
                         reason = "the client was closed"

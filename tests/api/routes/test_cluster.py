@@ -24,6 +24,7 @@ async def test_the_cluster_is_described(client: Client) -> None:
         "term": 3,
         "verification": None,
         "verifying": False,
+        "ready": True,
         "damaged": [],
         "halt": None,
         "recoveries": [],

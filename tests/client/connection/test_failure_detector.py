@@ -28,8 +28,8 @@ class Nodes:
         self.leader, self.term = A, 1
         #: URL -> delay of all its responses, or the error or response that the client gets instead.
         self.routes = {}
-        #: Nodes that respond to probes without naming a leader, and to nothing else.
-        self.stuck = set()
+        #: URL of a node that responds only to probes -> how its view differs from that of the others.
+        self.stuck = {}
         self.commit_seconds = 0.0
         #: (URL, body) of each write, and the URL of each probe.
         self.writes, self.probes = [], []
@@ -48,8 +48,12 @@ class Nodes:
         self.routes[A] = math.inf
         self.elect()
 
+    def isolate(self):
+        self.stuck[A] = {"leader": None, "term": 1}
+        self.elect()
+
     def hang_disk(self):
-        self.stuck.add(A)
+        self.stuck[A] = {"leader": A, "term": 1, "ready": False}
         self.elect()
 
     def elect(self):
@@ -75,8 +79,8 @@ class Nodes:
 
     def _view(self, url):
         nodes = [{"id": each, "api_url": each} for each in NODES]
-        leader = None if url in self.stuck else self.leader
-        return answer({"cluster_id": "c", "leader": leader, "term": self.term, "nodes": nodes})
+        view = {"cluster_id": "c", "leader": self.leader, "term": self.term, "nodes": nodes}
+        return answer(view | self.stuck.get(url, {}))
 
     async def _write(self, url, exchange):
         leader = self.leader
@@ -138,7 +142,7 @@ LIMITS = pytest.mark.parametrize(
 
 
 @LIMITS
-@pytest.mark.parametrize("fault", [Nodes.freeze, Nodes.hang_disk])
+@pytest.mark.parametrize("fault", [Nodes.freeze, Nodes.isolate, Nodes.hang_disk])
 @virtual
 async def test_a_client_with_any_timeout_leaves_a_replaced_leader(nodes, fault, timeout, cancel_after):
     client = await nodes.client(timeout_seconds=timeout)
@@ -166,7 +170,7 @@ async def test_followers_forward_while_the_route_to_the_leader_is_broken(nodes, 
     assert [url for url, _ in nodes.writes[-2:]] == [A, A]
 
 
-@pytest.mark.parametrize("fault", [Nodes.freeze, Nodes.hang_disk])
+@pytest.mark.parametrize("fault", [Nodes.freeze, Nodes.isolate, Nodes.hang_disk])
 @pytest.mark.parametrize("after", [0.1, 0.9, 3.1, 3.6])
 @virtual
 async def test_a_long_poll_moves_to_the_new_leader_with_its_request_id(nodes, fault, after):
@@ -212,6 +216,17 @@ async def test_one_reachable_follower_is_enough(nodes, follower):
     client = await nodes.client()
     nodes.routes = dict.fromkeys((A, follower), math.inf)
     assert await seconds_until_enqueued(client) < 5
+
+
+@pytest.mark.parametrize(("leader", "asked"), [(A, [A]), (B, [A, B])])
+@virtual
+async def test_a_node_that_stays_unready_is_left_unless_it_leads(nodes, leader, asked):
+    client = await nodes.client()
+    poll = asyncio.create_task(client.lease("jobs", wait_seconds=20))
+    await asyncio.sleep(0.1)
+    nodes.leader, nodes.stuck[A] = leader, {"ready": False}
+    await asyncio.wait([poll], timeout=5)
+    assert [url for url, _ in nodes.writes] == asked
 
 
 @virtual
