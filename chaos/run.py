@@ -35,6 +35,7 @@ from raftq.chaos.nemeses import NEMESES
 from raftq.chaos.nemeses.nemesis import Nemesis, NemesisContext, Restarter, Target
 from raftq.chaos.plan import Plan, check_names, check_supported, parse_nemeses, wanted_capabilities
 from raftq.chaos.probes import Probes
+from raftq.chaos.programs import Programs
 from raftq.chaos.standby_drill import StandbyDrill
 from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import NotApplied, OutcomeUnknown
@@ -129,6 +130,9 @@ class Runner:
             await _invoke_all(setup, self._workload.first)
             self._enter_phase("faults")
             clients = [asyncio.create_task(self._run_client(name, script)) for name, script in self._scripts()]
+            if self._workload.program_queues:
+                programs = Programs(self._cluster, self._history, self._operations, lambda: self._is_stopping)
+                clients.append(asyncio.create_task(programs.run(DRAIN_SECONDS)))
             tasks += clients
             await self._run_nemeses()
             if not await self._heal():
@@ -150,7 +154,7 @@ class Runner:
             self._enter_phase("end")
             await self._finish(drain)
             with suppress(NotApplied, OutcomeUnknown):  # if a queue remains, the next run on this cluster reports it
-                for queue in self._workload.queues:
+                for queue in (*self._workload.queues, *self._workload.program_queues):
                     await setup.client.delete_queue(queue)
         finally:
             for task in tasks:
@@ -182,7 +186,7 @@ class Runner:
 
         Raises Unsupported if one already exists, since someone may need its messages.
         """
-        queues = self._workload.queues
+        queues = {**self._workload.queues, **{queue: {} for queue in self._workload.program_queues}}
         if existing := queues.keys() & {queue["name"] for queue in await setup.client.queues()}:
             raise Unsupported(f"the cluster has a queue {min(existing)}: delete it, or use another cluster")
         for queue, settings in queues.items():

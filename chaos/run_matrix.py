@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from raftq.chaos.checkers import WORKLOADS, Analysis, analyze, standby
+from raftq.chaos.checkers import WORKLOADS, Analysis, analyze, programs, standby
 from raftq.chaos.clusters.cluster import Unsupported
 from raftq.chaos.history_db import HistoryDb
 from raftq.chaos.plan import Plan
@@ -38,6 +38,8 @@ _DOCKER_NEMESES: Final = (
 )
 #: Kind of cluster -> the nemeses that are run with every workload except `queue`.
 _OTHER_WORKLOAD_NEMESES: Final = {"local": "kill,pause", "docker": "kill,partition"}
+#: Kind of cluster -> further nemeses for the real client and worker.
+_PROGRAM_NEMESES: Final = {"local": "long-pause:leader long-isolate long-clients mixed", "docker": "unplug mixed"}
 
 
 def plans(seconds: float, clusters: tuple[str, ...] = ("local", "docker")) -> Iterator[Plan]:
@@ -53,6 +55,7 @@ def plans(seconds: float, clusters: tuple[str, ...] = ("local", "docker")) -> It
         ]
         if cluster == "local":
             combinations += [("queue", "ring", 5), (standby.NAME, "kill,pause", 3)]
+        combinations += [(programs.NAME, nemesis, 3) for nemesis in _PROGRAM_NEMESES[cluster].split()]
         for seed, (workload, nemesis, nodes) in enumerate(combinations, 1):
             nemeses = tuple(nemesis.split(","))
             yield Plan(workload=workload, nemeses=nemeses, cluster=cluster, seconds=seconds, seed=seed, nodes=nodes)

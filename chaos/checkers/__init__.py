@@ -25,6 +25,7 @@ from raftq.chaos.checkers import (
     lease_limits,
     leases,
     order,
+    programs,
     reads,
     schedules,
     standby,
@@ -50,6 +51,7 @@ WORKLOADS: Final[dict[str, Workload]] = {
     "chains": chains.WORKLOAD,
     "reads": reads.WORKLOAD,
     "files": file_copy.copy_workload(file_copy.LINES),
+    programs.NAME: programs.WORKLOAD,
     standby.NAME: standby.WORKLOAD,
 }
 CHECKERS: Final[dict[str, Callable[[HistoryDb], Verdict]]] = {
@@ -79,6 +81,12 @@ DRILL_CHECKERS: Final[dict[str, Callable[[HistoryDb], Verdict]]] = {
     "ids": standby.check_ids,
     **{name: CHECKERS[name] for name in ("replicas", "availability", "growth", "logs")},
 }
+PROGRAM_CHECKERS: Final[dict[str, Callable[[HistoryDb], Verdict]]] = {
+    "pauses": programs.check_pauses,
+    "jobs": programs.check_jobs,
+    "late-attempts": programs.check_late_attempts,
+    **CHECKERS,
+}
 
 
 def get_workload(name: str, messages: int) -> Workload:
@@ -100,7 +108,7 @@ class Analysis(msgspec.Struct):
 
 
 def analyze(db: HistoryDb) -> Analysis:
-    checkers = DRILL_CHECKERS if db.run.workload == standby.NAME else CHECKERS
+    checkers = {standby.NAME: DRILL_CHECKERS, programs.NAME: PROGRAM_CHECKERS}.get(db.run.workload, CHECKERS)
     verdicts = {name: check(db) for name, check in checkers.items()}
     outcome = worst(verdict.outcome for verdict in verdicts.values())
     return Analysis(outcome, db.run, db.scalar("SELECT count(*) FROM op"), len(db.faults), verdicts)

@@ -60,6 +60,8 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
     #: `first`: operations that run before the clients start. `last`: operations that run after they have stopped.
     first: tuple[Op, ...] = ()
     last: tuple[Op, ...] = ()
+    #: The queues of `chaos/programs.py`, which runs if there are any. They are created and deleted, but not drained.
+    program_queues: tuple[str, ...] = ()
 
 
 def unique_keys(client: str) -> Iterator[str]:

@@ -58,12 +58,14 @@ class LocalCluster(Cluster):
         with_defects: bool = False,
         with_standby: bool = False,
         older: str | None = None,
+        command: tuple[str, ...] = RAFTQ,
     ) -> None:
         """Prepare `size` nodes, without starting them.
 
         `with_clocks` allows setting the nodes' clocks, and `with_defects` planting defects. `with_standby` prepares one
         more node, for `start_empty`. `older` is the Python interpreter of an older raftq installation, in which the
-        nodes run until they are upgraded. Raises Unsupported if that installation cannot run a node.
+        nodes run until they are upgraded. Raises Unsupported if that installation cannot run a node. `command`
+        runs in place of `raftq`.
         """
         if older is not None:
             _check_installation(older)
@@ -76,7 +78,7 @@ class LocalCluster(Cluster):
         self._nodes |= {name: _Node(folder, name, self.network) for name in self.standbys}
         self._with_clocks = with_clocks
         self._defect_file = folder / "defect"
-        self._raftq: tuple[str, ...] = RAFTQ
+        self._raftq = command
         if with_defects:
             self._raftq = (*RAFTQ[:-1], "raftq.chaos.clusters.defective_node", str(self._defect_file))
             self.set_defect("")

@@ -12,6 +12,8 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from typing import Final
 
+from msgspec.structs import replace
+
 from raftq.chaos.alarms import OF_DAMAGE
 from raftq.chaos.nemeses import data_loss, defects, machines, network, self_repair
 from raftq.chaos.nemeses.nemesis import TARGETS, Nemesis, NemesisContext, Target, nemesis
@@ -106,6 +108,9 @@ NEMESES["mixed-intact"] = _mix_of(
 # These are in no mix, because a cluster handles only a few of them by itself, and only while all nodes respond.
 NEMESES["defect"] = defects.plant_defect
 NEMESES["self-repair"] = self_repair.damage_messages
+# These last long enough to tell a client that recovers by itself from one that waits until the fault ends.
+for _name in ("pause", "isolate", "clients"):
+    NEMESES[f"long-{_name}"] = replace(NEMESES[_name], summary=f"like {_name}, for 9 to 12 s", seconds=(9.0, 12.0))
 
 
 def parse_nemesis(text: str) -> tuple[str, Nemesis, Target | None]:

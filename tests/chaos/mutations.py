@@ -1,6 +1,6 @@
-"""Deliberate bugs in nodes, each of which a chaos run must find.
+"""Deliberate bugs in nodes and in the client, each of which a chaos run must find.
 
-Each replaces pieces of source that must occur exactly once. Only the processes of the nodes are changed
+Each replaces pieces of source that must occur exactly once. Only the processes of the run are changed
 (`broken/sitecustomize.py`), not the files.
 """
 
@@ -29,9 +29,11 @@ class Mutation(NamedTuple):
     edits: tuple[Edit, ...]
     #: Seed of a run that found the error.
     seed: int = 1
+    #: How long a run injects faults.
+    seconds: float = 10.0
 
     def environment(self) -> dict[str, str]:
-        """Return environment variables for the nodes' processes."""
+        """Return environment variables for the processes of a run."""
         edits = [(f"raftq.{edit.module}", edit.old, edit.new) for edit in self.edits]
         return {"PYTHONPATH": str(_FOLDER), "BROKEN": json.dumps(edits)}
 
@@ -113,5 +115,23 @@ MUTATIONS: Final = (
                 "return self.leader",
             ),
         ),
+    ),
+    Mutation(
+        "client stays with a silent leader",
+        "A client leaves a node only if an attempt times out, and its operation has time left.",
+        "programs",
+        "long-pause:leader",
+        (
+            Edit("client.connection.failure_detector", "await self._investigate(node, witnesses)", "pass"),
+            Edit("client.connection.request_retries", "self._record_last_failure(outcome, url)", "pass"),
+        ),
+        seconds=13.0,
+    ),
+    Mutation(
+        "abandoned attempt takes effect",
+        "A repeated write does not revoke its earlier attempts.",
+        "programs",
+        "pause:leader",
+        (Edit("queues.features.attempts", "if attempt.number <= self.lowest.get(attempt.id, 0):", "if True:"),),
     ),
 )

@@ -9,7 +9,9 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack, contextmanager
+from multiprocessing import get_context
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -23,9 +25,8 @@ from tests.chaos.mutations import MUTATIONS, Mutation
 from tests.chaos.power_cut_nemesis import power
 from tests.power.mount import why_not
 
-#: Runs per bug, and their seconds of faults.
+#: Runs per bug.
 RUNS_MAX: Final = 5
-SECONDS: Final = 10.0
 BEGIN: Final = "<!-- chaos teeth: begin -->"
 END: Final = "<!-- chaos teeth: end -->"
 
@@ -47,7 +48,7 @@ class Detection(NamedTuple):
 def run_once(mutation: Mutation, seed: int, *, unmodified: bool) -> Analysis:
     """Run correct or broken nodes once. The history is checked even if the nodes did not recover."""
     nemeses = (mutation.nemesis,)
-    plan = Plan(workload=mutation.workload, nemeses=nemeses, cluster="local", seconds=SECONDS, seed=seed)
+    plan = Plan(workload=mutation.workload, nemeses=nemeses, cluster="local", seconds=mutation.seconds, seed=seed)
     with tempfile.TemporaryDirectory(prefix="raftq-teeth-") as name, ExitStack() as stack:
         folder = Path(name, "run")
         if mutation.nemesis == "power":
@@ -57,10 +58,19 @@ def run_once(mutation: Mutation, seed: int, *, unmodified: bool) -> Analysis:
         if not unmodified:
             stack.enter_context(_environment(mutation.environment()))
         try:
-            asyncio.run(run(plan, folder, lambda _: None))
+            if any(edit.module.startswith("client.") for edit in mutation.edits):
+                # This process has already imported the correct client.
+                with ProcessPoolExecutor(1, get_context("spawn")) as pool:
+                    pool.submit(_run, plan, folder).result()
+            else:
+                _run(plan, folder)
         except (TimeoutError, AssertionError) as error:
             click.echo(f"  the run broke off: {type(error).__name__} {error}")
         return check(folder / "history.jsonl")
+
+
+def _run(plan: Plan, folder: Path) -> None:
+    asyncio.run(run(plan, folder, lambda _: None))
 
 
 @contextmanager
