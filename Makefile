@@ -162,6 +162,7 @@ bench: VARIABLES := SECONDS NAME
 overload fairness turns nodes sqs: VARIABLES := SECONDS
 standby outbox peers: VARIABLES := SECONDS ROUNDS
 workers: VARIABLES := ROUNDS
+failover: VARIABLES := FAULTS RUNS ROUNDS
 steady: VARIABLES := MINUTES
 catchup: VARIABLES := MESSAGES
 verify: VARIABLES := MEGABYTES

@@ -1,11 +1,13 @@
-"""Benchmark of failover: the time from killing the leader until an enqueue is acknowledged again.
+"""Benchmark of failover: how long programs pause when the leader fails. `failover_pauses.py` measures the table.
 
-One client sends one request at a time through a surviving node. It follows redirects and retries quickly. The killed
-node is restarted, and the next round begins when all nodes have caught up.
+A failover after a kill is too short for that table's resolution, so it is also measured here, in many rounds. One
+client sends one request at a time through a surviving node. It follows redirects and retries quickly. The killed node
+is restarted, and the next round begins when all nodes have caught up.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import time
@@ -15,7 +17,8 @@ from typing import Annotated
 
 from raftq.bench import cluster, request_scripts
 from raftq.bench.connection import BenchmarkError, Connection
-from raftq.bench.report import BenchmarkResult, print_progress
+from raftq.bench.failover_pauses import FAULTS, OBSERVED_SECONDS_MAX, PROGRAMS, STEP_SECONDS, measure
+from raftq.bench.report import BenchmarkResult, Table, print_progress
 from raftq.bench.thresholds import at_most, format_number
 from raftq.percentiles import percentile
 
@@ -55,7 +58,49 @@ def try_enqueue(url: str) -> bool:
     return False
 
 
-def run(folder: Path, *, rounds: Annotated[int, "leaders killed"] = 20) -> BenchmarkResult:
+def run(
+    folder: Path,
+    *,
+    faults: Annotated[str, "rows of the table, separated by commas"] = ",".join(FAULTS),
+    runs: Annotated[int, "runs for each row"] = 1,
+    rounds: Annotated[int, "leaders killed for the figure in milliseconds, or 0"] = 20,
+) -> BenchmarkResult:
+    """Measure how long a client, a worker, a stream and the outbox relay pause when the leader fails."""
+    pauses: dict[str, list[dict[str, float]]] = {name: [] for name in faults.split(",")}
+    if runs < 1 or pauses.keys() - FAULTS.keys():
+        raise BenchmarkError(f"choose 1 run or more, and faults from {','.join(FAULTS)}")
+    for name in list(pauses) * runs:
+        pauses[name].append(found := measure(folder, FAULTS[name]))
+        print_progress(f"{name}: " + ", ".join(f"{program} {seconds:.2f}" for program, seconds in found.items()))
+    table = build_table(pauses)
+    if not rounds or "kill" not in pauses:
+        return table
+    kills = measure_kills(folder, rounds)
+    return BenchmarkResult(
+        [*table.parts, *kills.parts], [*table.thresholds, *kills.thresholds], {**table.extra, **kills.extra}
+    )
+
+
+def build_table(pauses: dict[str, list[dict[str, float]]]) -> BenchmarkResult:
+    """pauses: name of a fault -> for each run, program -> its longest pause in seconds."""
+    rows, thresholds = [], []
+    for name, runs in pauses.items():
+        longest = [max(found[program] for found in runs) for program in PROGRAMS]
+        cells = [f"{each:.1f}" if each < math.inf else f"no recovery in {OBSERVED_SECONDS_MAX:g}" for each in longest]
+        rows.append([FAULTS[name].description, *cells])
+        worst = min(max(longest), OBSERVED_SECONDS_MAX)
+        thresholds.append(at_most(f"longest pause, {name}", worst, FAULTS[name].seconds_max, "s"))
+    text = (
+        "Each value is the longest time without a success, in the worst run. Each program enqueues or handles one "
+        f"message about every {STEP_SECONDS * 1e3:.0f} ms, with the default settings. A stream that ends is opened "
+        'again. "cluster" is measured with plain HTTP requests to a follower. Proxies cut the network by holding back '
+        "all data, and disks are slowed by delaying the syncs of the log. The idle worker gets no message before the "
+        "fault."
+    )
+    return BenchmarkResult([Table(["longest pause in seconds", *PROGRAMS], rows), text], thresholds, {"pauses": pauses})
+
+
+def measure_kills(folder: Path, rounds: int) -> BenchmarkResult:
     """Measure the time without an acknowledged enqueue after the leader is killed."""
     client, durations = Client(), []
     with cluster.running(folder) as nodes:
