@@ -130,6 +130,7 @@ class ContainmentOperator:
             is_lost
             or halt.passed
             or halt.owner is None
+            or any(own.index < halt.index and own.node in halt.missing for own in status.halts)
             or len(self._target.checkers.history.voided) >= VOIDS_PER_HOUR_MAX
             or any(own.maybe_applied or own.quarantined or not own.voidable for own in status.halts)
         )
