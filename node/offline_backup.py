@@ -160,7 +160,9 @@ def _open_folders(folders: Sequence[Path], stack: ExitStack, warnings: list[str]
     backups = {backup_identity.stored_in(folder.reader.log.named): folder.summary.folder for folder in opened}
     if len(backups.keys() - {""}) > 1:
         listed = ", ".join(f"{folder} from {backup}" for backup, folder in backups.items() if backup)
-        raise Fatal(Exit.USAGE, f"these folders {backup_identity.MISMATCH} ({listed}): name only those of one")
+        raise Fatal(
+            Exit.USAGE, f"these folders were restored from different backups ({listed}): name only those of one"
+        )
     return opened
 
 

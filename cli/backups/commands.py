@@ -368,6 +368,7 @@ def _restore_node(file: Path, at_ms: int, node_config: Config) -> None:
         f"with the data of {head.cluster_id} at entry {head.index:,}. "
         f"Restore all members before you start one: {', '.join(node_config.first_members)}"
     )
+    echo(f"Use a copy of the same file on each. All must print: {restore.identify_backup(head, at_ms)}")
 
 
 def _restore_local(file: Path, data: Path, nodes: int, port: int) -> None:

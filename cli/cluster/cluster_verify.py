@@ -26,7 +26,7 @@ _OUTCOMES: Final = {
     "equal": "intact, and equal to the majority",
     "differs": "differs from the majority",
     "damaged": "damaged",
-    "undecided": "differs from another node, and no majority says which is right",
+    "undecided": "differs from another node, and no independent majority says which is right",
     "incomparable": "differs from nodes of another release, which decides nothing",
     "unfinished": "did not finish, or too few other nodes did",
 }

@@ -11,17 +11,13 @@ every other. A node without an identity stores its leader's no later than the fi
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
 
 import structlog
 
-from raftq.replication.network.wire import Hello, Refusal
+from raftq.replication.network.wire import OTHER_BACKUP, Hello, Refusal
 from raftq.replication.raft import metadata_keys
 from raftq.replication.registry import StoredState
 from raftq.storage.log_format import Record
-
-#: Part of the reason for the refusal, by which `raftq why` recognizes it.
-MISMATCH: Final = "were restored from different backups"
 
 _log = structlog.get_logger("raftq.replica")
 
@@ -47,9 +43,9 @@ class BackupIdentity(StoredState):
             self.is_missing = True
             return None
         reason = (
-            f"the nodes {MISMATCH}: {self._node_id} from {self.value}, and {hello.node_id} from {hello.backup}. If a "
-            "majority serves clients, keep its nodes. Stop each other node, move its data folder aside, and run raftq "
-            "restore there with a copy of the same file, and the same options"
+            f"the nodes {OTHER_BACKUP}: {self._node_id} from {self.value}, and {hello.node_id} from {hello.backup}. "
+            "If a majority serves clients, keep its nodes. Stop each other node, move its data folder aside, and run "
+            "raftq restore there with a copy of the same file, and the same options"
         )
         if not self._has_logged:
             self._has_logged = True

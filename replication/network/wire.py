@@ -29,6 +29,8 @@ HELLO_BYTES_MAX: Final = 16 << 10
 #: wait for each response during the handshake.
 HELLO_FRAMES_MAX: Final = 2
 PREFIX_BYTES: Final = 4
+#: Part of a `Refusal.reason`, by which `raftq why` recognizes it.
+OTHER_BACKUP: Final = "were restored from different backups"
 
 T = TypeVar("T")
 Buffer = bytes | bytearray | memoryview

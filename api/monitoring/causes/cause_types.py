@@ -368,7 +368,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "{advice}",
         "The last verification found different data on nodes that run the same release. No majority of the nodes has "
-        "the same data, so raftq cannot tell which node is damaged.",
+        "the same data, so raftq cannot tell which node is damaged. A node and its unverified copy count as one.",
     ),
     "unverified": CauseTemplate(
         "look",

@@ -22,7 +22,7 @@ from raftq.api.monitoring.causes.cause_types import (
     format_list,
     make_finding,
 )
-from raftq.replication.network.wire import Recovery
+from raftq.replication.network.wire import OTHER_BACKUP, Recovery
 from raftq.replication.replica import HaltSummary, MemberProblem, PeerStatus, Status
 
 #: Report an unreachable node after this long, so that a crash with an immediate restart is not reported.
@@ -78,7 +78,8 @@ def find(
     elif is_leaderless and replaced_by is None:
         yield _no_majority_cause(status, now_ms, failures)
     if status.halt is not None:
-        yield _halt_cause(status.halt, status.leader, stops_work=not standbys.issuperset(status.halt.halted))
+        halt = replace(status.halt, advice=status.halt.advice + verification_rules.halt_advice(status))
+        yield _halt_cause(halt, status.leader, stops_work=not standbys.issuperset(halt.halted))
     repairing = {reseed.node for reseed in reseeds if reseed.state in ("waiting", "copying")}
     yield from verification_rules.find(status, now_ms, repairing, is_leaderless=is_leaderless)
     if status.leader is None:
@@ -166,6 +167,8 @@ def _silent_node_cause(peer: PeerStatus, seconds: float, now_ms: int, failure: s
     )
     if failure is not None:
         stopped, advice = f". {describe_handshake_failure(peer.id, failure)}", HANDSHAKE_ADVICE
+        if OTHER_BACKUP in failure:
+            advice = f"Restore `{peer.id}` from the backup of the other nodes, or replace its data folder."
     return make_finding(
         "silent-node",
         None,

@@ -38,7 +38,7 @@ def find(cluster: Status, now_ms: int, repairing: Collection[str], *, is_leaderl
     if (last := status.last) is not None:
         undecided = [f"`{node}`" for node, outcome in last.nodes.items() if outcome == "undecided"]
         if undecided:
-            advice = _difference_advice(cluster)
+            advice = _copies_advice(last.copies) if last.copies else _difference_advice(cluster)
             yield make_finding("differing-nodes", None, last.at_ms, nodes=format_list(undecided), advice=advice)
     if status.interval_seconds and status.unverified_since_ms is not None:
         length_ms = now_ms - status.unverified_since_ms
@@ -77,6 +77,31 @@ def _corruption_advice(cluster: Status) -> str:
         f"{advice} It repairs itself when all other voters run, and have intact and equal data. {step}, and then run "
         "`raftq cluster verify`."
     )
+
+
+def _copies_advice(copies: list[list[str]]) -> str:
+    return (
+        f"{' '.join(map(_describe_witness, copies))} No node gives up its data until you decide. Save a backup from "
+        "each node, and compare them. Make a node that you trust the leader with `raftq cluster transfer NODE`. Then "
+        "replace the nodes that differ from it, one at a time: stop the node, start it with an empty folder and "
+        "`--join`, and run `raftq cluster replace NODE NODE`. Finally, run `raftq cluster verify`."
+    )
+
+
+def halt_advice(cluster: Status) -> str:
+    """Return the sentences that say why a halted node does not repair itself, if copies are the reason."""
+    copies = cluster.verification.copies_in_halt
+    if not copies or cluster.halt is None or cluster.leader not in cluster.halt.passed:
+        return ""
+    return (
+        f" {_describe_witness(copies)} So a halted node keeps its data. If you trust theirs, replace the halted node's "
+        "folder."
+    )
+
+
+def _describe_witness(nodes: list[str]) -> str:
+    names = format_list([f"`{node}`" for node in nodes])
+    return f"{names} agree, but count as one witness, because a snapshot may have copied the same damage to them."
 
 
 def _difference_advice(cluster: Status) -> str:

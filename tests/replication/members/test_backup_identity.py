@@ -9,6 +9,7 @@ import pytest
 
 from raftq.node import restore
 from raftq.replication.members import backup_identity
+from raftq.replication.network.wire import OTHER_BACKUP
 from raftq.replication.raft import metadata_keys
 from raftq.replication.replica import ChangeUnderway
 from raftq.storage.environment import Environment
@@ -42,7 +43,7 @@ class Restored(Replicas):
 
     async def refusal(self, name, peer):
         failures = self.running[name]._peers.handshake_failures
-        await until(lambda: backup_identity.MISMATCH in failures().get(peer, ""))
+        await until(lambda: OTHER_BACKUP in failures().get(peer, ""))
         return failures()[peer]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from raftq.api.monitoring.causes import node_rules
 from raftq.replication.raft.progress import Flow
 from raftq.replication.reseed import conditions
 from raftq.replication.verification_results import Report, Verification, disputed_copies, outcome_of
@@ -142,6 +143,8 @@ async def test_a_node_and_its_copy_do_not_overrule_a_halted_node(tmp_path):
         status = cluster.running["n3"].status
         await until(lambda: status().verification.copies_in_halt == ["n1", "n2"] and "n1" in status().halt.passed)
         assert not conditions.is_halted_alone(status())
+        [advice] = [found.cause.help for found in node_rules.find(status(), 10**13) if found.cause.type == "halted"]
+        assert "`n1` and `n2` agree, but count as one witness" in advice
 
 
 async def test_a_release_that_knows_no_copies_overrules_no_newer_node(tmp_path):

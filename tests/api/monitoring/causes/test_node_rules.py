@@ -183,3 +183,10 @@ def test_a_corrupt_voter_without_room_is_stuck():
 def test_only_nodes_that_drop_log_lines_are_reported():
     [found] = node_rules.find_dropped_log_lines({"n1": 0, "n2": 1200})
     assert found.cause.text.startswith("`n2` has dropped 1,200 lines")
+
+
+def test_a_node_from_another_backup_is_to_be_restored_again() -> None:
+    failures = {"n3": "the nodes were restored from different backups"}
+    [found] = node_rules.find(status(peer("n2"), peer("n3", 12.0)), NOW_MS, failures)
+    assert failures["n3"] in found.cause.text
+    assert found.cause.help.startswith("Restore `n3` from the backup of the other nodes")

@@ -73,3 +73,11 @@ def test_nobody_is_told_to_promote_a_standby_that_is_down() -> None:
     standbys = [replace(each, voter=False, standby=True) for each in (peer("dr1"), peer("dr2", 60.0))]
     [cause] = causes(VerificationStatus(Verification(1, 1, {"n1": "undecided", "dr1": "undecided"})), *standbys)
     assert "promote" not in cause.help
+
+
+def test_an_operator_learns_which_nodes_are_one_witness_and_how_to_decide() -> None:
+    last = Verification(1, 1, dict.fromkeys(("n1", "n2", "n3"), "undecided"), copies=[["n1", "n3"]])
+    [cause] = causes(VerificationStatus(last))
+    assert (cause.type, cause.level) == ("differing-nodes", "stuck")
+    assert cause.help.startswith("`n1` and `n3` agree, but count as one witness")
+    assert cause.help.index("cluster transfer") < cause.help.index("cluster replace")
