@@ -244,6 +244,7 @@ power: $(DEVELOP)
 simulate: $(DEVELOP) ## Simulate SEEDS=100 clusters under random faults
 	.venv/bin/raftq simulate --coverage --seeds $(or $(SEEDS),100) $(if $(FIRST),--first $(FIRST)) $(if $(JOBS),--jobs $(JOBS))
 	.venv/bin/raftq simulate --weather standbys --seeds $(or $(SEEDS),100) $(if $(FIRST),--first $(FIRST)) $(if $(JOBS),--jobs $(JOBS))
+	.venv/bin/raftq simulate --weather copies --seeds 2 $(if $(FIRST),--first $(FIRST)) $(if $(JOBS),--jobs $(JOBS))
 	.venv/bin/raftq simulate --weather pairs --seeds $(or $(SEEDS),100) $(if $(FIRST),--first $(FIRST)) $(if $(JOBS),--jobs $(JOBS))
 
 # Random commands with small step limits in the state machine, for MINUTES=10 of CPU time. SEED=7 repeats one run.
