@@ -114,6 +114,8 @@ class AsyncClient(Operations):
         self._loop = EventLoopBinding(self._on_new_loop)
         if urls is not None:
             self._caller  # noqa: B018 - it raises errors of the arguments
+            if namespace is None:
+                environment.warn_of_ignored_namespace()
         else:
             AiohttpTransport(ca_file=ca_file)
             if token is not None:
@@ -502,7 +504,8 @@ class Queue:
         self, settings: QueueSettings | None = None, *, if_missing: bool = False, **given: Unpack[QueueChanges]
     ) -> QueueState:
         """Create the queue, or replace all of its settings. Omitted settings get their defaults. Existing messages
-        are not affected, so a program may call this at every start. Returns all settings.
+        are not affected. At the start of a program, pass `if_missing=True` and then call `change`, which keeps the
+        settings that others have made. Returns all settings.
 
         Args:
             settings: A `QueueSettings`.

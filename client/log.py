@@ -33,6 +33,13 @@ class Log(logging.LoggerAdapter[logging.Logger]):
         #: A logger that nothing logs to and no program names. If it is disabled, `dictConfig` or `fileConfig` has
         #: disabled all existing loggers, so the real logger was not disabled on purpose and may be enabled again.
         self._canary = logging.getLogger(f"{name}.witness")
+        self._warned: set[object] = set()
+
+    def warning_once(self, text: str, key: object = None) -> None:
+        """Log the warning, unless one with the same key was logged before. The default key is the text."""
+        if (key := key or text) not in self._warned:
+            self._warned.add(key)
+            self.warning("%s", text)
 
     def isEnabledFor(self, level: int) -> bool:  # noqa: N802 - the name is that of `logging`
         if self._canary.disabled:

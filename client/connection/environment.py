@@ -11,7 +11,10 @@ from typing import NamedTuple, Protocol
 from weakref import WeakSet
 
 from raftq import units
+from raftq.client.log import Log
 from raftq.urls import DEFAULT_URL
+
+_log = Log("raftq.client")
 
 
 class Access(NamedTuple):
@@ -44,3 +47,12 @@ def urls() -> str:
 def access() -> Access:
     names = "RAFTQ_NAMESPACE", "RAFTQ_TOKEN", "RAFTQ_CA"
     return Access(*(units.strip_quotes(os.environ.get(name, "")) or None for name in names))
+
+
+def warn_of_ignored_namespace() -> None:
+    """Call this for a client that was given URLs, but no namespace."""
+    if (namespace := access().namespace) not in (None, "default"):
+        _log.warning_once(
+            f"a client with a URL ignores RAFTQ_NAMESPACE={namespace}, unlike a Worker with a URL: pass "
+            f"namespace={namespace!r}, or leave out the URL and set RAFTQ_URL"
+        )

@@ -4,15 +4,21 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Unpack
+
+import msgspec
 
 from raftq.client.connection.request_ids import RequestOptions, request_fields
 from raftq.client.connection.request_retries import ApiRequest
 from raftq.client.errors import Refused, unknown_field
+from raftq.client.log import Log
 from raftq.client.models import MoveStep, Purged, Redrive
 from raftq.client.operations.base import BaseOperations, Consistency, queue_path
 from raftq.client.settings import Filter, QueueSettings, QueueState
 from raftq.client.validation import check_seconds
+
+_log = Log("raftq.client")
 
 
 class QueueOperations(BaseOperations):
@@ -40,7 +46,13 @@ class QueueOperations(BaseOperations):
             if_missing: Leave an existing queue unchanged, and return its settings.
         """
         path = queue_path(queue, "?if_missing=true" if if_missing else "")
-        return await self._put(path, settings or {}, QueueState)
+        before: Mapping[str, Any] = {}
+        if not if_missing:
+            with suppress(Refused):  # the queue is new, or the definition will be refused too
+                before = await self.queue_settings(queue)
+        after = await self._put(path, settings or {}, QueueState)
+        _warn_of_reset_settings(queue, before, after, settings or {})
+        return after
 
     async def change_queue(self, queue: str, settings: Mapping[str, Any]) -> QueueState:
         """Change some settings of a queue, and return all settings.
@@ -177,3 +189,19 @@ class QueueOperations(BaseOperations):
             NotFound: There was no redrive.
         """
         return await self._exchange(ApiRequest("DELETE", queue_path(queue, "/redrive"), idempotent=True), Redrive)
+
+
+def _warn_of_reset_settings(
+    queue: str, before: Mapping[str, Any], after: Mapping[str, Any], given: QueueSettings | Mapping[str, Any]
+) -> None:
+    named = msgspec.to_builtins(given) if isinstance(given, QueueSettings) else given
+    reset = [
+        f"{name} (was {before[name]!r})"
+        for name in QueueSettings.__struct_fields__
+        if name not in named and before.get(name) not in (None, after.get(name))
+    ]
+    if reset:
+        _log.warning_once(
+            f"define() has reset settings of {queue} that it was not given: {', '.join(reset)}. To keep what others "
+            "have set, call define(if_missing=True) and then change()"
+        )

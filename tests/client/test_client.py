@@ -162,3 +162,21 @@ async def test_a_body_may_contain_a_pydantic_model(client: AsyncClient) -> None:
     assert [message.body for message in (await orders.peek()).messages] == [sent, [sent], {"order": sent}]
     with pytest.raises(TypeError, match="a body cannot contain object"):
         await orders.enqueue(object())
+
+
+async def test_define_warns_of_the_settings_that_it_resets_without_being_told(client, caplog):
+    queue = client.queue("redefined")
+    await queue.define(max_messages=5)
+    await queue.define(max_messages=None, dead_letter_queue="dead", dedup_window_seconds=0)
+    await queue.define(if_missing=True)
+    assert "define()" not in caplog.text
+    await queue.define(max_failures=1)
+    assert "not given: dedup_window_seconds (was 0.0), dead_letter_queue (was 'dead'). To keep" in caplog.text
+
+
+def test_a_client_with_a_url_warns_once_that_it_ignores_the_namespace_variable(monkeypatch, caplog):
+    monkeypatch.setenv("RAFTQ_NAMESPACE", "ignored-staging")
+    assert [AsyncClient().namespace, AsyncClient("http://x", namespace="a").namespace] == ["ignored-staging", "a"]
+    assert "RAFTQ_NAMESPACE" not in caplog.text
+    assert [AsyncClient("http://x").namespace for _ in range(2)] == [None, None]
+    assert caplog.text.count("ignores RAFTQ_NAMESPACE=ignored-staging") == 1
