@@ -17,6 +17,7 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import CLOSE_SECONDS, Leases, WorkSpec
 from raftq.client.consuming.settlements import REQUEST_SECONDS
 from raftq.client.encoding.codec import encoded_checkpoints
+from raftq.client.encoding.recipients import NEEDS_CODEC
 from raftq.client.errors import OutcomeUnknown, RaftqError, Unavailable
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import LeasedMessage
@@ -402,6 +403,8 @@ class _Prefetcher:
             decode_error = leases.coding.decode_error(delivery.body)
             if decode_error is None and delivery.progress is not None:
                 decode_error = leases.coding.decode_error(encoded_checkpoints(delivery.progress))
+            if delivery.needs_result and NEEDS_CODEC in delivery.attributes and leases.coding.codec is None:
+                decode_error = "their results go to a worker with a codec, and this program has no codec"
             if decode_error is None:
                 self._ready.put_nowait(delivery)
             else:

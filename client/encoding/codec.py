@@ -19,7 +19,7 @@ import msgspec
 from msgspec import structs
 
 from raftq.client.encoding import body_encoding, tracebacks
-from raftq.client.encoding.recipients import Verbatim, addressed, recipient_of, recipients
+from raftq.client.encoding.recipients import NEEDS_CODEC, Verbatim, addressed, needs_codec, recipient_of, recipients
 from raftq.client.errors import one_line
 from raftq.client.models import CHECKPOINTS_KEY
 from raftq.requests import CODEC_MARK, REASON_BYTES_MAX, RESULT_BYTES_MAX, TRACEBACK_BYTES_MAX
@@ -215,6 +215,10 @@ class PayloadCodec:
             return self._with_encoded(plain) if isinstance(plain, dict | list) else value
         fields = value if isinstance(value, Mapping) else structs.asdict(value)
         changed = self._replaced_fields(fields)
+        # An encoded body already keeps workers without a codec away.
+        is_protected = self.codec is not None and not fields.get("takes_result")
+        if not is_protected and needs_codec(fields.get("attributes"), fields.get("then")):
+            changed["attributes"] = {**(fields.get("attributes") or {}), NEEDS_CODEC: True}
         for name, field in fields.items():
             if name == "body" and isinstance(field, _PreEncoded):
                 changed[name] = field.data

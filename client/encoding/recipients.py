@@ -8,14 +8,19 @@ with its recipient's codec. A request cannot span namespaces, so a client refuse
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
 from raftq.client.models import Attribute, NewMessage, following
 
+M = TypeVar("M", bound=NewMessage)
+
 #: The fields of a request, or of a part of it, that can contain new messages.
 _MESSAGE_FIELDS = ("messages", "message", "then", "operations", "enqueue")
+#: Attribute of a step that was given by queue name, and whose result goes to a worker with a codec. A consumer without
+#: a codec leaves such a message in its queue, because the cluster would store its result in plain text.
+NEEDS_CODEC = "raftq_needs_codec"
 
 
 class Recipient(Protocol):
@@ -114,10 +119,30 @@ def _recipients(value: Any, preceding: Recipient | None, sender_has_codec: bool)
                 yield from _recipients(field, recipient, sender_has_codec)
 
 
+def needs_codec(attributes: object, then: Any) -> bool:
+    """Return whether the step with these attributes and follow-up messages must get the attribute `NEEDS_CODEC`."""
+    if not then or recipient_of(attributes) is not None:
+        return False
+    readers = [recipient_of(follow_up.attributes) for follow_up in following(then) if _gets_result(follow_up)]
+    return any(reader is not None and reader.codec is not None for reader in readers)
+
+
+def with_codec_marks(message: M) -> M:
+    """Return the message with the attribute `NEEDS_CODEC` on each step of its chain that needs it."""
+    if not message.then:
+        return message
+    if needs_codec(message.attributes, message.then):
+        message = msgspec.structs.replace(message, attributes={**message.attributes, NEEDS_CODEC: True})
+    return msgspec.structs.replace(message, then=[with_codec_marks(step) for step in following(message.then)])
+
+
+def _gets_result(follow_up: Any) -> bool:
+    return getattr(follow_up, "takes_result", False) and follow_up.when != "failed"
+
+
 def _check_result_is_readable(follow_up: Any, recipient: Recipient, *, is_encoded: bool) -> None:
     """The cluster passes a result on as the preceding worker has encoded it, so no sender can change its codec."""
-    gets_result = getattr(follow_up, "takes_result", False) and follow_up.when != "failed"
-    if gets_result and (recipient.codec is not None) != is_encoded:
+    if _gets_result(follow_up) and (recipient.codec is not None) != is_encoded:
         raise ValueError(
             f"with_result() cannot pass a result to the queue {follow_up.queue}, since only one of the two workers has "
             "a codec: give both the same codec, or let the first handler call "

@@ -21,6 +21,7 @@ from raftq.client.encoding.body_encoding import (
     is_too_deep,
     prepare_messages,
 )
+from raftq.client.encoding.recipients import with_codec_marks
 from raftq.client.models import NewMessage, NextMessage
 from raftq.client.validation import queue_name
 from raftq.client.worker.handler_function import EnqueueTarget
@@ -79,7 +80,7 @@ def to_json(message: NewMessage) -> str:
 
     Raises TypeError and ValueError if a node would refuse it.
     """
-    [message] = prepare_messages([message])
+    [message] = prepare_messages([with_codec_marks(message)])
     fields = _to_fields(message)
     _check_priorities(fields, "")
     text = _encode(fields)

@@ -11,9 +11,12 @@ import pytest
 from msgspec import structs
 
 from raftq import AsyncClient, Client, Enqueue, NewMessage, NextMessage, Schedule, SyncDelivery, Worker, outbox
+from raftq.client.consuming import consumer
 from raftq.client.encoding.codec import for_another_process
 from raftq.client.transactions import to_api_operation, without_field
+from raftq.outbox import message_json
 from raftq.testing import Recorder
+from tests.client.memory_node import URL, MemoryNode
 
 
 class Salted:
@@ -214,3 +217,24 @@ def test_a_client_asks_once_for_the_namespace_of_its_token(token, namespace):
 
     assert asyncio.run(resolve()) == [namespace, namespace]
     assert paths == ["/v1/token"]
+
+
+@pytest.mark.parametrize("uses_outbox", [False, True])
+async def test_only_a_consumer_with_a_codec_gets_a_step_whose_result_must_be_encoded(monkeypatch, caplog, uses_outbox):
+    monkeypatch.setattr(consumer, "UNDECODABLE_DELAY_SECONDS", 0)
+    monkeypatch.setattr(consumer._log, "_logged_at", {})
+    node, codec = MemoryNode(), Salted(b"a")
+    message = NewMessage(body=1, then=handler_of(Worker(URL, codec=codec)).with_result())
+    async with AsyncClient(URL, transport=node) as plain, AsyncClient(URL, transport=node, codec=codec) as keyed:
+        await plain.enqueue(
+            "first", [message_json.from_json(message_json.to_json(message), 0) if uses_outbox else message]
+        )
+        async with plain.queue("first").consume() as messages:
+            waiting = asyncio.ensure_future(anext(messages))
+            while not (waiting.done() or "their results go to a worker with a codec" in caplog.text):
+                await plain.stats("first")
+                await asyncio.sleep(0)
+            assert waiting.cancel()
+        async with keyed.queue("first").consume() as messages:
+            await (await anext(messages)).ack(result="secret")
+        assert (await plain.peek("jobs")).messages[0].body.startswith("raftq-codec:")
