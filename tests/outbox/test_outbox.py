@@ -20,8 +20,8 @@ from sqlalchemy import MetaData, create_engine, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
-from raftq import Client, NewMessage, Patience, SyncQueue, Worker, outbox
-from raftq.outbox import connections, relay_thread, table_discovery
+from raftq import Client, Forbidden, NewMessage, NextMessage, Patience, SyncQueue, Worker, outbox
+from raftq.outbox import connections, relay_thread, sqlite_lock, table_discovery
 from raftq.outbox.message_table import MessageTable
 from raftq.outbox.relay_thread import Relay
 from raftq.outbox.schema import insert_statement
@@ -436,3 +436,38 @@ def test_a_transaction_that_has_read_can_write_while_the_relay_waits_for_it(
     assert rows(db) == 1
     relay.send_waiting()
     assert (bodies(client), rows(db)) == ([1, 2], 0)
+
+
+def test_a_forbidden_row_blocks_only_the_rows_after_it_until_it_is_allowed(client, db, relay, monkeypatch):
+    enqueue_many = SyncQueue.enqueue_many
+
+    def forbid_follow_ups(queue, messages, **options):
+        if any(message.then for message in messages):
+            raise Forbidden(403, {"detail": "The token lacks produce on mails."})
+        return enqueue_many(queue, messages, **options)
+
+    for number in range(5):
+        outbox.enqueue(db, "jobs", number, then=[NextMessage(queue="mails", body=1)] if number == 3 else [])
+    db.commit()
+    with monkeypatch.context() as patch:
+        patch.setattr(SyncQueue, "enqueue_many", forbid_follow_ups)
+        relay.send_waiting()
+    assert bodies(client) == [0, 1, 2]
+    relay.send_waiting()
+    assert bodies(client) == [0, 1, 2, 3, 4]
+
+
+def test_a_row_that_another_relay_is_sending_waits_unless_that_relay_is_frozen(db, file, relay, monkeypatch):
+    outbox.enqueue(db, "jobs", 1)
+    db.commit()
+    now = SimpleNamespace(monotonic=lambda: 0.0)
+    monkeypatch.setattr(sqlite_lock, "time", now)
+    with (
+        closing(connections.SqliteConnection(file)) as other,
+        MessageTable(other, None, relay_thread.Sender("europe", has_codec=False)).claim_oldest("jobs", 9) as claimed,
+    ):
+        relay.send_waiting()
+        assert (len(claimed), rows(db)) == (1, 1)
+        now.monotonic = lambda: sqlite_lock.FROZEN_SECONDS
+        relay.send_waiting()
+        assert rows(db) == 0

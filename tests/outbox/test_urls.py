@@ -84,3 +84,9 @@ def test_a_url_of_sqlite_names_its_file(url: str) -> None:
 @pytest.mark.parametrize("url", ["sqlite:///shop.db", "postgresql://db/shop?schema=a", "host=db password='a b'"])
 def test_quotes_and_line_ends_of_an_env_file_are_not_part_of_the_url(form: str, url: str) -> None:
     assert urls.parse(form.format(url)) == urls.parse(url)
+
+
+def test_the_values_of_an_engine_url_keep_their_spaces_and_plus_signs():
+    url = URL.create("postgresql+psycopg", "a d+a", "p w+d", database="my shop", query={"host": "/my c++ sockets"})
+    expected = {"user": "a d+a", "password": "p w+d", "dbname": "my shop", "host": "/my c++ sockets"}
+    assert urls.parse(url).parameters == expected

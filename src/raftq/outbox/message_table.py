@@ -13,6 +13,7 @@ from raftq.outbox.connections import Connection
 from raftq.outbox.message_json import from_json
 from raftq.outbox.relay_thread import Outcomes, Row, Sender, Table
 from raftq.outbox.schema import SET_IDLE_TIMEOUT, TABLE, number_in, qualified_name
+from raftq.outbox.sqlite_lock import SqliteLock
 
 #: No further message is added to an enqueue request once it has this size. By default, nodes accept up to 8 MiB.
 BATCH_BYTES = 4 << 20
@@ -56,6 +57,7 @@ class MessageTable(Table):
         self._other_namespace: str | None = None
         self._next_glance = 0.0
         self._has_warned = False
+        self._sqlite_lock = SqliteLock()
 
     def queues(self) -> list[str]:
         return [queue for queue, _, key in self._oldest_rows(self._is_ours) if not self._lacks_codec(key)]
@@ -109,11 +111,21 @@ class MessageTable(Table):
         """Yield the oldest pending rows of the queue, or None if another relay is sending them.
 
         In PostgreSQL, an advisory lock lets one relay serve a queue at a time, which preserves the order. SKIP LOCKED
-        would let a second relay send later rows first. In SQLite, two relays may send the same row, and the queue drops
-        the duplicate by its dedup id. A row that names no namespace may so arrive in the namespaces of both relays.
+        would let a second relay send later rows first. In SQLite, two relays may send a row that names its namespace,
+        and the queue drops the duplicate by its dedup id. Other rows need a lock.
         """
         with self._connection.send_transaction():
-            yield self._read(queue, count) if self._connection.dialect == "sqlite" or self._lock(queue) else None
+            if self._connection.dialect != "sqlite":
+                yield self._read(queue, count) if self._lock(queue) else None
+                return
+            rows = self._read(queue, count)
+            if all(row_ids.namespace_of(row.id) for row in rows):
+                yield rows
+                return
+            database = self._connection.execute("PRAGMA database_list")[0][2]
+            with self._sqlite_lock.attempt(database, queue, rows[0].id) as may_send:
+                # Read again, because the previous holder of the lock may have sent the rows meanwhile.
+                yield self._read(queue, count) if may_send else None
 
     def _lock(self, queue: str) -> bool:
         [(is_ours, _)] = self._connection.execute(
@@ -170,7 +182,7 @@ class MessageTable(Table):
                 "%s",
                 f"a message for {queue} names no namespace, and this relay sends it to {self._sender.namespace}, but "
                 f"{self.name} also has rows for the namespace {self._other_namespace}, whose relay may send such a "
-                "message too: pass outbox.enqueue() a handler whose worker names its namespace",
+                "message instead: pass outbox.enqueue() a handler whose worker names its namespace",
             )
 
     def _refuse(self, number: int, reason: str) -> None:

@@ -24,6 +24,7 @@ from raftq.client.connection.request_retries import Patience
 from raftq.client.encoding.codec import CodecFailure
 from raftq.client.errors import (
     Busy,
+    Forbidden,
     NotFound,
     OutcomeUnknown,
     RaftqError,
@@ -170,7 +171,7 @@ class Relay(threading.Thread):
         self._outbox, self._client, self._has_codec = outbox, client, has_codec
         self._is_identified = False
         self._is_stopping = threading.Event()
-        #: (table, queue) -> reduced number of messages per request, after that queue was found full.
+        #: (table, queue) -> reduced number of messages per request, after that queue was found full or forbidden.
         self._request_sizes: dict[_Source, int] = {}
         #: Rows that were sent or refused, but could not be deleted or updated in the database yet, by (table, queue).
         #: They are remembered so that they are never sent again. The queue forgets their dedup ids after a while, so a
@@ -365,7 +366,7 @@ class Relay(threading.Thread):
         if failed is None:
             self._request_sizes.pop(source, None)
             return len(rows) == count or recorded < len(rows)
-        if isinstance(failed, Busy):  # until the queue has room again, one row is enough to find out
+        if isinstance(failed, Busy | Forbidden):  # one row is enough to find out when this changes
             self._request_sizes[source] = 1
         elif isinstance(failed, OutcomeUnknown | Unavailable):
             raise failed
@@ -407,7 +408,10 @@ def _send_part(
         found = client.queue(queue).enqueue_many([row.message for row in rows], **options).messages
     except (Refused, ValueError) as error:
         is_permanent = _is_permanent(error)
-        if len(rows) > 1 and (is_permanent or (isinstance(error, Busy) and error.is_queue_full)):
+        # A grant may be missing for the follow-up of only one row. That row waits for the grant.
+        if len(rows) > 1 and (
+            is_permanent or isinstance(error, Forbidden) or (isinstance(error, Busy) and error.is_queue_full)
+        ):
             middle = len(rows) // 2
             _send_part(client, queue, rows[:middle], options, outcomes, deadline)
             _send_part(client, queue, rows[middle:], options, outcomes, deadline)

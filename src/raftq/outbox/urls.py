@@ -37,8 +37,7 @@ def parse(url: Any) -> PostgresUrl | Path:
     driver is missing.
 
     url: a string, or a `URL` of SQLAlchemy."""
-    text: str = url.render_as_string(hide_password=False) if hasattr(url, "render_as_string") else str(url)
-    text = unwrap(text)
+    text = _from_sqlalchemy(url) if hasattr(url, "render_as_string") else unwrap(str(url))
     if found := _SCHEME.match(text):
         rest = text[found.end() :]
         return _sqlite(rest) if found[1].lower() == "sqlite" else _postgres(rest)
@@ -49,6 +48,12 @@ def parse(url: Any) -> PostgresUrl | Path:
         f"the outbox needs the URL of a database, such as postgresql://user@host/name or sqlite:///file.db"
         f"{f', not {scheme}://' if re.fullmatch('[a-z0-9+]+', scheme) else ''}"
     )
+
+
+def _from_sqlalchemy(url: Any) -> str:
+    """Return the text of SQLAlchemy's `URL`. It writes a space in the query as +, and a plus as %2B."""
+    location, mark, query = url.render_as_string(hide_password=False).partition("?")
+    return unwrap(f"{location}{mark}{query.replace('+', '%20')}")
 
 
 def unwrap(text: str) -> str:
@@ -85,7 +90,8 @@ def _postgres(rest: str) -> PostgresUrl:
         raise ValueError("the URL of the outbox has a character that must be escaped: write %40 for @, %2F for /")
     if ":***@" in location:
         raise ValueError("the URL of the outbox has *** instead of its password: pass engine.url, not str(engine.url)")
-    parameters = _libpq(f"postgresql://{location}")
+    # SQLAlchemy does not escape a space in a password or a name, and newer versions of libpq refuse it.
+    parameters = _libpq("postgresql://" + location.replace(" ", "%20"))
     hosts: list[str] = []
     schemas: list[str] = []
     for pair in filter(None, query.split("&")):
