@@ -80,8 +80,8 @@ def standard_form(cron: str) -> str:
             "characters, or a name such as @daily"
         )
     expression = _DASHES.sub("-", cron.strip())
-    # A range must end after its start. Sunday is both 0 and 7, so use 7 at the end of a range.
-    return re.sub(r"(?i)-sun$", "-7", expression)
+    # A range must not end before its start. Sunday is both 0 and 7, so use 7 unless the range also starts on Sunday.
+    return re.sub(r"(?i)\b(?!(?:sun|0+)-)(\w+)-sun\b", r"\1-7", expression)
 
 
 def _parse(cron: str, after: datetime) -> CronSim:

@@ -202,3 +202,12 @@ def test_an_unknown_time_zone_does_not_stop_other_schedules() -> None:
         assert [tick.schedule for tick in found] == ["default/s"]
     due[0] = record(schedule(), 60_000, "default/bad")
     assert len(ticker.due(lambda _now, _limit: due, Clocks(61_000, 60_000))) == 2
+
+
+@pytest.mark.parametrize(
+    ("days", "dates"),
+    [("SUN-SUN", [3, 10, 17]), ("0-sun", [3, 10, 17]), ("SAT-SUN,WED", [2, 3, 6]), ("FRI-SUN/2", [3, 8, 10])],
+)
+def test_a_range_of_days_may_end_on_sunday(days, dates):
+    expected = [f"05-{date:02} 00:00 +0" for date in dates]
+    assert after(cron.normalize(f"0 0 * * {days}"), "UTC", "2026-05-01 12:30", 3) == expected
