@@ -47,7 +47,7 @@ from raftq.client.settings import Backoff, QueueSettings, Schedule
 from raftq.client.stats import Stats
 from raftq.client.sync import Client, SyncBatch, SyncDelivery, SyncQueue
 from raftq.client.transactions import Ack, Enqueue, Nack, Reject, Release
-from raftq.client.worker.checkpoints import acheckpoint, checkpoint
+from raftq.client.worker.checkpoints import acheckpoint, acheckpoint_call, checkpoint, checkpoint_call
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.lifespan import Lifespan
 from raftq.client.worker.log_fields import LogFields
@@ -110,5 +110,7 @@ __all__ = [
     "Unavailable",
     "Worker",
     "acheckpoint",
+    "acheckpoint_call",
     "checkpoint",
+    "checkpoint_call",
 ]

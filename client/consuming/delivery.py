@@ -314,9 +314,9 @@ class Delivery:
         if self._lost is not None:
             raise LeaseLost(self._lost)
 
-    async def _load_checkpoint(self, name: str) -> bytes | None:
+    async def _begin_checkpoint(self, name: str, failed: list[str]) -> bytes | None:
         self._check_held()
-        return await self._progress_record().result_of(self, name)
+        return await self._progress_record().begin(self, name, failed)
 
     async def _save_checkpoint(self, name: str, result: bytes) -> None:
         await self._progress_record().save(self, name, result)

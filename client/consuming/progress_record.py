@@ -2,12 +2,13 @@
 
 Without checkpoints, that value is the reported progress itself. With them, it is
 `{"raftq_checkpoints": {name: result}, "progress": reported}`. Nodes do not know this format, and each write replaces
-the whole value.
+the whole value. A call whose result was not saved has the marker `{"raftq_no_result": true}` instead.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 from copy import deepcopy
 from typing import Any, Protocol
@@ -20,6 +21,9 @@ from raftq.client.encoding.codec import CodecFailure
 from raftq.client.errors import OutcomeUnknown, RaftqError, Refused, Unavailable
 from raftq.client.models import CHECKPOINTS_KEY, split_progress
 from raftq.requests import PROGRESS_BYTES_MAX
+
+_MARKER = {"raftq_no_result": True}
+NO_RESULT = msgspec.msgpack.encode(_MARKER)
 
 
 class Holder(LeaseHolder, Protocol):
@@ -40,14 +44,27 @@ class ProgressRecord:
         self._reported = deepcopy(reported)  # the handler may change its `delivery.progress`
         #: The names in `_checkpoints` that no confirmed write has contained.
         self._unconfirmed: set[str] = set()
+        #: The names whose calls are running. Each write leaves room for their markers.
+        self._running: set[str] = set()
         #: Orders the writes, so that an older value never replaces a newer one.
         self._lock = asyncio.Lock()
 
-    async def result_of(self, delivery: Holder, name: str) -> bytes | None:
-        """Return the saved result of a job checkpoint as msgpack, or None if there is none."""
+    async def begin(self, delivery: Holder, name: str, failed: Sequence[str]) -> bytes | None:
+        """Return the saved result of a job checkpoint as msgpack. If there is none, reserve room for its marker.
+
+        `failed` names earlier calls that need their room no longer. Raises ValueError if there is no room.
+        """
+        self._running.difference_update(failed)
         if name in self._unconfirmed:  # its save was interrupted
             await self._confirm(delivery, name)
-        return msgspec.msgpack.encode(self._checkpoints[name]) if name in self._checkpoints else None
+        if name in self._checkpoints:
+            return msgspec.msgpack.encode(self._checkpoints[name])
+        self._check_room({**self._checkpoints, name: _MARKER}, self._reported)
+        self._running.add(name)
+        return None
+
+    def _check_room(self, checkpoints: dict[str, Any], reported: Any) -> None:
+        self._encode(dict.fromkeys(self._running, _MARKER) | checkpoints, reported)
 
     async def report(self, delivery: Holder, progress: Any) -> None:
         """Store the reported progress, and keep the job checkpoints. None only extends the lease.
@@ -59,6 +76,8 @@ class ProgressRecord:
             if reported is None:
                 await self._leases.extend([delivery])
                 return
+            if self._running:
+                self._check_room(self._checkpoints, reported)
             data = self._encode(self._checkpoints, reported)
             before, self._reported = self._reported, reported
             try:
@@ -73,8 +92,10 @@ class ProgressRecord:
         Raises ValueError if the record would be too large, LeaseLost, and Refused.
         """
         checkpoints = {**self._checkpoints, name: msgspec.msgpack.decode(result)}
-        if self._unconfirmed or self._lock.locked():  # a result that is too large must not fail another write
-            self._encode(checkpoints, self._reported)
+        # A result that is too large must not fail another write, or take the room of another call.
+        if self._unconfirmed or self._lock.locked() or len(self._running) > 1:
+            with suppress(CodecFailure):  # the write reports it, and `flush` tries again
+                self._check_room(checkpoints, self._reported)
         # From now on every write contains the result, even if this call is cancelled.
         self._checkpoints = checkpoints
         self._unconfirmed.add(name)
@@ -120,6 +141,7 @@ class ProgressRecord:
         names = set(self._unconfirmed)
         await self._leases.extend([delivery], self._encode(self._checkpoints, self._reported))
         self._unconfirmed -= names
+        self._running -= names
 
     def _encode(self, checkpoints: dict[str, Any], reported: Any) -> bytes:
         # A report that has the key of the record is wrapped too, so that it is not mistaken for job checkpoints.

@@ -9,25 +9,33 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, ParamSpec, TypeVar, overload
 
 import msgspec
 
 from raftq.client.consuming.current_delivery import current_delivery, in_bulk_call
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.encoding.body_encoding import encode_limited
+from raftq.client.consuming.progress_record import NO_RESULT
 from raftq.client.encoding.codec import CodecFailure
-from raftq.client.errors import Refused, is_content_error
+from raftq.client.errors import Refused
+from raftq.client.log import Log
+from raftq.client.worker.checkpoint_results import ResultType, changed_type
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
-from raftq.client.worker.parameters import check_intact, result_converter
 from raftq.client.worker.thread_pool import has_type, name_of
-from raftq.client.worker.type_conversion import result_reader
-from raftq.requests import PROGRESS_BYTES_MAX
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
-_STORABLE = "Return a JSON value. A job's checkpoints share 16 KiB, so store large data elsewhere and return its key"
+_CURE = (
+    "If the job does not need the result, use checkpoint_call. Otherwise let the function return a small JSON value, "
+    "such as the id of its object"
+)
+_NONE = msgspec.msgpack.encode(None)
+#: Attribute of a delivery with the names whose calls have raised. The next checkpoint frees the room for their markers.
+_FAILED_NAMES = "_failed_checkpoint_names"
+
+_log = Log("raftq.worker")
 
 
 def checkpoint(name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -45,6 +53,7 @@ def checkpoint(name: str, function: Callable[P, T], /, *args: P.args, **kwargs: 
 
     Raises:
         Rejected: The attempt has already used the name, or the result cannot be saved or does not fit the annotation.
+            A call whose result cannot be saved is still not repeated.
         LeaseLost: The lease has ended, so the result may not be saved.
         TypeError: The call is in a bulk handler, or needs `acheckpoint`.
 
@@ -53,23 +62,23 @@ def checkpoint(name: str, function: Callable[P, T], /, *args: P.args, **kwargs: 
         key = checkpoint("key", secrets.token_hex)
         charge = checkpoint("charge", charge_card, order, idempotency_key=key)
     """
-    delivery = _current_job(name, function)
-    if inspect.iscoroutinefunction(function) or (delivery is not None and delivery.is_in_event_loop):
-        raise _needs_await(name)
-    if delivery is None:
-        return function(*args, **kwargs)
-    call = _Checkpoint(delivery, name, function)
-    with call.using_name():
-        if (data := call.load()) is None:
-            result = function(*args, **kwargs)
-            if inspect.iscoroutine(result):
-                result.close()
-                raise _needs_await(name)
-            with call.saving():
-                data = _encode(result)
-                call.save(data)
-    converted: T = call.convert(data)
-    return converted
+    result: T = _run(_Checkpoint(name, function, needs_result=True), args, kwargs)
+    return result
+
+
+def checkpoint_call(name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
+    """Like `checkpoint`, for a call whose result the job does not need. It saves only that the call was made.
+
+    Args:
+        name: Identifies the call within the job.
+        function: May return anything.
+        args, kwargs: The function's arguments.
+
+    Example::
+
+        checkpoint_call("invoice", Invoice.objects.create, order=order)
+    """
+    _run(_Checkpoint(name, function, needs_result=False), args, kwargs)
 
 
 @overload
@@ -88,17 +97,65 @@ async def acheckpoint(name: str, function: Callable[..., Any], /, *args: Any, **
 
         summary = await acheckpoint("summary", summarize, text)
     """
-    delivery = _current_job(name, function)
-    if delivery is None:
-        return await _awaited(function(*args, **kwargs))
-    call = _Checkpoint(delivery, name, function)
+    return await _run_async(_Checkpoint(name, function, needs_result=True), args, kwargs)
+
+
+async def acheckpoint_call(name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
+    """Like `checkpoint_call`, for async code.
+
+    Args:
+        name: Identifies the call within the job.
+        function: An async function, or a quick synchronous function, which is called in the event loop.
+        args, kwargs: The function's arguments.
+
+    Example::
+
+        await acheckpoint_call("receipt", mailer.send, receipt)
+    """
+    await _run_async(_Checkpoint(name, function, needs_result=False), args, kwargs)
+
+
+def _run(call: _Checkpoint, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    if inspect.iscoroutinefunction(call.function) or (call.delivery is not None and call.delivery.is_in_event_loop):
+        raise call.needs_await()
+    if call.delivery is None:
+        return call.checked_outside_job(call.function(*args, **kwargs))
     with call.using_name():
-        if (data := await _awaited(call.load())) is None:
-            result = await _awaited(function(*args, **kwargs))
+        with call.beginning():
+            data = call.begin()
+        if data is not None:
+            return call.convert(data)
+        result = call.function(*args, **kwargs)
+        if inspect.iscoroutine(result):
+            result.close()
+            raise call.needs_await()
+        try:
             with call.saving():
-                data = _encode(result)
-                await _awaited(call.save(data))
-    return call.convert(data)
+                call.save(data := call.encode(result))
+        except Rejected:
+            with call.saving():
+                call.save(NO_RESULT)
+            raise
+    return call.compared(result, call.convert(data))
+
+
+async def _run_async(call: _Checkpoint, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    if call.delivery is None:
+        return call.checked_outside_job(await _awaited(call.function(*args, **kwargs)))
+    with call.using_name():
+        with call.beginning():
+            data = await _awaited(call.begin())
+        if data is not None:
+            return call.convert(data)
+        result = await _awaited(call.function(*args, **kwargs))
+        try:
+            with call.saving():
+                await _awaited(call.save(data := call.encode(result)))
+        except Rejected:
+            with call.saving():
+                await _awaited(call.save(NO_RESULT))
+            raise
+    return call.compared(result, call.convert(data))
 
 
 def names_used_by(delivery: Delivery) -> dict[str, object]:
@@ -108,23 +165,25 @@ def names_used_by(delivery: Delivery) -> dict[str, object]:
 
 
 class _Checkpoint:
-    """One use of a job checkpoint. In the worker's event loop, `load` and `save` return coroutines."""
+    """One use of a job checkpoint. In the worker's event loop, `begin` and `save` return coroutines."""
 
-    def __init__(self, delivery: HandlerDelivery, name: str, function: Callable[..., Any]) -> None:
-        self._delivery, self._name = delivery, name
-        try:  # before the call, so that an unusable annotation is found before the function has any effect
-            self._read = _reader_of(function)
-        except TypeError as error:
-            raise Rejected(
-                f"checkpoint {name!r}: {error}. To get the plain JSON value instead, wrap the call in a lambda"
-            ) from error
+    def __init__(self, name: str, function: Callable[..., Any], *, needs_result: bool) -> None:
+        self.delivery, self.function = _current_job(name, function), function
+        self._name, self._needs_result = name, needs_result
+        #: Set before the call, so that an unusable annotation is found before the function has any effect.
+        self._type: ResultType | None = None
+
+    @property
+    def _job(self) -> HandlerDelivery:
+        assert self.delivery is not None
+        return self.delivery
 
     @contextmanager
     def using_name(self) -> Iterator[None]:
         """Reserve the name for this attempt. If the block raises, the name is free again, so that the handler can
         retry the function or its save itself.
         """
-        names = names_used_by(self._delivery)
+        names = names_used_by(self._job)
         if names.setdefault(self._name, self) is not self:  # atomic, since threads may share a job
             raise Rejected(
                 f"checkpoint {self._name!r} is used twice in one attempt: give each call its own name, such as "
@@ -134,32 +193,98 @@ class _Checkpoint:
         try:
             yield
         except BaseException:
+            vars(self._job).setdefault(_FAILED_NAMES, []).append(self._name)
             del names[self._name]
             raise
+
+    def read_annotation(self) -> None:
+        try:
+            self._type = ResultType(self.function) if self._needs_result else None
+        except TypeError as error:
+            raise Rejected(
+                f"checkpoint {self._name!r} does not call {name_of(self.function)}, because its result could not be "
+                f"saved ({error}). {_CURE}"
+            ) from error
+
+    @contextmanager
+    def beginning(self) -> Iterator[None]:
+        self.read_annotation()
+        try:
+            yield
+        except CodecFailure:  # may be temporary, so the job is retried
+            raise
+        except ValueError as error:
+            raise Rejected(
+                f"checkpoint {self._name!r} does not call {name_of(self.function)}, because the job's checkpoints have "
+                f"no room left ({error}). In a long loop, save a cursor with delivery.report instead"
+            ) from error
 
     @contextmanager
     def saving(self) -> Iterator[None]:
         try:
             yield
-        except CodecFailure:  # may be temporary, so the job is retried
+        except CodecFailure:
             raise
-        except (TypeError, ValueError) as error:
-            raise Rejected(f"checkpoint {self._name!r} cannot be saved: {error}. {_STORABLE}") from error
+        except (TypeError, ValueError, RecursionError) as error:
+            raise Rejected(f"checkpoint {self._name!r} cannot be saved: {error}. {_CURE}") from error
         except Refused as error:
-            if not is_content_error(error):
+            if error.status not in (400, 413, 422):
                 raise
-            # An old leader has a lower limit. Each retry would call the function again, and fail in the same way.
+            # An old leader has a lower limit.
             raise Rejected(f"checkpoint {self._name!r} cannot be saved: {error}") from error
 
-    def load(self) -> Any:
-        return self._delivery.call_method(Delivery._load_checkpoint, (self._name,), {})
+    def begin(self) -> Any:
+        failed = vars(self._job).pop(_FAILED_NAMES, [])
+        return self._job.call_method(Delivery._begin_checkpoint, (self._name, failed), {})
+
+    def encode(self, result: Any) -> bytes:
+        if self._type is None:
+            return _NONE if result is None else NO_RESULT
+        return self._type.encode(result)
 
     def save(self, data: bytes) -> Any:
-        return self._delivery.call_method(Delivery._save_checkpoint, (self._name, data), {})
+        return self._job.call_method(Delivery._save_checkpoint, (self._name, data), {})
+
+    def needs_await(self) -> TypeError:
+        form = "checkpoint" if self._needs_result else "checkpoint_call"
+        return TypeError(f"{form}() is not for async code: write `await a{form}({self._name!r}, ...)`")
+
+    def checked_outside_job(self, result: Any) -> Any:
+        """Return the result unchanged, but warn of what a job would do with it, so that unit tests show it."""
+        try:
+            self.read_annotation()
+            with self.saving():
+                data = self.encode(result)
+            self.compared(result, self.convert(data))
+        except Exception as error:
+            self._warn(f"a job would fail here: {error}")
+        return result
+
+    def compared(self, result: Any, converted: Any) -> Any:
+        """Return `converted`, and warn if a value of `result` has lost its type in it."""
+        if self._needs_result and (change := changed_type(result, converted)):
+            self._warn(
+                f"checkpoint {self._name!r}: in a job, {change}. Call a function whose return annotation names the "
+                "type, or return a JSON value"
+            )
+        return converted
+
+    def _warn(self, text: str) -> None:
+        # Once for each function, because the names differ in a loop.
+        function = self.function.func if isinstance(self.function, partial) else self.function
+        code = getattr(inspect.unwrap(function), "__code__", None)
+        _log.warning_once(text, key=code or getattr(function, "__qualname__", type(function)))
 
     def convert(self, data: bytes) -> Any:
+        if self._type is None:
+            return None
+        if data == NO_RESULT:
+            raise Rejected(
+                f"the call of checkpoint {self._name!r} was made, but its result was not saved. To continue without "
+                "the result, use checkpoint_call with the same name. To repeat the call, rename the checkpoint"
+            )
         try:
-            return self._read(msgspec.msgpack.decode(data))
+            return self._type.decode(data)
         except (ValueError, msgspec.ValidationError) as error:
             raise Rejected(
                 f"the result of checkpoint {self._name!r} does not fit the function's return annotation: {error}. "
@@ -182,25 +307,6 @@ def _current_job(name: object, function: object) -> HandlerDelivery | None:
             "directly, or use an ordinary handler"
         )
     return HandlerDelivery.of(current_delivery.get())
-
-
-def _reader_of(function: Callable[..., Any]) -> Callable[[Any], Any]:
-    """Return the converter for the function's saved result. Raises TypeError if its type cannot be read from JSON."""
-    if inspect.isclass(function):
-        return result_reader(function)
-    try:
-        return result_converter(function, {})
-    except ValueError:  # a built-in function without a signature
-        return lambda value: value
-
-
-def _needs_await(name: str) -> TypeError:
-    return TypeError(f"checkpoint() is not for async code: write `await acheckpoint({name!r}, ...)`")
-
-
-def _encode(result: Any) -> bytes:
-    check_intact(result)
-    return encode_limited(result, PROGRESS_BYTES_MAX)
 
 
 async def _awaited(value: Any) -> Any:

@@ -74,7 +74,7 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
         elif in_record:
             yield path
     elif isinstance(sent, set | frozenset) and isinstance(received, set | frozenset):
-        kinds = list(_options(_item_type(option, 0)))
+        kinds = list(union_members(_item_type(option, 0)))
         if in_record and any(_is_instance(item, kind) for item in sent - received for kind in kinds):
             yield path
     elif (in_record or not _is_instance(received, option)) and not _is_equal(sent, received):
@@ -104,7 +104,7 @@ def _is_untyped(declared: Any, depth: int = 8) -> bool:
     """
     return depth > 0 and all(
         option in _JSON_TYPES or (_class_of(option) in (dict, list) and _is_untyped(typing.get_args(option), depth - 1))
-        for option in _options(declared)
+        for option in union_members(declared)
     )
 
 
@@ -119,7 +119,7 @@ def _matching(declared: Any, value: Any) -> list[Any]:
 
 @functools.lru_cache(maxsize=1024)
 def _members(declared: Any) -> list[tuple[Any, tuple[type, ...]]]:
-    return [(option, _classes(option)) for option in _options(declared)]
+    return [(option, _classes(option)) for option in union_members(declared)]
 
 
 def _in_mapping(
@@ -155,22 +155,22 @@ def _item_type(sequence: Any, index: int) -> Any:
     return kinds[index] if index < len(kinds) else Any
 
 
-def _options(declared: Any) -> Iterator[Any]:
+def union_members(declared: Any) -> Iterator[Any]:
     """Yield the members of a union or of a tuple of types, with type aliases and `Annotated` unwrapped."""
     origin = typing.get_origin(declared)
     if declared is Any or declared is object or isinstance(declared, typing.TypeVar):
         yield from _JSON_TYPES
     elif isinstance(declared, tuple) or origin in (typing.Union, UnionType):
         for member in declared if isinstance(declared, tuple) else typing.get_args(declared):
-            yield from _options(member)
+            yield from union_members(member)
     elif origin in (typing.Annotated, typing.Final):
-        yield from _options(typing.get_args(declared)[0])
+        yield from union_members(typing.get_args(declared)[0])
     elif origin is typing.Literal:
         yield from map(type, typing.get_args(declared))
     elif hasattr(declared, "__supertype__"):  # a NewType
-        yield from _options(declared.__supertype__)
+        yield from union_members(declared.__supertype__)
     elif hasattr(declared, "__value__"):  # an alias made by a `type` statement
-        yield from _options(declared.__value__)
+        yield from union_members(declared.__value__)
     else:
         yield NoneType if declared is None else declared
 

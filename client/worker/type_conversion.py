@@ -10,13 +10,14 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from decimal import Decimal
+from pathlib import PurePath
 from typing import Any
 
 import msgspec
 
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.worker import pydantic_types
-from raftq.client.worker.computed_fields import ignoring_computed_fields
+from raftq.client.worker.dumped_fields import accepting_dumped_fields
 
 #: Types that a body can have without conversion.
 BODY_TYPES = (dict, list, str, int, float, bool, bytes, type(None))
@@ -53,6 +54,19 @@ def reader(kind: Any) -> Callable[[Any], Any]:
 def result_reader(kind: Any) -> Callable[[Any], Any]:
     """Like `reader`, for a job result. Results are stored as JSON, so bytes arrive as base64 text."""
     return _bytes_of_result if kind is bytes else reader(kind)
+
+
+def reader_with_paths(kind: Any) -> Callable[[Any], Any]:
+    """Like `result_reader`, but the type may contain paths even if the program does not use pydantic."""
+    import msgspec.inspect
+
+    try:
+        return result_reader(kind)
+    except TypeError:
+        custom = _custom_types(msgspec.inspect.type_info(kind), set())
+        if not all(isinstance(found, type) and issubclass(found, PurePath) for found in custom):
+            raise
+    return functools.partial(msgspec.convert, type=kind, str_keys=True, dec_hook=lambda path, text: path(text))
 
 
 def _with_pydantic_rules(kind: Any, convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
@@ -110,7 +124,7 @@ def _pydantic_reader(kind: Any) -> Callable[[Any], Any] | None:
                     raise second from None
             raise
 
-    return ignoring_computed_fields(read, adapter)
+    return accepting_dumped_fields(read, adapter)
 
 
 def _bytes_of_result(result: Any) -> bytes:

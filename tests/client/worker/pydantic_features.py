@@ -184,6 +184,11 @@ class Shelf(BaseModel, extra="forbid"):
     boxes: list[ClosedBox | int]
 
 
+class Webhook(BaseModel):
+    payload: pydantic.Json[list[int]]
+    counts: list[pydantic.Json[int] | None]
+
+
 class Open(BaseModel, extra="allow"):
     size: int
 
@@ -214,6 +219,7 @@ MODELS = {
     "computed_field without extra": Feature(
         Shelf, _fields(boxes=st.lists(_fields(s=POSITIVE), max_size=2)), {"boxes": [{"s": 1, "volume": 1, "other": 1}]}
     ),
+    "Json": Feature(Webhook, _one_of({"payload": "[1, 2]", "counts": ["3", None]}), {"payload": "[1,", "counts": []}),
     "extra": Feature(Open, _fields(size=POSITIVE, other=WORDS), {"other": ""}),
     "RootModel": Feature(Tags, st.lists(POSITIVE), [0]),
     "NamedTuple": Feature(Point, st.tuples(POSITIVE, DATA), [0, ""]),

@@ -11,9 +11,10 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import pytest
+from pydantic import BaseModel
 
 from raftq import (
     AsyncClient,
@@ -27,12 +28,15 @@ from raftq import (
     Unavailable,
     Worker,
     acheckpoint,
+    acheckpoint_call,
     checkpoint,
+    checkpoint_call,
 )
 from raftq.api.routes.messages import settlements
 from raftq.client.consuming import consumer, progress_record
 from raftq.client.consuming.current_delivery import in_bulk_call
 from raftq.client.models import Job
+from raftq.client.worker import checkpoints
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
 from tests.client.fake_nodes import Node
@@ -168,7 +172,7 @@ async def test_a_result_that_cannot_be_saved_rejects_the_job_at_once(client: Asy
 
     dead = await work(client, job)
     assert "checkpoint 'second' cannot be saved" in dead.reason
-    assert (calls, dead.checkpoints) == ([1, 2], ["first"])
+    assert (calls, dead.checkpoints) == ([1, 2], ["first", "second"])
 
 
 async def test_a_result_that_does_not_fit_its_annotation_is_saved_and_rejects_the_job(client: AsyncClient) -> None:
@@ -333,7 +337,7 @@ async def test_an_old_leader_that_refuses_the_size_names_the_upgrade(
         await acheckpoint("small", int)
         return (await client.job(QUEUE, delivery.id)).checkpoints
 
-    assert (await work(client, job)).result == ["small"]
+    assert (await work(client, job)).result == ["large", "small"]
 
 
 async def test_equal_large_reports_are_split_into_requests_that_a_node_takes(client: AsyncClient) -> None:
@@ -465,5 +469,159 @@ async def test_an_unusable_return_annotation_is_reported_with_a_way_around_it(cl
     def parse() -> asyncio.Lock:  # a type that neither msgspec nor pydantic converts
         return "text"
 
-    assert "wrap the call in a lambda" in (await work(client, lambda _delivery: checkpoint("id", parse))).reason
+    assert "use checkpoint_call" in (await work(client, lambda _delivery: checkpoint("id", parse))).reason
     assert (await work(client, lambda _delivery: checkpoint("id", lambda: parse()))).result == "text"
+
+
+async def redrive(client, dead, handler):
+    [letter], worker = (await client.peek(DEAD)).messages, Worker(client)
+    await client.redrive_messages(DEAD, [letter.id])
+    worker.handler(QUEUE, result_seconds=60)(handler)
+    await worker.run(signals=False, until_empty=True)
+    return await client.job(QUEUE, dead.id)
+
+
+@pytest.mark.parametrize("result", [object(), "x" * 20_000, {"raftq_no_result": True}], ids=type)
+async def test_a_call_whose_result_cannot_be_saved_is_neither_repeated_nor_given_a_result(client, result):
+    calls = []
+
+    def charge():
+        calls.append(1)
+        return result
+
+    async def job() -> None:
+        await acheckpoint("charge", charge)
+
+    dead = await work(client, job)
+    assert "use checkpoint_call" in dead.reason
+    assert "was made, but its result was not saved" in (await redrive(client, dead, job)).reason
+    assert (await redrive(client, dead, lambda: checkpoint_call("charge", charge))).state == "acked"
+    assert calls == [1]
+
+
+async def test_a_call_whose_result_is_not_needed_may_return_anything(client):
+    calls = []
+
+    async def connect() -> asyncio.Lock:
+        calls.append(1)
+        return asyncio.Lock()
+
+    async def job(delivery: Delivery) -> None:
+        assert await acheckpoint_call("connect", connect) is None
+        if not delivery.failures:
+            raise ConnectionError
+
+    assert ((await work(client, job)).state, calls) == ("acked", [1])
+
+
+@pytest.mark.parametrize("result", [None, "x" * 1_500], ids=type)
+async def test_concurrent_calls_begin_only_if_each_can_be_recorded(client, result):
+    calls = []
+
+    async def send(name):
+        calls.append(name)
+        await asyncio.sleep(0)
+        return result
+
+    async def job() -> None:
+        names = [f"{number:01000}" for number in range(20)]
+        outcomes = await asyncio.gather(*(acheckpoint(name, send, name) for name in names), return_exceptions=True)
+        assert "save a cursor" in str(outcomes[-1])
+        raise Rejected
+
+    assert sorted((await work(client, job)).checkpoints) == calls
+    assert len(calls) == 15
+
+
+async def test_a_call_that_raises_uses_no_room(client):
+    def job() -> None:
+        for number in range(20):
+            with pytest.raises(ValueError, match="invalid literal"):
+                checkpoint(f"{number:01000}", int, "one")
+
+    assert (await work(client, job)).state == "acked"
+
+
+class Paid(BaseModel):
+    id: str
+
+
+class Declined(BaseModel):
+    id: str
+
+
+@dataclass
+class Export:
+    file: Path
+
+    @classmethod
+    def create(cls) -> Self:
+        return cls(Path("a b"))
+
+    def copies(self) -> list[Self] | None:
+        return [self]
+
+    def folder(self) -> Path:
+        return self.file
+
+    def size(self) -> Awaitable[int]:
+        return asyncio.sleep(0, 7)
+
+
+async def results_of_two_attempts(client, *functions):
+    seen = []
+
+    async def job(delivery: Delivery) -> None:
+        seen.append([await acheckpoint(function.__name__, function) for function in functions])
+        if not delivery.failures:
+            raise ConnectionError
+
+    return (await work(client, job)).reason or seen
+
+
+async def test_the_member_of_a_union_keeps_its_type_or_rejects_the_job(client):
+    def charge() -> Paid | Declined:
+        return Declined(id="7")
+
+    def charge_all() -> list[Paid | Declined]:
+        return [Declined(id="7")]
+
+    assert await results_of_two_attempts(client, charge) == [[Declined(id="7")]] * 2
+    assert "`$[0]` would come back with another type" in await results_of_two_attempts(client, charge_all)
+
+
+@pytest.mark.parametrize("has_pydantic", [False, True])
+async def test_path_self_and_awaitable_are_ordinary_annotations(client, monkeypatch, has_pydantic):
+    if not has_pydantic:
+        monkeypatch.delitem(sys.modules, "pydantic")
+    export = Export.create()
+    seen = await results_of_two_attempts(client, Export.create, export.copies, export.folder, export.size)
+    assert seen == [[export, [export], export.file, 7]] * 2
+
+
+@pytest.mark.parametrize("is_in_job", [False, True])
+@pytest.mark.parametrize(
+    ("value", "changes"),
+    [
+        ({"prices": [Decimal(1)]}, ["Decimal comes back as str"]),
+        ({1: 2}, ["int comes back as str"]),
+        ((1, 2), ["tuple comes back as list"]),
+        ({"plain": [1, 1.0, None, "a"]}, []),
+    ],
+)
+async def test_a_value_that_loses_its_type_is_logged_once(client, caplog, monkeypatch, is_in_job, value, changes):
+    monkeypatch.setattr(checkpoints._log, "_warned", set())
+
+    def job() -> None:
+        for number in range(2):
+            checkpoint(f"value-{number}", lambda: value)
+            checkpoint(f"typed-{number}", Decimal, 1)
+
+    await (work(client, job) if is_in_job else asyncio.to_thread(job))
+    assert [text.split("in a job, ")[1].split(".")[0] for text in caplog.messages if "checkpoint '" in text] == changes
+
+
+def test_a_result_that_would_reject_a_job_is_logged_outside_of_a_job(caplog):
+    lock = asyncio.Lock()
+    assert checkpoint("lock", lambda: lock) is lock
+    assert "a job would fail here: checkpoint 'lock' cannot be saved: Lock has no JSON form" in caplog.text

@@ -1,0 +1,130 @@
+"""Converts the result of a job checkpoint to JSON and back, according to its function's return annotation.
+
+Invariant: a value that the annotation describes comes back as it was returned, or is not saved. If JSON does not show
+which member of a union it was, the saved value is `{"raftq_type": name of the class, "value": result}`.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import typing
+from collections.abc import Awaitable, Callable
+from pathlib import PurePath
+from types import UnionType
+from typing import Any
+
+import msgspec
+
+from raftq.client.consuming.progress_record import NO_RESULT
+from raftq.client.encoding.body_encoding import encode_hook, encode_limited
+from raftq.client.worker.json_round_trip import first_difference, union_members
+from raftq.client.worker.parameters import check_intact, resolve_annotation, signature_of
+from raftq.client.worker.type_conversion import BODY_TYPES, reader_with_paths
+from raftq.requests import PROGRESS_BYTES_MAX
+
+_TYPE_KEY = "raftq_type"
+
+
+class ResultType:
+    """Raises TypeError if the function's return annotation cannot be read from JSON."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._kind = _return_type(function)
+        self._read = (lambda value: value) if self._kind is Any else reader_with_paths(self._kind)
+
+    def encode(self, result: Any) -> bytes:
+        """Return the result as msgpack. Raises TypeError or ValueError if it would not come back intact."""
+        check_intact(result)
+        data = _encode(result)
+        if data == NO_RESULT:
+            raise ValueError("it equals the marker of a call without a saved result")
+        if (path := self._difference(result, data)) is None:
+            return data
+        if self._member(type(result).__name__) is type(result):
+            data = _encode({_TYPE_KEY: type(result).__name__, "value": result})
+            if self._difference(result, data) is None:
+                return data
+        raise ValueError(f"`{path}` would come back with another type or value")
+
+    def decode(self, data: bytes) -> Any:
+        """Raises ValueError or msgspec.ValidationError if the saved result does not fit the annotation."""
+        value = msgspec.msgpack.decode(data)
+        if self._kind is Any or not isinstance(value, dict) or value.keys() != {_TYPE_KEY, "value"}:
+            return self._read(value)
+        if (member := self._member(value[_TYPE_KEY])) is None:
+            raise ValueError(f"it has the type {value[_TYPE_KEY]}")
+        return reader_with_paths(member)(value["value"])
+
+    def _member(self, name: str) -> type | None:
+        return next(
+            (kind for kind in union_members(self._kind) if isinstance(kind, type) and kind.__name__ == name), None
+        )
+
+    def _difference(self, result: Any, data: bytes) -> str | None:
+        try:
+            return None if self._kind is Any else first_difference(self._kind, result, self.decode(data))
+        except Exception:  # the result is saved, so that a corrected annotation or validator can still read it
+            return None
+
+
+def changed_type(returned: Any, received: Any) -> str | None:
+    """Describe the first value that has lost its type, because no annotation names that type."""
+    pending = [(returned, received)]
+    for before, after in pending:
+        if type(before) is not type(after):
+            is_lost = type(after) in BODY_TYPES or isinstance(before, type(after))
+            if is_lost and (type(before), type(after)) != (int, float):
+                return f"{type(before).__name__} comes back as {type(after).__name__}"
+        elif isinstance(before, dict) and before.keys() >= after.keys():
+            pending += [(before[key], value) for key, value in after.items()]
+        elif isinstance(before, dict | list | tuple):
+            pending += zip(before, after, strict=False)
+    return None
+
+
+def _encode(result: Any) -> bytes:
+    try:
+        return encode_limited(result, PROGRESS_BYTES_MAX)
+    except TypeError:
+        return encode_limited(msgspec.to_builtins(result, enc_hook=_encode_path), PROGRESS_BYTES_MAX)
+
+
+def _encode_path(value: Any) -> Any:
+    if isinstance(value, PurePath):
+        return str(value)
+    try:
+        return encode_hook(value)
+    except TypeError:
+        raise TypeError(f"{type(value).__name__} has no JSON form") from None
+
+
+def _return_type(function: Callable[..., Any]) -> Any:
+    while isinstance(function, functools.partial):
+        function = function.func
+    if inspect.isclass(function):
+        return function
+    try:
+        annotation = signature_of(function).return_annotation
+    except ValueError:  # a built-in function without a signature
+        return Any
+    if annotation in (inspect.Signature.empty, Any, None, "None"):
+        return Any
+    parameter = inspect.Parameter("result", inspect.Parameter.POSITIONAL_ONLY, annotation=annotation)
+    kind = resolve_annotation(function, parameter, {})
+    origin = typing.get_origin(kind) or kind
+    if isinstance(origin, type) and issubclass(origin, Awaitable) and not inspect.iscoroutinefunction(function):
+        kind = (Any, *typing.get_args(kind))[-1]
+    owner = getattr(function, "__self__", None)
+    return kind if owner is None else _with_self(kind, owner if inspect.isclass(owner) else type(owner))
+
+
+def _with_self(kind: Any, owner: type) -> Any:
+    """Replace `Self` in a method's annotation by the class on which the method is called."""
+    if kind is typing.Self:
+        return owner
+    arguments = typing.get_args(kind)
+    if (replaced := tuple(_with_self(argument, owner) for argument in arguments)) == arguments:
+        return kind
+    origin: Any = typing.Union if isinstance(kind, UnionType) else typing.get_origin(kind)
+    return origin[replaced]
