@@ -67,6 +67,10 @@ class PageSender:
         except self._refusal as error:
             if error.status not in _BAD_CONTENT:
                 raise
+            # A cluster with older nodes cannot store the progress. The report then lists it as lost.
+            is_unsupported = error.status == HTTPStatus.UNPROCESSABLE_ENTITY and "progress_json" in error.detail
+            if is_unsupported and any([item.fields.pop("progress_json", None) for item in items]):  # noqa: C419 - pop all
+                return await self._try(items, request_id, ids)
             return str(error.detail)
         for item, result in zip(items, results, strict=False):
             if result.outcome == "refused":

@@ -296,7 +296,9 @@ def message_fields(copy: MessageCopy, now_ms: float, *, keeps_dedup_id: bool) ->
     keeps_id = keeps_id and len((copy.dedup_id or "").encode()) <= ID_BYTES_MAX
     # The state machine takes the copy of a dead letter for a new step, whose ack would continue the chain.
     then = [] if is_dead_letter(copy) else copy.then
+    progress = {"progress_json": copy.progress.decode()} if copy.progress else {}  # older nodes refuse the field
     return content_fields(copy.message.data) | {
+        **progress,
         "priority": copy.message.priority,
         "delay_seconds": min(max((due_ms - now_ms) / 1000, 0.0), DELAY_SECONDS_MAX) if due_ms else 0.0,
         "dedup_id": copy.dedup_id if keeps_id else None,
@@ -377,7 +379,7 @@ def _losses(copy: MessageCopy, sent: Mapping[str, Any]) -> dict[str, int]:
         "lease": message.state == "leased",
         "attempts": bool(message.deliveries or was_tried or message.state == "leased"),
         "retry_delay": copy.blocks_group,
-        "progress": bool(copy.progress),
+        "progress": bool(copy.progress) and "progress_json" not in sent,
         "origin": extension.dead is not None and not keeps_origin,
         "chain": bool(copy.then and not sent["then"]),
         "sender": extension.sender is not None,

@@ -31,6 +31,7 @@ from raftq.queues.features.batches.commands import PARTS_MAX, CancelBatch, Close
 from raftq.queues.features.bulk_actions import ManageMessages
 from raftq.queues.features.coalesced_enqueues import EnqueueSingles
 from raftq.queues.features.control_commands import DigestTaken
+from raftq.queues.features.copied_progress import CopiedProgress
 from raftq.queues.features.expiry_reasons import ExtendWithReason
 from raftq.queues.features.groups.fair_queues import NackToTail
 from raftq.queues.features.groups.fifo_redelivery import AWS_VERSION, LeaseGroups, LeaseGroupsBy

@@ -134,6 +134,7 @@ class QueueCopier:
                 self._sends_copies = False
         for fields in copies:
             fields["dead_letter"] = None
+            fields.pop("progress_json", None)
             if not self._keeps_replace_keys:  # an ordinary enqueue would replace a newer message
                 fields["replace_key"] = None
         messages = [NewMessage(**_with_next_messages(as_new_message(fields))) for fields in copies]

@@ -77,9 +77,9 @@ def _check_metadata(scenario: Scenario, number: int, call: dict[str, Any]) -> No
 
 
 def _check_checkpoint(scenario: Scenario, call: dict[str, Any]) -> None:
-    """A job that has failed before gets its saved result, unless an undo, a replay or a restore has copied it."""
+    """A job that has failed before gets its saved result, unless a replay has copied it."""
     rows = scenario.rows
-    is_copy = rows["failure"] == "event hits dead letters" and rows["event"] not in ("none", "move and back")
+    is_copy = rows["failure"] == "event hits dead letters" and "replay" in rows["event"]
     if rows["checkpoint"] != "none" and "kept_key" in call:
         expect("the checkpoint was kept", call["kept_key"], not is_copy)
 

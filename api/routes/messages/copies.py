@@ -1,8 +1,8 @@
 """The route that enqueues copies of stored messages, for a restore, an undo or a replay.
 
-A copy differs from a new message in three ways. It may exceed the size limits of an enqueue, as the messages of SQS
-clients do. It may be a dead letter. And it is older than its request, so it gives way to a newer message with the same
-replace key.
+A copy differs from a new message in four ways. It may exceed the size limits of an enqueue, as the messages of SQS
+clients do. It may be a dead letter. It may have progress. And it is older than its request, so it gives way to a newer
+message with the same replace key.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from msgspec import UNSET, Meta
 from raftq.api.http import identifiers, problems
 from raftq.api.http.request_schemas import NUMBER_MAX, MessageId, MessageRequest, Schema
 from raftq.api.http.response_schemas import ResponseStruct
-from raftq.api.http.responses import Response
+from raftq.api.http.responses import JSON, Response
 from raftq.api.request import auth
 from raftq.api.request.audit import activity_for_messages
 from raftq.api.request.context import RequestContext
@@ -26,9 +26,9 @@ from raftq.api.request.proposals import propose, request_key
 from raftq.api.request.reads import up_to_date_view
 from raftq.api.routes.messages import batch_access, message_content, message_options, value_conversion
 from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_parts
-from raftq.queues import commands, message_format, replies
+from raftq.queues import commands, message_format, records, replies
 from raftq.queues.views.view import View
-from raftq.requests import TRACEBACK_BYTES_MAX, Id, Name, Period
+from raftq.requests import PROGRESS_BYTES_MAX, REQUEST_PROGRESS_BYTES_MAX, TRACEBACK_BYTES_MAX, Id, Name, Period
 
 #: The largest stored body of an SQS message: 1 MiB of characters that JSON escapes, in quotation marks.
 _SQS_BODY_BYTES_MAX: Final = 2 * 2**20 + 2
@@ -67,6 +67,8 @@ class CopiedMessage(MessageRequest, forbid_unknown_fields=True, gc=False, kw_onl
     #: When the original was enqueued. A message of the queue with the same replace key wins unless it is older.
     enqueued_at_ms: _Number = 0
     dead_letter: CopiedOrigin | None = None
+    #: The JSON text of the job's progress, which contains its checkpoints.
+    progress_json: Annotated[str, Meta(max_length=PROGRESS_BYTES_MAX)] = ""
 
 
 class CopyRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -125,7 +127,7 @@ async def enqueue_copies(ctx: RequestContext, source: FromArchive | None) -> Res
     # Look for an earlier attempt first, because it may have lacked a message that is refused.
     if (earlier := await _earlier_reply(ctx, request)) is not None:
         return _respond(ctx, messages, earlier, None)
-    packed = []
+    packed, progress = [], await _checked_progress(ctx, messages)
     for index, message in enumerate(messages):
         if index % _STEP_MESSAGES == 0:
             await asyncio.sleep(0)
@@ -141,8 +143,36 @@ async def enqueue_copies(ctx: RequestContext, source: FromArchive | None) -> Res
     kept = [messages[index] for index in indexes]
     parts = split_into_parts(kept, [packed[index] for index in indexes], None)
     command = message_options.enqueue_command(ctx, ctx.queue, kept, parts, request, auto_create=False)
+    if added := [
+        commands.AppliedOption(progress[index], [at]) for at, index in enumerate(indexes) if index in progress
+    ]:
+        others = command.options if isinstance(command, commands.EnqueueWithOptions) else []
+        command = commands.EnqueueWithOptions(ctx.queue, parts, request, auto_create=False, options=others + added)
     reply, _ = await propose(ctx, command, replies.Enqueued, ctx.queue)
     return _respond(ctx, messages, reply, indexes if reply.count == len(indexes) else None)
+
+
+async def _checked_progress(ctx: RequestContext, messages: Sequence[CopiedMessage]) -> dict[int, msgspec.Raw]:
+    """Return the encoded `CopiedProgress` of each message that has progress, by index. Raises Problem 413 or 422."""
+    texts = {index: message.progress_json.encode() for index, message in enumerate(messages) if message.progress_json}
+    if texts and ctx.node.replica.stale().version < commands.CopiedProgress.since:
+        # The same status as from an older node, which does not know the field.
+        raise problems.invalid(f"messages[{min(texts)}].progress_json", "it needs version 0.7.0 on every node")
+    if sum(map(len, texts.values())) > REQUEST_PROGRESS_BYTES_MAX:
+        raise problems.too_large(
+            "messages", f"A request takes at most {REQUEST_PROGRESS_BYTES_MAX:,} bytes of progress."
+        )
+    options = {}
+    for index, text in texts.items():
+        await asyncio.sleep(0)
+        field = f"messages[{index}].progress_json"
+        try:
+            raw = msgspec.json.decode(text, type=msgspec.Raw)
+        except (msgspec.MsgspecError, RecursionError) as error:
+            raise problems.invalid(field, str(error)) from error
+        if progress := value_conversion.convert_value(raw, JSON, field, PROGRESS_BYTES_MAX):
+            options[index] = msgspec.Raw(records.encode(commands.CopiedProgress(progress)))
+    return options
 
 
 async def _earlier_reply(ctx: RequestContext, request: commands.RequestKey | None) -> replies.Enqueued | None:

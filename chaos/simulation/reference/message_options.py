@@ -10,6 +10,7 @@ from raftq.chaos.simulation.reference.queue_state import Message, MessageId, Que
 from raftq.queues import keys
 from raftq.queues.dedup import decode_dedup
 from raftq.queues.features import unique_jobs
+from raftq.queues.features.copied_progress import CopiedProgress
 from raftq.queues.features.message_options import consecutive_runs
 from raftq.queues.features.message_ttl import EXPIRATION, OVERDUE_VERSION, ExpirationRecord, Expires, decode
 from raftq.queues.features.unique_jobs import HELD_ID, HELD_PREFIX, PREFIXES
@@ -49,7 +50,10 @@ class MessageOptions:
 
     def attach(self, option: Any, messages: dict[MessageId, Message]) -> None:
         """Apply an option to newly enqueued messages."""
-        if isinstance(option, Expires):
+        if isinstance(option, CopiedProgress):
+            for message in messages.values():
+                message.progress = option.progress
+        elif isinstance(option, Expires):
             for (queue, priority, number), _, count in consecutive_runs(sorted(messages)):
                 consecutive = [messages[queue, priority, number + offset] for offset in range(count)]
                 self._expiring.append(ExpiringMessages(consecutive, consecutive[0].enqueued_at_ms + option.after_ms))

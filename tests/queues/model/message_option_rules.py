@@ -12,6 +12,7 @@ from raftq.queues import message_format
 from raftq.queues.commands import (
     Ack,
     AppliedOption,
+    CopiedProgress,
     EnqueuePart,
     EnqueueWithOptions,
     Nack,
@@ -60,6 +61,8 @@ class OptionRules(RuleBasedStateMachine):
             count = sum(len(message_format.unpack(part.blob)) for part in given)
             some = st.lists(st.integers(0, count - 1), unique=True, min_size=1)
             options.append(AppliedOption(raw(Expires(after_ms)), data.draw(st.one_of(st.none(), some))))
+        elif self.model.version >= CopiedProgress.since:
+            options.append(AppliedOption(raw(CopiedProgress(b"7")), [0]))
         command = EnqueueWithOptions(queue, held(given, until), options=options)
         self.do(Transact(queue.partition("/")[0], [command]) if data.draw(st.booleans()) else command)
 

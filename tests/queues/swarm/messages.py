@@ -92,6 +92,7 @@ def _in_batch(load: Workload, depth: int) -> InBatch | None:
 OPTIONS: dict[type[MessageOption], Callable[[Workload, int], MessageOption | None]] = {
     InBatch: _in_batch,
     Expires: lambda load, _depth: load.maybe("expiration", Expires(1), Expires(100), Expires(3_000)),
+    commands.CopiedProgress: lambda load, depth: None if depth else load.maybe("copies", commands.CopiedProgress(b"1")),
     HoldsId: lambda load, depth: None if depth else load.maybe("held ids", HoldsId()),
     SendCondition: lambda load, depth: load.maybe("when", *map(SendCondition, get_args(When))) if depth else None,
     FailureMessageAhead: lambda _load, _depth: None,  # the state machine adds it

@@ -653,6 +653,8 @@ class Story:
         await self._do(SetArchiveMode("default/cards", "off"))
         await self._do(SetArchiveMode("default/cards", "no-bodies"))
         await self._do(ForgetArchive("default/old-cards"))
+        copied = [AppliedOption(_raw(commands.CopiedProgress(b"50")))]
+        await self._do(EnqueueWithOptions("default/cards", [_part("a")], options=copied))
         await self._do(SaveReplayState.numbered("cards", 1, b"progress"))
 
     async def _revoked_attempts(self) -> None:
