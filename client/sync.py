@@ -1503,7 +1503,8 @@ class SyncQueue(SyncObject[Queue]):
         self, settings: QueueSettings | None = None, *, if_missing: bool = False, **given: Unpack[QueueChanges]
     ) -> QueueState:
         """Create the queue, or replace all of its settings. Omitted settings get their defaults. Existing messages
-        are not affected, so a program may call this at every start. Returns all settings.
+        are not affected. At the start of a program, pass `if_missing=True` and then call `change`, which keeps the
+        settings that others have made. Returns all settings.
 
         Args:
             settings: A `QueueSettings`.
