@@ -137,7 +137,9 @@ def _no_majority_advice(status: Status, failures: Mapping[str, str]) -> str:
             f"Nothing arrives on the open connections to {format_list(silent)}: look for a frozen machine, a hanging "
             "disk or a broken network."
         )
-    if failures:
+    if any(OTHER_BACKUP in reason for reason in failures.values()):
+        advice.append("All nodes must come from the same backup. First check whether the other nodes serve clients.")
+    elif failures:
         advice.append(f"For a node whose handshake fails: {HANDSHAKE_ADVICE}")
     return " ".join(advice)
 
