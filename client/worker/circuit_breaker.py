@@ -16,10 +16,12 @@ import math
 import random
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator
+from contextlib import suppress
 from typing import Literal
 
+from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.errors import Refused
+from raftq.client.errors import RaftqError, Refused
 from raftq.client.log import Log
 from raftq.client.pauses import requested_pause_seconds
 from raftq.client.worker.decision import release_seconds
@@ -32,6 +34,10 @@ FAILURES_TO_OPEN = 5
 SUCCESSES_TO_END_PROTECTION = 5
 #: Maximum number of released messages that a breaker remembers.
 RELEASED_MAX = 10_000
+#: While jobs fail and the breaker is still closed, a retry gives way to new messages for this long, at most this often.
+POSTPONE_SECONDS, POSTPONEMENTS_MAX = 1.0, 2 * FAILURES_TO_OPEN
+#: How often the worker of an open breaker checks whether the queue is paused.
+PAUSE_POLL_SECONDS = 1.0
 #: Interval between the starts of two jobs while the breaker is open.
 START_INTERVAL_SECONDS = 0.1
 #: Minimum interval between two warnings that the breaker has opened. If only some jobs fail, a breaker may open and
@@ -61,7 +67,10 @@ class CircuitBreaker:
         self._state: State = "closed"
         #: Id of each new or protected message that has failed since the last success -> whether it is protected.
         self._failures: dict[str, bool] = {}
-        self._successes = 0
+        self._successes = self._first_attempts = 0
+        self._has_last_job_failed = False
+        #: Id of each message that was postponed since the last success -> the values of `_first_attempts` then.
+        self._postponed: dict[str, set[int]] = {}
         #: Id of each message that was released after a failed job -> `_successes` at that time. Oldest first.
         self._released: OrderedDict[str, int] = OrderedDict()
         #: When the outage began. The failures of protected messages open the breaker again without changing this time.
@@ -117,7 +126,29 @@ class CircuitBreaker:
         self.next_start_at = now + START_INTERVAL_SECONDS
         return True
 
+    def postpones(self, delivery: Delivery) -> bool:
+        """Return whether the caller must release this retry for POSTPONE_SECONDS, so that a new message runs first.
+
+        Only new messages can tell an outage from a few poison messages. If failures take longer than the backoff,
+        retries would take all slots, and run out before the breaker opens. If no new message has started since the
+        last postponement, there is none, and the retry runs.
+        """
+        if not (self._has_last_job_failed and delivery.failures) or self._state != "closed":
+            return False
+        if self._is_protected(delivery) or len(self._postponed) >= RELEASED_MAX:
+            return False
+        earlier = self._postponed.setdefault(delivery.id, set())
+        if self._first_attempts in earlier or len(earlier) >= POSTPONEMENTS_MAX:
+            return False
+        earlier.add(self._first_attempts)
+        return True
+
+    def extend(self, seconds: float) -> None:
+        """Let the open breaker expire this much later."""
+        self._opened_at += seconds
+
     def before_job(self, delivery: Delivery) -> None:
+        self._first_attempts += not delivery.failures
         delivery.circuit_breaker_open = self.state() == "open" or self._is_protected(delivery)
 
     def after_job(self, delivery: Delivery, error: BaseException | None) -> bool:
@@ -138,6 +169,7 @@ class CircuitBreaker:
         is_rejected = isinstance(error, Rejected)
         if delivery.settling or delivery.lost or (is_rejected and not isinstance(error, LastAttemptFailed)):
             return False
+        self._has_last_job_failed = True
         if self._state == "closed" and (self._is_first_attempt(delivery) or self._is_protected(delivery)):
             self._failures[delivery.id] = self._is_protected(delivery)
             if len(self._failures) == FAILURES_TO_OPEN:
@@ -184,7 +216,9 @@ class CircuitBreaker:
         if self._state != "closed" and not self._is_unlogged:
             _log.info("%s is closed: a job has succeeded after %.0f s", self, self._clock() - self._opened_at)
         self._state, self._successes = "closed", self._successes + 1
+        self._has_last_job_failed = False
         self._failures.clear()
+        self._postponed.clear()
 
 
 class CircuitBreakers:
@@ -205,6 +239,19 @@ class CircuitBreakers:
 
     def __iter__(self) -> Iterator[CircuitBreaker]:
         return iter(list(self._breakers.values()))
+
+
+async def stop_timers_during_pauses(breakers: CircuitBreakers, client: AsyncClient, queue: str) -> None:
+    """Keep the queue's open breakers from expiring while the queue is paused. Runs until it is cancelled."""
+    now = asyncio.get_running_loop().time
+    while True:
+        began = now()
+        await asyncio.sleep(PAUSE_POLL_SECONDS)
+        if open_breakers := [each for each in breakers if each.queue == queue and each.state() == "open"]:
+            with suppress(RaftqError):
+                if (await client.queue_settings(queue)).get("paused"):
+                    for breaker in open_breakers:
+                        breaker.extend(now() - began)
 
 
 async def release(

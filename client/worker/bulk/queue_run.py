@@ -152,6 +152,9 @@ class BulkQueueRun:
     def _accepts(self, message: HeldMessage) -> bool:
         """Return whether the handler can take the message. If not, settle the message alone."""
         handler, delivery = self._handler, message.delivery
+        if message.failures and (breaker := self._breaker()) is not None and breaker.postpones(delivery):
+            self._release([message], circuit_breaker.POSTPONE_SECONDS)
+            return False
         try:
             kind_routing.select_handler(self._queue, [handler], delivery)
             handler.parameters.body(delivery)
