@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Collection
 from typing import Any
 
 from raftq.client.client import AsyncClient
-from raftq.client.errors import NotFound, OutcomeUnknown, Refused, Unavailable
+from raftq.client.errors import NotFound, OutcomeUnknown, RaftqError, Refused, Unavailable
 from raftq.client.log import Log
 from raftq.client.settings import QueueState
 
@@ -69,6 +69,22 @@ async def ensure_result_retention(client: AsyncClient, queue: str, seconds: floa
             seconds,
         )
     return state is not None
+
+
+async def warn_of_unlimited_retries(client: AsyncClient, queue: str, handler: str, retries: int) -> None:
+    """Warn if the queue has no dead-letter queue, so that the handler's `retries` have no effect."""
+    try:
+        settings = await client.queue_settings(queue)
+    except RaftqError:  # the worker sets a missing queue up again when the queue exists
+        return
+    if settings["dead_letter_queue"] is None:
+        _log.warning(
+            "retries=%d of %s has no effect, and neither has Rejected, because %s lacks a dead-letter queue. This "
+            "combination is deprecated: give the handler a dead_letter_queue",
+            retries,
+            handler,
+            queue,
+        )
 
 
 async def lacks_settings(client: AsyncClient, queue: str, settings: Collection[str]) -> bool:

@@ -26,6 +26,8 @@ class SettingsCache:
         """Return the current settings. Messages that fail together share one request. Raises RaftqError."""
         if self._request is None or self._request.done():
             self._request = asyncio.ensure_future(client.queue_settings(queue))
+            # Retrieve the error even if all callers are cancelled, so that asyncio does not log it.
+            self._request.add_done_callback(lambda done: done.cancelled() or done.exception())
         return await asyncio.shield(self._request)
 
     async def cached(self, client: AsyncClient, queue: str) -> Mapping[str, Any]:

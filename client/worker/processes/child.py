@@ -177,8 +177,20 @@ def _job_timeout(work: WorkSpec, worker: _WorkerPipe) -> Iterator[None]:
     threading.Thread(target=watch, args=(work.timeout_seconds,), daemon=True).start()
     try:
         yield
+        if done.is_set():
+            _warn_of_caught_timeout(work)
     finally:
         done.set()
+
+
+@functools.cache  # once for each handler
+def _warn_of_caught_timeout(work: WorkSpec) -> None:
+    Log("raftq.worker").warning(
+        "%s has caught the TimeoutError of its timeout_seconds=%g and returned, so its job counts as done. "
+        "`except OSError` and `except Exception` catch that error too: put `except TimeoutError: raise` before them",
+        work.name,
+        work.timeout_seconds,
+    )
 
 
 def _call_handler(
