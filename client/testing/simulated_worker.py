@@ -30,6 +30,7 @@ from raftq.client.testing import simulated_checkpoints
 from raftq.client.testing.recorded_message import RecordedLease, RecordedMessage
 from raftq.client.testing.simulated_cluster import Job, SimulatedCluster
 from raftq.client.worker import queue_setup, unawaited_coroutines
+from raftq.client.worker.bulk.call import await_entries
 from raftq.client.worker.bulk.handler import BulkHandler, call_context, record_outcomes
 from raftq.client.worker.bulk.splitting import OUTAGE_RELEASE_SECONDS, Splitter
 from raftq.client.worker.circuit_breaker import CircuitBreaker, CircuitBreakers
@@ -318,11 +319,12 @@ class SimulatedWorker:
             delivery.body = deepcopy(job.message.body)  # an earlier call may have changed it
             if breaker is not None:
                 breaker.before_job(delivery)
-        value, error = yield from self._call(
-            handler, partial(handler.call_directly, deliveries), call_context(deliveries)
-        )
+        bulk_call = handler.prepare_call(deliveries)
+        value, error = yield from self._call(handler, bulk_call.run, call_context(deliveries))
+        if error is None and bulk_call.has_awaitables(value):
+            value, error = yield self._await_entries(value)
         if error is None:
-            outcomes = handler.outcomes(value, deliveries)
+            outcomes = bulk_call.outcomes(value)
             splitter.on_return(has_success=any(outcome.error is None for outcome in outcomes))
         elif splitter.split_by_group(call, error):
             return
@@ -333,6 +335,10 @@ class SimulatedWorker:
             outcomes = [Outcome(error=error)] * len(call)
         are_outages = self._record_outcomes(breaker, call, outcomes)
         self._conclude(handler, list(zip(call, outcomes, are_outages, strict=True)), recorded_before)
+
+    async def _await_entries(self, entries: Sequence[Any]) -> Outcome:
+        async with self._worker._client.opened():
+            return await _outcome(await_entries(entries))
 
     def _record_outcomes(
         self, breaker: CircuitBreaker | None, call: Sequence[_LeasedJob], outcomes: Sequence[Outcome]

@@ -18,7 +18,8 @@ from raftq.client.encoding import tracing
 from raftq.client.errors import LeaseLost
 from raftq.client.validation import check_count, check_seconds
 from raftq.client.worker import per_job_context, unawaited_coroutines
-from raftq.client.worker.bulk.signature import MARK, BulkParameters, entry_converter, outcomes_of
+from raftq.client.worker.bulk.call import BulkCall, await_entries, wait_for_futures
+from raftq.client.worker.bulk.signature import MARK, BulkParameters, entry_converter
 from raftq.client.worker.circuit_breaker import CircuitBreaker
 from raftq.client.worker.decision import Retries
 from raftq.client.worker.delivery import HandlerDelivery
@@ -63,21 +64,24 @@ class BulkHandler(Handler):
     def result_converter(self, names: Mapping[str, Any]) -> Callable[[Any], Any]:
         return entry_converter(self._function, names)
 
-    def call_directly(self, deliveries: Sequence[HandlerDelivery]) -> Any:
-        """Call the function in the current thread. Used in handler processes and by the `Recorder`."""
-        return self._function(*self.parameters.lists(deliveries))
+    def prepare_call(self, deliveries: Sequence[HandlerDelivery]) -> BulkCall:
+        wants_result = [self.result_seconds is not None or delivery.needs_result for delivery in deliveries]
+        return BulkCall(self.name, self._function, self.parameters.lists(deliveries), wants_result)
 
-    def outcomes(self, value: Any, deliveries: Sequence[Delivery]) -> list[Outcome]:
-        keeps_results = self.result_seconds is not None
-        return outcomes_of(self.name, value, [keeps_results or delivery.needs_result for delivery in deliveries])
+    def call_in_process(
+        self, deliveries: Sequence[HandlerDelivery], finish: Callable[[Any], Any]
+    ) -> list[JobResult] | None:
+        """Called in a handler process. Each outcome is pickled separately, so that a bad one harms no other.
 
-    def pickled_outcomes(self, value: Any, deliveries: Sequence[Delivery]) -> list[JobResult] | None:
-        """Called in a handler process. Each outcome is pickled separately, so that a bad one harms no other."""
-        if value is None:
+        finish: waits for the returned value if it is a future, and refuses other unfinished work.
+        """
+        call = self.prepare_call(deliveries)
+        if (value := finish(call.run())) is None:
             return None
+        wait_for_futures(value)
         return [
             JobResult(safe_pickle(result)) if error is None else JobResult(failure=RemoteError.of(error))
-            for result, error in self.outcomes(value, deliveries)
+            for result, error in call.outcomes(value)
         ]
 
     async def attempt(self, deliveries: Sequence[Delivery], context: HandlerContext) -> CallResult:
@@ -140,10 +144,11 @@ class BulkHandler(Handler):
 
         with call_context(deliveries), per_job_context.app_context() if self.is_async else NO_CONTEXT:
             if context.processes is None or not context.processes.has(self):
-                value = await context.threads.call(self._function, *self.parameters.lists(deliveries), scope=in_thread)
-                return self.outcomes(value, deliveries)
+                call = self.prepare_call(deliveries)
+                value = await context.threads.call(self._function, *call.arguments, scope=in_thread)
+                return call.outcomes(await await_entries(value) if call.has_awaitables(value) else value)
             if (pickled := await context.processes.call(self, deliveries, self.work)) is None:
-                return self.outcomes(None, deliveries)
+                return [Outcome()] * len(deliveries)
             return [
                 Outcome(error=failure.error()) if failure else Outcome(safe_unpickle(data)) for data, failure in pickled
             ]

@@ -1,4 +1,4 @@
-"""Maps messages to the arguments of a bulk handler, and its return value to an outcome for each message."""
+"""Maps messages to the arguments of a bulk handler, and reads the type of its results."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from typing import Any, Union, get_args, get_origin
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.sync import SyncDelivery
-from raftq.client.worker.delivery import HandlerDelivery, Rejected
+from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.parameters import BodyConverter, Parameters, resolve_annotation, signature_of
-from raftq.client.worker.thread_pool import Outcome, has_type, name_of
+from raftq.client.worker.thread_pool import name_of
 from raftq.client.worker.type_conversion import result_reader
 
 #: The attribute that marks a decorated function as a bulk handler.
@@ -78,38 +78,3 @@ def _item_type(function: Callable[..., Any], parameter: inspect.Parameter, names
     if (get_origin(kind) or kind) not in (list, Sequence):
         return None
     return next(iter(get_args(kind)), Any) or NoneType
-
-
-def outcomes_of(name: str, value: Any, wants_result: Sequence[bool]) -> list[Outcome]:
-    """Return an outcome for each message of a call that has returned `value`.
-
-    A value without an entry for each message rejects the messages, because a retry would repeat finished work.
-
-    wants_result: for each message, whether its result is stored or passed on.
-    """
-    count, rule = len(wants_result), "return None, or a list with a result or an exception for each message"
-    if value is None:
-        return [Outcome()] * count
-    if not has_type(value, list) and not (has_type(value, tuple) and len(value) == count):
-        if (error := _exception_in(value)) is not None:  # an ack would lose the message that has failed
-            reason = f"{name} returned {type(error).__name__}, but not as the entry of a message: {rule}"
-            return [Outcome(error=Rejected(reason))] * count
-        missing = Outcome(error=Rejected(f"{name} returned {type(value).__name__}, but results are needed: {rule}"))
-        return [missing if is_wanted else Outcome() for is_wanted in wants_result]
-    if len(value) != count:
-        return [Outcome(error=Rejected(f"{name} returned {len(value)} entries for {count} messages: {rule}"))] * count
-    return [_outcome_of(entry, is_wanted) for entry, is_wanted in zip(value, wants_result, strict=True)]
-
-
-def _outcome_of(entry: Any, wants_result: bool) -> Outcome:
-    if has_type(entry, BaseException):
-        return Outcome(error=entry)
-    if has_type(entry, type) and issubclass(entry, BaseException):  # an ack would lose the message that has failed
-        return Outcome(error=Rejected(f"the handler returned the class {entry.__name__}: return an instance"))
-    return Outcome(entry if wants_result else None)
-
-
-def _exception_in(value: Any) -> BaseException | None:
-    """Return the value if it is an exception, or the first exception in a tuple, a set or the values of a dict."""
-    items = value.values() if has_type(value, dict) else value if has_type(value, tuple, set) else [value]
-    return next((item for item in items if has_type(item, BaseException)), None)

@@ -207,15 +207,20 @@ def _call_handler(
         unawaited_coroutines.raise_if_unawaited(),
         _job_timeout(job.work, worker),
     ):
-        value = bulk_handler.call_directly(deliveries) if bulk_handler else handler.call(delivery)
-        while isinstance(value, Future):
-            value = value.result()
-        if inspect.iscoroutine(value):
-            raise TypeError(f"{handler.name} returned a coroutine: async functions do not run in a process")
-        refuse_lazy(handler.name, value)
         if bulk_handler:
-            return bulk_handler.pickled_outcomes(value, deliveries)
+            return bulk_handler.call_in_process(deliveries, functools.partial(_finish, handler.name))
+        value = _finish(handler.name, handler.call(delivery))
         return value if handler.result_seconds is not None or delivery.needs_result else None
+
+
+def _finish(name: str, value: Any) -> Any:
+    """Return the result of a handler that has returned `value`. Raises TypeError if its work was not done."""
+    while isinstance(value, Future):
+        value = value.result()
+    if inspect.iscoroutine(value):
+        raise TypeError(f"{name} returned a coroutine: async functions do not run in a process")
+    refuse_lazy(name, value)
+    return value
 
 
 class _PipeLock:

@@ -27,9 +27,9 @@ class ChildHandler(KindHandler, Protocol):
 class ChildBulkHandler(ChildHandler, Protocol):
     """The handler of a job that has a list of deliveries."""
 
-    def call_directly(self, deliveries: Sequence[HandlerDelivery]) -> Any: ...
-
-    def pickled_outcomes(self, value: Any, deliveries: Sequence[HandlerDelivery]) -> list[JobResult] | None: ...
+    def call_in_process(
+        self, deliveries: Sequence[HandlerDelivery], finish: Callable[[Any], Any]
+    ) -> list[JobResult] | None: ...
 
 
 class ChildProgram(NamedTuple):

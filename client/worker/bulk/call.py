@@ -1,0 +1,150 @@
+"""`BulkCall`: one call of a bulk handler, which maps the returned value to an outcome for each message.
+
+A message is acked only if its entry shows finished work, and certainly belongs to this message.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import operator
+from collections import defaultdict, deque
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from types import CoroutineType
+from typing import Any
+
+from raftq.client.errors import Rejected
+from raftq.client.worker.delivery import CompletedAwaitable
+from raftq.client.worker.thread_pool import LAZY, Outcome, has_type
+
+_FUTURES = asyncio.Future, concurrent.futures.Future
+_RULE = "return None, or a list with a result or an exception for each message"
+
+
+class BulkCall:
+    """arguments: the list of bodies, and optionally the list of deliveries.
+    wants_result: for each message, whether its result is stored or passed on.
+    """
+
+    def __init__(
+        self, name: str, function: Callable[..., Any], arguments: list[list[Any]], wants_result: Sequence[bool]
+    ) -> None:
+        self._name, self._function, self._wants_result = name, function, wants_result
+        self.arguments, self._originals = arguments, [list(items) for items in arguments]
+
+    def run(self) -> Any:
+        """Call the function in the current thread."""
+        return self._function(*self.arguments)
+
+    def has_awaitables(self, value: Any) -> bool:
+        """Return whether the returned value must go through `await_entries`."""
+        return self._has_entries(value) and any(map(_is_awaitable, value))
+
+    def outcomes(self, value: Any) -> list[Outcome]:
+        """A value without an entry for each message rejects the messages, since a retry would repeat finished work."""
+        count = len(self._wants_result)
+        if value is None:
+            return [Outcome()] * count
+        if self._has_entries(value):
+            return self._match(value)
+        if has_type(value, list):
+            return [self._rejection(f"{len(value)} entries for {count} messages")] * count
+        for item in _items_in(value, depth=2):
+            if has_type(item, BaseException) or _may_have_failed(item):  # an ack could lose a failed message
+                return [self._rejection(f"{type(item).__name__}, but not as the entry of a message")] * count
+        missing = self._rejection(f"{type(value).__name__}, but results are needed")
+        return [missing if is_wanted else Outcome() for is_wanted in self._wants_result]
+
+    def _has_entries(self, value: Any) -> bool:
+        return has_type(value, list, tuple) and len(value) == len(self._wants_result)
+
+    def _match(self, entries: Sequence[Any]) -> list[Outcome]:
+        """After `rows.sort()`, the entries may be in the old order or in the new one. So a message is rejected unless
+        both orders give it the same outcome.
+        """
+        # Futures within entries, as in the two sets from `asyncio.wait`, may belong to any message.
+        for entry in entries:
+            if has_type(entry, list, tuple, set) and any(map(_may_have_failed, entry)):
+                return [self._rejection("unfinished or failed work within an entry")] * len(entries)
+        outcomes = list(map(self._outcome_of, entries, self._wants_result))
+        for original, current in zip(self._originals, self.arguments, strict=True):
+            for old, new in _moves(original, current):
+                own, other = outcomes[old], self._outcome_of(entries[new], self._wants_result[old])
+                if own.value is not other.value or type(own.error) is not type(other.error):
+                    reason = (
+                        f"{self._name} has reordered its list, so its entry for this message is unknown: work on a "
+                        "sorted copy, and return the entries in the original order"
+                    )
+                    outcomes[old] = Outcome(error=Rejected(reason))
+        return outcomes
+
+    def _outcome_of(self, entry: Any, wants_result: bool) -> Outcome:
+        if entry is None:
+            return Outcome()
+        if has_type(entry, *_FUTURES) and entry.done() and not entry.cancelled():
+            entry = entry.result() if entry.exception() is None else entry.exception()
+        if has_type(entry, BaseException):
+            return Outcome(error=entry)
+        if has_type(entry, type) and issubclass(entry, BaseException):
+            return Outcome(error=Rejected(f"the handler returned the class {entry.__name__}: return an instance"))
+        if _may_have_failed(entry):
+            if has_type(entry, CoroutineType):
+                entry.close()
+            kind = type(entry).__name__
+            return Outcome(error=TypeError(f"{self._name} returned a {kind}, whose work was not done: finish it there"))
+        return Outcome(entry if wants_result else None)
+
+    def _rejection(self, returned: str) -> Outcome:
+        return Outcome(error=Rejected(f"{self._name} returned {returned}: {_RULE}"))
+
+
+async def await_entries(entries: Sequence[Any]) -> list[Any]:
+    """Await the coroutines, tasks and futures among the entries concurrently, and replace each with its result or
+    exception.
+    """
+    pending = {
+        index: asyncio.wrap_future(entry) if has_type(entry, concurrent.futures.Future) else entry
+        for index, entry in enumerate(entries)
+        if _is_awaitable(entry)
+    }
+    futures = [each if has_type(each, CoroutineType) else asyncio.ensure_future(each) for each in pending.values()]
+    results = dict(zip(pending, await asyncio.gather(*futures, return_exceptions=True), strict=True))
+    return [results.get(index, entry) for index, entry in enumerate(entries)]
+
+
+def wait_for_futures(value: Any) -> None:
+    """Wait for the futures in a returned list, in a process that has no event loop."""
+    if has_type(value, list, tuple):
+        futures = [entry for entry in value if has_type(entry, concurrent.futures.Future)]
+        concurrent.futures.wait([future for future in futures if not future.done()])
+
+
+def _is_awaitable(entry: Any) -> bool:
+    return entry is not None and has_type(entry, Awaitable, *_FUTURES) and not has_type(entry, CompletedAwaitable)
+
+
+def _may_have_failed(item: Any) -> bool:
+    """Return whether the item stands for work that has not succeeded yet."""
+    if has_type(item, *_FUTURES):
+        return not item.done() or item.cancelled() or item.exception() is not None
+    return has_type(item, CoroutineType, *LAZY)
+
+
+def _items_in(value: Any, depth: int) -> Iterator[Any]:
+    yield value
+    if depth and has_type(value, dict, list, tuple, set):
+        for item in [*value, *value.values()] if has_type(value, dict) else value:
+            yield from _items_in(item, depth - 1)
+
+
+def _moves(original: Sequence[Any], current: Sequence[Any]) -> list[tuple[int, int]]:
+    """Return the old and the new index of each item if `current` is a reordering of `original`, otherwise nothing."""
+    if len(current) != len(original) or all(map(operator.is_, original, current)):
+        return []
+    indexes: defaultdict[int, deque[int]] = defaultdict(deque)
+    for index, item in enumerate(original):
+        indexes[id(item)].append(index)
+    try:
+        return [(indexes[id(item)].popleft(), new) for new, item in enumerate(current)]
+    except IndexError:  # the handler has replaced items
+        return []
