@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import copy_context
@@ -32,7 +32,7 @@ from raftq.client.testing.simulated_cluster import Job, SimulatedCluster
 from raftq.client.worker import queue_setup, unawaited_coroutines
 from raftq.client.worker.bulk.call import await_entries
 from raftq.client.worker.bulk.handler import BulkHandler, call_context, record_outcomes
-from raftq.client.worker.bulk.splitting import OUTAGE_RELEASE_SECONDS, Splitter
+from raftq.client.worker.bulk.splitting import OUTAGE_RELEASE_SECONDS, RetrySize, Splitter, is_last_attempt
 from raftq.client.worker.circuit_breaker import CircuitBreaker, CircuitBreakers
 from raftq.client.worker.decision import Decision, decide
 from raftq.client.worker.delivery import CompletedAwaitable, HandlerDelivery, Rejected
@@ -132,6 +132,7 @@ class SimulatedWorker:
         self._depths: dict[str, int] = {}
         #: Queue -> the settings that the worker gives it, unless the test has defined a dead-letter queue.
         self._wanted: dict[str, dict[str, Any]] = {}
+        self._retry_sizes: defaultdict[Handler, RetrySize] = defaultdict(RetrySize)
         self._random = Random(0)  # noqa: S311 - seeded, so that each run of a test splits its lists in the same way
 
     def run(self, seconds: float | None) -> Awaitable[None]:
@@ -295,7 +296,15 @@ class SimulatedWorker:
             except Exception as error:
                 self._conclude(handler, [(leased, Outcome(error=error), False)], len(self._messages))
         splitter = Splitter(
-            accepted, lambda each: each.lease.settlement is None and not self._is_paused(each.job), self._random
+            accepted,
+            lambda each: each.lease.settlement is None and not self._is_paused(each.job),
+            self._random,
+            self._retry_sizes[handler],
+            lambda each: is_last_attempt(
+                each,
+                handler.retries,
+                {**self._settings(each.job), "dead_letter_queue": self._dead_queue(each.job, handler)},
+            ),
         )
         while call := splitter.next_call():
             yield from self._call_with_list(handler, call, splitter, breaker)
@@ -325,7 +334,7 @@ class SimulatedWorker:
             value, error = yield self._await_entries(value)
         if error is None:
             outcomes = bulk_call.outcomes(value)
-            splitter.on_return(has_success=any(outcome.error is None for outcome in outcomes))
+            splitter.on_return(call, has_success=any(outcome.error is None for outcome in outcomes))
         elif splitter.split_by_group(call, error):
             return
         else:

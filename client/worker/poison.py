@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Literal
+import math
+from collections.abc import Mapping
+from typing import Any, Literal
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
@@ -19,6 +21,11 @@ Isolation = Literal["none", "alone", "give up"]
 
 #: Maximum number of messages for which a handler remembers that they have run alone.
 RAN_ALONE_MAX = 10_000
+
+
+def failure_limit(settings: Mapping[str, Any]) -> float:
+    """Return the number of failures at which the node itself dead-letters or discards a message."""
+    return settings.get("max_failures") or (queue_setup.FAILURES_MAX if settings.get("dead_letter_queue") else math.inf)
 
 
 class Suspects:

@@ -90,7 +90,9 @@ class BulkHandler(Handler):
         Raises CancelledError if the worker stops.
         """
         loop, in_process = asyncio.get_running_loop(), context.processes is not None and context.processes.has(self)
-        wrapped = [self._wrap(delivery, context) for delivery in deliveries]
+        wrapped = [
+            self._wrap(delivery, self.retries_in_call(len(deliveries), delivery), context) for delivery in deliveries
+        ]
         results: list[CallResult] = []  # a task that the function has cancelled from within has no result
 
         async def call() -> None:
@@ -123,10 +125,14 @@ class BulkHandler(Handler):
         timeout_error.__cause__ = result.error
         return CallResult(error=timeout_error, is_abandoned=not (task.done() and (in_process or self.is_async)))
 
-    def _wrap(self, delivery: Delivery, context: HandlerContext) -> HandlerDelivery:
+    def retries_in_call(self, count: int, delivery: Delivery) -> Retries:
+        """A retry that shares its call with others is never the last: see `is_last_attempt`."""
+        return self.retries._replace(maximum=None) if count > 1 and delivery.failures else self.retries
+
+    def _wrap(self, delivery: Delivery, retries: Retries, context: HandlerContext) -> HandlerDelivery:
         wrapped = HandlerDelivery(delivery, context.loop)
         wrapped.set_default_nack_reason(f"nacked by {self.name}")  # a failure without a reason looks like a crash
-        self.settler.watch_nack(wrapped, delivery, self.retries, context)
+        self.settler.watch_nack(wrapped, delivery, retries, context)
         return wrapped
 
     def _finish(self, deliveries: Sequence[HandlerDelivery]) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from random import Random
@@ -17,9 +17,16 @@ from raftq.client.errors import RaftqError
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
 from raftq.client.worker import circuit_breaker, kind_routing, per_job_context
+from raftq.client.worker.bulk.crash_recovery import CrashRecovery
 from raftq.client.worker.bulk.handler import BulkHandler, record_outcomes
 from raftq.client.worker.bulk.held_message import HeldMessage
-from raftq.client.worker.bulk.splitting import OUTAGE_RELEASE_SECONDS, Splitter, may_have_crashed
+from raftq.client.worker.bulk.splitting import (
+    OUTAGE_RELEASE_SECONDS,
+    RetrySize,
+    Splitter,
+    is_last_attempt,
+    may_have_crashed,
+)
 from raftq.client.worker.circuit_breaker import START_INTERVAL_SECONDS, CircuitBreaker
 from raftq.client.worker.concurrency_limit import ConcurrencyLimit
 from raftq.client.worker.failure_log import one_line
@@ -65,8 +72,9 @@ class BulkQueueRun:
         #: One task for each list, and one for each message.
         self._lists: set[asyncio.Task[None]] = set()
         self._messages: set[asyncio.Task[None]] = set()
-        #: True from a message that may have crashed a worker until a message without failures.
-        self._leases_singly = False
+        self._recovery, self._retry_size = CrashRecovery(), RetrySize()
+        #: The queue's settings, as of the last message with failures.
+        self._settings: Mapping[str, Any] = {}
         #: Number of lists that have ended in an assumed outage.
         self._outages = 0
         self._has_checked_groups, self._split_logged_at = False, -math.inf
@@ -101,15 +109,24 @@ class BulkQueueRun:
                 self._release(messages)
                 self._calls.release()
                 raise
-            if suspect := next((each for each in messages if may_have_crashed(each) and each.is_open()), None):
-                if not self._leases_singly or len(messages) > 1:
-                    self._leases_singly, is_open = True, False
+            if messages and self._starts_recovery(last := messages[-1]):
+                if self._recovery.size != 1:
+                    is_open = False
                     await consumer.close()  # a lease request for many messages may be in flight
-                self._release([message for message in messages if message is not suspect])
-                await self._run_suspect(suspect)
+                self._recovery.start(last)
+                self._release(messages[:-1])
+                await _wait_for({message.task for message in messages[:-1]})
+                await (self._run_suspect(last) if self._is_last(last) else self._run_in_recovery([last], consumer))
+            elif self._recovery.size is not None:
+                await self._run_in_recovery(messages, consumer)
             else:
-                self._leases_singly &= all(message.failures for message in messages)
                 _track(asyncio.create_task(self._run_list(messages, consumer)), self._lists)
+
+    def _is_last(self, message: HeldMessage) -> bool:
+        return is_last_attempt(message, self._handler.retries, self._settings)
+
+    def _starts_recovery(self, message: HeldMessage) -> bool:
+        return may_have_crashed(message) and (self._recovery.shows_new_crash(message) or self._is_last(message))
 
     async def _collect(self, consumer: Consumer, messages: list[HeldMessage]) -> bool:
         """Add messages to the list until it is full or its wait is over. Return False if the consumer is closed."""
@@ -118,7 +135,7 @@ class BulkQueueRun:
         self._services.limit.release()
         if isinstance(self._handlers[0], BulkHandler):
             self._handler = self._handlers[0]
-        loop, size = asyncio.get_running_loop(), 1 if self._leases_singly else self._handler.size
+        loop, size = asyncio.get_running_loop(), self._recovery.size or self._handler.size
         if (breaker := self._open_breaker()) is not None:
             consumer.suspend_prefetch()
             await asyncio.sleep(max(breaker.next_start_at - loop.time(), 0.0))
@@ -142,8 +159,10 @@ class BulkQueueRun:
             if self._accepts(message):
                 messages.append(message)
                 body_bytes += message.body_bytes
-                if may_have_crashed(message):
-                    break
+                if message.failures:
+                    self._settings = await self._handler.settings.cached(self._context.client, self._queue)
+                    if self._starts_recovery(message):
+                        break
                 if until is None:
                     until = loop.time() + self._handler.wait_seconds
                     await self._warn_of_waiting_groups()
@@ -179,24 +198,38 @@ class BulkQueueRun:
                         self._queue,
                     )
 
+    async def _run_in_recovery(self, messages: list[HeldMessage], consumer: Consumer) -> None:
+        await _wait_for(self._lists)
+        _track(asyncio.create_task(self._run_list(messages, consumer)), self._lists)
+        await _wait_for(self._lists)
+        self._recovery.after_list(messages, self._handler.size)
+
     async def _run_suspect(self, message: HeldMessage) -> None:
-        """Run a message that may crash the worker, once the worker has no other message of the queue."""
-        self._calls.release()
-        await _wait_for(self._lists | self._messages - {message.task})
-        await self._services.limit.acquire(has_message=True)
+        """Pass the last attempt of a message that may crash the worker to the main loop, which isolates it."""
+        has_slot = await self._acquire_slot()
         try:
-            if self._may_call():
+            if has_slot and self._may_call():
                 message.restore_body()
                 message.settle(partial(self._services.handle, message.delivery, _do_nothing))
             self._release([message])
             await _wait_for({message.task})
             await self._replace_process()
         finally:
-            self._services.limit.release()
+            self._calls.release()
+            if has_slot:
+                self._services.limit.release()
+
+    async def _acquire_slot(self) -> bool:
+        """Wait for a slot of the shared limit. Return False if an isolation begins, which waits for these messages."""
+        while self._services.not_isolating.is_set():
+            if await self._services.limit.try_acquire():
+                return True
+        return False
 
     async def _run_list(self, messages: list[HeldMessage], consumer: Consumer) -> None:
         try:
-            await self._services.limit.acquire(has_message=True)
+            if not await self._acquire_slot():
+                return
             try:
                 with per_job_context.error_scope():
                     idle_seconds = await self._call_until_settled(messages)
@@ -216,8 +249,8 @@ class BulkQueueRun:
 
         Return how long after these settlements the next list may be collected, or None if it need not wait for them.
         """
-        splitter, is_paused = Splitter(messages, HeldMessage.is_open, self._random), False
-        idle_seconds = None
+        splitter = Splitter(messages, HeldMessage.is_open, self._random, self._retry_size, self._is_last)
+        is_paused, idle_seconds = False, None
         while self._may_call() and (call := splitter.next_call()):
             if self._handler.work.timeout_seconds is not None:
                 # If the call blocks this process, the leases of the waiting messages must end at its timeout too.
@@ -259,7 +292,7 @@ class BulkQueueRun:
                 breaker.before_job(message.delivery)
         outcomes, error, is_abandoned = await handler.attempt(deliveries, context)
         if error is None:
-            splitter.on_return(has_success=any(outcome.error is None for outcome in outcomes))
+            splitter.on_return(call, has_success=any(outcome.error is None for outcome in outcomes))
         elif splitter.split_by_group(call, error):
             return []
         elif requested_pause_seconds(error) or splitter.on_raise(call) or is_abandoned:
@@ -275,11 +308,9 @@ class BulkQueueRun:
         for message, outcome, is_outage in zip(
             call, outcomes, record_outcomes(breaker, deliveries, outcomes), strict=True
         ):
-            message.settle(
-                partial(
-                    handler.settler.settle, message.delivery, outcome, handler.retries, context, _do_nothing, is_outage
-                )
-            )
+            retries = handler.retries_in_call(len(call), message.delivery)
+            settle = partial(handler.settler.settle, message.delivery, outcome, retries, context)
+            message.settle(partial(settle, _do_nothing, is_outage))
         return [
             (message, error)
             for message, (_, error) in zip(call, outcomes, strict=True)

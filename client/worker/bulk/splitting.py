@@ -5,12 +5,17 @@ This module performs no I/O. The worker and the `Recorder` make the calls, and s
 
 from __future__ import annotations
 
+import math
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import chain
 from random import Random
-from typing import Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from raftq.client.pauses import asks_for_group_pause
+from raftq.client.worker.decision import Retries
+from raftq.client.worker.poison import failure_limit
 
 #: After this many failed calls in a row, random single messages test whether any call can succeed. Further halving
 #: would need two calls for each message to find an outage.
@@ -39,18 +44,47 @@ def may_have_crashed(message: Attempted) -> bool:
     return message.failures > 0 and message.nack_reason is None
 
 
+def is_last_attempt(message: Attempted, retries: Retries, settings: Mapping[str, Any]) -> bool:
+    """Return whether this is the last retry of a message, which runs alone so that no neighbour can make it fail.
+
+    A message whose lease has expired gets an extra attempt. `settings` are empty if they are unknown.
+    """
+    limit = failure_limit(settings)
+    if not message.failures or (settings and limit == math.inf):
+        return False
+    return message.failures + 1 >= limit or retries.are_used_up(message.failures - may_have_crashed(message))
+
+
+@dataclass
+class RetrySize:
+    """How many messages with earlier failures may share a call. The lists of one queue share this value.
+
+    The size doubles with each success, and returns to 1 with each failed call. So bad messages are not searched for a
+    second time, and good messages are soon back in full lists.
+    """
+
+    value: int = 1
+
+
 class Splitter(Generic[M]):
     """Plans the calls for one list. Report each result of `next_call` with `on_return` or `on_raise`.
 
     is_open: returns False for a message that needs no further call, because it is settled or its lease is lost.
+    runs_alone: returns True for a message with earlier failures that must not share its call.
     """
 
-    def __init__(self, messages: Sequence[M], is_open: Callable[[M], bool], random: Random) -> None:
-        self._is_open, self._random = is_open, random
-        # Messages with earlier failures run alone. They run last, so that an outage is found before it can use up
-        # another of their retries.
+    def __init__(
+        self,
+        messages: Sequence[M],
+        is_open: Callable[[M], bool],
+        random: Random,
+        retry_size: RetrySize,
+        runs_alone: Callable[[M], bool],
+    ) -> None:
+        self._is_open, self._random, self._retry_size, self._runs_alone = is_open, random, retry_size, runs_alone
         self._calls = deque([[message for message in messages if not message.failures]])
-        self._calls += ([message] for message in messages if message.failures)
+        # Messages with earlier failures run last, so that an outage is found before it can use up another retry.
+        self._retries = deque(sorted((message for message in messages if message.failures), key=runs_alone))
         self._failures_in_a_row = 0
 
     def next_call(self) -> list[M]:
@@ -59,18 +93,23 @@ class Splitter(Generic[M]):
             return []
         if self._failures_in_a_row >= FAILURES_TO_PROBE:
             return self._probe()
-        while self._calls:
-            if call := self._open(self._calls.popleft()):
+        while self._calls or self._retries:
+            if call := self._open(self._calls.popleft() if self._calls else self._next_retries()):
                 return call
         return []
 
-    def on_return(self, *, has_success: bool) -> None:
+    def on_return(self, call: Sequence[M], *, has_success: bool) -> None:
         """The caller settles all messages of the call. has_success: at least one of them has succeeded."""
         self._failures_in_a_row = 0 if has_success else self._failures_in_a_row + 1
+        if not has_success:
+            self._retry_size.value = 1
+        elif call[0].failures:
+            self._retry_size.value = max(self._retry_size.value, 2 * len(call))
 
     def on_raise(self, call: Sequence[M]) -> bool:
         """Return True if the call had one message, whose failure the caller must count. Otherwise split the call."""
         self._failures_in_a_row += 1
+        self._retry_size.value = 1
         if len(call) == 1:
             return True
         left = self._open(call)
@@ -93,13 +132,20 @@ class Splitter(Generic[M]):
 
     def remaining(self) -> list[M]:
         """Return the messages that still wait for a call."""
-        return self._open(message for call in self._calls for message in call)
+        return self._open(chain(*self._calls, self._retries))
+
+    def _next_retries(self) -> list[M]:
+        call = [self._retries.popleft()]
+        while self._retries and len(call) < self._retry_size.value and not self._runs_alone(self._retries[0]):
+            call.append(self._retries.popleft())
+        return call
 
     def _probe(self) -> list[M]:
         if not (remaining := self.remaining()):
             return []
         chosen = self._random.choice([message for message in remaining if not message.failures] or remaining)
         self._calls = deque([message for message in call if message is not chosen] for call in self._calls)
+        self._retries = deque(message for message in self._retries if message is not chosen)
         return [chosen]
 
     def _open(self, messages: Iterable[M]) -> list[M]:

@@ -188,7 +188,7 @@ async def test_messages_that_fail_together_share_their_requests(memory: Memory, 
     memory.add(*range(50))
     async with at_work(worker):
         await virtual_time.until(lambda: len(memory.having("delayed")) == 50)
-        assert memory.requests == ["settings", "nack"]
+        assert memory.requests == ["settings", "settings", "nack"]  # the worker also reads them at its start
 
 
 @in_virtual_time
@@ -259,17 +259,32 @@ async def test_a_wait_on_an_ordered_queue_is_warned_of(client: AsyncClient, capl
 
 
 @in_virtual_time
-async def test_a_message_that_may_have_crashed_a_worker_is_leased_alone(memory: Memory, worker: Worker) -> None:
+async def test_after_a_crash_the_worker_holds_one_list_which_doubles(memory: Memory, worker: Worker) -> None:
     calls = []
 
-    @worker.bulk_handler(QUEUE, size=10, concurrency=3, retries=2)
+    @worker.bulk_handler(QUEUE, size=10, concurrency=3, retries=1)
     async def store(numbers: list[int]) -> None:
-        calls.append((numbers, memory.bodies("leased") if numbers[0] < 2 else None))
+        await asyncio.sleep(0.1)
+        calls.append((len(numbers), len(memory.having("leased"))))
 
-    memory.add(*range(6))
-    memory.messages[0].failures = memory.messages[1].failures = 1
+    memory.add(*range(65))
+    for message in memory.messages[:25]:
+        message.failures = 1
     await drain(worker)
-    assert calls == [([0], [0]), ([1], [1]), ([2], None), ([3, 4, 5], None)]
+    assert calls == [(1, 1), (2, 2), (4, 4), (8, 8), (10, 10), (10, 10), *[(10, 30)] * 3]
+
+
+@in_virtual_time
+async def test_a_bad_neighbour_cannot_fail_the_last_attempt(memory: Memory, worker: Worker) -> None:
+    @worker.bulk_handler(QUEUE, size=10, retries=1)
+    async def store(numbers: list[int]) -> Any:
+        return [ValueError("bad row")] * len(numbers) if {5, 15} & set(numbers) else None
+
+    memory.add(*range(20))
+    for message in memory.messages[:10]:
+        message.failures = 1  # by a crash
+    await drain(worker)
+    assert memory.bodies("dead") == [5, 15]
 
 
 @in_virtual_time

@@ -8,7 +8,7 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftq.client.worker.bulk.splitting import FAILURES_FOR_OUTAGE, Splitter
+from raftq.client.worker.bulk.splitting import FAILURES_FOR_OUTAGE, RetrySize, Splitter
 
 
 @dataclass(eq=False)
@@ -25,15 +25,18 @@ def work(messages: list[Message], random: Random, *, acks_early: bool = False) -
     """Settle one list, and return its calls. acks_early: a failing call first acks its first message, if it is good."""
     for message in messages:
         message.settlements = 0
-    splitter, calls = Splitter(messages, lambda message: not message.settlements, random), []
+    splitter = Splitter(
+        messages, lambda each: not each.settlements, random, RetrySize(), lambda each: each.failures > 2
+    )
+    calls = []
     while call := splitter.next_call():
         calls.append(call)
         has_failed = any(message.is_bad for message in call)
         for message in call[: acks_early and not call[0].is_bad] if has_failed else call:
             message.settlements, message.is_acked = message.settlements + 1, True
-        assert len(call) == 1 or not any(message.failures for message in call)
+        assert len(call) == 1 or not any(message.failures > 2 for message in call)
         if not has_failed:
-            splitter.on_return(has_success=True)
+            splitter.on_return(call, has_success=True)
         elif splitter.on_raise(call):
             call[0].settlements, call[0].failures = call[0].settlements + 1, call[0].failures + 1
     for message in splitter.remaining():
@@ -66,3 +69,12 @@ def test_an_outage_costs_eight_calls_and_spares_messages_that_have_failed_before
     calls = work(messages, Random(1))
     assert [len(call) for call in calls] == [500, 250, 125] + [1] * (FAILURES_FOR_OUTAGE - 3)
     assert max(each.failures for each in messages) == 1
+
+
+def test_retries_share_calls_of_growing_size_except_for_last_attempts() -> None:
+    messages = [Message(failures=failures) for failures in [3, 3, *[1] * 20, 0, 0, 0]]
+    assert [len(call) for call in work(messages, Random(1))] == [3, 1, 2, 4, 8, 5, 1, 1]
+
+
+def test_bad_messages_are_not_searched_for_again() -> None:
+    assert [len(call) for call in work([Message(True, failures=1) for _ in range(6)], Random(1))] == [1] * 6
