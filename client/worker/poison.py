@@ -1,26 +1,35 @@
-"""Tells a poison message, which crashes workers, from the good messages that those workers held too."""
+"""Tells a poison message, which crashes workers, from the good messages that those workers held too.
+
+A crash counts a failure for every message that the worker held, so the count of failures proves nothing. A message
+whose retries are used up by crashes gets an attempt with no other job running. Before that attempt, the worker gives
+its lease an `expiry_reason`. Only a message that returns with this reason is given up.
+"""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Literal
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.errors import RaftqError
+from raftq.client.errors import RaftqError, Refused
 from raftq.client.worker import queue_setup
 from raftq.client.worker.settings_cache import SettingsCache
 
-#: How to treat a message that may be crashing workers (a poison message):
+#: How to treat a message with earlier failures:
 #: - `none`: run it normally.
-#: - `alone`: run it with no other job. One more failure would dead-letter it, and other messages may have caused the
-#:   earlier crashes. If this attempt counts no failure, as behind an open circuit breaker, the next ones run normally.
-#: - `give up`: reject it, since it has already run alone and its worker died again.
-Isolation = Literal["none", "alone", "give up"]
+#: - `alone`: hold it until the other jobs have finished, and run it with no other job.
+#: - `lease again`: like `alone`, but release it for the wait. If another job crashed meanwhile, the node itself would
+#:   dead-letter the message, for the queue's `max_failures`.
+#: - `give up`: reject it, since its worker has died while it ran alone.
+Isolation = Literal["none", "alone", "lease again", "give up"]
 
-#: Maximum number of messages for which a handler remembers that they have run alone.
-RAN_ALONE_MAX = 10_000
+#: Workers of different versions recognize this text, so it never changes.
+DIED_ALONE = "its worker died while it ran alone in "
+#: Maximum number of messages for which a handler remembers an isolation.
+REMEMBERED_MAX = 10_000
 
 
 def failure_limit(settings: Mapping[str, Any]) -> float:
@@ -33,34 +42,60 @@ class Suspects:
 
     def __init__(self, settings: SettingsCache) -> None:
         self._settings = settings
-        #: Id and number of failures of each message that has run alone without a crash, oldest first.
-        self._ran_alone: dict[tuple[str, int], None] = {}
+        #: (id, number of failures) -> how to treat the message if it returns without a further failure. Oldest first.
+        self._next: dict[tuple[str, int], Isolation] = {}
 
     async def isolation(self, delivery: Delivery, client: AsyncClient, retries: int | None) -> Isolation:
-        """Decide whether to run the message normally, run it with no other job, or give up on it as a poison message.
-
-        When a worker dies, the leases of all its messages expire, and each message counts a failure, although only one
-        may have caused the crash. So before a message is dead-lettered because of expired leases, it gets one attempt
-        with no other job running.
-        """
-        if not delivery.failures or (delivery.id, delivery.failures) in self._ran_alone:
-            return "none"
+        if (known := self._next.get((delivery.id, delivery.failures))) is not None:
+            return known
         settings = await self._settings.cached(client, delivery.queue)
-        max_failures = settings.get("max_failures")
-        if settings.get("dead_letter_queue") is None and max_failures is None:
-            return "none"  # this queue has no failure limit, so the message is never dead-lettered
-        is_last = delivery.failures + 1 >= (max_failures or queue_setup.FAILURES_MAX)
+        limit = failure_limit(settings)
+        if settings and limit == math.inf:
+            return "none"  # the message is never dead-lettered
+        is_last = delivery.failures + 1 >= limit
         if not is_last and (retries is None or delivery.failures <= retries):
             return "none"
-        try:
-            expired = (await client.stats(delivery.queue))["totals"]["expired"]
-        except RaftqError:
+        if (delivery.nack_reason or "").endswith(_expiry_reason(delivery)):
+            return "give up"
+        with suppress(RaftqError):
+            if not (await client.stats(delivery.queue))["totals"]["expired"]:
+                return "none"  # no lease has expired in this queue, so all failures were nacks and not crashes
+        if not is_last:
             return "alone"
-        if not expired:
-            return "none"  # no lease has expired in this queue, so all failures were nacks and not crashes
-        return "alone" if retries is None or delivery.failures <= retries + 1 else "give up"
+        self._remember(delivery, "alone")  # release it only once, since the next lease may return another message
+        return "lease again"
 
     def after_lone_attempt(self, delivery: Delivery) -> None:
-        self._ran_alone[delivery.id, delivery.failures] = None
-        if len(self._ran_alone) > RAN_ALONE_MAX:
-            del self._ran_alone[next(iter(self._ran_alone))]
+        """If the attempt counts no failure, as behind an open circuit breaker, the next ones run normally."""
+        self._remember(delivery, "none")
+
+    def _remember(self, delivery: Delivery, isolation: Isolation) -> None:
+        self._next[delivery.id, delivery.failures] = isolation
+        if len(self._next) > REMEMBERED_MAX:
+            del self._next[next(iter(self._next))]
+
+
+async def record_lone_attempt(
+    delivery: Delivery, client: AsyncClient, retries: int | None
+) -> Literal["run", "give up", "release"]:
+    """Record in the cluster that the message is about to run alone. Return what to do with the message."""
+    options = {"lease_seconds": delivery.lease_seconds, "expiry_reason": _expiry_reason(delivery)}
+    try:
+        return "run" if await client.leases.settle(delivery, "extend", options) == "done" else "release"
+    except Refused:  # nodes up to 0.6.0 cannot record the attempt, so only the count of failures is left
+        has_run_alone = retries is not None and delivery.failures > retries + queue_setup.EXTRA_ATTEMPTS
+        return "give up" if has_run_alone else "run"
+    except RaftqError:
+        return "release"
+
+
+def reason_to_give_up(delivery: Delivery) -> str:
+    reason = f"failed {delivery.failures} times, and may crash workers"
+    if delivery.nack_reason == _expiry_reason(delivery):
+        return f"{reason}: {delivery.nack_reason}"
+    return delivery.nack_reason or reason
+
+
+def _expiry_reason(delivery: Delivery) -> str:
+    """The text names the queue, because a dead letter keeps its reason in the dead-letter queue."""
+    return DIED_ALONE + delivery.queue

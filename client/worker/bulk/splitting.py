@@ -15,7 +15,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from raftq.client.pauses import asks_for_group_pause
 from raftq.client.worker.decision import Retries
-from raftq.client.worker.poison import failure_limit
+from raftq.client.worker.poison import DIED_ALONE, failure_limit
 
 #: After this many failed calls in a row, random single messages test whether any call can succeed. Further halving
 #: would need two calls for each message to find an outage.
@@ -40,8 +40,8 @@ M = TypeVar("M", bound=Attempted)
 
 
 def may_have_crashed(message: Attempted) -> bool:
-    """Return whether the message's last failure may be the crash of a worker. An expired lease leaves no reason."""
-    return message.failures > 0 and message.nack_reason is None
+    """Return whether the message's last failure may be the crash of a worker."""
+    return message.failures > 0 and (message.nack_reason is None or DIED_ALONE in message.nack_reason)
 
 
 def is_last_attempt(message: Attempted, retries: Retries, settings: Mapping[str, Any]) -> bool:
