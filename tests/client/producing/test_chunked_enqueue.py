@@ -72,3 +72,9 @@ async def test_a_full_queue_does_not_change_the_requests_of_a_call_with_a_reques
             await queue.enqueue_many(messages, atomic=False, request_id="import-7")
         with pytest.raises(Busy, match="The first 6 of 8"):
             await queue.enqueue_many(messages, atomic=False)
+
+
+async def test_chunks_of_equal_size_are_all_stored(client: AsyncClient) -> None:
+    queue = client.queue("jobs")
+    await queue.enqueue_many([NewMessage(body=n) for n in range(2000)], atomic=False, request_id="import-7")
+    assert (await queue.stats())["ready"] == 2000

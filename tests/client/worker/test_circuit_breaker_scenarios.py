@@ -14,7 +14,8 @@ import pytest
 
 from raftq import Delivery, PauseQueue, Rejected, Worker
 from tests.client.worker import virtual_time
-from tests.client.worker.test_worker import QUEUE, at_work
+from tests.client.worker.memory_worker import dead_bodies, with_memory_node
+from tests.client.worker.test_worker import QUEUE, at_work, enqueued
 from tests.client.worker.virtual_time import MemoryClient, now, until
 
 pytestmark = pytest.mark.long
@@ -432,3 +433,41 @@ async def test_a_message_that_is_released_after_running_alone_does_not_run_alone
         scenario.queue.messages[-1].failures = 2
     assert scenario.queue.messages[-1].state == "acked"
     assert sum("handled alone" in line for line in caplog.messages) == 1
+
+
+@pytest.mark.parametrize("concurrency", [1, 2, 4])
+@in_virtual_time
+async def test_failures_that_are_slower_than_the_backoff_cost_only_four_retries(concurrency: int) -> None:
+    scenario = Scenario()
+    worker = Worker(scenario.queue, concurrency=concurrency, circuit_breaker_seconds=600)
+
+    @worker.handler(QUEUE, retries=1, backoff_seconds=0.05, timeout_seconds=5)
+    async def sync() -> None:
+        await asyncio.sleep(100 * (now() < 60))
+
+    async with scenario.running(worker):
+        scenario.queue.add(*range(20))
+    assert scenario.dead == []
+    assert sum(message.failures for message in scenario.queue.messages) == 4
+
+
+@pytest.mark.parametrize("is_timed", [False, True])
+@with_memory_node
+async def test_an_open_breaker_does_not_expire_while_its_queue_is_paused(client, is_timed) -> None:
+    worker = Worker(client, retries=1, dead_letter_queue="dead", circuit_breaker_seconds=10)
+
+    @worker.handler(QUEUE)
+    async def sync() -> None:
+        raise PauseQueue(30) if is_timed and 1 < now() < 5 else ConnectionError
+
+    await enqueued(client, *range(6))
+    async with at_work(worker):
+        await asyncio.sleep(1)
+        if not is_timed:
+            await client.pause(QUEUE)
+        await asyncio.sleep(30)
+        await client.resume(QUEUE)
+        await asyncio.sleep(6)
+        assert await dead_bodies(client) == []
+        await asyncio.sleep(6)
+        assert [breaker.state() for breaker in worker.counts.breakers] == ["expired"]

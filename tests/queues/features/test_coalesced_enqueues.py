@@ -4,7 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.queues.commands import DefineQueue, Enqueue, EnqueuePart, EnqueueSingles, QueueSettings, RequestKey
+from raftq.queues.commands import (
+    DefineQueue,
+    Enqueue,
+    EnqueuePart,
+    EnqueueSingles,
+    PurgeQueue,
+    QueueSettings,
+    RequestKey,
+)
 from raftq.queues.replies import Refused
 from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver, blob
@@ -63,3 +71,11 @@ def test_a_refusal_stores_no_message_and_no_reply(ids: list[str]) -> None:
     assert isinstance(driver.do(singles(ids)), Refused)
     assert driver.info().ready == 0
     assert not driver.do(single("a")).repeated
+
+
+def test_a_coalesced_request_is_recognized_in_a_queue_that_was_purged() -> None:
+    driver = started()
+    driver.do(single("earlier"))
+    driver.do(PurgeQueue(QUEUE))
+    driver.do(singles(["a", "b"]))
+    assert driver.do(single("a")).repeated

@@ -18,6 +18,7 @@ from raftq.replication.commands import SetVersion
 from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker import virtual_time
+from tests.client.worker.memory_worker import with_memory_node
 from tests.client.worker.processes.test_pool import Load, load  # noqa: F401 - a fixture
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
 from tests.client.worker.virtual_time import MemoryClient, now
@@ -453,3 +454,30 @@ async def test_an_exception_class_in_the_returned_list_fails_its_message(memory:
     memory.add(0, 1, 2)
     await drain(worker)
     assert (memory.bodies("acked"), memory.bodies("dead")) == ([0, 2], [1])
+
+
+@in_virtual_time
+async def test_a_repeated_call_gets_nested_values_unchanged(memory: Memory, worker: Worker) -> None:
+    @worker.bulk_handler(QUEUE, size=4, retries=0)
+    async def store(rows: list[dict[str, Any]]) -> None:
+        if 1 in [row["numbers"].pop() for row in rows]:
+            raise ValueError("bad row")
+
+    memory.add(*[{"numbers": [number]} for number in range(4)])
+    await drain(worker)
+    assert [index for index, each in enumerate(memory.messages) if each.state != "acked"] == [1]
+
+
+@with_memory_node
+async def test_a_bulk_handler_that_starts_before_its_queue_gets_messages(client: AsyncClient) -> None:
+    worker, calls = Worker(client), []
+
+    @worker.bulk_handler(QUEUE, size=4)
+    async def store(rows: list[int]) -> None:
+        calls.append(rows)
+
+    async with at_work(worker):
+        await asyncio.sleep(2)
+        await enqueued(client, 1)
+        await asyncio.sleep(2)
+    assert calls == [[1]]

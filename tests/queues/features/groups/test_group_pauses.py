@@ -128,3 +128,11 @@ def test_one_step_resumes_only_one_group_of_a_large_limit(driver: Driver) -> Non
         driver.do(PauseGroup(QUEUE, group, "pause", 500))
     wait(driver, 500)
     assert len(driver.keys(GROUP_PAUSE)) == 1
+
+
+def test_a_group_stays_paused_when_messages_arrive_after_a_restart() -> None:
+    start(driver := Driver())
+    driver.do(PauseGroup(QUEUE, "a", "pause"))
+    driver.restart()
+    enqueue(driver)
+    assert driver.bodies(driver.lease()) == [b"b1", b"b1"]

@@ -1,0 +1,150 @@
+"""A bulk handler acks a message only if its own work has finished."""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from raftq import Client, Delivery, NewMessage, Worker
+from raftq.testing import Recorder
+from tests.client.consuming.test_consumer import until as eventually
+from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
+from tests.client.worker.processes.test_pool import load  # noqa: F401 - a fixture
+from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+
+
+def store(row):
+    if row == 1:
+        raise ValueError("bad row")
+
+
+async def astore(row):
+    await asyncio.sleep(0)
+    store(row)
+
+
+def entries(rows):
+    return [ValueError("bad row") if row == 1 else None for row in rows]
+
+
+def sorts(rows: list[int]):
+    rows.sort()
+
+
+def sorts_first(rows: list[int]):
+    rows.sort()
+    return entries(rows)
+
+
+def sorts_last(rows: list[int]):
+    found = entries(rows)
+    rows.sort()
+    return found
+
+
+def sorts_deliveries(rows: list[int], deliveries: list[Delivery]):
+    deliveries.sort(key=lambda each: each.body)
+    return entries(each.body for each in deliveries)
+
+
+def pops(rows: list[int]):
+    return entries([rows.pop(0) for _ in range(len(rows))])
+
+
+def futures(rows: list[int]):
+    with ThreadPoolExecutor(1) as pool:
+        return [pool.submit(store, row) for row in rows]
+
+
+def futures_as_keys(rows: list[int]):
+    return dict(zip(futures(rows), rows, strict=True))
+
+
+def generators(rows: list[int]):
+    return [map(store, [row]) for row in rows]
+
+
+async def coroutines(rows: list[int]):
+    return [astore(row) for row in rows]
+
+
+async def tasks(rows: list[int]):
+    return [asyncio.create_task(astore(row)) for row in rows]
+
+
+async def waits(rows: list[int]):
+    return await asyncio.wait(await tasks(rows))
+
+
+ROWS = 3, 1, 2
+forms = pytest.mark.parametrize(
+    ("function", "dead"),
+    [
+        (sorts, []),
+        *[(function, [1]) for function in (pops, futures, coroutines, tasks)],
+        *[(function, [1, 3]) for function in (sorts_first, sorts_deliveries)],
+        (sorts_last, [1, 2]),
+        *[(function, [1, 2, 3]) for function in (futures_as_keys, generators, waits)],
+    ],
+)
+
+
+@forms
+async def test_a_worker_never_acks_the_failed_message(client, function, dead):
+    worker = Worker(client, retries=0, dead_letter_queue="dead")
+    worker.bulk_handler(QUEUE, size=3)(function)
+    await enqueued(client, *ROWS)
+    await drain(worker)
+    assert await dead_bodies(client) == dead
+
+
+@forms
+def test_the_recorder_agrees(function, dead):
+    worker = Worker(retries=0, dead_letter_queue="dead")
+    worker.bulk_handler(QUEUE, size=3)(function)
+    with Recorder() as recorder, Client() as client:
+        client.enqueue(QUEUE, [NewMessage(body=row) for row in ROWS])
+        recorder.work(worker, follow_failures=True)
+    assert sorted(message.body for message in recorder.enqueued("dead")) == dead
+
+
+@with_memory_node
+async def test_no_message_gets_the_result_of_another(client):
+    worker = Worker(client, dead_letter_queue="dead")
+
+    @worker.bulk_handler(QUEUE, size=3, result_seconds=60)
+    async def double(rows: list[int]) -> list[int]:
+        rows.sort()
+        return [2 * row for row in rows]
+
+    await enqueued(client, 2, 1, 3)
+    await drain(worker)
+    assert await dead_bodies(client) == [1, 2]
+
+
+@pytest.mark.long
+async def test_a_process_waits_for_futures_and_warns_once_of_a_caught_timeout(client, load, caplog):  # noqa: F811
+    worker = load("""
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+@worker.bulk_handler("jobs", size=3, retries=0, dead_letter_queue="dead", process=True)
+def store(rows: list[int]):
+    return [ThreadPoolExecutor().submit(divmod, 1, row - 1) for row in rows]
+
+@worker.handler("pages", timeout_seconds=0.2, process=True)
+def fetch(page: int):
+    try:
+        time.sleep(600)
+    except OSError:
+        pass
+""").worker
+    worker.urls, worker.processes = client, 1
+    await enqueued(client, *ROWS)
+    await client.enqueue("pages", [NewMessage(body=page) for page in range(2)])
+    async with at_work(worker):
+        await eventually(lambda: worker.counts.ended.total() == 5)
+    assert await dead_bodies(client) == [1]
+    assert caplog.text.count("fetch has caught the TimeoutError") == 1

@@ -1,0 +1,74 @@
+"""Only a message whose worker has died while it ran alone is given up."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from raftq import Delivery, LeaseLost, Worker
+from raftq.queues.commands import VERSION_MAX, ExtendWithReason
+from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
+from tests.client.worker.test_worker import QUEUE, enqueued
+
+
+async def crash(client, times):
+    for _ in range(times):
+        await client.lease(QUEUE, lease_seconds=1)
+        await asyncio.sleep(1.1)
+
+
+@pytest.mark.parametrize(("version", "dead"), [(VERSION_MAX, []), (ExtendWithReason.since - 1, [1])])
+@with_memory_node
+async def test_the_count_of_failures_gives_up_a_message_only_with_older_nodes(client, version, dead):
+    worker = Worker(client, retries=1, dead_letter_queue="dead")
+
+    @worker.handler(QUEUE)
+    async def send() -> None: ...
+
+    await enqueued(client, 1)
+    await crash(client, 5)
+    await drain(worker)
+    assert await dead_bodies(client) == dead
+
+
+@pytest.mark.parametrize("version", [VERSION_MAX, ExtendWithReason.since - 1])
+@with_memory_node
+async def test_a_poison_message_runs_retries_plus_two_times_and_keeps_its_progress(client, version):
+    worker, seen = Worker(client, retries=1, dead_letter_queue="dead"), []
+
+    @worker.handler(QUEUE, lease_seconds=1)
+    async def resize(delivery: Delivery) -> None:
+        seen.append(delivery.progress)
+        await delivery.report(len(seen))
+        delivery.lose("its lease expires, as after a crash")
+        raise LeaseLost("crashed")
+
+    await enqueued(client, 1)
+    await drain(worker)
+    [dead] = (await client.peek("dead")).messages
+    assert seen == [None, 1, 2]
+    assert "failed 3 times, and may crash workers" in dead.dead_letter.reason
+
+
+@with_memory_node
+async def test_a_message_that_one_more_crash_would_dead_letter_is_not_held_while_other_jobs_run(client):
+    worker, events = Worker(client), []
+
+    @worker.handler("images")
+    async def resize() -> None:
+        await client.resume(QUEUE)
+        await asyncio.sleep(1)
+        events.append(("leased mails", (await client.stats(QUEUE))["leased"]))
+
+    @worker.handler(QUEUE)
+    async def send() -> None:
+        events.append(("leased images", (await client.stats("images"))["leased"]))
+
+    await client.define_queue(QUEUE, {"dead_letter_queue": "dead", "max_failures": 2})
+    await enqueued(client, 1)
+    await crash(client, 1)
+    await client.pause(QUEUE)
+    await client.queue("images").enqueue(1)
+    await drain(worker)
+    assert events == [("leased mails", 0), ("leased images", 0)]
