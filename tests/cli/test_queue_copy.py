@@ -59,7 +59,7 @@ BACKUP = str(MADE[-1] / "backup.raftq")
 RESTORED, INTERNAL = "restored", "internal"
 TABLES = {
     RESTORED: [*b"qbcupNOvGQiokBP\x92\xbc"],
-    "lease": [*b"lLJ\xbf"],
+    "lease": [*b"lLJ\xbf\xd3"],
     "identity": [*b"\x90\x91"],
     "attempts": [*b"RSX6"],
     "progress": [*b"W"],
