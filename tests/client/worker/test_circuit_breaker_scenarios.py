@@ -140,7 +140,7 @@ async def test_scattered_poison_messages_and_their_retries_do_not_open_the_break
         scenario.queue.add(*["poison", *["good"] * 9] * 100)
     assert scenario.dead == ["poison"] * 100
     assert len(scenario.failed_at) == 100 * 4
-    assert scenario.ended_at("poison") <= 12
+    assert scenario.ended_at("poison") <= 13  # includes a second in which retries give way to new messages
 
 
 @in_virtual_time
