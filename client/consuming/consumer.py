@@ -42,6 +42,9 @@ PREFETCH_REQUESTS = 3
 PREFETCH_SECONDS_MAX = 1.0
 #: If no task takes a message for this long, the prefetched messages are released to the queue.
 IDLE_SECONDS = 2.0
+#: If a message has waited in a worker for this long, the worker asks whether it was cancelled before its job starts.
+#: The job waits at most this long for the response.
+CHECK_SECONDS = 1.0
 #: Redelivery delay of a message that the client's codec cannot decode.
 UNDECODABLE_DELAY_SECONDS = 30.0
 #: Initial and maximum backoff after a lease request has timed out. The pause doubles each time.
@@ -126,6 +129,17 @@ class Consumer:
         """Called by a worker that collects a list. Like `anext`, but a lease request asks for `count` messages."""
         self._prefetcher.request_size_min = count
         return await anext(self)
+
+    @staticmethod
+    def may_be_obsolete(delivery: Delivery, now: float) -> bool:
+        """Called by a worker before a job, with the event loop's time. If true, the worker calls `drop_obsolete`."""
+        return delivery._check_at <= now
+
+    async def drop_obsolete(self, deliveries: Sequence[Delivery]) -> None:
+        """Called by a worker to mark as lost, and to release, the messages that were cancelled or have expired while
+        they waited. The prefetched messages share the request.
+        """
+        await self._prefetcher.drop_obsolete(deliveries)
 
     @property
     def max_leased(self) -> int | None:
@@ -231,6 +245,7 @@ class _Prefetcher:
         self._needs_messages = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._closing: asyncio.Task[None] | None = None
+        self._checking = asyncio.Lock()
         #: The lease request in flight, if any.
         self._request: _Request | None = None
 
@@ -271,6 +286,28 @@ class _Prefetcher:
                 self._taken += 1
                 return item
         return None
+
+    async def drop_obsolete(self, deliveries: Sequence[Delivery]) -> None:
+        leases, now = self._client.leases, asyncio.get_running_loop().time
+        with suppress(TimeoutError, RaftqError):  # without a response, the jobs run
+            async with asyncio.timeout(CHECK_SECONDS), self._checking:
+                if any(each._check_at <= now() < each._expires_at for each in deliveries):
+                    held = [each for each in (*deliveries, *self._buffered()) if not each.lost]
+                    try:
+                        await leases.extend(held)
+                    finally:
+                        for delivery in held:
+                            delivery._check_at = min(now() + CHECK_SECONDS, delivery._expires_at)
+        for delivery in deliveries:
+            if delivery._expires_at <= now() and not delivery.lost:
+                delivery.lose("it has expired before its job could start")
+                leases.release([delivery])
+
+    def _buffered(self) -> list[Delivery]:
+        items = [self._ready.get_nowait() for _ in range(self._ready.qsize())]
+        for item in items:
+            self._ready.put_nowait(item)
+        return [item for item in items if isinstance(item, Delivery)]
 
     def suspend(self) -> None:
         self.is_suspended, self._prefetch_target = True, 0
@@ -392,6 +429,15 @@ class _Prefetcher:
             elif self._prefetch is not None:
                 self._prefetch_target = self._prefetch
         deliveries = [Delivery(message, leases, self._queue, self._lease_seconds, until) for message in messages]
+        for delivery in deliveries:
+            delivery._check_at = now + CHECK_SECONDS
+            if delivery.expires_at_ms is not None:
+                # Count from the node's time of the lease, since this machine's wall clock may be wrong. A message
+                # that the node has delivered after its expiry runs, because a release might bring it back at once.
+                left_seconds = (delivery.expires_at_ms - messages[0].deadline_ms) / 1000 + self._lease_seconds
+                if left_seconds > 0:
+                    delivery._expires_at = now + left_seconds
+                    delivery._check_at = min(delivery._check_at, delivery._expires_at)
         leases.hold(deliveries)
         if is_late and deliveries:
             try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, NoReturn
@@ -94,6 +95,9 @@ class Delivery:
     _default_nack_reason: str | None = None
     #: The reported progress and the job checkpoints. None while the message has neither.
     _record: ProgressRecord | None = None
+    #: The event loop times at which the message has certainly expired, and from which a worker checks whether it is
+    #: still wanted before its job starts. The consumer sets both.
+    _expires_at = _check_at = math.inf
     #: The value of `failed`. It is decoded at once, because a handler's process has no access to the codec.
     _failed: FailedJob | None = None
 
@@ -351,7 +355,7 @@ class Delivery:
         try:
             ack = {"ack": {"queue": self.queue, "receipts": [self.own_receipt], **results}}
             response = await self._leases.transact([ack, *operations])
-        except OutcomeUnknown:
+        except (OutcomeUnknown, asyncio.CancelledError):  # a release has no effect if the transaction was applied
             self._unanswered = "release", {}
             raise
         except Exception as error:  # the transaction was not applied, so the message is still unsettled

@@ -232,7 +232,7 @@ class BulkQueueRun:
                 return
             try:
                 with per_job_context.error_scope():
-                    idle_seconds = await self._call_until_settled(messages)
+                    idle_seconds = await self._call_until_settled(messages, consumer)
             finally:
                 self._services.limit.release()
             if idle_seconds is not None:
@@ -244,7 +244,7 @@ class BulkQueueRun:
             self._calls.release()
         await _wait_for({message.task for message in messages})
 
-    async def _call_until_settled(self, messages: list[HeldMessage]) -> float | None:
+    async def _call_until_settled(self, messages: list[HeldMessage], consumer: Consumer) -> float | None:
         """Start a settlement for each message.
 
         Return how long after these settlements the next list may be collected, or None if it need not wait for them.
@@ -252,6 +252,11 @@ class BulkQueueRun:
         splitter = Splitter(messages, HeldMessage.is_open, self._random, self._retry_size, self._is_last)
         is_paused, idle_seconds = False, None
         while self._may_call() and (call := splitter.next_call()):
+            now = asyncio.get_running_loop().time()
+            if any(consumer.may_be_obsolete(message.delivery, now) for message in call):
+                await consumer.drop_obsolete([message.delivery for message in (*call, *splitter.remaining())])
+                if not (call := [message for message in call if message.is_open()]):
+                    continue
             if self._handler.work.timeout_seconds is not None:
                 # If the call blocks this process, the leases of the waiting messages must end at its timeout too.
                 for message in (*call, *splitter.remaining()):

@@ -1,0 +1,55 @@
+"""The end of a job whose requests are interrupted, or whose queue cannot take dead letters."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+
+from raftq import Delivery, Worker
+from raftq.client.worker.settings_cache import SettingsCache
+from tests.client.worker.memory_worker import drain, with_memory_node
+from tests.client.worker.test_worker import QUEUE, enqueued
+from tests.client.worker.virtual_time import now
+
+
+@with_memory_node
+async def test_a_timeout_during_a_transaction_releases_the_message(client, monkeypatch):
+    worker, failures = Worker(client), []
+    monkeypatch.setattr(client.leases, "transact", lambda _operations: asyncio.sleep(600))
+
+    @worker.handler(QUEUE, timeout_seconds=1)
+    async def pay(delivery: Delivery) -> None:
+        failures.append(delivery.failures)
+        if len(failures) == 1:
+            await delivery.transact([])
+
+    await enqueued(client, 1)
+    await drain(worker)
+    assert (failures, round(now())) == ([0, 0], 1)
+
+
+@with_memory_node
+async def test_a_request_for_settings_that_nobody_awaits_fails_silently(client, caplog):
+    async def fail(_queue):
+        await asyncio.sleep(2)
+        raise OSError
+
+    with suppress(TimeoutError):
+        await asyncio.wait_for(SettingsCache().read(SimpleNamespace(queue_settings=fail), QUEUE), 1)
+    await asyncio.sleep(2)
+    gc.collect()
+    assert "never retrieved" not in caplog.text
+
+
+@pytest.mark.parametrize(("retries", "dead", "warnings"), [(3, None, 1), (3, "dead", 0), (None, None, 0)])
+@with_memory_node
+async def test_retries_without_a_dead_letter_queue_are_warned_of_at_the_start(client, caplog, retries, dead, warnings):
+    worker = Worker(client, retries=retries)
+    worker.handler(QUEUE)(lambda _delivery: None)
+    await client.define_queue(QUEUE, {"dead_letter_queue": dead})
+    await drain(worker)
+    assert caplog.text.count("is deprecated") == warnings
