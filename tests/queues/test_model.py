@@ -126,6 +126,7 @@ from tests.queues.model.strategies import (
     parts,
     small,
 )
+from tests.queues.model.timer_turn_rules import TimerTurnRules
 from tests.queues.model.topic_rules import TopicRules
 from tests.queues.model.visible_state import earliest, held_by_workers, holders, pages, token_record
 
@@ -143,6 +144,7 @@ class MachineModel(
     OptionRules,
     PauseRules,
     QuarantineRules,
+    TimerTurnRules,
     TopicRules,
     TurnRules,
 ):
@@ -1103,6 +1105,8 @@ class MachineModel(
 def test_the_state_machine_equals_the_model_through_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftq.queues.blocks.COMPACTION_DELAY_MS", 500)
     monkeypatch.setattr("raftq.queues.retries.MOVED_BYTES_MAX", 1_500)
+    monkeypatch.setattr("raftq.queues.blocks.OUTLINED_BYTES", 16)
+    monkeypatch.setattr("raftq.queues.features.groups.fair_queues.MAIN_LIST_BYTES", 200)
     # The model has no blocks, and the size of a lease record depends on them.
     monkeypatch.setattr("raftq.queues.expiry.LEASE_BYTES_PER_UNIT", 1 << 30)
     monkeypatch.setattr("raftq.queues.features.groups.fair_schedule.GROUPS_MAX", 2)

@@ -200,6 +200,7 @@ class Story:
         await self._expiry_reason()
         await self._paused_groups()
         await self._revoked_attempts()
+        await self._large()
         await self._do(SkipIds())
         await self._do(TakeDigest())
 
@@ -662,6 +663,10 @@ class Story:
         for attempt in (Attempt(0, 7, 0), Attempt(0, 8, 1), Attempt(0, 8, 0)):
             await self._do(Guarded([attempt], Enqueue("default/attempts", [_part("a")])))
         await self._do(CheckAttempts([Attempt(0, 9, 2)]))
+
+    async def _large(self) -> None:
+        """A message that is large enough to have an outline."""
+        await self._do(Enqueue("default/large", [_part("x" * 33_000, group=b"a")]))
 
     async def _outage(self) -> None:
         """A unique job that fails without using a retry, after a second message has taken its id."""
