@@ -162,12 +162,14 @@ def prepare_messages(messages: Sequence[NewMessage]) -> Sequence[NewMessage]:
     """
     # use `getattr`, since a program may pass a message as a mapping, which has no `eta` attribute
     has_eta = any(getattr(message, "eta", None) for message in messages)
-    messages = [_eta_to_delay(message) for message in messages] if has_eta else messages
+    if has_eta:
+        now = time.time()  # read once, because nodes store messages together only if their delays are equal
+        messages = [_eta_to_delay(message, now) for message in messages]
     trace = outgoing_attributes()
     return [_with_trace(message, trace) for message in messages] if trace else messages
 
 
-def _eta_to_delay(message: NewMessage) -> NewMessage:
+def _eta_to_delay(message: NewMessage, now: float) -> NewMessage:
     """Replace the message's `eta` with the delay from now until that time, by the local clock.
 
     Raises ValueError if the delay exceeds DELAY_SECONDS_MAX.
@@ -176,7 +178,7 @@ def _eta_to_delay(message: NewMessage) -> NewMessage:
     if eta is None:
         return message
     # Subtract timestamps: subtracting two datetimes of the same time zone would ignore daylight saving changes.
-    delay = max(eta.timestamp() - time.time(), 0.0)
+    delay = max(eta.timestamp() - now, 0.0)
     if delay > DELAY_SECONDS_MAX:
         raise ValueError(f"eta is too far ahead ({eta}): a message can wait for {DELAY_SECONDS_MAX // 86_400} days")
     return structs.replace(message, eta=None, delay_seconds=delay)

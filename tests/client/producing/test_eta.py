@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, date, datetime, timedelta
+from itertools import count
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -34,6 +35,12 @@ def delay(eta: datetime) -> float | None:
 def test_an_eta_is_a_moment_in_any_time_zone() -> None:
     assert delay(NOW.astimezone(UTC) + timedelta(hours=1)) == 3600
     assert delay(datetime(2026, 3, 29, 9, tzinfo=BERLIN)) == 11 * 3600, "an hour is skipped in that night"
+
+
+def test_equal_etas_of_one_request_become_equal_delays(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(body_encoding.time, "time", count(NOW.timestamp()).__next__)
+    first, second = body_encoding.prepare_messages([NewMessage(body=1, eta=NOW + timedelta(hours=1))] * 2)
+    assert first.delay_seconds == second.delay_seconds
 
 
 def test_an_eta_in_the_past_means_now() -> None:
