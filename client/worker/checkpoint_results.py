@@ -31,7 +31,7 @@ class ResultType:
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self._kind = _return_type(function)
-        self._read = (lambda value: value) if self._kind is Any else reader_with_paths(self._kind)
+        self._read: Callable[[Any], Any] = (lambda value: value) if self._kind is Any else reader_with_paths(self._kind)
 
     def encode(self, result: Any) -> bytes:
         """Return the result as msgpack. Raises TypeError or ValueError if it would not come back intact."""

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from raftq.api import queue_copy
+from raftq.api.routes.messages import copies
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.cli.backups import restore_queue
 from raftq.cli.backups.queue_copy import QueueCopier
@@ -25,6 +26,7 @@ from raftq.queues import keys, message_format
 from raftq.queues.commands import (
     VERSION_MAX,
     CancelBatch,
+    CopiedProgress,
     DefineQueue,
     DefineQueueWithMetadata,
     Enqueue,
@@ -103,7 +105,7 @@ FIELDS: dict[Any, dict[str, str]] = {
         "sender": "sender",
         INTERNAL: "replace_key",
     },
-    JobRecord: {"progress": "progress", "cancelled": "cancelled", "identity": "original_position"},
+    JobRecord: {RESTORED: "progress", "cancelled": "cancelled", "identity": "original_position"},
     FollowUp: {RESTORED: "queue part options takes_result"},
     InBatch: {RESTORED: "then", "batch": "batch part", INTERNAL: "is_reserved"},
 }
@@ -197,7 +199,7 @@ async def test_messages_have_every_field_again(scene: Scene) -> None:
     await scene.lose()
     assert await scene.restore() == {}
     assert list(map(without_place, scene.copy().messages)) == list(map(without_place, before))
-    options = {"InBatch", "Expires", "HoldsId", "SendCondition", "FailureMessageAhead"}
+    options = {"InBatch", "Expires", "HoldsId", "SendCondition", "FailureMessageAhead", "CopiedProgress"}
     assert {kind.__name__ for kind in MessageOption.__subclasses__()} == options, "give a message the new option"
 
 
@@ -337,7 +339,7 @@ async def test_the_history_of_messages_is_printed_as_left_out(scene: Scene) -> N
     await client.reject("first", [one.receipt for one in await client.lease("first")])
     scene.apply(Redrive(JOBS, "default/first", per_second=1))
     await scene.lose()
-    once = ["lease", "attempts", "progress", "sender", "finished_dedup_id", "result", "redrive"]
+    once = ["lease", "attempts", "sender", "finished_dedup_id", "result", "redrive"]
     assert await scene.restore() == {**dict.fromkeys(once, 1), "batch": 3}
     assert [len(one.then) for one in scene.copy().messages] == [1, 0, 0]
 
@@ -537,3 +539,18 @@ async def test_parts_that_a_cancellation_has_not_reached_are_not_restored(scene:
     scene.apply(CancelBatch("default/import"))
     await scene.lose()
     assert (await scene.restore(), scene.bodies()) == ({"cancelled": 1}, [b"2"])
+
+
+@pytest.mark.parametrize("limit", ["none", "size of a request", "older cluster"])
+async def test_a_restored_job_keeps_its_checkpoints_or_the_loss_is_reported(scene, monkeypatch, limit):
+    await scene.enqueue(NewMessage(body=1), NewMessage(body=2, priority=5, expires_seconds=600), NewMessage(body=3))
+    for message in await scene.client.lease("jobs", max=2):
+        await scene.client.extend("jobs", [message.receipt], progress={"raftq_checkpoints": {"é": message.body}})
+    before = [copy.progress for copy in scene.copy().messages]
+    await scene.lose()
+    if limit == "size of a request":
+        monkeypatch.setattr(copies, "REQUEST_PROGRESS_BYTES_MAX", 40)
+    elif limit == "older cluster":
+        monkeypatch.setattr(CopiedProgress, "since", VERSION_MAX + 1)
+    found = (await scene.restore()).get("progress"), [copy.progress for copy in scene.copy().messages]
+    assert found == ((2, [b""] * 3) if limit == "older cluster" else (None, before))

@@ -46,4 +46,8 @@ _FAILING_CHAINS = Theme(
     },
     {"then": 0.8, "when": 0.5, "no batch": 0.5, "no dead letters": 0.3, "workers get dead letters": 0.4},
 )
-THEMES = (_NONE, _NONE, _BUSY_FAIR_QUEUES, _FAILING_BATCHES, _FAILING_CHAINS)
+_CANCELLED_BATCHES = Theme(
+    {c.CreateBatch: 4, c.EnqueueWithOptions: 4, c.CancelBatch: 3, c.CloseBatch: 0, c.LeaseBy: 2, c.LeaseGroups: 1},
+    {"no batch": 0.2},
+)
+THEMES = (_NONE, _NONE, _BUSY_FAIR_QUEUES, _FAILING_BATCHES, _FAILING_CHAINS, _CANCELLED_BATCHES)
