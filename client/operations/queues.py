@@ -16,7 +16,7 @@ from raftq.client.log import Log
 from raftq.client.models import MoveStep, Purged, Redrive
 from raftq.client.operations.base import BaseOperations, Consistency, queue_path
 from raftq.client.settings import Filter, QueueSettings, QueueState
-from raftq.client.validation import check_seconds
+from raftq.client.validation import check_fields, check_seconds
 
 _log = Log("raftq.client")
 
@@ -47,7 +47,9 @@ class QueueOperations(BaseOperations):
         """
         path = queue_path(queue, "?if_missing=true" if if_missing else "")
         before: Mapping[str, Any] = {}
-        if not if_missing:
+        if isinstance(settings, Mapping):
+            check_fields(settings)
+        if not if_missing and not self._coding.is_suspended:  # a Recorder cannot read settings
             with suppress(Refused):  # the queue is new, or the definition will be refused too
                 before = await self.queue_settings(queue)
         after = await self._put(path, settings or {}, QueueState)
