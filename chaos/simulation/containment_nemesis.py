@@ -189,7 +189,14 @@ class ContainmentNemesis:
             self._reached("void appended", node)
 
     def sent(self, node: SimNode, target: str, message: dict[str, Any]) -> None:
-        """Called with each message that a node sends."""
+        """End the run if a snapshot copies damage, because the checkers allow wrong replies from only one node.
+
+        The weather "copies" covers what follows.
+        """
+        if message["type"] == "snapshot_offer" and self._damaged.get(node) in ("hide", "change", "cold change"):
+            self._nemesis.fault_counts["damage copied"] += 1
+            self._target.trace.line("----", f"the run ends: {target} copies the damage of {node.id}")
+            self._scheduler.stopped = True
 
     def entry_failed(self, node: SimNode, failure: EntryFailed) -> None:
         if node not in self._damaged and not isinstance(failure.error, PlantedDefect):

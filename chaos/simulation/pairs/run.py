@@ -53,9 +53,7 @@ class PairNemesis(ContainmentNemesis):
 
     def sent(self, node: SimNode, target: str, message: dict[str, Any]) -> None:
         self._checks.sent(node, target, message)
-        if message["type"] == "snapshot_offer" and self._damaged.get(node) in ("hide", "change", "cold change"):
-            self._nemesis.fault_counts["damage copied"] += 1  # no node can tell which of the copies is right
-            self._scheduler.stopped = True
+        super().sent(node, target, message)
 
     def excuses_exit(self, node: SimNode, error: BaseException) -> bool:
         self._target.run_check(self._checks.ended, node, error)
