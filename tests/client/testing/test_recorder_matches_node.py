@@ -15,6 +15,7 @@ from raftq.client.testing.unsimulated import SIMULATED_SETTINGS
 from raftq.testing import Recorder
 from tests.client.memory_node import URL, MemoryNode
 from tests.client.worker import virtual_time
+from tests.client.worker.simulation.processes import deterministic
 
 #: A program runs for RUN_SECONDS. All its short delays together are shorter, and LATE_SECONDS is longer.
 RUN_SECONDS, LATE_SECONDS = 120, 1000
@@ -123,12 +124,22 @@ class Program:
         return {"raise": ConnectionError(), "Rejected": Rejected("bad"), "pause": PauseQueue(seconds=1)}.get(step)
 
 
+class Clock:
+    def __init__(self, seed: int) -> None:
+        self.seed, self._loop = seed, asyncio.get_running_loop()
+
+    @property
+    def now(self) -> float:
+        return self._loop.time()
+
+
 async def compare(seed: int) -> None:
-    async with AsyncClient(URL, transport=MemoryNode()) as client:
-        real = Program(seed, client)
-        await real.start()
-        asyncio.get_running_loop().call_later(RUN_SECONDS, real.worker.stop)
-        await real.worker.run(signals=False)
+    with deterministic(Clock(seed)):
+        async with AsyncClient(URL, transport=MemoryNode()) as client:
+            real = Program(seed, client)
+            await real.start()
+            asyncio.get_running_loop().call_later(RUN_SECONDS, real.worker.stop)
+            await real.worker.run(signals=False)
     with Recorder() as recorder:
         async with AsyncClient(URL) as client:
             recorded = Program(seed, client)
