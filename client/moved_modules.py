@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import sys
 from importlib import import_module
-from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
 from types import ModuleType
+from typing import TYPE_CHECKING, cast
+
+if TYPE_CHECKING:  # slow to import
+    from importlib.abc import Loader
 
 #: Folder -> its modules that were directly in `raftq.client`.
 _MOVED = {
@@ -39,11 +42,14 @@ _NEW_NAMES = {
 }
 
 
-class MovedModules(MetaPathFinder, Loader):
+class MovedModules:
     """An import hook that makes an old name an alias of the module, so that `mock.patch` works with both names."""
 
     def find_spec(self, fullname: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
-        return ModuleSpec(fullname, self) if fullname in _NEW_NAMES else None
+        return ModuleSpec(fullname, cast("Loader", self)) if fullname in _NEW_NAMES else None
+
+    def create_module(self, _spec: ModuleSpec) -> None:
+        """Let Python create the module."""
 
     def exec_module(self, module: ModuleType) -> None:
         moved = import_module(_NEW_NAMES[module.__name__])
