@@ -176,6 +176,9 @@ class Recorder:
         if method == "POST" and (found := _NEW_MESSAGES.fullmatch(path)):
             kind, name = found.groups()
             self._check_count(len(body["messages"]))
+            for message, option in product(body["messages"], ("batch", "then")) if kind == "topic" else ():
+                if message.get(option):
+                    raise ValueError(f"{option}: is only for messages that are enqueued")
             new = self._convert_messages(body["messages"], namespace, **{kind: name})
             self.messages += new
             if kind == "queue":

@@ -270,6 +270,8 @@ class Scenario(Program):
 
     def contents(self) -> dict[str, int]:
         """Return the queues of both namespaces with their numbers of messages, and the schedules and batches."""
+        if Recorder.running:
+            return {"recorded": len(Recorder.running.messages)}
         found = {}
         for namespace, client in self._observers.items():
             for queue in client.queues(prefix=self.name):

@@ -9,7 +9,18 @@ from random import Random
 
 import pytest
 
-from raftq import AsyncClient, Backoff, Client, Delivery, NewMessage, PauseQueue, QueueSettings, Rejected, Worker
+from raftq import (
+    AsyncClient,
+    Backoff,
+    Client,
+    Delivery,
+    NewMessage,
+    PauseQueue,
+    QueueSettings,
+    Refused,
+    Rejected,
+    Worker,
+)
 from raftq.client.lease_guard import guard
 from raftq.client.testing.unsimulated import SIMULATED_SETTINGS
 from raftq.testing import Recorder
@@ -175,5 +186,7 @@ def test_a_published_message_is_recorded_once_and_stays_in_its_namespace(raftq_r
             client.subscribe("news", queue)
     with Client(URL, namespace="shop") as client:
         assert client.publish("news", [NewMessage(body=1)]).messages[0].queues == 2
+        with pytest.raises(Refused, match="batch"):
+            client.publish("news", [NewMessage(body=2, batch="import")])
     raftq_recorder.work(worker)
     assert (queues, len(raftq_recorder.messages)) == (["a", "b"], 1)
