@@ -113,6 +113,9 @@ def deterministic(scheduler):
         "time.thread_time": now,
         "time.perf_counter": now,
         "time.time": lambda: EPOCH_SECONDS + scheduler.now,
+        # Small steps let leases run while the parts of a cancelled batch are being removed.
+        "raftq.api.routes.batch_cancellation.PAGE_PARTS": 2,
+        "raftq.api.routes.batch_cancellation.PAGES_MAX": 1,
         "secrets.token_bytes": random.randbytes,
         "raftq.client.worker.bulk.queue_run.Random": lambda: random.Random(random.random()),
         "raftq.client.consuming.delivery.Delivery.__hash__": lambda self: hash(self.own_receipt),

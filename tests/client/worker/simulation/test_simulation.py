@@ -12,6 +12,15 @@ import pytest
 @pytest.mark.parametrize(
     "arguments",
     [
+        "0 60",
+        "60 120",
+        "0 20 --features bulk,kill",
+        "0 10 --features bulk,flaky,returns",
+        "0 20 --features poison,two-queues",
+        "0 15 --features breaker,dependency",
+        "0 15 --features bulk,cancel-batch",
+        "0 10 --features bulk,wait,cancel,expires",
+        pytest.param("120 600", marks=pytest.mark.extended),
         "0 5 --twice --features batch,chain,checkpoints,flaky,bad,kill,silent-node",
     ],
 )
