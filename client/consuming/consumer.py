@@ -131,11 +131,11 @@ class Consumer:
         return await anext(self)
 
     @staticmethod
-    def may_be_obsolete(delivery: Delivery, now: float) -> bool:
-        """Called by a worker before a job, with the event loop's time. If true, the worker calls `drop_obsolete`."""
+    def _may_be_obsolete(delivery: Delivery, now: float) -> bool:
+        """Called by a worker before a job, with the event loop's time. If true, the worker calls `_drop_obsolete`."""
         return delivery._check_at <= now
 
-    async def drop_obsolete(self, deliveries: Sequence[Delivery]) -> None:
+    async def _drop_obsolete(self, deliveries: Sequence[Delivery]) -> None:
         """Called by a worker to mark as lost, and to release, the messages that were cancelled or have expired while
         they waited. The prefetched messages share the request.
         """

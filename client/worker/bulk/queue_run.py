@@ -253,8 +253,8 @@ class BulkQueueRun:
         is_paused, idle_seconds = False, None
         while self._may_call() and (call := splitter.next_call()):
             now = asyncio.get_running_loop().time()
-            if any(consumer.may_be_obsolete(message.delivery, now) for message in call):
-                await consumer.drop_obsolete([message.delivery for message in (*call, *splitter.remaining())])
+            if any(consumer._may_be_obsolete(message.delivery, now) for message in call):
+                await consumer._drop_obsolete([message.delivery for message in (*call, *splitter.remaining())])
                 if not (call := [message for message in call if message.is_open()]):
                     continue
             if self._handler.work.timeout_seconds is not None:
