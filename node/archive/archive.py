@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from pathlib import Path
@@ -20,9 +20,11 @@ import msgspec
 import structlog
 
 from raftq.api.interfaces import ArchiveUsage
+from raftq.node.archive.compression import COMPRESSION_VERSION
 from raftq.node.archive.scan import Scanner
 from raftq.node.archive.store import RECORD_BYTES, Batch, Budget, Store, stream_of
 from raftq.queues.archive import purged_queue
+from raftq.queues.archive.open_purges import OpenPurges
 from raftq.queues.archive.queries import Query, Result, Span
 from raftq.queues.archive.records import EVENTS, FINISHED, PURGED, Cleared, Leftover, Messages, Record, Series
 from raftq.queues.features.archive_options import ArchiveOptions, Forgotten
@@ -45,6 +47,8 @@ _MAINTENANCE_SECONDS: Final = 2.0
 _WARNING_SECONDS: Final = 600.0
 #: The share of the budget for purges that one purge may take. The rest is for the records around its messages.
 _PURGE_SHARE: Final = 0.75
+#: The overview adds up this many queues exactly. Beyond that, it drops the smaller half from time to time.
+_USAGE_QUEUES_MAX: Final = 50_000
 
 
 class Archive:
@@ -59,13 +63,14 @@ class Archive:
         self.keep_seconds = budget.seconds
         self.purge_bytes_max = int(budget.purged_bytes * _PURGE_SHARE)
         self.options: ArchiveOptions | None = None
+        self.machine_version = 0
         self._store = Store(data / FOLDER, budget, free_bytes, wall)
         if not self.enabled and self._is_in_use():
             _log.warning("archive_seconds is 0: this node archives nothing more, and deletes its files as they expire")
         self.scanner = Scanner(self._store)
         self._writer = ThreadPoolExecutor(1, "raftq-archive")
         self._reader = ThreadPoolExecutor(1, "raftq-archive-reader")
-        self.purges: dict[int, tuple[str, Cleared] | None] = self._load_purges()
+        self.purges = OpenPurges(self._read_events)
         #: The buffered records, their size and the streams that lack records. They are of the entries after `_after`,
         #: up to `_last`. Both are (index, wall time).
         self._records: list[tuple[Series, Record]] = []
@@ -87,22 +92,13 @@ class Archive:
     def _is_in_use(self) -> bool:
         return self.enabled or any(self._store.segments.values())
 
-    def _load_purges(self) -> dict[int, tuple[str, Cleared] | None]:
-        """Return the recorded purges, because the node may have stopped before it had removed their leftovers."""
-        purges: dict[int, tuple[str, Cleared] | None] = {}
+    def _read_events(self) -> Iterator[tuple[str, Cleared]]:
         decode = msgspec.msgpack.Decoder(list[Cleared]).decode
         for segment in self._store.segments[PURGED]:
             with suppress(OSError), segment.path.open("rb") as file:
-                for series in [series for series in segment.summaries if series.kind == EVENTS]:
-                    for chunk in segment.chunks_of(series, file.fileno()):
-                        for event in decode(segment.read(series, chunk, file.fileno()) or b"\x90"):
-                            if event.queue is not None:
-                                purge = series.queue, msgspec.structs.replace(event, queue=None, definition=None)
-                                purges[event.queue_number] = purge
-                                if event.kind == "queue-deleted":
-                                    purges[-event.queue.ids_number] = purge
-            segment.drop_chunks()
-        return purges
+                for series, chunk in segment.walk(file.fileno()):
+                    if series.kind == EVENTS and (payload := segment.read(series, chunk, file.fileno())):
+                        yield from ((series.queue, event) for event in decode(payload))
 
     # Writing
 
@@ -147,6 +143,9 @@ class Archive:
     def _write(self, batch: Batch | None, size: int, forgotten: Mapping[str, Forgotten], sync: bool) -> None:
         """Runs in the writer thread."""
         if batch is not None:
+            # A writer that falls behind stops compressing, long before it would have to drop records.
+            has_time = self._submitted_bytes - self._finished_bytes - size <= _BACKLOG_BYTES_MAX // 4
+            batch.compresses = has_time and self.machine_version >= COMPRESSION_VERSION
             has_failed = False
             for stream in (FINISHED, PURGED):
                 if not self._attempt(self._store.write, batch, stream, forgotten):
@@ -195,6 +194,7 @@ class Archive:
 
     def before_checkpoint(self) -> Future[None] | None:
         """Start to sync the records so far. Return the task to wait for, or None if the writer is too far behind."""
+        self.purges.before_checkpoint()
         is_behind = self._submitted_bytes - self._finished_bytes > _BACKLOG_BYTES_MAX // 2
         if self._checkpoint_task is not None and not self._checkpoint_task.done():
             self.flush(sync=True)
@@ -239,9 +239,12 @@ class Archive:
     def _usage(self) -> ArchiveUsage:
         queues: dict[str, tuple[int, int]] = {}
         for segment in (*self._store.segments[FINISHED], *self._store.segments[PURGED]):
-            for (_, queue), summary in segment.summaries.copy().items():
-                messages, size = queues.get(queue, (0, 0))
-                queues[queue] = messages + summary.messages, size + summary.size
+            with suppress(OSError):  # the writer may have removed the file
+                for (_, queue), summary in segment.read_summaries().items():
+                    messages, size = queues.get(queue, (0, 0))
+                    queues[queue] = messages + summary.messages, size + summary.size
+            if len(queues) > _USAGE_QUEUES_MAX:
+                queues = dict(sorted(queues.items(), key=lambda item: -item[1][1])[: _USAGE_QUEUES_MAX // 2])
         budget = self._budget
         return ArchiveUsage(self.size(FINISHED), budget.finished_bytes, self.size(PURGED), budget.purged_bytes, queues)
 

@@ -1,7 +1,7 @@
 """Answers one query from the archive files of this node. It blocks, so run it in a thread.
 
-The summaries of the files say which of them can have a match. So the latest page of a queue costs the same however
-large the archive is. A search reads a bounded amount, and returns a cursor.
+The summaries of the files say which of them can have a match. So a page reads only the files that have its queue.
+A search reads a bounded amount, and returns a cursor.
 """
 
 from __future__ import annotations
@@ -16,8 +16,9 @@ from typing import Final
 
 import msgspec
 
-from raftq.node.archive.segment import Chunk, Segment, Summary
+from raftq.node.archive.segment import Chunk, Segment
 from raftq.node.archive.store import Store, stream_of
+from raftq.node.archive.summaries import Summary
 from raftq.queues.archive import queries
 from raftq.queues.archive.queries import AFTER_ENTRY, Item, Position, Query, Result, position_number
 from raftq.queues.archive.records import (
@@ -41,8 +42,8 @@ _RESULT_BYTES: Final = 2 << 20
 _CHUNK_WORK, _MESSAGE_WORK = 2048, 1024
 #: Searching a byte for a text is this many times the work of reading it.
 _SEARCH_WORK: Final = 4
-#: Number of full files whose lists of chunks stay in memory.
-_CACHED_SEGMENTS: Final = 6
+#: The lists of chunks of full files stay in memory up to these limits. Those of the file that was read last always do.
+_CACHED_SEGMENTS, _CACHED_CHUNKS = 6, 25_000
 
 _DECODERS: Final[dict[int, Callable[[bytes], Sequence[Record]]]] = {
     FINISHED: msgspec.msgpack.Decoder(list[KeyedMessage]).decode,
@@ -62,7 +63,8 @@ class Scanner:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._cached: deque[Segment] = deque()
+        #: The files whose chunks are in memory, with the number of those.
+        self._cached: deque[tuple[Segment, int]] = deque()
         #: The work of the latest query.
         self.work = 0
 
@@ -90,11 +92,21 @@ class Scanner:
         return result
 
     def _items(self, query: Query, series: Series) -> Iterator[tuple[Position, Item | None]]:
-        """Yield the matching items in the query's order. After each chunk, yield a position without an item."""
+        """Yield the matching items in the query's order. Between chunks, yield positions without an item."""
         step = -1 if query.newest_first else 1
         for segment in self._store.segments[stream_of(series.kind)][::step]:
-            summary = segment.summaries.get(series)
+            first, last = (segment.span.after + 1, 0), (segment.span.last, AFTER_ENTRY - 1)
+            if last <= query.low or query.high <= first:
+                continue
+            try:
+                summary, read_bytes = segment.summary_of(series)
+            except OSError as error:
+                segment.damaged.append(segment.span)
+                raise _Unreadable from error
+            self.work += read_bytes
             if summary is None or not _may_match(query, summary):
+                if read_bytes:
+                    yield first if query.newest_first else last, None
                 continue
             for chunk, payload in self._payloads(query, series, segment, step):
                 if not query.texts or search_for(query.texts).is_in(payload):
@@ -107,9 +119,9 @@ class Scanner:
             try:
                 for chunk in self._chunks(series, segment, file)[::step]:
                     if _may_match(query, chunk):
-                        self.work += _CHUNK_WORK + chunk.size * (_SEARCH_WORK if query.texts else 1)
                         if (payload := segment.read(series, chunk, file)) is None:
                             raise _Unreadable
+                        self.work += _CHUNK_WORK + len(payload) * (_SEARCH_WORK if query.texts else 1)
                         yield chunk, payload
             finally:
                 os.close(file)
@@ -121,10 +133,11 @@ class Scanner:
         was_cached = segment.chunks is not None
         chunks = segment.chunks_of(series, file)
         if not was_cached:
-            self.work += _CHUNK_WORK * sum(map(len, (segment.chunks or {}).values()))
-            self._cached.append(segment)
-            if len(self._cached) > _CACHED_SEGMENTS:
-                self._cached.popleft().drop_chunks()
+            count, cached = sum(map(len, (segment.chunks or {}).values())), self._cached
+            self.work += _CHUNK_WORK * count
+            while cached and (len(cached) >= _CACHED_SEGMENTS or sum([n for _, n in cached]) + count > _CACHED_CHUNKS):
+                cached.popleft()[0].drop_chunks()
+            cached.append((segment, count))
         return chunks
 
     def _matches(self, query: Query, kind: int, payload: bytes, step: int) -> Iterator[tuple[Position, Item]]:

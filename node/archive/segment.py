@@ -2,7 +2,7 @@
 
 The header says which log entries the file covers without a gap, and how long the file is. It is rewritten before each
 sync. So a file that lost its end, by a power cut or otherwise, is known to cover less. Headers and chunks have
-checksums. A full file gets a summary file next to it, so that a starting node need not read it.
+checksums. A full file gets a summary file next to it, see `summaries`.
 
 One thread changes a segment, and others may read it meanwhile.
 """
@@ -17,9 +17,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-import msgspec
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
+from raftq.node.archive import compression, summaries
+from raftq.node.archive.summaries import QueueFilter, Summary
 from raftq.queues.archive.queries import Span
 from raftq.queues.archive.records import Series
 from raftq.storage import fsync
@@ -57,22 +58,6 @@ class Chunk(NamedTuple):
     #: The log entry up to which the file is complete if it ends after this chunk, and that entry's wall time.
     complete_index: int
     complete_ms: int
-
-
-class Summary(msgspec.Struct, array_like=True, gc=False, frozen=True):
-    """The sums and ranges over all chunks of a series in one file. The fields mean the same as in `Chunk`."""
-
-    size: int
-    messages: int
-    first_index: int
-    last_index: int
-    first_ms: int
-    last_ms: int
-    first_number: int
-    last_number: int
-
-
-_decode_summaries = msgspec.msgpack.Decoder(tuple[int, list[tuple[Series, Summary]]]).decode
 
 
 def _with_checksum(data: bytes) -> bytes:
@@ -113,7 +98,12 @@ def _write_parts(file: int, parts: list[bytes], offset: int) -> None:
 class Segment:
     def __init__(self, path: Path, span: Span, size: int = HEADER_BYTES) -> None:
         self.path, self.span, self.size = path, span, size
-        self.summaries: dict[Series, Summary] = {}
+        #: The summaries while the file is being written, and only a filter afterwards.
+        self._summaries: dict[Series, Summary] | QueueFilter = {}
+        #: The wall times of the oldest and the newest record. None without records.
+        self.times_ms: tuple[int, int] | None = None
+        #: Number of chunks, while the file is being written.
+        self.chunk_count = 0
         #: The entries whose records could not be read.
         self.damaged: list[Span] = []
         #: The chunks of each series. None for a full file, until `chunks_of` needs them.
@@ -144,11 +134,12 @@ class Segment:
             return None
         _, *span, size = _HEADER.unpack(header)
         segment = cls(path, Span(*span), size)
-        with suppress(OSError, msgspec.DecodeError):
-            summarized, summaries = _decode_summaries(_verified(path.with_suffix(_SUMMARY_SUFFIX).read_bytes()) or b"")
-            if summarized == size == path.stat().st_size:
-                segment.summaries, segment.chunks = dict(summaries), None
-                return segment
+        if size == path.stat().st_size and (encoded := segment._read_summary_file()) is not None:
+            found = summaries.decode(encoded)
+            segment._summaries, segment.chunks = QueueFilter({series.queue for series in found}), None
+            if ranges := found.values():
+                segment.times_ms = min([item.first_ms for item in ranges]), max([item.last_ms for item in ranges])
+            return segment
         segment.truncate(*segment.span[2:])
         segment.close()
         return segment
@@ -183,7 +174,8 @@ class Segment:
         for series, chunk, _ in found[:kept]:
             rebuilt._index(series, chunk)
         self.span = Span(*self.span[:2], *complete)
-        self.size, self.summaries, self.chunks = size, rebuilt.summaries, rebuilt.chunks
+        self.size, self._summaries, self.chunks = size, rebuilt._summaries, rebuilt.chunks
+        self.times_ms, self.chunk_count = rebuilt.times_ms, rebuilt.chunk_count
         self.damaged = [span for span in self.damaged if span.after < complete[0]]
         self._write_header()
         os.ftruncate(self.file, size)
@@ -211,11 +203,15 @@ class Segment:
 
     def _index(self, series: Series, chunk: Chunk) -> None:
         assert self.chunks is not None
+        assert isinstance(self._summaries, dict)
+        self.chunk_count += 1
         if series.kind == _ERASED:
             return
+        first_ms, last_ms = self.times_ms or (chunk.first_ms, chunk.last_ms)
+        self.times_ms = min(first_ms, chunk.first_ms), max(last_ms, chunk.last_ms)
         self.chunks.setdefault(series, []).append(chunk)
-        known = self.summaries.get(series) or Summary(0, 0, *chunk[4:10])
-        self.summaries[series] = Summary(
+        known = self._summaries.get(series) or Summary(0, 0, *chunk[4:10])
+        self._summaries[series] = Summary(
             known.size + chunk.size,
             known.messages + chunk.messages,
             known.first_index,
@@ -235,15 +231,56 @@ class Segment:
         """Sync and close the file, and write its summary."""
         if self.file is None:
             return
+        found = self._summaries
         try:
             self.sync()
+            if isinstance(found, dict):  # it is not if `truncate` has failed
+                self._write_summary_file(found)
         finally:
             os.close(self.file)
             self.file = self.chunks = None
-        summary = _with_checksum(msgspec.msgpack.encode((self.size, list(self.summaries.items()))))
-        with suppress(OSError):  # without a summary, the file is read at the next start
-            self.path.with_suffix(_SUMMARY_SUFFIX).touch(0o600)
-            self.path.with_suffix(_SUMMARY_SUFFIX).write_bytes(summary)
+            if isinstance(found, dict):
+                self._summaries = QueueFilter({series.queue for series in found})
+
+    def _write_summary_file(self, found: dict[Series, Summary]) -> None:
+        path = self.path.with_suffix(_SUMMARY_SUFFIX)
+        with suppress(OSError):  # without a summary, the heads of the chunks are read instead
+            path.touch(0o600)
+            path.write_bytes(_with_checksum(summaries.encode(self.size, found)))
+
+    def _read_summary_file(self) -> bytes | None:
+        try:
+            encoded = _verified(self.path.with_suffix(_SUMMARY_SUFFIX).read_bytes())
+        except OSError:
+            return None
+        return encoded if encoded is not None and summaries.describes(encoded, self.size) else None
+
+    def may_have(self, queue: str) -> bool:
+        """Return False if the file is known to have no record of the queue. This reads nothing."""
+        known = self._summaries
+        return isinstance(known, dict) or queue in known
+
+    def summary_of(self, series: Series) -> tuple[Summary | None, int]:
+        """Return the summary of a series if the file has one, and about how many bytes were read. Raises OSError."""
+        if isinstance(known := self._summaries, dict):
+            return known.get(series), 0
+        if series.queue not in known:
+            return None, 0
+        if (encoded := self._read_summary_file()) is not None:
+            return summaries.find(encoded, series), len(encoded)
+        return self.read_summaries().get(series), self.size
+
+    def read_summaries(self) -> dict[Series, Summary]:
+        """Return the summaries of all series. If the file has unreadable chunks, note the damage. Raises OSError."""
+        if isinstance(known := self._summaries, dict):
+            return known.copy()
+        if (encoded := self._read_summary_file()) is not None:
+            return summaries.decode(encoded)
+        rebuilt = Segment(self.path, self.span)
+        with self.path.open("rb") as file:
+            for series, chunk in self.walk(file.fileno()):
+                rebuilt._index(series, chunk)
+        return rebuilt.read_summaries()
 
     def delete(self) -> None:
         if self.file is not None:
@@ -262,22 +299,28 @@ class Segment:
         """Return the readable chunks of a series. If the file has unreadable chunks, note the damage."""
         chunks = self.chunks
         if chunks is None:
-            chunks, end, complete = {}, HEADER_BYTES, self.span[:2]
-            for found, chunk, end in self._walk(file):  # noqa: B007 - the last value is used below
+            chunks = {}
+            for found, chunk in self.walk(file):
                 chunks.setdefault(found, []).append(chunk)
-                complete = chunk.complete_index, chunk.complete_ms
             with self._lock:
                 if self.file is None:
                     self.chunks = chunks
-            if end != self.size and (lost := Span(*complete, *self.span[2:])) not in self.damaged:
-                self.damaged.append(lost)
         return chunks.get(series, [])
+
+    def walk(self, file: int) -> Iterator[tuple[Series, Chunk]]:
+        """Yield the readable chunks of a full file. If it has unreadable chunks, note the damage."""
+        end, complete = HEADER_BYTES, self.span[:2]
+        for series, chunk, end in self._walk(file):  # noqa: B007 - the last value is used below
+            yield series, chunk
+            complete = chunk.complete_index, chunk.complete_ms
+        if end != self.size and (lost := Span(*complete, *self.span[2:])) not in self.damaged:
+            self.damaged.append(lost)
 
     def read(self, series: Series, chunk: Chunk, file: int) -> bytes | None:
         """Return the encoded records of a chunk. Return None, and note the damage, if they fail their checksum."""
         payload = os.pread(file, chunk.size, chunk.offset + _head_bytes(series))
         if xxh3_64_intdigest(payload) == chunk.checksum:
-            return payload
+            return compression.decompress(payload)
         self.damaged.append(Span(chunk.first_index - 1, chunk.first_ms, chunk.last_index, chunk.last_ms))
         return None
 

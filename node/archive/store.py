@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 import msgspec
 import structlog
 
+from raftq.node.archive import compression
 from raftq.node.archive.segment import SUFFIX, Chunk, Segment
 from raftq.queues.archive.queries import Span, without
 from raftq.queues.archive.records import FINISHED, PURGED, Messages, Record, Series
@@ -30,6 +31,8 @@ _SECONDS_FILE: Final = "keep-seconds"
 #: A file is full at this share of its stream's budget, in bytes or in time, and at the latest at the maximum size.
 _SEGMENTS_MIN: Final = 16
 _SEGMENT_BYTES_MAX: Final = 16 << 20
+#: A file is also full with this many chunks, because each takes up to 1 kB of memory until the file is closed.
+_SEGMENT_CHUNKS_MAX: Final = 10_000
 #: Each file counts as at least this large, which bounds the number of files.
 _SEGMENT_BYTES_MIN: Final = 4096
 #: A chunk ends with the log entry at which it reaches this size, since a query reads whole chunks.
@@ -56,6 +59,8 @@ class Batch:
     records: list[tuple[Series, Record]]
     #: The streams for which the records are incomplete.
     lost: set[int] = field(default_factory=set)
+    #: Whether to compress the records of purges. Compressing finished messages would slow down every ack.
+    compresses: bool = False
 
 
 def stream_of(kind: int) -> int:
@@ -110,6 +115,8 @@ class Store:
         if stream in batch.lost:
             return
         chunks = list(_chunks(batch, stream, forgotten))
+        if batch.compresses and stream == PURGED:
+            chunks = [(series, chunk, compression.compress(payload)) for series, chunk, payload in chunks]
         if not self.make_room(sum([len(payload) for _, _, payload in chunks])):
             raise OSError("the disk is close to its reserve")
         segments = self.segments[stream]
@@ -123,9 +130,10 @@ class Store:
         segments[-1].append(chunks, span.last, span.last_ms)
 
     def _is_full(self, stream: int, segment: Segment, span: Span) -> bool:
-        first_ms = min([summary.first_ms for summary in segment.summaries.values()], default=span.last_ms)
+        first_ms = span.last_ms if segment.times_ms is None else segment.times_ms[0]
         return (
             segment.file is None
+            or segment.chunk_count >= _SEGMENT_CHUNKS_MAX
             or segment.size >= min(self._bytes_max[stream] // _SEGMENTS_MIN, _SEGMENT_BYTES_MAX)
             or span.last_ms - first_ms >= 1000 * self._budget.seconds / _SEGMENTS_MIN
         )
@@ -164,13 +172,8 @@ class Store:
         """Erase the records of forgotten queues. A file that cannot be changed is deleted. Raises OSError."""
         for stream in _STREAM_NAMES:
             for segment in self.segments[stream]:
-                indexes = {
-                    queue: forgotten[queue].index
-                    for (_, queue), summary in segment.summaries.items()
-                    if queue in forgotten and summary.first_index <= forgotten[queue].index
-                }
                 try:
-                    if indexes:
+                    if indexes := _to_erase(segment, forgotten):
                         segment.erase(indexes)
                 except OSError:
                     segment.delete()
@@ -188,7 +191,21 @@ class Store:
 
 
 def _newest_ms(segment: Segment) -> int:
-    return max([summary.last_ms for summary in segment.summaries.values()], default=segment.span.last_ms)
+    return segment.span.last_ms if segment.times_ms is None else segment.times_ms[1]
+
+
+def _to_erase(segment: Segment, forgotten: Mapping[str, Forgotten]) -> dict[str, int]:
+    """Return queue -> log index up to which it is forgotten, for the queues that need an erasure. Raises OSError."""
+    after = segment.span.after
+    indexes = {queue: item.index for queue, item in forgotten.items() if item.index > after and segment.may_have(queue)}
+    found = segment.read_summaries() if indexes else {}
+    if segment.damaged:  # the summaries may lack what follows the damage
+        return indexes
+    return {
+        queue: indexes[queue]
+        for (_, queue), summary in found.items()
+        if queue in indexes and summary.first_index <= indexes[queue]
+    }
 
 
 def _chunks(batch: Batch, stream: int, forgotten: Mapping[str, Forgotten]) -> Iterator[tuple[Series, Chunk, bytes]]:

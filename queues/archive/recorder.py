@@ -15,6 +15,7 @@ import structlog
 from msgspec.structs import astuple, replace
 
 from raftq.queues import keys, message_format, records
+from raftq.queues.archive.open_purges import OpenPurges
 from raftq.queues.archive.records import (
     EVENTS,
     FINISHED,
@@ -73,8 +74,6 @@ _ENTRY_BYTES_MAX: Final = 64 << 20
 #: How far timers may fall behind while the cleanup of a purge is slowed down.
 _TIMER_DELAY_MS: Final = 100
 _CACHED_MAX: Final = 10_000
-#: A deletion of 100,000 queues has at most this many queue numbers whose leftovers are still being removed.
-PURGES_MAX: Final = 200_000
 
 
 class Sink(Protocol):
@@ -86,9 +85,9 @@ class Sink(Protocol):
     options: ArchiveOptions | None
     #: A queue with more bytes than this is not recorded when it is purged.
     purge_bytes_max: int
-    #: Queue number -> (queue key, first event) of the purge that ended that number. None: its leftovers are ignored.
-    #: A deletion is also listed under the negated `ids_number` for its dedup ids, since a purge may have that number.
-    purges: dict[int, tuple[str, Cleared] | None]
+    purges: OpenPurges
+    #: The machine version as of the latest log entry with records.
+    machine_version: int
 
     def add(self, after: tuple[int, int], entry: tuple[int, int], found: list[tuple[Series, Record]]) -> None:
         """Take the records of a log entry. `entry` is its (index, wall time), and `after` is the entry before it."""
@@ -109,6 +108,8 @@ class Recorder(Feature):
         sink.options = state.component(ArchiveOptions)
         if not sink.enabled:
             return None
+        deleted = state.txn.keys(keys.DELETED, keys.queue_prefix(keys.DELETED, keys.QUEUE_MAX))
+        sink.purges.resume(set(map(keys.queue_of, deleted)), state.cluster.index)
         recorder = cls(state, sink)
         state.hooks.features += (recorder,)
         state.hooks.observers += (recorder,)
@@ -136,6 +137,8 @@ class Recorder(Feature):
         if cluster.index == after[0]:
             return
         self._found, self._finished_bytes, self._last_entry = [], 0, (cluster.index, cluster.wall_ms)
+        if found:
+            self._sink.machine_version = cluster.version
         try:
             self._sink.add(after, self._last_entry, found)
             while self._lost:
@@ -277,7 +280,7 @@ class Recorder(Feature):
         else:
             definition = self._definition(key)
             if definition.mode == "off":
-                self._track(numbers, None)
+                self._sink.purges.begin(numbers, None)
                 return
             event = Cleared(cluster.index, cluster.wall_ms, queue.number, kind, queue.number, partition, "all")
             if self._purged_bytes(key) > self._sink.purge_bytes_max:
@@ -285,7 +288,7 @@ class Recorder(Feature):
             elif definition.mode == "no-bodies":
                 event.keeps = "no-bodies"
         self._last_purge = key, event
-        self._track(numbers, (key, event))
+        self._sink.purges.begin(numbers, (key, event))
         before = records.decode_queue(records.encode(queue))  # a copy, because the purge changes the record
         self._found.append((Series(EVENTS, key), replace(event, queue=before, definition=definition)))
 
@@ -306,30 +309,26 @@ class Recorder(Feature):
             records.encode(state.cluster),
         )
 
-    def _track(self, numbers: tuple[int, ...], purge: tuple[str, Cleared] | None) -> None:
-        purges = self._sink.purges
-        purges.update(dict.fromkeys(numbers, purge))
-        if len(purges) > PURGES_MAX:
-            self._sink.purges = dict(list(purges.items())[len(purges) // 2 :])
-
     @override
     def before_clear(self, queue: QueueRecord) -> None:
         """Ignore the leftovers of a queue that is emptied without a purge, because its messages live on elsewhere."""
-        purge = self._sink.purges.get(queue.number)
+        purge = self._sink.purges.by_number.get(queue.number)
         if purge is None or purge[1].index != self._state.cluster.index:  # an earlier purge of this number was voided
-            self._track((queue.number,), None)
+            self._sink.purges.begin((queue.number,), None)
 
     @override
     def before_leftover_delete(self, key: bytes) -> None:
         try:
             if key[:1] in self._tables:
                 self._add_leftover(key[:1], key)
+            if key[:1] == keys.DELETED:
+                self._sink.purges.end(keys.queue_of(key))
         except _BUGS as error:
             self._on_bug(PURGED, error)
 
     def _add_leftover(self, table: bytes, key: bytes) -> None:
         number, txn, index = keys.queue_of(key), self._state.txn, self._state.cluster.index
-        purges = self._sink.purges
+        purges = self._sink.purges.by_number
         purge = purges.get(-number if table in _SURVIVE_PURGE else number)
         if purge is None:
             # Topics and partitioned names also have a number, with a key in DELETED and nothing else to record.

@@ -34,13 +34,15 @@ def test_released_segments_are_read_whole_with_and_without_their_summaries(relea
     for path in (released / "n1" / "archive").glob(f"*{SUFFIX}"):
         written, summarized = path.read_bytes(), Segment.load(path)
         assert summarized is not None
+        stored = summarized.read_summaries()
+        assert {series: summarized.summary_of(series)[0] for series in stored} == stored
         path.with_suffix(".summary").unlink()
         segment = Segment.load(path)
         assert segment is not None
-        assert (segment.span, segment.summaries) == (summarized.span, summarized.summaries)
+        assert (segment.span, segment.read_summaries()) == (summarized.span, stored)
         assert path.read_bytes() == written, "nothing is cut off as damaged"
         with path.open("rb") as file:
-            for series in segment.summaries:
+            for series in stored:
                 for chunk in segment.chunks_of(series, file.fileno()):
                     payload = segment.read(series, chunk, file.fileno())
                     assert payload is not None

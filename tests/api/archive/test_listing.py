@@ -123,7 +123,7 @@ async def test_the_latest_page_costs_the_same_in_a_larger_archive(cluster: Clust
             await cluster.page(queue=queue)
             assert (await cluster.page(queue=queue))["messages"]
             work.append(cluster.members[0].archive.scanner.work)
-    assert work[2:] == pytest.approx(work[:2], rel=0.01)
+    assert work[2:] == pytest.approx(work[:2], abs=200)  # the bytes of one summary file
 
 
 async def test_a_partitioned_queue_is_listed_whole_or_by_partition(cluster: Cluster) -> None:

@@ -95,7 +95,7 @@ STEP_LIMITS: dict[str, tuple[int, ...]] = {
 #: Constants that split no work.
 FIXED: set[str] = {
     # Above these, the archive has a gap
-    "archive.recorder.PURGES_MAX",
+    "archive.open_purges.PURGES_MAX",
     "archive.recorder._ENTRY_BYTES_MAX",
     # Searches, which no command runs
     "views.text_search.STEP_BYTES",

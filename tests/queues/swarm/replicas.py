@@ -10,6 +10,7 @@ from typing import Any, cast
 
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands
+from raftq.queues.archive.open_purges import OpenPurges
 from raftq.queues.archive.records import Record, Series
 from raftq.queues.commands import Command, QueueCommand
 from raftq.queues.machine import Machine
@@ -39,7 +40,7 @@ class _Archive:
     enabled, options, purge_bytes_max = True, None, 1 << 30
 
     def __init__(self) -> None:
-        self.purges: dict[int, Any] = {}
+        self.purges = OpenPurges(list)
 
     def add(self, _after: tuple[int, int], _entry: tuple[int, int], found: list[tuple[Series, Record]]) -> None:
         commands.encode(found)

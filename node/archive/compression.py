@@ -1,0 +1,33 @@
+"""Compresses the payloads of chunks.
+
+A plain payload is a msgpack array, and no array begins with the first byte of a zlib stream. So one file can have both
+kinds, and files without compression need no migration. A chunk's size and checksum are those of the stored bytes.
+"""
+
+from __future__ import annotations
+
+import zlib
+from typing import Final
+
+#: Until the cluster has this machine version, a node may be rolled back to a release that reads only plain payloads.
+COMPRESSION_VERSION: Final = 16
+_ZLIB_START: Final = b"\x78"
+_LEVEL: Final = 1
+_PAYLOAD_BYTES_MIN: Final = 1024
+#: Encrypted bodies take the most time and gain little, so a sample must first shrink to this share of its size.
+_SAMPLE_BYTES, _SAMPLE_SHARE_MAX = 4096, 0.7
+
+
+def compress(payload: bytes) -> bytes:
+    """Return the bytes to store, which are the payload itself if compression does not pay."""
+    if len(payload) < _PAYLOAD_BYTES_MIN:
+        return payload
+    start = max(len(payload) - _SAMPLE_BYTES, 0) // 2
+    sample = payload[start : start + _SAMPLE_BYTES]
+    if len(zlib.compress(sample, _LEVEL)) > _SAMPLE_SHARE_MAX * len(sample):
+        return payload
+    return zlib.compress(payload, _LEVEL)
+
+
+def decompress(stored: bytes) -> bytes:
+    return zlib.decompress(stored) if stored.startswith(_ZLIB_START) else stored
