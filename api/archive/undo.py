@@ -29,6 +29,7 @@ from raftq.api.request import auth
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import PAGE_MAX, linearizable_view
+from raftq.queues.archive import withheld
 from raftq.queues.archive.queries import Span
 from raftq.queues.archive.records import PURGED
 from raftq.queues.features.batches.follow_ups import has_failure_message
@@ -334,6 +335,8 @@ class _Step:
             return ""
         if copy.obsolete:
             return copy.obsolete
+        if withheld.mode_of(copy.message.data) != "on":
+            return "" if run.takes == "parts" else "body"
         if run.takes == "plain" and _is_part(copy):
             return "part"
         return "expired" if copy.expires_ms is not None and copy.expires_ms <= run.page_ms else None

@@ -84,12 +84,12 @@ def completeness_lines(response: ArchiveCompleteness) -> list[str]:
 
 
 async def warn_if_dead_letters_are_archived(client: AsyncClient, dead_letter_queue: str, mode: ArchiveMode) -> None:
-    """Warn unless the dead-letter queue is known to archive no more than a queue with this mode."""
+    """Warn if dead letters can move on to a second dead-letter queue. There, the first counts as their origin."""
     with suppress(RaftqError):  # the dead-letter queue may not exist yet, or the token may have no rights on it
-        if (await client.archive_settings(dead_letter_queue)).mode in (mode, "off"):
-            return
-    advice = suggest("queues set", dead_letter_queue, archive=mode)
-    echo(f"warning: the dead-letter queue does not inherit this archive mode: run {advice}", err=True)
+        second = (await client.queue_settings(dead_letter_queue)).get("dead_letter_queue")
+        if second and (await client.archive_settings(dead_letter_queue)).mode not in (mode, "off"):
+            advice = suggest("queues set", dead_letter_queue, archive=mode)
+            echo(f"warning: dead letters that move on to {second} lose this archive mode: run {advice}", err=True)
 
 
 def print_message(queue: str, message: ArchivedMessage) -> None:

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raftq.queues import message_format, records
+from raftq.queues.archive import withheld
 from raftq.queues.archive.records import FINISHED, PURGED, Messages
 from raftq.queues.blocks import Block
 from raftq.queues.features.message_history import Attempt, Move, decode_history
@@ -138,6 +139,10 @@ def matching(query: Query, record: Messages, offsets: range) -> Iterator[tuple[i
         [data] = block.messages(offset, 1)
         if query.texts and not _contains(query.texts, record, number, data):
             continue
+        if (mode := withheld.mode_of(data)) == "off":
+            continue
+        if mode == "no-bodies":
+            data = message_format.without_body(data)
         history = (record.histories or {}).get(number)
         yield (
             offset,
@@ -146,6 +151,7 @@ def matching(query: Query, record: Messages, offsets: range) -> Iterator[tuple[i
                 first=number,
                 count=1,
                 block=record.block[:8] + message_format.pack([data]),
+                has_bodies=record.has_bodies and mode == "on",
                 histories=None if history is None else {number: history},
                 removed=b"",
             ),

@@ -31,9 +31,10 @@ from raftq.queues.archive.records import (
     Record,
     Series,
 )
+from raftq.queues.archive.withheld import withhold
 from raftq.queues.blocks import OUTLINE, Block, encode_block
 from raftq.queues.expiry import RETENTION
-from raftq.queues.features.archive_options import ArchiveOptions
+from raftq.queues.features.archive_options import DEAD_LETTER_MODE_VERSION, ArchiveOptions
 from raftq.queues.features.batches.batches import BATCH, PARTS, BatchRecord, decode_batch, decode_parts
 from raftq.queues.features.groups.tables import GROUP_PAUSE, RATE_WINDOW
 from raftq.queues.features.message_history import FINISHED_HISTORY, HISTORY, MOVED
@@ -43,7 +44,7 @@ from raftq.queues.features.pauses import Pauses
 from raftq.queues.features.queue_export import CopyReads
 from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.features.replace_keys import REPLACE_KEY
-from raftq.queues.features.results import OUTCOME
+from raftq.queues.features.results import JOB, OUTCOME
 from raftq.queues.hooks import Feature
 from raftq.queues.invariants import OBSERVER_BUGS, InvariantBroken
 from raftq.queues.records import MessageRange, QueueRecord, WorkerLeaseRecord
@@ -51,7 +52,7 @@ from raftq.queues.state import State
 from raftq.queues.typing_compat import override
 from raftq.replication.entries import Clocks
 from raftq.replication.state_machine import Meta
-from raftq.requests import ArchiveOutcome
+from raftq.requests import ArchiveMode, ArchiveOutcome
 
 _log = structlog.get_logger("raftq.archive")
 
@@ -117,7 +118,10 @@ class Recorder(Feature):
 
     def __init__(self, state: State, sink: Sink) -> None:
         self._state, self._sink = state, sink
-        self._modes = state.component(ArchiveOptions).modes
+        self._options = state.component(ArchiveOptions)
+        self._modes = self._options.modes
+        #: Keys of the leftovers that belong to withheld dead letters, and that the cleanup has yet to reach.
+        self._withheld_keys: set[bytes] = set()
         self._tables = {*keys.per_queue_tables(), keys.DELETED} - _UNNEEDED
         self._last_entry = state.cluster.index, state.cluster.wall_ms
         #: The records of the current entry, and the kinds of records that it lacks.
@@ -243,7 +247,20 @@ class Recorder(Feature):
             if replace_key := self._state.txn.get(position):
                 record = KeyedMessage(*astuple(record))
                 record.replace_key = replace_key.decode()
+        if self._modes or self._options.deleted_modes:
+            hidden = {number for number, strict in self._withhold(record).items() if strict == "off"}
+            if len(hidden) == record.count:
+                return
+            if hidden and record.histories:
+                record.histories = {number: item for number, item in record.histories.items() if number not in hidden}
         self._found.append((series, record))
+
+    def _withhold(self, record: Messages) -> dict[int, ArchiveMode]:
+        """Apply the modes of their original queues to the record's dead letters. Return sequence number -> mode."""
+        if self._state.cluster.version < DEAD_LETTER_MODE_VERSION:  # an older node would enqueue the placeholders
+            return {}
+        record.block, modes = withhold(record.block, self._options, keeps_groups=bool(record.table))
+        return {record.first + offset: mode for offset, mode in modes.items()}
 
     # Purges and deletions
 
@@ -340,11 +357,24 @@ class Recorder(Feature):
             if number == event.queue_number:
                 self._found.append((Series(EVENTS, name), replace(event, index=index)))
         elif table in (keys.BLOCK, keys.SIDE_BLOCK) and event.keeps != "nothing":
-            self._found.append((Series(PURGED, name), self._purged_block(event, key)))
+            record = self._purged_block(event, key)
+            if self._modes or self._options.deleted_modes:
+                self._withhold_purged(record)
+            self._found.append((Series(PURGED, name), record))
+        elif key in self._withheld_keys:
+            self._withheld_keys.remove(key)
         elif event.keeps == "all":
             value = txn.get(key) or b""
             for item in [(key, value), *(self._batches_of(value) if table == PARTS else ())]:
                 self._found.append((Series(REMAINS, name), Leftover(index, event.at_ms, event.purge_id, *item)))
+
+    def _withhold_purged(self, record: Messages) -> None:
+        """Also withhold the checkpoints and the follow-up messages of dead letters, whose leftovers come later."""
+        for number in self._withhold(record):
+            for table in (JOB, PARTS):
+                key = keys.position_key(table, record.queue_number, record.priority, number)
+                if (value := self._state.txn.get(key)) and (table == JOB or decode_parts(value).count == 1):
+                    self._withheld_keys.add(key)
 
     def _purged_block(self, event: Cleared, key: bytes) -> Messages:
         txn, has_bodies = self._state.txn, event.keeps == "all"

@@ -3,7 +3,8 @@
 The archived messages are in files of each node, see `queues.archive`. These two commands go through the log, so that
 they also reach a node that is down. The mode is no queue option, because a definition of the queue resets those.
 
-Owns the tables ARCHIVE_MODE and FORGOTTEN. Invariant: each record in ARCHIVE_MODE belongs to an existing queue.
+Owns the tables ARCHIVE_MODE, DELETED_MODE and FORGOTTEN. Invariant: each record in ARCHIVE_MODE belongs to an existing
+queue.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from raftq.queues.features.metadata import exists
 from raftq.queues.features.partitions import Partitions
 from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
+from raftq.queues.message_format import DeadLetter
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueKey
 from raftq.queues.state import State
@@ -30,10 +32,16 @@ from raftq.requests import ArchiveMode
 ARCHIVE_MODE = table(b"\xbc")
 #: Table: queue key -> Forgotten. The record outlives its queue, since a node may learn of it only from a snapshot.
 FORGOTTEN = table(b"\xbd")
+#: Table: queue key -> DeletedMode, unless the mode was "on". The dead letters of a queue outlive it.
+DELETED_MODE = table(b"\xd5")
 
 ARCHIVE_VERSION: Final = 13
 #: Maximum number of records in FORGOTTEN. Above it, the oldest is removed.
 FORGOTTEN_MAX: Final = 10_000
+#: From this machine version on, the mode of a queue also applies to its dead letters.
+DEAD_LETTER_MODE_VERSION: Final = 16
+#: Maximum number of records in DELETED_MODE. Above it, the oldest is removed.
+DELETED_MODES_MAX: Final = 1_000
 
 
 class ModeRecord(msgspec.Struct, array_like=True, gc=False, frozen=True):
@@ -41,6 +49,15 @@ class ModeRecord(msgspec.Struct, array_like=True, gc=False, frozen=True):
     #: Wall times at which the mode first became "off", and at which it last stopped being "off". 0: never.
     off_from_ms: int = 0
     off_until_ms: int = 0
+
+
+class DeletedMode(msgspec.Struct, array_like=True, gc=False, frozen=True):
+    """The mode that a queue had when it was deleted."""
+
+    mode: ArchiveMode
+    deleted_ms: int
+    #: Distinguishes the dead letters of that queue from those of a later queue with the same name.
+    last_queue_number: int
 
 
 class Forgotten(msgspec.Struct, array_like=True, gc=False, frozen=True):
@@ -72,14 +89,20 @@ class ArchiveChanged(Reply, tag=125):
 
 
 decode_mode = msgspec.msgpack.Decoder(ModeRecord).decode
+decode_deleted_mode = msgspec.msgpack.Decoder(DeletedMode).decode
 decode_forgotten = msgspec.msgpack.Decoder(Forgotten).decode
 
 
 class ArchiveOptions(Feature):
     def __init__(self, state: State) -> None:
+        self._state = state
         self._txn = txn = state.txn
         self.modes = {
             key[1:].decode(): decode_mode(value) for key, value in txn.scan(ARCHIVE_MODE, ARCHIVE_MODE + b"\xff")
+        }
+        self.deleted_modes = {
+            key[1:].decode(): decode_deleted_mode(value)
+            for key, value in txn.scan(DELETED_MODE, DELETED_MODE + b"\xff")
         }
         #: This mapping is replaced and never modified, so that other threads can read it.
         self.forgotten: Mapping[str, Forgotten] = {
@@ -91,7 +114,7 @@ class ArchiveOptions(Feature):
         off_from_ms = before.off_from_ms or (now_ms if mode == "off" else 0)
         record = ModeRecord(mode, off_from_ms, now_ms if before.mode == "off" != mode else before.off_until_ms)
         if record == ModeRecord():
-            self.on_queue_delete(key)
+            self._reset_mode(key)
         else:
             self.modes[key] = record
             self._txn.put(ARCHIVE_MODE + key.encode(), records.encode(record))
@@ -105,8 +128,29 @@ class ArchiveOptions(Feature):
             self._txn.delete(FORGOTTEN + oldest.encode())
         self.forgotten = forgotten
 
+    def mode_of_origin(self, origin: DeadLetter) -> ArchiveMode:
+        """Return the mode of the queue that a dead letter came from."""
+        name, _, suffix = origin.queue.rpartition(".")
+        for key in (origin.queue, name) if suffix.isdecimal() else (origin.queue,):
+            deleted = self.deleted_modes.get(key)
+            if deleted is not None and origin.queue_number <= deleted.last_queue_number:
+                return deleted.mode
+        parent = self._state.component(Partitions).parent_of(origin.queue)
+        return self.modes.get(origin.queue if parent is None else parent.key, ModeRecord()).mode
+
     @override
     def on_queue_delete(self, key: str) -> None:
+        cluster, mode = self._state.cluster, self.modes.get(key, ModeRecord()).mode
+        if mode != "on" and cluster.version >= DEAD_LETTER_MODE_VERSION:
+            deleted = self.deleted_modes[key] = DeletedMode(mode, cluster.wall_ms, cluster.last_queue)
+            self._txn.put(DELETED_MODE + key.encode(), records.encode(deleted))
+            if len(self.deleted_modes) > DELETED_MODES_MAX:
+                _, oldest = min((record.deleted_ms, name) for name, record in self.deleted_modes.items())
+                del self.deleted_modes[oldest]
+                self._txn.delete(DELETED_MODE + oldest.encode())
+        self._reset_mode(key)
+
+    def _reset_mode(self, key: str) -> None:
         if self.modes.pop(key, None) is not None:
             self._txn.delete(ARCHIVE_MODE + key.encode())
 

@@ -157,10 +157,11 @@ async def test_one_message_is_counted_in_the_singular(raftq: Raftq) -> None:
 
 
 @pytest.mark.usefixtures("archived")
-async def test_a_stricter_archive_mode_warns_until_the_dead_letter_queue_has_it_too(raftq: Raftq) -> None:
+async def test_a_stricter_archive_mode_warns_only_if_dead_letters_can_move_on(raftq: Raftq) -> None:
+    await raftq("queues", "create", "dead")
     created = await raftq("queues", "create", "cards", "--dead-letter-queue", "dead", "--archive", "no-bodies")
-    assert (created.code, "raftq queues set dead --archive no-bodies" in created.error) == (0, True)
-    await raftq("queues", "create", "dead", "--if-missing")
+    assert (created.code, created.error) == (0, "")
+    assert (await raftq("queues", "set", "dead", "--dead-letter-queue", "last")).code == 0
     assert (await raftq("queues", "set", "dead", "--archive", "no-bodies")).error == ""
     assert (await raftq("queues", "set", "cards", "--archive", "no-bodies")).error == ""
     assert "raftq queues set dead --archive off" in (await raftq("queues", "set", "cards", "--archive", "off")).error

@@ -21,6 +21,7 @@ from tests.api.archive.test_replays import UNDO
 BODIES = [{"order": number, "address": "12 Example Street, Springfield"} for number in range(100)]
 
 
+@pytest.mark.long
 def test_full_files_keep_only_a_filter_in_memory(tmp_path, monkeypatch):
     monkeypatch.setattr(store, "_SEGMENT_CHUNKS_MAX", 500)
 

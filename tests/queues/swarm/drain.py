@@ -7,7 +7,7 @@ from collections import Counter
 from raftq.queues import commands as c
 from raftq.queues import keys
 from raftq.queues.expiry import EXCUSED_LEASES
-from raftq.queues.features.archive_options import FORGOTTEN
+from raftq.queues.features.archive_options import DELETED_MODE, FORGOTTEN
 from raftq.queues.features.attempts import REVOCATION
 from raftq.queues.features.batches.batches import BATCH_COUNTERS
 from raftq.queues.features.groups.fair_rotation import ROTATION, TURNS
@@ -86,7 +86,9 @@ def delete_all(replicas: Replicas) -> None:
         if not _queues(replicas) and replicas.leader.next_due() == (None, None):
             break
     left = Counter(
-        key[:1] for key in replicas.tables.values if key not in _PERMANENT and key[:1] not in (FORGOTTEN, REVOCATION)
+        key[:1]
+        for key in replicas.tables.values
+        if key not in _PERMANENT and key[:1] not in (DELETED_MODE, FORGOTTEN, REVOCATION)
     )
     assert not left, f"records are left in the tables {dict(left)}"
 

@@ -1,0 +1,63 @@
+"""A dead-letter queue archives no more of a dead letter than the queue that it came from."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftq.node.archive import compression
+from tests.api.archive.test_copies import finish
+from tests.api.archive.test_purges import PATH
+from tests.api.archive.test_replays import REPLAY, UNDO
+
+CARDS = "/v1/queues/cards"
+
+
+@pytest.fixture(autouse=True)
+def searchable_files(monkeypatch):
+    monkeypatch.setattr(compression, "compress", bytes)
+
+
+async def reject(cluster, queue, body, **settings):
+    """Send a dead letter to the queue `jobs`."""
+    await cluster.client("PUT", f"/v1/queues/{queue}", {"dead_letter_queue": "jobs", **settings})
+    then = [{"queue": "next", "body": body}]
+    message = {"body": body, "group": "g", "attributes": {"of": f"shop of {queue}"}, "then": then}
+    assert (await cluster.client("POST", f"/v1/queues/{queue}/messages", message)).status == 201
+    await cluster.settle("reject", await cluster.client.lease(queue), queue)
+
+
+@pytest.mark.parametrize("mode", ["no-bodies", "off"])
+@pytest.mark.parametrize("path", [REPLAY, UNDO])
+@pytest.mark.parametrize("settings", [{}, {"partitions": 2}], ids=str)
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_a_shared_dead_letter_queue_withholds_only_excluded_messages(cluster, mode, path, settings, is_deleted):
+    client = await cluster.start()
+    await client("PUT", PATH, {"max_leased_per_group": 3} if settings else {})
+    await client("PUT", CARDS, settings)
+    await client("PUT", f"{CARDS}/archive", {"mode": mode})
+    await reject(cluster, "mails", "first")
+    await reject(cluster, "cards", "secret", **settings)
+    await reject(cluster, "mails", "last")
+    if is_deleted:
+        await client("DELETE", CARDS)
+        cluster.expire()
+        await cluster.members[0].restart()
+    await (client("POST", f"{PATH}/purge") if path == UNDO else cluster.settle("ack", await client.lease(max=3)))
+    cluster.expire()
+    listed = [(item["body"], item["has_body"]) for item in await cluster.messages("outcome=acked,purged")]
+    assert listed == [("last", True), *[(None, False)] * (mode == "no-bodies"), ("first", True)]
+    content = cluster.members[0].content()
+    assert (b"secret" in content, b"shop of cards" in content) == (False, mode == "no-bodies")
+    result = await finish(cluster, path)
+    assert ("body" in result["left_out"]) == (path == UNDO or mode == "no-bodies")
+    assert [message["body"] for message in await client.lease(max=3)] == ["first", "last"]
+
+
+async def test_a_new_queue_does_not_inherit_the_mode_of_a_deleted_one(cluster):
+    client = await cluster.start()
+    await reject(cluster, "cards", "old")
+    await client("PUT", f"{CARDS}/archive", {"mode": "no-bodies"})
+    await client("DELETE", CARDS)
+    await reject(cluster, "cards", "new")
+    await cluster.settle("ack", await client.lease(max=2))
+    assert await cluster.bodies() == ["new", None]
