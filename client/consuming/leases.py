@@ -249,14 +249,14 @@ class Leases:
     def release(
         self, deliveries: Iterable[LeaseHolder], delay_seconds: float | None = None
     ) -> list[asyncio.Future[str]]:
-        """Release the messages to their queues, on a best-effort basis.
+        """Release the messages to their queues. If no node responds, keep trying in the background.
 
         Only `close` needs to await the returned futures.
         """
         futures, options = [], () if delay_seconds is None else (("delay_seconds", delay_seconds),)
         for delivery in deliveries:
             self.drop(delivery)
-            futures.append(self._settlements.settle(Action(delivery.queue, "release", options), delivery.own_receipt))
+            futures.append(self._settle_persistently(Action(delivery.queue, "release", options), delivery.own_receipt))
         return futures
 
     def settle_after_outage(self, action: Action, receipt: str, result: bytes = b"") -> None:
@@ -265,13 +265,19 @@ class Leases:
         Lease time stands still while the cluster is halted or has no leader. So the lease may still be valid then, and
         its expiry would count a failure, although the job has not failed.
         """
+        if not self._is_closing:
+            self._settle_persistently(action, receipt, result)
+
+    def _settle_persistently(self, action: Action, receipt: str, result: bytes = b"") -> asyncio.Future[str]:
+        """Return the future of the first request."""
 
         def retry(future: asyncio.Future[str]) -> None:
             if not future.cancelled() and isinstance(future.exception(), Unavailable | OutcomeUnknown):
                 future.get_loop().call_later(REPEAT_PAUSE_SECONDS, self.settle_after_outage, action, receipt, result)
 
-        if not self._is_closing:
-            self._settlements.settle(action, receipt, result).add_done_callback(retry)
+        first = self._settlements.settle(action, receipt, result)
+        first.add_done_callback(retry)
+        return first
 
     async def extend(self, deliveries: Sequence[LeaseHolder], progress: bytes | None = None) -> None:
         """Extend the leases now, optionally with a progress report in msgpack.

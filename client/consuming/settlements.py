@@ -14,6 +14,7 @@ from typing import Any, Literal
 import msgspec
 
 from raftq.client.connection.request_coalescing import Coalescer, Coalescers, PendingCall, fail_calls
+from raftq.client.errors import Refused
 from raftq.client.models import Settled
 from raftq.requests import REQUEST_PROGRESS_BYTES_MAX
 
@@ -103,4 +104,11 @@ class _ActionCoalescer(Coalescer[_Call]):
             results = await self._settle(queue, verb, receipts, options, request_seconds=REQUEST_SECONDS)
             self.set_results(calls, ["cancelled" if result.cancelled else result.status for result in results])
         except Exception as error:
-            fail_calls(calls, error)
+            # A node refuses a request with receipts from before and after a purge or a deletion of the queue.
+            by_lease: dict[str, list[_Call]] = {}
+            for call in calls if isinstance(error, Refused) and error.fields.get("field") == "receipts" else ():
+                by_lease.setdefault(call.receipt.rpartition(".")[0], []).append(call)
+            if len(by_lease) > 1:
+                await asyncio.gather(*map(self.send, by_lease.values()))
+            else:
+                fail_calls(calls, error)

@@ -10,7 +10,9 @@ from types import SimpleNamespace
 import pytest
 
 from raftq import Delivery, Worker
+from raftq.client.connection.transport import NotSent
 from raftq.client.worker.settings_cache import SettingsCache
+from tests.client.memory_node import MemoryNode
 from tests.client.worker.memory_worker import drain, with_memory_node
 from tests.client.worker.test_worker import QUEUE, enqueued
 from tests.client.worker.virtual_time import now
@@ -53,3 +55,35 @@ async def test_retries_without_a_dead_letter_queue_are_warned_of_at_the_start(cl
     await client.define_queue(QUEUE, {"dead_letter_queue": dead})
     await drain(worker)
     assert caplog.text.count("is deprecated") == warnings
+
+
+@with_memory_node
+async def test_a_purged_message_does_not_fail_the_ack_of_a_later_message(client):
+    worker, calls = Worker(client), []
+
+    @worker.handler(QUEUE)
+    async def store(text: str) -> None:
+        calls.append(text)
+        if text == "purged":
+            await client.purge_queue(QUEUE)
+            await enqueued(client, "new")
+        await asyncio.sleep(1 - now())
+
+    await enqueued(client, "purged")
+    await drain(worker)
+    assert calls == ["purged", "new"]
+
+
+@with_memory_node
+async def test_an_unused_message_is_released_after_an_outage(client, monkeypatch):
+    async def refuse(*_):
+        raise NotSent("refused")
+
+    await enqueued(client, 1)
+    async with client.queue(QUEUE).consume(lease_seconds=600, prefetch=0) as consumer:
+        delivery = await anext(consumer)
+    with monkeypatch.context() as patch:
+        patch.setattr(MemoryNode, "send", refuse)
+        await asyncio.wait(client.leases.release([delivery]))
+    await asyncio.sleep(10)
+    assert (await client.stats(QUEUE))["ready"] == 1

@@ -95,13 +95,15 @@ class Fault:
                 message.cancelled_at = message.cancelled_at or self._world.now
 
     async def delete(self):
+        """Purge the queue, or delete it and create it again."""
         client, queue = self._client, self._queue
         if all(message.id for message in queue.messages):
             for message in queue.messages:
                 message.may_be_removed = True
             new = [self._world.plan.add(queue, "good") for _ in range(10)]
+            purges = self._seconds > 45
             with suppress(NotFound):
-                await persist(client.delete_queue, queue.name)
-            await asyncio.sleep(min(self._seconds, 5))
+                await persist(client.purge_queue if purges else client.delete_queue, queue.name)
+            await asyncio.sleep(0 if purges else min(self._seconds, 5))
             await persist(client.queue(queue.name).define, **queue.settings)
             await program.enqueue(client, queue, new)

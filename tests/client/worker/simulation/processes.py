@@ -32,6 +32,13 @@ class Process(NodeLoop):
         #: Queue -> the number of running calls, and its maximum.
         self.running, self.peak = Counter(), Counter()
 
+    def _reap_tasks(self):
+        """Report the exceptions that nobody retrieves. The caller of a task that has just failed still may."""
+        for task in self._tasks:
+            if task._log_traceback:
+                self.call_later(0.01, lambda task=task: task._log_traceback and self._on_error(task.exception()))
+        self._tasks = [task for task in self._tasks if not task.done()]
+
     def client(self, **options):
         urls = [URL, OTHER_URL] if "silent-node" in self.world.features else URL
         return AsyncClient(urls, transport=Network(self), **options)

@@ -81,7 +81,8 @@ class World:
         except Exception as error:
             self.check(False, "director", error)
         for each in self._processes:
-            each._reap_tasks()  # reports the exceptions that nobody has retrieved
+            each._reap_tasks()
+        await asyncio.sleep(0.02)
         self.scheduler.stopped = True
 
     async def _run_scenario(self, client):
