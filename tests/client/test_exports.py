@@ -50,13 +50,17 @@ def test_raftq_does_not_import_the_client_nor_the_client_a_server() -> None:
     client = modules_after("from raftq import *")
     assert "raftq.client.client" in client
     ours = {module.split(".")[1] for module in client if module.startswith("raftq.")}
-    assert ours == {"client", "cpu_cores", "requests", "text_files", "tls_trust", "units", "urls"}
+    assert ours == {"client", "cpu_cores", "encoding", "requests", "text_files", "tls_trust", "units", "urls"}
     assert not client & {"click", "lmdb", "pysyncobj", "uvloop", "aiohttp.web"}
 
 
 @pytest.mark.essential
 def test_importing_all_names_costs_little_more_than_aiohttp() -> None:
-    assert len(modules_after("from raftq import *")) < 1.5 * len(modules_after("import aiohttp"))
+    """The client's own modules have their own limit, since splitting a file adds no code to import."""
+    modules = modules_after("from raftq import *")
+    ours = {module for module in modules if module.startswith("raftq")}
+    assert len(modules - ours) < 1.2 * len(modules_after("import aiohttp"))
+    assert len(ours) < 140
 
 
 def test_the_documented_tree_of_errors_is_correct() -> None:
