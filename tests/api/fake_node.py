@@ -313,6 +313,11 @@ class LocalNode:
     def fail(self, error: Exception) -> None:
         raise AssertionError("no test damages data") from error
 
+    def forget_causes(self) -> None:
+        """Expire the cached causes, so that the next request searches again."""
+        finder = self.api.shared.causes
+        finder._queue_findings_at = finder._next_batch_scan_at = finder._findings_at = float("-inf")
+
     def on_scan_failed(self, error: Exception) -> None:
         raise AssertionError("no test damages data") from error
 

@@ -85,7 +85,7 @@ async def test_stats_and_cluster(raftq: Raftq) -> None:
     assert (await raftq("stats", "jobs", "--json")).json["ready"] == 1
     assert "ready" in (await raftq("stats")).out
     await raftq("queues", "pause", "jobs")
-    raftq.node.api.shared.causes.invalidate()
+    raftq.node.forget_causes()
     for queue in (["jobs"], []):
         *_, cause, help_text = (await raftq("stats", *queue)).out.splitlines()
         assert cause.startswith("look: `jobs` ")

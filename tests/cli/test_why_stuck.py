@@ -83,7 +83,7 @@ async def test_a_type_is_muted_for_one_queue(raftq: Raftq) -> None:
         await raftq("enqueue", queue, "a")
         await raftq("queues", "pause", queue)
     assert (await raftq("why", "jobs", "--mute", "paused", "--mute", "full")).out == "muted for jobs: full, paused\n"
-    raftq.node.api.shared.causes.invalidate()
+    raftq.node.forget_causes()
     assert [cause["queue"] for cause in (await raftq("why", "--json")).json["causes"]] == ["other"]
     assert "muted: paused, full. To list one again: raftq why jobs --unmute TYPE\n" in (await raftq("why", "jobs")).out
     assert (await raftq("why", "jobs", "--unmute", "full", "--json")).json == {"muted": ["paused"]}

@@ -137,10 +137,6 @@ class CauseFinder:
             quarantines = quarantine_rules.find_all(self._node.replica.stale())  # cheap, so never cached
             return [*quarantines, *self._findings] if quarantines else self._findings
 
-    def invalidate(self) -> None:
-        """Discard the cached results, so that the next request searches again."""
-        self._queue_findings_at = self._next_batch_scan_at = self._findings_at = float("-inf")
-
     async def find_for_queues(self, keys: Sequence[str]) -> list[Finding]:
         """Return the causes of these queues, and cluster-wide causes that stop every queue.
 

@@ -25,7 +25,7 @@ CAUSES = "/v1/queues/jobs/causes"
 
 
 async def types(client: Client, path: str = "/v1/causes") -> list[str]:
-    client.node.api.shared.causes.invalidate()
+    client.node.forget_causes()
     return [f"{one['type']} {one['level']}" for one in (await client("GET", path)).json["causes"]]
 
 

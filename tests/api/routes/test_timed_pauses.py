@@ -76,7 +76,7 @@ async def test_a_timed_pause_is_not_reported_like_a_forgotten_one(client: Client
 
 
 async def all_causes(client: Client, **options: Any) -> list[Any]:
-    client.node.api.shared.causes.invalidate()
+    client.node.forget_causes()
     return list((await client("GET", "/v1/causes", **options)).json["causes"])
 
 

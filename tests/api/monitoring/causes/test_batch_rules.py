@@ -22,7 +22,7 @@ def client(client: Client) -> Client:
 
 
 async def causes(client: Client) -> list[Any]:
-    client.node.api.shared.causes.invalidate()
+    client.node.forget_causes()
     found = (await client("GET", "/v1/causes")).json["causes"]
     return [one for one in found if one.get("batch") == "import-7"]
 

@@ -63,7 +63,7 @@ async def outage(client: Client) -> None:
 
 
 async def blamed(client: Client, path: str = "/v1/causes", **options: Any) -> list[Any]:
-    client.node.api.shared.causes.invalidate()
+    client.node.forget_causes()
     causes = (await client("GET", path, **options)).json["causes"]
     return [cause for cause in causes if cause["type"] in ("failing-queue", "failing-worker")]
 

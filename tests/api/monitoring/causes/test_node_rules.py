@@ -114,7 +114,7 @@ def test_a_trouble_counts_only_if_it_lasts(
 async def test_the_api_lists_the_nodes_in_trouble(client: Client) -> None:
     assert (await client("GET", "/v1/causes")).json == {"causes": []}
     client.replica.members = [peer("n2", 12.0)]
-    client.node.api.shared.causes.invalidate()
+    client.node.forget_causes()
     [cause] = (await client("GET", "/v1/causes")).json["causes"]
     assert (cause["type"], cause["node"]) == ("silent-node", "n2")
 
