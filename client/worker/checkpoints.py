@@ -18,7 +18,7 @@ from raftq.client.consuming.current_delivery import current_delivery, in_bulk_ca
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.progress_record import NO_RESULT
 from raftq.client.encoding.codec import CodecFailure
-from raftq.client.errors import Refused
+from raftq.client.errors import Refused, is_content_error
 from raftq.client.log import Log
 from raftq.client.worker.checkpoint_results import ResultType, changed_type
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
@@ -228,7 +228,7 @@ class _Checkpoint:
         except (TypeError, ValueError, RecursionError) as error:
             raise Rejected(f"checkpoint {self._name!r} cannot be saved: {error}. {_CURE}") from error
         except Refused as error:
-            if error.status not in (400, 413, 422):
+            if not is_content_error(error):
                 raise
             # An old leader has a lower limit.
             raise Rejected(f"checkpoint {self._name!r} cannot be saved: {error}") from error
