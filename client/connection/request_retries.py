@@ -31,7 +31,17 @@ from raftq.client.connection.discovery import Discovery
 from raftq.client.connection.event_loop_binding import EventLoopBinding
 from raftq.client.connection.failure_detector import Abandoned, FailureDetector, WatchedSocket
 from raftq.client.connection.shared_probes import SharedProbes
-from raftq.client.connection.transport import Distrusted, Exchange, Headers, Lost, NotSent, Response, Socket, Transport
+from raftq.client.connection.transport import (
+    AiohttpTransport,
+    Distrusted,
+    Exchange,
+    Headers,
+    Lost,
+    NotSent,
+    Response,
+    Socket,
+    Transport,
+)
 from raftq.client.errors import Busy, OutcomeUnknown, Refused, Unavailable, error_for_refusal
 from raftq.client.lease_guard.guard import ClusterAccess
 from raftq.client.log import Log
@@ -494,7 +504,7 @@ class RequestSender:
         """
         if self._loop.is_closed:
             return _CLOSED
-        timeout = min(self.patience.attempt_seconds + request.wait_seconds, seconds)
+        timeout = min(self.patience.attempt_seconds + request.wait_seconds + self._lag_allowance_seconds(), seconds)
         headers = self._headers if request.body is None else self._body_headers
         if attempt is not None:
             headers = Headers(headers)
@@ -530,6 +540,10 @@ class RequestSender:
             self.discovery.replace_seed(url, corrected)
             return AttemptFailure(f"{url} must not have a path", maybe_applied=False, leader=corrected)
         return _classify_response(response, url)
+
+    def _lag_allowance_seconds(self) -> float:
+        transport = self._transport
+        return transport.loop_lag.allowance_seconds() if isinstance(transport, AiohttpTransport) else 0.0
 
     async def _send_large(self, exchange: Exchange, url: str, seconds: float) -> Response:
         """Send a large request, which can take long if the links between the nodes are slow. Raises NotSent or Lost.
@@ -589,7 +603,8 @@ class RequestSender:
     async def _get_cluster(self, url: str, seconds: float | None = None) -> Cluster | Refused | AttemptFailure:
         if self._loop.is_closed:
             return _CLOSED
-        exchange = Exchange("GET", url + "/v1/cluster", self._headers, None, seconds or self.patience.look_seconds)
+        timeout = (seconds or self.patience.look_seconds) + self._lag_allowance_seconds()
+        exchange = Exchange("GET", url + "/v1/cluster", self._headers, None, timeout)
         try:
             response = await self._transport.send(exchange)
             if not _is_gateway_error(response):

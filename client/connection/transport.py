@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, Protocol
 
 import aiohttp
 
+from raftq.client.connection.loop_lag import LoopLag
 from raftq.tls_trust import TrustStore, extension_hint, handshake_failure_reason
 
 _CHUNK_BYTES = 256 * 1024
@@ -112,11 +113,16 @@ class AiohttpTransport:
     def __init__(self, *, connect_seconds: float = 2.0, ca_file: str | Path | None = None) -> None:
         self._connect_seconds, self.ca_file = connect_seconds, ca_file
         self._trust = TrustStore(ca_file)
+        self.loop_lag = LoopLag()
         self._open_session: _OpenSession | None = None
 
     async def send(self, exchange: Exchange) -> Response:
         total = None if exchange.timeout_seconds == math.inf else exchange.timeout_seconds
-        timeout = aiohttp.ClientTimeout(total=total, sock_connect=self._connect_seconds)
+        # The connect timeout should expire first, since only that one proves that nothing was sent.
+        allowance = min(
+            self.loop_lag.allowance_seconds(), max(0.75 * exchange.timeout_seconds - self._connect_seconds, 0)
+        )
+        timeout = aiohttp.ClientTimeout(total=total, sock_connect=self._connect_seconds + allowance)
         async with self._request(exchange, timeout) as response:
             return Response(response.status, response.headers, await response.read())
 
