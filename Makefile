@@ -1,7 +1,7 @@
 # Development tasks. `make help` lists the common targets; CONTRIBUTING.md names the others.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench cost lint format types contracts check hostile fuzz lock audit release publish stream client stalls docker-test drill filecopy compared deadletters underfire power rolling upgrades openapi pairs simulate swarm teeth chaos soak chaos-teeth ci-cluster ci-slow ci-extended docs site test-site clean
+.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench cost lint format types contracts check hostile fuzz lock audit release publish stream client stalls crowd docker-test drill filecopy compared deadletters underfire power rolling upgrades openapi pairs simulate swarm teeth chaos soak chaos-teeth ci-cluster ci-slow ci-extended docs site test-site clean
 
 # raftq and its tests start many processes: with cached bytecode, each starts in half the time.
 unexport PYTHONDONTWRITEBYTECODE
@@ -156,10 +156,10 @@ $(DJANGO)/.installed: $(DEVELOP)
 bench: ## Measure throughput and latency; writes docs/benchmarks.md
 
 # bench/DESIGN.md says what each benchmark measures and needs, and `python -m raftq.bench NAME --help` gives its defaults.
-BENCHMARKS := bench failover steady catchup verify standby archive scale crowd overload fairness turns nodes sqs workers outbox peers dashboard
+BENCHMARKS := bench failover steady catchup verify standby archive scale fleet overload fairness turns nodes sqs workers outbox peers dashboard
 # The variables that each benchmark accepts: SECONDS=5 becomes --seconds 5.
 bench: VARIABLES := SECONDS NAME
-overload fairness turns nodes sqs: VARIABLES := SECONDS
+overload fairness turns nodes sqs fleet: VARIABLES := SECONDS
 standby outbox peers: VARIABLES := SECONDS ROUNDS
 workers: VARIABLES := ROUNDS
 failover: VARIABLES := FAULTS RUNS ROUNDS
@@ -167,9 +167,10 @@ steady: VARIABLES := MINUTES
 catchup: VARIABLES := MESSAGES
 verify: VARIABLES := MEGABYTES
 scale: VARIABLES := MESSAGES QUEUES
-crowd: VARIABLES := CONNECTIONS POLLS
 # The commands of raftq.bench, where they are not the name of the target.
 bench: COMMANDS := load
+fleet: COMMANDS := fleet sizing
+peers: COMMANDS := peers peers-json
 archive: COMMANDS := archive archive-list
 # The systems that raftq is compared with.
 sqs: COMPARED := moto[server]
@@ -190,6 +191,7 @@ cost: $(DEVELOP)
 
 # Aliases for benchmarks that were replaced.
 stalls: scale
+crowd: fleet
 stream client: bench
 
 # The life of a cluster with the manual's commands, from the set-up to a failback, on hosts made of namespaces. Needs root,

@@ -19,11 +19,11 @@ from typing import Final
 from raftq.bench import (
     archive,
     broker_comparison,
+    broker_comparison_json,
     catchup,
     dashboard,
     failover,
     fair_queues,
-    idle_connections,
     large_backlog,
     leader_stability,
     node_scaling,
@@ -38,6 +38,7 @@ from raftq.bench import (
     workers,
 )
 from raftq.bench.connection import BenchmarkError
+from raftq.bench.fleet import idle_and_failures, sizing
 from raftq.bench.report import BenchmarkResult, Report, print_progress, save
 
 #: If other programs use more CPU than this, in cores, print a warning that the results are unreliable.
@@ -52,7 +53,8 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "verify": verification.run,
     "standby": standby.run,
     "scale": large_backlog.run,
-    "crowd": idle_connections.run,
+    "fleet": idle_and_failures.run,
+    "sizing": sizing.run,
     "overload": overload.run,
     "fairness": noisy_neighbours.run,
     "turns": fair_queues.run,
@@ -61,12 +63,26 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "workers": workers.run,
     "outbox": outbox.run,
     "peers": broker_comparison.run,
+    "peers-json": broker_comparison_json.run,
     "dashboard": dashboard.run,
     "archive": archive.run_cost,
     "archive-list": archive.run_listing,
 }
 #: The benchmarks that write to `docs/benchmarks.md`. The others write to `bench/DESIGN.md`.
-FOR_USERS: Final = ("load", "peers", "failover", "workers", "nodes", "overload", "scale", "catchup", "verify")
+FOR_USERS: Final = (
+    "load",
+    "peers",
+    "peers-json",
+    "fleet",
+    "sizing",
+    "failover",
+    "workers",
+    "nodes",
+    "overload",
+    "scale",
+    "catchup",
+    "verify",
+)
 
 
 def main(arguments: list[str] | None = None) -> int:

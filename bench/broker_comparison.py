@@ -15,7 +15,7 @@ import shutil
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
@@ -88,25 +88,37 @@ def run(
         for suffix in ("", WITHOUT_IDS)
     }
     idle: dict[str, list[float]] = {system: [] for system in SYSTEMS}
+
+    def measure(system: str, pids: list[int], command: list[str]) -> None:
+        idle[system].append(system_stats.memory(pids).pss)
+        for at, scenario in enumerate(SCENARIOS):
+            print_progress(f"  {scenario.name}")
+            with_ids = run_load([*command, *scenario.load, "-ids"], f"ids-{at}")
+            # RabbitMQ's quorum queues do not deduplicate, so one measurement serves both rows.
+            without_ids = with_ids if system == "rabbitmq" else run_load([*command, *scenario.load], f"queue-{at}")
+            results[scenario.name][system].append(with_ids)
+            results[scenario.name + WITHOUT_IDS][system].append(without_ids)
+
+    alternating_systems(folder, rounds, seconds, measure)
+    return build_result(rounds, seconds, results, idle, _versions())
+
+
+def alternating_systems(
+    folder: Path, rounds: int, seconds: float, measure: Callable[[str, list[int], list[str]], None]
+) -> None:
+    """Start each system in turn, and call `measure` with its name, its processes, and the load generator's command."""
     with tempfile.TemporaryDirectory(prefix="peers-", dir=folder) as name:
         data = Path(name).absolute()
         program = _build_load_program(data)
         _unpack()
         for round_index in range(rounds):
             for system in SYSTEMS:
+                print_progress(f"round {round_index + 1}: {system}")
                 with _STARTERS[system](data) as running:
                     time.sleep(_SETTLE_SECONDS)
-                    idle[system].append(system_stats.memory(running.pids).pss)
-                    for at, scenario in enumerate(SCENARIOS):
-                        print_progress(f"round {round_index + 1}: {system}, {scenario.name}")
-                        command = [str(program), f"-system={system}", f"-hosts={','.join(running.hosts)}"]
-                        command += [f"-pids={','.join(map(str, running.pids))}", f"-seconds={seconds}", *scenario.load]
-                        with_ids = _run_load([*command, "-ids"], f"ids-{at}")
-                        # RabbitMQ's quorum queues do not deduplicate, so one measurement serves both rows.
-                        without_ids = with_ids if system == "rabbitmq" else _run_load(command, f"queue-{at}")
-                        results[scenario.name][system].append(with_ids)
-                        results[scenario.name + WITHOUT_IDS][system].append(without_ids)
-    return build_result(rounds, seconds, results, idle, _versions())
+                    command = [str(program), f"-system={system}", f"-hosts={','.join(running.hosts)}"]
+                    command += [f"-pids={','.join(map(str, running.pids))}", f"-seconds={seconds}"]
+                    measure(system, running.pids, command)
 
 
 def _unpack() -> None:
@@ -151,7 +163,7 @@ def _build_load_program(folder: Path) -> Path:
     return path
 
 
-def _run_load(command: Sequence[str], queue: str) -> Result:
+def run_load(command: Sequence[str], queue: str) -> Result:
     """Run the load generator, and retry if it fails: with so many processes, a machine with few cores may elect a new
     leader.
     """
@@ -265,6 +277,12 @@ def _processes(programs: Sequence[subprocess.Popen[bytes]]) -> list[int]:
     return members
 
 
+def ratios(by_system: dict[str, list[Result]], name: str) -> list[list[float]]:
+    """Return, for RabbitMQ and for NATS, raftq's value `name` divided by that system's value in each round."""
+    own, *others = (by_system[system] for system in SYSTEMS)
+    return [[ours[name] / theirs[name] for ours, theirs in zip(own, other, strict=True)] for other in others]
+
+
 def build_result(
     rounds: int,
     seconds: float,
@@ -274,21 +292,16 @@ def build_result(
 ) -> BenchmarkResult:
     """Build the result tables. `versions` has the versions of RabbitMQ and NATS."""
 
-    def ratios(scenario: str, name: str) -> list[list[float]]:
-        """Return, for RabbitMQ and for NATS, raftq's value `name` divided by that system's value in each round."""
-        own, *others = (results[scenario][system] for system in SYSTEMS)
-        return [[ours[name] / theirs[name] for ours, theirs in zip(own, other, strict=True)] for other in others]
-
     def table(title: str, name: str, scenarios: Iterable[str]) -> Table:
-        rows: list[Row] = [(scenario, *map(with_range, ratios(scenario, name))) for scenario in scenarios]
+        rows: list[Row] = [(scenario, *map(with_range, ratios(results[scenario], name))) for scenario in scenarios]
         return Table((title, "raftq / RabbitMQ", "raftq / NATS"), rows)
 
     def to_the_faster(scenario: str) -> list[float]:
-        return list(map(min, *ratios(scenario, "rate")))
+        return list(map(min, *ratios(results[scenario], "rate")))
 
     def throughput(scenario: str) -> Row:
         rate = system_stats.median(result["rate"] for result in results[scenario]["raftq"])
-        return scenario, *map(with_range, ratios(scenario, "rate")), rate
+        return scenario, *map(with_range, ratios(results[scenario], "rate")), rate
 
     thresholds = [
         at_least(f"{name}: to the faster one", system_stats.median(to_the_faster(name)), least, "of its rate")

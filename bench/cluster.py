@@ -46,9 +46,9 @@ class Node:
     pid: int
     data: Path
 
-    def metric(self, name: str) -> float:
+    def metric(self, name: str, default: float | None = None) -> float:
         with Connection(self.api_url) as connection:
-            return system_stats.metric(connection.request("GET", "/metrics").decode(), name)
+            return system_stats.metric(connection.request("GET", "/metrics").decode(), name, default)
 
 
 @dataclass(frozen=True)
@@ -243,7 +243,9 @@ def is_listening(port: int) -> bool:
         return True
 
 
-def wait_until(condition: Callable[[], T], what: str, *, timeout_seconds: float = START_SECONDS_MAX) -> T:
+def wait_until(
+    condition: Callable[[], T], what: str, *, timeout_seconds: float = START_SECONDS_MAX, pause_seconds: float = 0.05
+) -> T:
     """Poll `condition` and return its first true value. An exception from `condition` counts as "not yet"."""
     end = time.monotonic() + timeout_seconds
     last: Exception | None = None
@@ -253,7 +255,7 @@ def wait_until(condition: Callable[[], T], what: str, *, timeout_seconds: float 
                 return value
         except (OSError, ValueError, KeyError, BenchmarkError) as error:
             last = error
-        time.sleep(0.05)
+        time.sleep(pause_seconds)
     raise BenchmarkError(f"waited {timeout_seconds:.0f} s in vain until {what}") from last
 
 

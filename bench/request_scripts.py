@@ -66,16 +66,6 @@ def _repeat(encoded: bytes, count: int, _connection_index: int) -> Conversation:
         yield done
 
 
-def once(encoded: bytes) -> Script:
-    """Send one request, and keep the connection open."""
-    return partial(_once, encoded)
-
-
-def _once(encoded: bytes, _connection_index: int) -> Conversation:
-    yield encoded
-    yield Done()
-
-
 def poll(queues: Sequence[str]) -> Script:
     """Long-poll for one message. Connection number i polls `queues[i]`."""
     return partial(_poll, queues)

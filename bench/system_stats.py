@@ -5,6 +5,7 @@ Reads /proc and `/metrics`.
 
 from __future__ import annotations
 
+import math
 import os
 import platform
 import re
@@ -120,10 +121,28 @@ def allocated_bytes(folder: Path) -> int:
     return sum(path.lstat().st_blocks for path in (folder, *folder.rglob("*"))) * 512
 
 
-def metric(text: str, name: str) -> float:
-    """Return the sum of a metric over all label sets, from a page in the Prometheus text format. Raises KeyError."""
+def device_writes(folder: Path) -> tuple[float, float]:
+    """Return the write requests and the written bytes of the block device under `folder`, or NaN if there is none.
+
+    A process's own counters leave out the file system's journal, and include dirty pages that are never written.
+    """
+    device = folder.stat().st_dev
+    path = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
+    if not path.exists():
+        return math.nan, math.nan
+    fields = path.read_text().split()
+    return int(fields[4]), int(fields[6]) * 512
+
+
+def metric(text: str, name: str, default: float | None = None) -> float:
+    """Return the sum of a metric over all label sets, from a page in the Prometheus text format.
+
+    Raises KeyError if the metric is missing, and there is no default.
+    """
     values = re.findall(rf"^{re.escape(name)}(?:{{[^}}]*}})? (\S+)", text, re.MULTILINE)
     if not values:
+        if default is not None:
+            return default
         raise KeyError(f"/metrics has no {name}")
     return sum(map(float, values))
 

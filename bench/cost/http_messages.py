@@ -11,6 +11,8 @@ from typing import Any, Final
 import msgspec
 
 from raftq.bench.connection import BenchmarkError
+from raftq.client.encoding.text_bodies import with_text_bodies
+from raftq.requests import PREFER_JSON_TEXT
 
 #: Request ids are numbered, so that each run sends the same bytes.
 _request_numbers: Final = itertools.count(1)
@@ -22,17 +24,23 @@ def plain_request(method: str, path: str, content: object = None) -> bytes:
     return _encode(method, path, {"Content-Type": "application/json"}, body)
 
 
-def client_enqueue(queue: str, body: str) -> bytes:
+def client_enqueue(queue: str, body: Any) -> bytes:
     """Return the request of the Python client's `Queue.enqueue`."""
+    return client_request(f"/v1/queues/{queue}/messages", {"messages": [{"body": body}]})
+
+
+def client_request(path: str, content: dict[str, Any]) -> bytes:
+    """Return a write request of the Python client."""
     headers = {
         "Accept": "application/msgpack",
         "Raftq-Worker": "web-1:22308",
+        "Prefer": PREFER_JSON_TEXT,
         "Content-Type": "application/msgpack",
         "Accept-Encoding": "gzip, deflate",
         "User-Agent": "Python/3.11 aiohttp/3.14.5",
     }
-    content = {"messages": [{"body": body}], "request_id": _next_id().hex}
-    return _encode("POST", f"/v1/queues/{queue}/messages", headers, msgspec.msgpack.encode(content))
+    body = msgspec.msgpack.encode(content | {"request_id": _next_id().hex})
+    return _encode("POST", path, headers, with_text_bodies(body) or body)
 
 
 def sqs_send(queue: str, body: str) -> bytes:

@@ -6,10 +6,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import ClassVar, Final
+from typing import Any, ClassVar, Final
 
+from raftq.bench import bodies
 from raftq.bench.cost.cluster import STEP_MS, CountedCluster
-from raftq.bench.cost.http_messages import client_enqueue, plain_request, sqs_send
+from raftq.bench.cost.http_messages import client_enqueue, client_request, plain_request, sqs_send
 
 BODY: Final = "x" * 100
 
@@ -77,6 +78,23 @@ class Deliveries(Load):
         cluster.send([plain_request("POST", "/v1/queues/work/ack", ack) for ack in acks], after_ms)
 
 
+class ClientJobs(Load):
+    """The Python client enqueues, leases and acks dicts of 2 KiB."""
+
+    def warm_up(self, cluster: CountedCluster) -> None:
+        for _ in range(4):
+            self.run_round(cluster, self.round_ms)
+
+    def run_round(self, cluster: CountedCluster, after_ms: int) -> None:
+        def send(verb: str, contents: list[dict[str, Any]]) -> list[Any]:
+            return cluster.send([client_request(f"/v1/queues/orders/{verb}", each) for each in contents], after_ms)
+
+        send("messages", [{"messages": [{"body": bodies.order(2048)}] * self.size}] * self.connections)
+        leases = send("lease", [{"max": self.size}] * self.connections)
+        assert all(len(lease["messages"]) == self.size for lease in leases)
+        send("ack", [{"receipts": [message["receipt"] for message in lease["messages"]]} for lease in leases])
+
+
 @dataclass(frozen=True)
 class Reads(Load):
     path: str
@@ -105,4 +123,5 @@ LOADS: Final = (
     Deliveries("lease and ack, 32 connections", 32, 1, 10, 5),
     Reads("list of 90 queues (per request)", 1, 1, 2, STEP_MS, "/v1/queues?prefix=q"),
     Reads("stats of all (per request)", 1, 1, 2, STEP_MS, "/v1/stats"),
+    ClientJobs("client dict of 2 KiB to its ack, 8 x 10", 8, 10, 5, 5),
 )

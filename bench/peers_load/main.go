@@ -19,11 +19,10 @@ import (
 )
 
 const (
-	batchSize   = 100
-	inFlight    = 256
-	unackedMost = 4000
-	warmUp      = 300 * time.Millisecond
-	coolDown    = 200 * time.Millisecond
+	inFlight       = 256
+	unackedBatches = 40
+	warmUp         = 300 * time.Millisecond
+	coolDown       = 200 * time.Millisecond
 )
 
 // A broker is a cluster of three nodes. Nodes are numbers from 0 on.
@@ -42,6 +41,9 @@ type broker interface {
 var (
 	queue string
 	body  = strings.Repeat("0123456789", 10)
+	// jsonBody is the body as a JSON value, for raftq.
+	jsonBody  = `"` + body + `"`
+	batchSize int
 	// withIDs makes it safe to repeat an enqueue: raftq gets an id for each request, and NATS for each message.
 	withIDs bool
 )
@@ -149,7 +151,7 @@ func pour(b broker, m *meter, node int) {
 
 // circulate enqueues in batches, and delivers and acks what is there. Only acked messages count.
 func circulate(b broker, m *meter, node int) {
-	room := make(chan struct{}, unackedMost/batchSize)
+	room := make(chan struct{}, unackedBatches)
 	for at := 0; at < 4; at++ {
 		call, err := b.sender(node, batchSize)
 		m.check(err)
@@ -169,8 +171,8 @@ func circulate(b broker, m *meter, node int) {
 				messages, err := take()
 				m.check(err)
 				m.count(messages, time.Time{})
-				total := acked.Add(int64(messages))
-				for batch := (total - int64(messages)) / batchSize; batch < total/batchSize; batch++ {
+				total := int(acked.Add(int64(messages)))
+				for batch := (total - messages) / batchSize; batch < total/batchSize; batch++ {
 					<-room
 				}
 			}
@@ -187,7 +189,16 @@ func main() {
 	connections := flag.Int("connections", 1, "of the kinds single and batch")
 	processes := flag.String("pids", "", "of the system, separated by commas")
 	seconds := flag.Float64("seconds", 5, "of the measurement")
+	flag.IntVar(&batchSize, "bulk", 100, "messages per request, of the kinds batch and cycle")
+	jsonFile := flag.String("json", "", "file with a JSON body, instead of 100 characters")
 	flag.Parse()
+	if *jsonFile != "" {
+		content, err := os.ReadFile(*jsonFile)
+		if err != nil {
+			log.Fatal(err)
+		}
+		body, jsonBody = string(content), string(content)
+	}
 	nodes := strings.Split(*hosts, ",")
 	make, known := map[string]func([]string) broker{"raftq": newRaftq, "rabbitmq": newRabbit, "nats": newNats}[*system]
 	if !known {

@@ -70,7 +70,7 @@ func (r *raftq) remove() error {
 
 func (r *raftq) sender(node, messages int) (func() error, error) {
 	client := &http.Client{Transport: &http.Transport{MaxConnsPerHost: 1, DisableCompression: true}}
-	fields := `"body":"` + body + `"`
+	fields := `"body":` + jsonBody
 	if messages > 1 {
 		fields = messagesField(messages)
 	}
@@ -82,7 +82,7 @@ func (r *raftq) sender(node, messages int) (func() error, error) {
 }
 
 func messagesField(messages int) string {
-	return `"messages":[` + strings.TrimSuffix(strings.Repeat(`{"body":"`+body+`"},`, messages), ",") + `]`
+	return `"messages":[` + strings.TrimSuffix(strings.Repeat(`{"body":`+jsonBody+`},`, messages), ",") + `]`
 }
 
 func idField() string {
@@ -148,7 +148,7 @@ func (r *raftq) stream(node int, done func(int)) (func(int) error, error) {
 		frame := bytes.NewBufferString("[")
 		for at := 0; at < messages; at++ {
 			id++
-			fmt.Fprintf(frame, `{"op":"enqueue","id":%d,"queue":"%s","body":"%s"},`, id, queue, body)
+			fmt.Fprintf(frame, `{"op":"enqueue","id":%d,"queue":"%s","body":%s},`, id, queue, jsonBody)
 		}
 		frame.Truncate(frame.Len() - 1)
 		frame.WriteByte(']')

@@ -1,6 +1,6 @@
 import pytest
 
-from raftq.bench import broker_comparison
+from raftq.bench import broker_comparison, broker_comparison_json
 
 
 def results(rate):
@@ -39,3 +39,10 @@ def test_what_is_missing_is_named(monkeypatch, tmp_path):
     monkeypatch.setattr(broker_comparison.shutil, "which", lambda _name: None)
     with pytest.raises(SystemExit, match="apt-get install"):
         broker_comparison._build_load_program(tmp_path)
+
+
+def test_the_json_rows_show_the_cpu_time_for_a_megabyte():
+    by_system = {"raftq": results(300.0), "rabbitmq": results(600.0), "nats": results(200.0)}
+    body = broker_comparison_json.build_result(2, dict.fromkeys(broker_comparison_json.SCENARIOS, by_system)).body
+    assert "100 per request | 0.500 (0.500 to 0.500) | 1.50 (1.50 to 1.50) | 300 |" in body
+    assert "100 per request | 1.00 (1.00 to 1.00) | 1.00 (1.00 to 1.00) | 48.8 |" in body

@@ -1,0 +1,125 @@
+"""Benchmark of hundreds of workers: while they are idle, when the leader dies, and after an overload."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Annotated, Final, NamedTuple
+
+from raftq.bench import bodies, cluster, system_stats
+from raftq.bench.fleet import workers as fleet
+from raftq.bench.report import BenchmarkResult, Table, print_progress
+from raftq.bench.thresholds import at_most
+from raftq.client.sync import Client
+
+QUEUES: Final = [f"fleet-{number}" for number in range(10)]
+#: The default lease of a worker's jobs.
+LEASE_SECONDS: Final = 30
+#: A starved process runs for only this long in each second.
+_STARVED_SHARE: Final = 0.01
+
+
+class Recovery(NamedTuple):
+    starved: str
+    interrupted: int
+    seconds: float
+
+
+def run(
+    folder: Path,
+    *,
+    workers: Annotated[int, "each polls 10 queues"] = 200,
+    seconds: Annotated[int, "of idleness, and after the failover"] = 10,
+    overload: Annotated[int, "seconds of each overload"] = 40,
+) -> BenchmarkResult:
+    """Measure a fleet of workers: idle, in a failover, and after overloads."""
+    polls = workers * len(QUEUES)
+    with cluster.running(folder) as nodes, Client([node.api_url for node in nodes.nodes()]) as client:
+        pids = [node.pid for node in nodes.nodes()]
+        heap_bytes = system_stats.anonymous_bytes(pids)
+        with fleet.running(nodes, workers, QUEUES) as status:
+            kib_each = (system_stats.anonymous_bytes(pids) - heap_bytes) / 1024 / polls
+            entries, cores = _idle(nodes, seconds)
+            print_progress(f"idle: {entries} log entries, {cores:.2f} cores")
+            pause_ms, refusals = _failover(nodes, client, seconds)
+            print_progress(f"failover: {pause_ms:.0f} ms, {refusals} refusals")
+            for queue in QUEUES:
+                endless = {"messages": [{"body": fleet.ENDLESS_JOB}] * workers}
+                nodes.request("POST", f"/v1/queues/{queue}/messages", endless)
+            cluster.wait_until(lambda: status.running == polls, "all endless jobs run")
+            starved = {"the workers": [status.pid], "the nodes": [node.pid for node in nodes.nodes()]}
+            recoveries = [_overload(name, each, overload, status) for name, each in starved.items()]
+    parts = (
+        f"{workers:,} workers poll {len(QUEUES)} queues each. In {seconds} s without jobs, their {polls:,} long polls "
+        f"write {entries:,} log entries. The leader uses {cores:.2f} cores, and each poll takes {kib_each:.0f} KiB. "
+        f"When the leader is killed, the slowest enqueue takes {pause_ms:,.0f} ms, and {refusals:,} requests are "
+        "refused.",
+        Table(("starved of CPU", "interrupted jobs", "seconds until all jobs run again"), recoveries),
+        f"For the table, the workers run {polls:,} endless jobs with leases of {LEASE_SECONDS} s. For {overload} s, "
+        f"the starved processes are stopped for {1 - _STARVED_SHARE:.0%} of each second. The time counts from the "
+        "end of this overload. All workers share one process, and have no lease guard.",
+    )
+    thresholds = [
+        at_most("log entries of idle workers", entries, 0, "entries"),
+        at_most("slowest enqueue in a failover", pause_ms, 200, "ms"),
+        at_most("refusals in a failover", refusals, 0, "requests"),
+        *(at_most(f"recovery of {each.starved}", each.seconds, 2 * LEASE_SECONDS, "s") for each in recoveries),
+    ]
+    return BenchmarkResult(parts, thresholds)
+
+
+def _idle(nodes: cluster.Cluster, seconds: int) -> tuple[int, float]:
+    """Return the number of new log entries, and the leader's CPU use in cores."""
+    leader = nodes.leader()
+    before, cores = leader.metric("raftq_raft_last_index"), system_stats.cores(leader.pid, seconds)
+    return int(leader.metric("raftq_raft_last_index") - before), cores
+
+
+def _failover(nodes: cluster.Cluster, client: Client, seconds: int) -> tuple[float, int]:
+    """Kill the leader, and send 10 jobs a second. Return the slowest enqueue in ms, and the number of refusals."""
+    leader, followers, body = nodes.leader(), nodes.followers(), bodies.order(2048)
+
+    def refusals() -> int:
+        return int(sum(node.metric("raftq_limits_met_total", default=0) for node in followers))
+
+    client.queue(QUEUES[0]).enqueue(body)
+    before, slowest = refusals(), 0.0
+    os.kill(leader.pid, signal.SIGKILL)
+    for number in range(10 * seconds):
+        start = time.monotonic()
+        client.queue(QUEUES[number % len(QUEUES)]).enqueue(body)
+        slowest = max(slowest, time.monotonic() - start)
+        time.sleep(0.1)
+    refused = refusals() - before
+    nodes.start(leader)
+    cluster.wait_until(nodes.is_converged, "the old leader has caught up")
+    return slowest * 1e3, refused
+
+
+def _overload(name: str, pids: Sequence[int], seconds: int, status: fleet.FleetStatus) -> Recovery:
+    """Starve the processes. Then wait until all jobs have run undisturbed for as long, or for a whole lease."""
+    jobs, before = status.running, status.interrupted
+    for _ in range(seconds):
+        try:
+            for pid in pids:
+                os.kill(pid, signal.SIGSTOP)
+            time.sleep(1 - _STARVED_SHARE)
+        finally:
+            for pid in pids:
+                os.kill(pid, signal.SIGCONT)
+        time.sleep(_STARVED_SHARE)
+    ended = disturbed = time.monotonic()
+    interrupted = status.interrupted
+
+    def is_steady() -> bool:
+        nonlocal disturbed, interrupted
+        if (status.running, status.interrupted) != (jobs, interrupted):
+            disturbed, interrupted = time.monotonic(), status.interrupted
+        return time.monotonic() - disturbed >= min(seconds, LEASE_SECONDS)
+
+    cluster.wait_until(is_steady, f"the fleet recovers from starving {name}", timeout_seconds=6 * LEASE_SECONDS)
+    print_progress(f"starved {name}: {interrupted - before} interruptions, steady after {disturbed - ended:.1f} s")
+    return Recovery(name, interrupted - before, disturbed - ended)
