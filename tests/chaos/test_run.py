@@ -77,6 +77,13 @@ async def test_nothing_is_lost_or_doubled_while_leaders_are_killed(tmp_path: Pat
     assert broken.keys() <= {"availability"}, broken
 
 
+async def test_the_real_client_and_worker_lose_nothing_while_the_leader_is_frozen(tmp_path: Path) -> None:
+    """The pauses depend on the machine's speed, so only `make chaos` judges them."""
+    verdicts = check(await run(planned("programs", "pause:leader", seconds=6.0), tmp_path, print)).verdicts
+    for name in ("jobs", "late-attempts", "messages", "logs"):
+        assert verdicts[name].outcome == "valid", verdicts[name]
+
+
 def test_a_run_of_the_matrix_is_made_once(tmp_path: Path) -> None:
     plan, page = planned("reads", "none", seconds=1.0), tmp_path / "page.md"
     judgement = run_matrix.run_or_load(plan, folder := tmp_path / "run")
