@@ -20,6 +20,7 @@ from raftq.queues import keys, records
 from raftq.queues.command_base import Effect, QueueCommand, Reply, handles
 from raftq.queues.reads import Reads
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Sequence number -> (attempt id, its lowest valid number).
@@ -51,6 +52,7 @@ class AttemptsInvalid(Reply, tag=141):
     #: The current epoch.
     epoch: int
 
+    @override
     def has_effect(self) -> bool:
         return False
 

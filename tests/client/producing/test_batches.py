@@ -172,7 +172,7 @@ async def test_work_is_not_repeated_when_a_disk_has_no_room_for_its_result(
     refused = iter([True] * 3)
 
     def without_room(command: Any, *given: Any) -> Any:
-        if isinstance(command, AckWithResults) and next(refused, False):
+        if isinstance(getattr(command, "command", command), AckWithResults) and next(refused, False):
             raise DiskReserve("n1 has little free disk")
         return propose(command, *given)
 
