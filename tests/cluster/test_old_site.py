@@ -113,7 +113,7 @@ def test_a_node_stops_with_its_leader_and_can_serve_again_alone(
     records.write_replaced(tmp_path / "n1", RECOVERY)
     launch(0)
     wait_for_n2("problems/replaced")
-    records.allow_serving(tmp_path / "n2")
+    records.allow_serving(tmp_path / "n2", now_ms=0)
     wait_for_n2("ready\n")
     assert ask("POST", f"{url}/v1/cluster/leader", {"node": "n1"}).status < 300
     enqueue = partial(ask, "POST", f"{url}/v1/queues/jobs/messages", {"body": "served"})
