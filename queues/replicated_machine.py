@@ -17,7 +17,7 @@ from raftq.queues.archive.recorder import Recorder, Sink
 from raftq.queues.command_base import Effect, QueueCommand
 from raftq.queues.commands import VERSION_MAX, Command, Guarded
 from raftq.queues.expiry import Expire
-from raftq.queues.features.batches.part_canceller import PartCanceller
+from raftq.queues.features.part_canceller import PartCanceller
 from raftq.queues.features.quarantine import blame, refusals
 from raftq.queues.features.quarantine.failed_commands import FailedCommands
 from raftq.queues.features.quarantine.quarantines import QUARANTINE_VERSION

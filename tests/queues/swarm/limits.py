@@ -36,7 +36,7 @@ STEP_LIMITS: dict[str, tuple[int, ...]] = {
     "blocks._LARGE_BYTES": _SIZES,
     "blocks._STATS_CACHE_MAX": _COUNTS,
     "batches.follow_up_backlog.FOLLOW_UPS_PER_ENTRY_MAX": _COUNTS,
-    "batches.part_canceller.STEP_PARTS_MAX": _COUNTS,
+    "part_canceller.STEP_PARTS_MAX": _COUNTS,
     "batches.part_reads.CANCEL_BYTES_MAX": _SIZES,
     "skip_budget.BYTES_PER_UNIT": _SIZES,
     "skip_budget.UNITS_PER_ENTRY_MAX": _COUNTS,

@@ -6,7 +6,8 @@ import pytest
 
 from raftq.queues import commands as c
 from raftq.queues import message_format, skip_budget
-from raftq.queues.features.batches import cancelled_parts, part_canceller, part_reads
+from raftq.queues.features import part_canceller
+from raftq.queues.features.batches import cancelled_parts, part_reads
 from raftq.queues.features.batches.batches import BATCH_RETENTION_MS
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.replies import QueueReady
