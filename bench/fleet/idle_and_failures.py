@@ -6,10 +6,13 @@ import os
 import signal
 import time
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
 from raftq.bench import bodies, cluster, system_stats
+from raftq.bench.connection import BenchmarkError
+from raftq.bench.cpu_limits import throttle
 from raftq.bench.fleet import workers as fleet
 from raftq.bench.report import BenchmarkResult, Table, print_progress
 from raftq.bench.thresholds import at_most
@@ -18,8 +21,9 @@ from raftq.client.sync import Client
 QUEUES: Final = [f"fleet-{number}" for number in range(10)]
 #: The default lease of a worker's jobs.
 LEASE_SECONDS: Final = 30
-#: A starved process runs for only this long in each second.
-_STARVED_SHARE: Final = 0.01
+#: CPU limits during and after an overload, as multiples of the normal use. Unlimited CPU would hide a retry storm.
+_STARVED, _RELIEVED = 0.1, 1.5
+_RECOVERY_SECONDS_MAX: Final = 5 * LEASE_SECONDS
 
 
 class Recovery(NamedTuple):
@@ -59,8 +63,8 @@ def run(
         "refused.",
         Table(("starved of CPU", "interrupted jobs", "seconds until all jobs run again"), recoveries),
         f"For the table, the workers run {polls:,} endless jobs with leases of {LEASE_SECONDS} s. For {overload} s, "
-        f"the starved processes are stopped for {1 - _STARVED_SHARE:.0%} of each second. The time counts from the "
-        "end of this overload. All workers share one process, and have no lease guard.",
+        f"the starved processes get {_STARVED} times the CPU time that they normally use. Then the clock starts, and "
+        f"they get {_RELIEVED} times as much as normal. All workers share one process, and have no lease guard.",
     )
     thresholds = [
         at_most("log entries of idle workers", entries, 0, "entries"),
@@ -101,25 +105,21 @@ def _failover(nodes: cluster.Cluster, client: Client, seconds: int) -> tuple[flo
 
 def _overload(name: str, pids: Sequence[int], seconds: int, status: fleet.FleetStatus) -> Recovery:
     """Starve the processes. Then wait until all jobs have run undisturbed for as long, or for a whole lease."""
-    jobs, before = status.running, status.interrupted
-    for _ in range(seconds):
-        try:
-            for pid in pids:
-                os.kill(pid, signal.SIGSTOP)
-            time.sleep(1 - _STARVED_SHARE)
-        finally:
-            for pid in pids:
-                os.kill(pid, signal.SIGCONT)
-        time.sleep(_STARVED_SHARE)
-    ended = disturbed = time.monotonic()
+    jobs, before, steady_seconds = status.running, status.interrupted, min(seconds, LEASE_SECONDS)
+    used = {pid: system_stats.cpu_seconds(pid) for pid in pids}
+    time.sleep(seconds / 2)
+    cores = max(system_stats.cpu_seconds(pid) - used[pid] for pid in pids) / (seconds / 2) or 0.01
+    ended = disturbed = time.monotonic() + seconds
+    with closing(throttle(pids, _STARVED * cores)) as periods:
+        while time.monotonic() < ended:
+            next(periods)
     interrupted = status.interrupted
-
-    def is_steady() -> bool:
-        nonlocal disturbed, interrupted
-        if (status.running, status.interrupted) != (jobs, interrupted):
-            disturbed, interrupted = time.monotonic(), status.interrupted
-        return time.monotonic() - disturbed >= min(seconds, LEASE_SECONDS)
-
-    cluster.wait_until(is_steady, f"the fleet recovers from starving {name}", timeout_seconds=6 * LEASE_SECONDS)
+    with closing(throttle(pids, _RELIEVED * cores)) as periods:
+        while time.monotonic() < disturbed + steady_seconds:
+            next(periods)
+            if (status.running, status.interrupted) != (jobs, interrupted):
+                disturbed, interrupted = time.monotonic(), status.interrupted
+            if disturbed > ended + _RECOVERY_SECONDS_MAX:
+                raise BenchmarkError(f"the fleet has not recovered {_RECOVERY_SECONDS_MAX} s after starving {name}")
     print_progress(f"starved {name}: {interrupted - before} interruptions, steady after {disturbed - ended:.1f} s")
     return Recovery(name, interrupted - before, disturbed - ended)
