@@ -93,6 +93,8 @@ class Message:
     cancelled_at: float | None = None
     has_paused: bool = False
     has_checkpoint: bool = False
+    #: At the message's first nack: how many good messages of its queue could still have opened a circuit breaker.
+    untried: int = 0
     successes: int = 0
     crashes: int = 0
     #: Receipt -> the verb that has ended this lease. None: the lease is open, or has expired.

@@ -129,6 +129,7 @@ def deterministic(scheduler):
         "raftq.client.worker.bulk.queue_run.Random": lambda: random.Random(random.random()),
         "raftq.client.consuming.delivery.Delivery.__hash__": lambda self: hash(self.own_receipt),
         "raftq.client.consuming.consumer.Consumer.__hash__": hash_in_order,
+        "asyncio.Timeout.__hash__": hash_in_order,
         "asyncio.Task": type("Task", (asyncio.Task,), {"__hash__": hash_in_order}),
         "asyncio.Future": type("Future", (asyncio.Future,), {"__hash__": hash_in_order}),
     }.items():

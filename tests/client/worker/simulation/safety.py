@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 from msgspec.msgpack import decode
 
+from raftq.client.worker.circuit_breaker import FAILURES_TO_OPEN
 from tests.client.worker.simulation import plan
 
 #: A call may still begin this long after the cancellation of one of its messages, and this long after the expiry.
@@ -89,7 +90,9 @@ class Safety:
             if verb == "lease":
                 self._on_lease(item)
             elif item["status"] == "done" and verb != "extend":
-                self._on_settlement(item["receipt"], verb)
+                self._on_settlement(
+                    next(each for each in world.plan.queues if each.name == name), item["receipt"], verb
+                )
         if world.is_traced:
             detail = "failures" if verb == "lease" else "status"
             world.trace(
@@ -101,8 +104,14 @@ class Safety:
         message.leases.setdefault(item["receipt"], None)
         self._check(item["fence"] <= self._last_leases.get(message.batch, math.inf), "cancelled-part-leased", message)
 
-    def _on_settlement(self, receipt, verb):
+    def _on_settlement(self, queue, receipt, verb):
         message, verdict = self._leased[receipt], self.verdicts.get(receipt)
+        if verb == "nack" and not message.count("nack"):
+            good = [each for each in queue.messages if each.kind == "good" and each.id]
+            untried = [
+                each for each in good if not (each.successes or each.may_be_removed or each.count("nack", "reject"))
+            ]
+            message.untried = len({each.group or each.number for each in untried})
         message.leases[receipt] = verb
         self._check(verb != "ack" or verdict in ("succeeded", "unknown"), "acked-without-success", message)
         has_failed = verdict in ("failed", "unknown") or (verdict, message.kind) == ("started", "hangs")
@@ -142,4 +151,5 @@ class Safety:
         if is_dead and message.kind == "good" and not features & plan.LOSES_LEASES and not has_failed_request:
             # The dependency fails twice, a breaker opens only after some failures, and a new worker's is closed.
             has_breaker = "breaker" in features and retries >= 2 and not features & {"stop", "stop-twice", "poison"}
-            check("dependency" in features and not has_breaker, "good-message-dead", message)
+            can_open = message.untried >= FAILURES_TO_OPEN * (1 + ("two-workers" in features))
+            check("dependency" in features and not (has_breaker and can_open), "good-message-dead", message)
