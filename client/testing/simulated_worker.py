@@ -300,11 +300,7 @@ class SimulatedWorker:
             lambda each: each.lease.settlement is None and not self._is_paused(each.job),
             self._random,
             self._retry_sizes[handler],
-            lambda each: is_last_attempt(
-                each,
-                handler.retries,
-                {**self._settings(each.job), "dead_letter_queue": self._dead_queue(each.job, handler)},
-            ),
+            lambda each: is_last_attempt(each, handler.retries, {"max_failures": None, **self._settings(each.job)}),
         )
         while call := splitter.next_call():
             yield from self._call_with_list(handler, call, splitter, breaker)

@@ -75,3 +75,17 @@ def test_a_returned_exception_is_never_ignored(returned: Any, dead: list[int]) -
         store.enqueue_many(range(3))
         recorder.work(worker, follow_failures=True)
     assert [message.body for message in recorder.enqueued("dead")] == dead
+
+
+def test_retries_run_in_growing_lists_and_last_attempts_alone() -> None:
+    worker, sizes = Worker(), []
+
+    @worker.bulk_handler("numbers", size=7, retries=2, dead_letter_queue="dead")
+    def store(numbers: list[int]) -> Any:
+        sizes.append(len(numbers))
+        return [ValueError() if len(sizes) == 1 or number > 4 else None for number in numbers]
+
+    with Recorder() as recorder:
+        store.enqueue_many(range(7))
+        recorder.work(worker, follow_failures=True)
+    assert sizes == [7, 1, 2, 4, 1, 1]
