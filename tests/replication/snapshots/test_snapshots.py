@@ -93,7 +93,8 @@ async def test_a_follower_goes_on_after_a_snapshot_that_came_while_a_digest_was_
             await leader.propose(enqueue(b"%d" % number))
         await leader._checkpoint_now()
         snapshot.write(leader.environment, tmp_path / "snapshot", "test")
-        follower._snapshots._receiver._ready = snapshot.load(tmp_path / "snapshot", follower.environment.incoming)
+        head = snapshot.load(tmp_path / "snapshot", follower.environment.incoming)
+        follower._snapshots._receiver._ready, follower._lineage._offered[head.index] = head, set()
         tables.submit = commit  # type: ignore[method-assign]
         for arguments in withheld:
             commit(*arguments)
