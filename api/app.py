@@ -43,6 +43,7 @@ from raftq.api.request.listener import Listener
 from raftq.api.request.routing import RequestPlan, Route, Router, plan_request
 from raftq.api.route_table import ROUTES
 from raftq.api.sqs import route as sqs
+from raftq.queues.replies import Effect
 from raftq.replication.replica import ForwardLimitReached, Halted, NotLeader, ReplicaError
 from raftq.storage.errors import EnvironmentDamaged
 
@@ -60,8 +61,6 @@ class Api:
         self.listener = Listener(self.shared, self.handle)
         #: Set when the last request in flight has completed. None until `drain` is called.
         self._idle: asyncio.Event | None = None
-        #: Callback for the replica: an applied log entry has changed which messages are ready, so long polls may wake.
-        self.on_effects = self.shared.waiters.on_effects
         #: Callback for the replica: an applied log entry has completed messages whose outcome (acked or dead) is
         #: stored, so requests that wait for that outcome may wake.
         self.on_completed = self.shared.completions.on_completed
@@ -111,6 +110,11 @@ class Api:
     async def on_peer_request(self, name: str, data: bytes) -> bytes:
         """Handle a request from another node of the cluster, and return the response. Raises ReplicaError."""
         return await peer_handlers.handle_peer_request(self.shared, name, data)
+
+    def on_effects(self, effects: list[Effect]) -> None:
+        """Callback for the replica: an applied log entry has made messages ready, so long polls may wake."""
+        self.shared.waiters.on_effects(effects)
+        self.shared.completions.on_effects(effects)
 
     def on_role(self, role: str, leader: str | None, term: int) -> None:
         """Callback for the replica: the leader or the term has changed, or wake-ups of long polls may have been lost.

@@ -310,6 +310,7 @@ class Client(SyncClient[AsyncClient]):
         reason: str | None = None,
         group: str | None = None,
         batch: str | None = None,
+        wait_seconds: float = 0.0,
         consistency: Consistency = "linearizable",
     ) -> Page:
         """Return a page of the queue's messages without leasing them. For the next page, pass `Page.cursor`.
@@ -318,7 +319,7 @@ class Client(SyncClient[AsyncClient]):
         until the cursor is None.
 
         Args:
-            state: "ready", "delayed" or "leased".
+            state: "ready", "delayed", "leased" or "any". With "any", the last page has a cursor for later messages.
             limit: Maximum number of messages on the page.
             cursor: The `cursor` of the previous page. Omit it for the first page.
             text: Only messages with this text in their body, attributes, group key, batch name or failure reason.
@@ -327,6 +328,7 @@ class Client(SyncClient[AsyncClient]):
                 reason are ignored.
             group: Only messages with exactly this group key.
             batch: Only parts of the batch with exactly this name.
+            wait_seconds: With the state "any", wait up to this long until the queue has a message after `cursor`.
 
         Raises:
             NotFound: The queue does not exist.
@@ -342,6 +344,7 @@ class Client(SyncClient[AsyncClient]):
                 reason=reason,
                 group=group,
                 batch=batch,
+                wait_seconds=wait_seconds,
                 consistency=consistency,
             )
         )

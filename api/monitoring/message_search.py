@@ -16,7 +16,7 @@ from raftq.api.http import identifiers, problems, response_schemas
 from raftq.api.http.response_schemas import Count, MessagePage, ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.monitoring import failure_reasons
-from raftq.api.request import grants
+from raftq.api.request import completion_wait, grants
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import (
     PAGE_BYTES_MAX,
@@ -25,6 +25,7 @@ from raftq.api.request.reads import (
     name_parameter,
     requested_view,
     require_unpartitioned_queue,
+    seconds_parameter,
 )
 from raftq.api.request.search_text import search_forms
 from raftq.api.routes.messages import job_status, large_json, message_responses
@@ -44,6 +45,8 @@ _QUEUE_PAGE_RECORDS_MAX, _NAMESPACE_PAGE_RECORDS_MAX = 200 * RECORDS_PER_STEP, 5
 #: Searching this many bytes for a text counts as reading one record. Otherwise a page of large messages would take
 #: longer than a client waits for it.
 _TEXT_BYTES_PER_RECORD = 2048
+#: Poll interval of a request with `wait`. A message that cannot be leased at once wakes no request.
+_POLL_SECONDS = 5.0
 
 _State = MessageState | Literal["any"]
 
@@ -77,15 +80,18 @@ class _Hit(NamedTuple):
 
 
 async def peek(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}/messages?state=&text=&filter=&reason=&group=&batch=&limit=&cursor=&consistency=: Look at
-    messages without leasing them. A page of up to 25 shows one point in time. With `text`, `filter`, `reason`, `group`
-    or `batch`, a page ends after a few thousand messages, and may be empty although there are more: continue with its
-    cursor.
+    """GET /v1/queues/{queue}/messages?state=&text=&filter=&reason=&group=&batch=&limit=&cursor=&wait=&consistency=:
+    Look at messages without leasing them. A page of up to 25 shows one point in time. With `text`, `filter`, `reason`,
+    `group` or `batch`, a page ends after a few thousand messages, and may be empty although there are more: continue
+    with its cursor. With `state=any`, `wait` delays the response until the queue has a message after the cursor.
     """
     queue, replica = ctx.queue, ctx.node.replica
     state = ctx.query.get("state", "ready")
     if state not in STATES:
         raise problems.invalid("query.state", f"give one of {', '.join(STATES)}")
+    wait_seconds = seconds_parameter(ctx, "wait", minimum=0, maximum=ctx.node.limits.wait_seconds)
+    if wait_seconds and state != "any":
+        raise problems.invalid("query.wait", "give it only with state=any")
     limit = int_parameter(ctx, "limit", 10, minimum=1, maximum=PAGE_MAX)
     page, cursor = _Page(ctx, limit, _QUEUE_PAGE_RECORDS_MAX), ctx.query.get("cursor")
     # A small page without search conditions is read without yielding to the event loop, so it shows one point in time.
@@ -105,8 +111,18 @@ async def peek(ctx: RequestContext) -> Response:
                 return
             yield page.charge(RECORDS_PER_STEP)
 
+    def is_at_end(key: str) -> bool:
+        nonlocal cursor
+        require_unpartitioned_queue(replica.stale(), key)
+        found, end = replica.stale().peek(key, "any", 1, cursor)
+        if not found:
+            cursor = end  # so `cursor=end` means the end at the start of the request
+        return not found
+
     await requested_view(ctx)
     try:
+        if wait_seconds and is_at_end(queue):
+            await completion_wait.wait(ctx, queue, wait_seconds, _POLL_SECONDS, is_at_end)
         await _scan(ctx, read())
     except ValueError:
         raise problems.invalid("query.cursor", "give the cursor of an earlier page, unchanged") from None

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import TypeVar
 
 from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
 from raftq.queues.records import MessagePosition
 
+#: A string is the key of a queue. The request then waits for a new message in that queue.
+_Position = TypeVar("_Position", bound=MessagePosition | str)
+
 
 async def wait(
     ctx: RequestContext,
-    position: MessagePosition,
+    position: _Position,
     wait_seconds: float,
     poll_seconds: float,
-    is_live: Callable[[MessagePosition], bool],
+    is_live: Callable[[_Position], bool],
 ) -> None:
     """Wait until the message or batch at `position` completes, for at most `wait_seconds`. Raises Problem.
 

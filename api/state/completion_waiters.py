@@ -1,4 +1,4 @@
-"""Tracks the requests that wait for a message to complete, for example to be acked.
+"""Tracks the requests that wait for a message to complete, for example to be acked, or that follow a queue.
 
 Each node wakes the requests that it serves when it applies the log entry that completes the message.
 """
@@ -12,13 +12,14 @@ from contextlib import contextmanager
 from raftq.api.state.loop_throttle import wake
 from raftq.queues.features.results import CompletedRange
 from raftq.queues.records import MessagePosition
+from raftq.queues.replies import Effect
 
 
 class CompletionWaiters:
     def __init__(self) -> None:
         #: (queue number, priority, sequence number) under which a message was first enqueued -> the futures of the
-        #: requests that wait for it to complete.
-        self._waiting: dict[MessagePosition, set[asyncio.Future[None]]] = {}
+        #: requests that wait for it to complete. Under the key of a queue, requests wait for its next message.
+        self._waiting: dict[MessagePosition | str, set[asyncio.Future[None]]] = {}
 
     def on_completed(self, completed: Iterable[CompletedRange]) -> None:
         """Wake the requests that wait for these messages, which the applied log entry has completed."""
@@ -27,8 +28,14 @@ class CompletionWaiters:
                 for future in self._waiting.get((queue, priority, number), ()):
                     wake(future)
 
+    def on_effects(self, effects: Iterable[Effect]) -> None:
+        """Wake the requests that follow the queues in which the applied log entry has made messages ready."""
+        for effect in effects if self._waiting else ():
+            for future in self._waiting.get(effect.queue, ()):
+                wake(future)
+
     @contextmanager
-    def watching(self, position: MessagePosition) -> Iterator[asyncio.Future[None]]:
+    def watching(self, position: MessagePosition | str) -> Iterator[asyncio.Future[None]]:
         """Yield a future that is done when the message completes.
 
         To miss no wake-up, check the message's state only inside the `with` block.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from typing import Any, Unpack
+from urllib.parse import urlencode
 
 from raftq.client.connection.request_ids import FRESH, RequestId, RequestOptions, reply_cache_seconds, request_fields
 from raftq.client.connection.request_retries import ApiRequest
@@ -168,6 +169,7 @@ class MessageOperations(BaseOperations, SettleOperations):
         reason: str | None = None,
         group: str | None = None,
         batch: str | None = None,
+        wait_seconds: float = 0.0,
         consistency: Consistency = "linearizable",
     ) -> Page:
         """Return a page of the queue's messages without leasing them. For the next page, pass `Page.cursor`.
@@ -176,7 +178,7 @@ class MessageOperations(BaseOperations, SettleOperations):
         until the cursor is None.
 
         Args:
-            state: "ready", "delayed" or "leased".
+            state: "ready", "delayed", "leased" or "any". With "any", the last page has a cursor for later messages.
             limit: Maximum number of messages on the page.
             cursor: The `cursor` of the previous page. Omit it for the first page.
             text: Only messages with this text in their body, attributes, group key, batch name or failure reason.
@@ -185,6 +187,7 @@ class MessageOperations(BaseOperations, SettleOperations):
                 reason are ignored.
             group: Only messages with exactly this group key.
             batch: Only parts of the batch with exactly this name.
+            wait_seconds: With the state "any", wait up to this long until the queue has a message after `cursor`.
 
         Raises:
             NotFound: The queue does not exist.
@@ -196,8 +199,25 @@ class MessageOperations(BaseOperations, SettleOperations):
             raise ValueError(f"{'group' if group == '' else 'batch'} must not be empty: name one, or leave it out")
         accepts = json.dumps(dict(filter)) if filter else None
         query = {"state": state, "limit": limit, "cursor": cursor, "text": text, "filter": accepts, "reason": reason}
+        check_seconds(wait_seconds=wait_seconds)
+        is_stale = consistency == "stale"
+        query = {"group": group, "batch": batch, **query, "consistency": consistency if is_stale else None}
+        given = {name: value for name, value in query.items() if value not in (None, "")}
+
+        def build_request(seconds: float) -> tuple[str, None]:
+            wait = {"wait": f"{seconds:.3f}"} if seconds else {}
+            return queue_path(queue, f"/messages?{urlencode(given | wait)}"), None
+
+        request = ApiRequest(
+            "GET",
+            *build_request(wait_seconds),
+            idempotent=True,
+            any_node=is_stale,
+            wait_seconds=wait_seconds,
+            for_retry=build_request if wait_seconds else None,
+        )
         try:
-            return await self._get(queue_path(queue, "/messages"), Page, consistency, group=group, batch=batch, **query)
+            return await self._exchange(request, Page)
         except Refused as error:
             name = (unknown_field(error) or "").removeprefix("query.")
             if name not in ("group", "batch"):
