@@ -1,7 +1,7 @@
 # Development tasks. `make help` lists the common targets; CONTRIBUTING.md names the others.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench cost lint format types contracts check hostile fuzz lock audit release publish stream client stalls crowd docker-test drill filecopy compared deadletters underfire power rolling upgrades openapi pairs simulate swarm teeth chaos soak chaos-teeth ci-cluster ci-slow ci-extended docs site test-site clean
+.PHONY: help setup run test test-changed test-long test-lowest test-django test-celery test-browser screenshots test-bench cost lint format types contracts check hostile fuzz lock audit release publish stream client stalls crowd docker-test drill filecopy compared deadletters underfire power rolling upgrades openapi pairs simulate swarm teeth chaos soak chaos-teeth ci-cluster ci-slow ci-extended docs site test-site clean
 
 # raftq and its tests start many processes: with cached bytecode, each starts in half the time.
 unexport PYTHONDONTWRITEBYTECODE
@@ -87,6 +87,14 @@ test-lowest: $(LOWEST)/.installed
 # Test the task backend with Django 6, which needs Python 3.12 or newer. `make test` runs the same with Django 5.2.
 test-django: $(DJANGO)/.installed
 	$(DJANGO)/bin/pytest tests/django
+
+# The Celery transport with the two newest versions of Celery, side by side. Each is installed on top of .venv.
+test-celery: $(DEVELOP)
+	$(MAKE) --jobs=2 test-celery-5.6 test-celery-5.7
+
+test-celery-%: $(DEVELOP)
+	.venv/bin/uv pip install --quiet --python .venv/bin/python --target .venv/celery-$* 'celery==$*.*' 'kombu==$*.*'
+	PYTHONPATH="$(CURDIR)/.venv/celery-$*" .venv/bin/pytest tests/celery
 
 # Test the dashboard in Chromium, against a real cluster. ONLY=stories selects tests by name.
 test-browser: $(INSTALLED)-browser

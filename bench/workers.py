@@ -1,7 +1,7 @@
 """`make workers`: benchmark of raftq's workers against Celery and Dramatiq, with jobs that do nothing.
 
 A raftq job is stored on the disks of three nodes, and is acked when it is done. The others use Redis without
-persistence. Dramatiq acks a job when it is done, and Celery is configured to do so.
+persistence. Dramatiq acks a job when it is done, and Celery is configured to do so. One row runs Celery on raftq.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ RAFTQ: Final[Mapping[str, tuple[str, bool]]] = {
     "raftq, asyncio, 50 at a time": ("concurrency=50", True),
 }
 CELERY: Final = "Celery, 2 processes"
+CELERY_8: Final = "Celery, 8 processes"
+CELERY_ON_RAFTQ: Final = "Celery on raftq, 8 processes"
 DRAMATIQ: Final = "Dramatiq, 8 threads"
 #: Share of the jobs that is left out of the measurement, while the worker starts and reaches a steady rate.
 _WARMUP_SHARE: Final = 0.2
@@ -44,9 +46,11 @@ worker = Worker("{url}", processes=2 if {processes} else None)
 """
 _CELERY_PROGRAM = """
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from celery import Celery
+import raftq.celery
 
-app = Celery(broker="redis://127.0.0.1:{port}/0")
+app = Celery(broker="{broker}")
 app.conf.task_acks_late = True
 app.conf.task_ignore_result = True
 
@@ -54,8 +58,9 @@ app.conf.task_ignore_result = True
 def job(number): ...
 
 if __name__ == "__main__":
-    for number in range(int(sys.argv[1])):
-        job.delay(number)
+    job.delay(0)
+    with ThreadPoolExecutor(10) as pool:
+        list(pool.map(job.delay, range(1, int(sys.argv[1]))))
 """
 _DRAMATIQ_PROGRAM = """
 import sys
@@ -83,7 +88,8 @@ def run(
     folder: Path, *, jobs: Annotated[int, "per measurement"] = 6000, rounds: Annotated[int, "over all workers"] = 5
 ) -> BenchmarkResult:
     """Compare raftq's workers with those of Celery and Dramatiq."""
-    port, results = free_port(), {name: list[WorkerResult]() for name in (CELERY, DRAMATIQ, *RAFTQ)}
+    port = free_port()
+    results = {name: list[WorkerResult]() for name in (CELERY, CELERY_8, CELERY_ON_RAFTQ, DRAMATIQ, *RAFTQ)}
     with ExitStack() as stack:
         nodes = stack.enter_context(cluster.running(folder))
         redis = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--appendonly", "no"]
@@ -91,7 +97,9 @@ def run(
         cluster.wait_until(lambda: cluster.is_listening(port), "redis-server listens")
         for round_index in range(rounds):
             print_progress(f"round {round_index + 1}")
-            results[CELERY].append(_celery(nodes.folder, port, jobs))
+            results[CELERY].append(_celery(nodes.folder, port, jobs, 2))
+            results[CELERY_8].append(_celery(nodes.folder, port, jobs, 8))
+            results[CELERY_ON_RAFTQ].append(_celery_on_raftq(nodes, jobs, 8))
             results[DRAMATIQ].append(_dramatiq(nodes.folder, port, jobs))
             for name in RAFTQ:
                 results[name].append(_raftq(nodes, name, round_index, jobs))
@@ -113,23 +121,35 @@ def build_result(results: Mapping[str, Sequence[WorkerResult]], jobs: int) -> Be
     ]
     text = (
         f"Each worker runs {jobs:,} jobs that do nothing. The broker of Celery and Dramatiq is a Redis server that "
-        "writes nothing to disk. The workers with threads have one process. A ratio compares two measurements from the "
-        f"same round. {describe_rounds(len(results[CELERY]))}"
+        "writes nothing to disk, unless the row names raftq. The workers with threads have one process. A ratio "
+        f"compares two measurements from the same round. {describe_rounds(len(results[CELERY]))}"
     )
     threads, processes = "raftq, 5 threads (the default)", "raftq, 2 processes"
     thresholds = [
         at_least(f"{threads}, lowest round", min(ratios(threads, DRAMATIQ)), 2.0, "of Dramatiq's rate"),
         at_least(processes, system_stats.median(ratios(processes, CELERY)), 3.0, "of Celery's rate"),
+        at_least(CELERY_ON_RAFTQ, system_stats.median(ratios(CELERY_ON_RAFTQ, CELERY_8)), 0.8, "of its rate on Redis"),
     ]
     return BenchmarkResult([Table(head, rows), text], thresholds)
 
 
-def _celery(folder: Path, port: int, jobs: int) -> WorkerResult:
-    (folder / "celery_jobs.py").write_text(_CELERY_PROGRAM.format(port=port))
+def _celery(folder: Path, port: int, jobs: int, processes: int) -> WorkerResult:
+    broker = f"redis://127.0.0.1:{port}/0"
+    return _measure_celery(folder, broker, lambda: _redis_sum(port, "LLEN celery", "HLEN unacked"), jobs, processes)
+
+
+def _celery_on_raftq(nodes: Cluster, jobs: int, processes: int) -> WorkerResult:
+    leader = nodes.leader()
+    broker = leader.api_url.replace("http:", "raftq:")
+    return _measure_celery(nodes.folder, broker, lambda: _unfinished(nodes, leader, "celery"), jobs, processes)
+
+
+def _measure_celery(folder: Path, broker: str, left: Callable[[], int], jobs: int, processes: int) -> WorkerResult:
+    (folder / "celery_jobs.py").write_text(_CELERY_PROGRAM.format(broker=broker))
     subprocess.run([sys.executable, "celery_jobs.py", str(jobs)], cwd=folder, check=True)
-    options = ["--concurrency", "2", "--loglevel", "ERROR", "--without-gossip", "--without-mingle"]
+    options = ["--concurrency", str(processes), "--loglevel", "ERROR", "--without-gossip", "--without-mingle"]
     command = [cluster.find_command("celery"), "-A", "celery_jobs", "worker", *options]
-    return _measure_worker(command, folder, lambda: _redis_sum(port, "LLEN celery", "HLEN unacked"), jobs)
+    return _measure_worker(command, folder, left, jobs)
 
 
 def _dramatiq(folder: Path, port: int, jobs: int) -> WorkerResult:
@@ -162,12 +182,13 @@ def _raftq(nodes: Cluster, name: str, round_index: int, jobs: int) -> WorkerResu
     for first in range(0, jobs, 1000):
         messages = [{"body": number} for number in range(first, min(first + 1000, jobs))]
         nodes.request("POST", f"/v1/queues/{queue}/messages", {"messages": messages})
+    command = [cluster.find_command("raftq"), "worker", "raftq_jobs:worker"]
+    return _measure_worker(command, nodes.folder, lambda: _unfinished(nodes, leader, queue), jobs)
 
-    def left() -> int:
-        stats = nodes.request("GET", f"/v1/queues/{queue}/stats", node=leader)
-        return int(stats["ready"] + stats["leased"])
 
-    return _measure_worker([cluster.find_command("raftq"), "worker", "raftq_jobs:worker"], nodes.folder, left, jobs)
+def _unfinished(nodes: Cluster, leader: cluster.Node, queue: str) -> int:
+    stats = nodes.request("GET", f"/v1/queues/{queue}/stats", node=leader)
+    return int(stats["ready"] + stats["leased"])
 
 
 def _measure_worker(command: Sequence[str], folder: Path, left: Callable[[], int], jobs: int) -> WorkerResult:

@@ -22,6 +22,7 @@ def test_every_kind_of_worker_does_all_jobs(tmp_path: Path) -> None:
 
 def test_the_lowest_round_decides_against_dramatiq_and_the_median_against_celery() -> None:
     rates = {workers.CELERY: (100, 100, 100), workers.DRAMATIQ: (100, 400, 100)}
+    rates |= {workers.CELERY_8: (200, 200, 200), workers.CELERY_ON_RAFTQ: (100, 180, 300)}
     rates |= dict.fromkeys(workers.RAFTQ, (200, 400, 500))
     results = {name: [workers.WorkerResult(rate, 0.1) for rate in rounds] for name, rounds in rates.items()}
-    assert [threshold.value for threshold in workers.build_result(results, 1000).thresholds] == [1.0, 4.0]
+    assert [threshold.value for threshold in workers.build_result(results, 1000).thresholds] == [1.0, 4.0, 0.9]

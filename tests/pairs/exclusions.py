@@ -75,6 +75,14 @@ INEXPRESSIBLE = [
     f"{_TASKS}, access=sender elsewhere",
     f"{_TASKS}, handler=bulk|Recorder|SQS consumer",
     "send=Django task, codec=sender only",
+    # Celery has a priority and a delay, and its own worker, which can only ack, requeue or reject a task.
+    "send=Celery task, option=attributes|expiry|dedup id|unique job|replace key|follow-up|error callback",
+    "send=Celery task, option=batch part|JSON text",
+    "send=Celery task, body=pydantic",
+    "send=Celery task, access=sender elsewhere",
+    "send=Celery task, failure=pause|pause of a group|release with a reason",
+    "send=Celery task, meanwhile=check",
+    *(f"send=Celery task, {table}=*" for table in ("group", "codec", "handler", "kinds", "lifespan", "checkpoint")),
     # The recorder replaces the cluster, so there are no keys, no commands of an operator, and only some settings.
     "handler=Recorder, send=concurrent requests|late attempt|stream|command|schedule|SQS|SNS",
     "handler=Recorder, option=dedup id|unique job|replace key",

@@ -24,7 +24,7 @@ from raftq.cli.backups.restore_queue import open_backup
 from raftq.cli.main import run as run_command
 from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
-from tests.pairs import services, sqs_consumer
+from tests.pairs import celery_tasks, services, sqs_consumer
 from tests.pairs.events import EVENT, FAILURE, LATE, MEANWHILE, nothing
 from tests.pairs.program import ACCESS, NEVER_SECONDS, PROGRAM_VARIABLE, SECRET, Program
 from tests.pairs.sending import SEND, json_text
@@ -168,6 +168,8 @@ class Scenario(Program):
             self.admin.resume(self.queue)
         if self.rows["send"].startswith("Django task"):
             self.run_task_worker(self.queue)
+        elif self.rows["send"] == "Celery task":
+            celery_tasks.drain(self)
         elif self.rows["handler"] == "SQS consumer" and mode != "reject":
             sqs_consumer.drain(self)
             self.run_worker(self.worker, self.after_queue)

@@ -14,7 +14,7 @@ from raftq import AsyncClient, Enqueue, OutcomeUnknown, Schedule, outbox
 from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, Response
 from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
-from tests.pairs import services
+from tests.pairs import celery_tasks, services
 from tests.pairs.program import SECRET
 
 if TYPE_CHECKING:
@@ -279,6 +279,7 @@ SEND = {
     "SQLite outbox": Sender(by_sqlite_outbox, ("outbox.enqueue",)),
     "PostgreSQL outbox": Sender(by_postgres_outbox, ("outbox.enqueue",)),
     "Django outbox": Sender(by_django_outbox, ("outbox.enqueue",)),
+    "Celery task": Sender(celery_tasks.send, (), 2**20 - 4000),
     "Django task": Sender(by_django_task, ("RaftqBackend.enqueue",), 2**20 - 1000),
     "Django task in a transaction": Sender(by_django_transaction, ("RaftqBackend.enqueue",), 2**20 - 1000),
 }

@@ -1,0 +1,85 @@
+"""The client that all of kombu's connections in a process share. It remembers the nodes when kombu reconnects."""
+
+from __future__ import annotations
+
+import atexit
+import os
+from collections.abc import Coroutine
+from typing import Any, TypeVar
+
+from kombu.exceptions import OperationalError
+
+from raftq.celery import broadcasts, routing
+from raftq.celery.settings import Settings
+from raftq.client.blocking.sync_base import LoopThread
+from raftq.client.client import AsyncClient
+from raftq.client.connection.request_retries import Patience
+from raftq.client.errors import OutcomeUnknown, RaftqError, Unavailable
+from raftq.client.models import NewMessage
+from raftq.client.transactions import Enqueue
+
+T = TypeVar("T")
+
+#: kombu retries after these errors, and finally raises OperationalError.
+CONNECTION_ERRORS = (Unavailable, OutcomeUnknown)
+#: The key has the process id. A forked child keeps its parent's entries, so that it never closes their sockets.
+_brokers: dict[tuple[int, Settings], Broker] = {}
+
+
+def broker_for(settings: Settings) -> Broker:
+    key = os.getpid(), settings
+    return _brokers.get(key) or _brokers.setdefault(key, Broker(settings))
+
+
+@atexit.register
+def close_brokers() -> None:
+    for key in [key for key in _brokers if key[0] == os.getpid()]:
+        _brokers.pop(key).close()
+
+
+class Broker:
+    def __init__(self, settings: Settings) -> None:
+        patience = Patience(timeout_seconds=settings.timeout_seconds)
+        self.client = AsyncClient(
+            settings.urls,
+            namespace=settings.namespace,
+            token=settings.token,
+            ca_file=settings.ca_file,
+            patience=patience,
+        )
+        self.broadcasts = broadcasts.Broadcasts(self.client)
+        self._thread = LoopThread(self.client, patience)
+        self.is_closed = False
+
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Run the coroutine in the background thread. A refusal raises OperationalError, which kombu does not retry."""
+        try:
+            return self._thread.run(coroutine)
+        except CONNECTION_ERRORS:
+            raise
+        except RaftqError as error:
+            raise OperationalError(str(error)) from error
+
+    def publish(self, message: NewMessage, exchange: str, routing_key: str, request_id: str) -> None:
+        name = routing.valid_name(exchange or routing_key)
+        if not exchange:
+            self.run(self.client.enqueue(name, [message], request_id=request_id))
+        elif broadcasts.is_for_events(exchange):
+            self.run(self.broadcasts.add_event(name, message))
+        elif broadcasts.is_for_control(exchange):
+            self.run(self.broadcasts.declare(name))
+            self.run(self.client.enqueue(name, [broadcasts.expiring(message)], request_id=request_id))
+        else:
+            shared = routing.valid_name(exchange + broadcasts.QUEUE_SUFFIX)
+            queues = self.run(routing.route(self.client, name, routing_key))
+            copies = [Enqueue(each, [broadcasts.expiring(message) if each == shared else message]) for each in queues]
+            self.run(self.client.transact(copies, request_id=request_id))
+
+    def flush_events(self) -> None:
+        if self.broadcasts.has_events:
+            self.run(self.broadcasts.flush_events())
+
+    def close(self) -> None:
+        self.flush_events()
+        self.is_closed = True
+        self._thread.close()

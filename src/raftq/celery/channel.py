@@ -1,0 +1,225 @@
+"""The methods of an AMQP channel, as kombu calls them."""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, NoReturn
+
+from amqp.protocol import queue_declare_ok_t
+from celery.exceptions import ImproperlyConfigured
+from celery.utils.nodenames import WORKER_DIRECT_EXCHANGE
+from kombu import Message
+from kombu.exceptions import ChannelError, OperationalError
+from kombu.transport import base
+
+from raftq.celery import broadcasts, envelope, routing
+from raftq.celery.broadcasts import Listener
+from raftq.celery.broker import Broker, broker_for
+from raftq.celery.receiver import Received, Receiver, Verb
+from raftq.celery.routing import valid_name
+from raftq.celery.settings import Settings
+from raftq.client.errors import NotFound
+
+EXCHANGE_TYPES: Final = frozenset(("direct", "topic", "fanout"))
+#: Every queue has priorities, and is replicated.
+_HARMLESS_ARGUMENTS: Final = frozenset(("x-max-priority", "x-queue-type"))
+_RPC_QUEUE: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_REQUEST_ID: Final = "raftq_request_id"
+
+
+class Declarations:
+    """What the channels of one connection have declared."""
+
+    def __init__(self) -> None:
+        self.exchange_types: dict[str, str] = {}
+        #: Temporary queue -> its arguments. Only its binding shows whether it is a listener, or holds tasks.
+        self.temporary: dict[str, dict[str, Any]] = {}
+        self.listeners: dict[str, Listener] = {}
+
+
+class Channel(base.StdChannel):
+    def __init__(self, connection: Any, settings: Settings, declared: Declarations) -> None:
+        #: The transport, or None after `close`. kombu reads this attribute.
+        self.connection = connection
+        self._settings, self._declared, self._pid = settings, declared, os.getpid()
+        self._consumers: dict[str, tuple[Callable[[Message], object], bool]] = {}
+        self.receiver = Receiver(self._broker, settings.lease_seconds, self._hand_over, self._wake)
+        self._has_consumed = False
+
+    @property
+    def _broker(self) -> Broker:
+        return broker_for(self._settings)
+
+    @property
+    def _is_usable(self) -> bool:
+        """False in a forked child, which must leave its parent's tasks alone."""
+        return self._pid == os.getpid() and not self.receiver.broker.is_closed
+
+    # Declarations
+
+    def exchange_declare(self, exchange: str, type: str = "direct", arguments: Any = None, **_: Any) -> None:  # noqa: A002
+        if type not in EXCHANGE_TYPES or arguments:
+            raise ImproperlyConfigured(f"exchange {exchange}: raftq has direct, topic and fanout, without arguments")
+        self._declared.exchange_types[exchange] = type
+
+    def prepare_queue_arguments(self, arguments: dict[str, Any], **options: Any) -> Any:
+        return base.to_rabbitmq_queue_arguments(arguments, **options)
+
+    def queue_declare(self, queue: str = "", passive: bool = False, arguments: Any = None, **options: Any) -> Any:
+        ready = 0
+        if passive:
+            ready = self._on_queue(self._broker.client.stats, queue)["ready"]
+        elif options.get("auto_delete") or options.get("exclusive"):
+            if _RPC_QUEUE.fullmatch(queue):
+                raise ImproperlyConfigured("raftq does not support rpc://: set result_backend to Redis or a database")
+            queue = queue or f"temporary.{secrets.token_hex(8)}"
+            self._declared.temporary[queue] = arguments or {}
+        elif broadcasts.is_for_control(queue) or queue.startswith("celeryev."):
+            raise ImproperlyConfigured("raftq does not support control_queue_durable or event_queue_durable: unset it")
+        else:
+            ready = self._declare_task_queue(queue, arguments or {})
+        return queue_declare_ok_t(queue, ready, 0)
+
+    def _declare_task_queue(self, queue: str, arguments: dict[str, Any]) -> int:
+        if unsupported := sorted(arguments.keys() - _HARMLESS_ARGUMENTS):
+            raise ImproperlyConfigured(
+                f"queue {queue}: raftq does not support {', '.join(unsupported)}. Remove the argument, and set "
+                "limits, retention and dead letters with `raftq queues set`"
+            )
+        return self._broker.run(routing.declare_queue(self._broker.client, valid_name(queue)))
+
+    def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
+        broker, declared, key = self._broker, self._declared, routing_key or ""
+        kind, target = declared.exchange_types.get(exchange, "direct"), valid_name(queue)
+        is_internal = broadcasts.is_for_control(exchange) or broadcasts.is_for_events(exchange)
+        if is_internal or (kind == "fanout" and queue in declared.temporary):
+            target = valid_name(exchange if is_internal else exchange + broadcasts.QUEUE_SUFFIX)
+            if queue not in declared.listeners:
+                listener = Listener(broker.client, broker.broadcasts, target, kind)
+                broker.run(listener.start())
+                declared.listeners[queue] = listener
+            declared.listeners[queue].binding_keys |= {key}
+        elif queue in declared.temporary:  # tasks are stored durably, whatever their queue asks for
+            self._declare_task_queue(queue, declared.temporary[queue])
+        # Celery sends to a worker's own queue by name, and a topic has too few subscriptions for all workers.
+        if not is_internal and exchange not in ("", WORKER_DIRECT_EXCHANGE.name):
+            broker.run(routing.bind(broker.client, valid_name(exchange), kind, target, key))
+
+    def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
+        if listener := self._declared.listeners.get(queue):
+            listener.binding_keys -= {routing_key}
+        else:
+            self._broker.run(routing.unbind(self._broker.client, valid_name(exchange), valid_name(queue), routing_key))
+
+    def queue_purge(self, queue: str, **_: Any) -> Any:
+        return 0 if queue in self._declared.listeners else self._on_queue(self._broker.client.purge_queue, queue)
+
+    def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
+        if if_unused or if_empty:
+            raise NotImplementedError("raftq cannot delete a queue with if_unused or if_empty")
+        if self._declared.listeners.pop(queue, None) is None:
+            self._on_queue(self._broker.client.delete_queue, queue)
+
+    def after_reply_message_received(self, queue: str) -> None:
+        self._declared.listeners.pop(queue, None)
+        self._declared.temporary.pop(queue, None)
+
+    def _on_queue(self, operation: Callable[[str], Any], queue: str) -> Any:
+        try:
+            return self._broker.run(operation(valid_name(queue)))
+        except OperationalError as error:
+            if isinstance(error.__cause__, NotFound):
+                raise ChannelError(f"NOT_FOUND - no queue {queue!r}", reply_code=404) from error
+            raise
+
+    # Sending
+
+    def prepare_message(
+        self,
+        body: str | bytes,
+        priority: int | None = None,
+        content_type: str | None = None,
+        content_encoding: str | None = None,
+        headers: dict[str, Any] | None = None,
+        properties: dict[str, Any] | None = None,
+    ) -> dict[str, Any]:
+        # kombu passes the same `properties` object to each attempt of a publish, so all attempts get one request id.
+        properties = {} if properties is None else properties
+        properties.setdefault(_REQUEST_ID, secrets.token_hex(16))
+        sent = properties | {"priority": priority or 0}
+        content = {"body": body, "content_type": content_type, "content_encoding": content_encoding}
+        return {**content, "request_id": sent.pop(_REQUEST_ID), "headers": headers or {}, "properties": sent}
+
+    def basic_publish(self, message: dict[str, Any], exchange: str = "", routing_key: str = "", **_: Any) -> None:
+        exchange, routing_key = exchange or "", routing_key or ""
+        packed = envelope.pack(message, exchange, routing_key, reverse_priorities=self._settings.reverse_priorities)
+        self._broker.publish(packed, exchange, routing_key, message["request_id"])
+
+    # Receiving
+
+    def basic_consume(
+        self, queue: str, no_ack: bool, callback: Callable[[Message], object], consumer_tag: str, **_: Any
+    ) -> str:
+        self.connection.open_inbox()
+        self._consumers[consumer_tag], self._has_consumed = (callback, no_ack), True
+        self._broker.run(self.receiver.start(consumer_tag, self._declared.listeners.get(queue) or valid_name(queue)))
+        return consumer_tag
+
+    def basic_cancel(self, consumer_tag: str, **_: Any) -> None:
+        if self._consumers.pop(consumer_tag, None) and self._is_usable:
+            self._broker.run(self.receiver.cancel(consumer_tag))
+
+    def _hand_over(self, tag: str, received: Received) -> None:
+        if connection := self.connection:
+            connection.inbox.put(partial(self._deliver, tag, received))
+
+    def _wake(self) -> None:
+        if connection := self.connection:
+            connection.inbox.wake()
+
+    def _deliver(self, tag: str, received: Received) -> bool:
+        if isinstance(received, Exception):
+            raise OperationalError(f"cannot receive messages: {received}") from received
+        if tag not in self._consumers:
+            self._settle(received.get("delivery_tag"), "release")
+            return False
+        (callback, no_ack), message = self._consumers[tag], Message(channel=self, **received)
+        if no_ack:
+            self._settle(message.delivery_tag, "ack")
+        callback(message)
+        return True
+
+    def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, a_global: bool = False) -> None:  # noqa: ARG002
+        self.receiver.set_limit(prefetch_count)
+
+    def basic_ack(self, delivery_tag: str | None, multiple: bool = False) -> None:
+        if multiple:
+            raise NotImplementedError("raftq does not support multiple=True: ack each message")
+        self._settle(delivery_tag, "ack")
+
+    def basic_reject(self, delivery_tag: str | None, requeue: bool = False) -> None:
+        self._settle(delivery_tag, "nack" if requeue else "reject")
+
+    def _settle(self, receipt: str | None, verb: Verb) -> None:
+        if receipt is not None:  # a broadcast has no lease
+            self.receiver.settle(receipt, verb)
+
+    def _unsupported(self, *_: Any, **__: Any) -> NoReturn:
+        raise NotImplementedError(
+            "raftq does not support basic_get, basic_recover, flow, or binding and deleting exchanges: "
+            "use a kombu Consumer, or raftq's own client"
+        )
+
+    basic_get = basic_recover = flow = exchange_bind = exchange_unbind = exchange_delete = _unsupported
+
+    def close(self) -> None:
+        connection, self.connection = self.connection, None
+        if connection is not None:
+            connection.channels.remove(self)
+            self._consumers.clear()
+            if self._has_consumed and self._is_usable:
+                self._broker.run(self.receiver.close(self._settings.timeout_seconds))

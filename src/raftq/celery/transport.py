@@ -1,0 +1,79 @@
+"""kombu's entry point. A `Transport` is one connection: it creates channels, and delivers their messages to Celery."""
+
+from __future__ import annotations
+
+import os
+import time
+from typing import Any, Final
+
+from kombu import Connection
+from kombu.transport import base
+
+from raftq.celery.broker import CONNECTION_ERRORS, broker_for
+from raftq.celery.channel import EXCHANGE_TYPES, Channel, Declarations
+from raftq.celery.inbox import Inbox
+from raftq.celery.settings import DEFAULT_PORT, read_settings
+
+#: Celery's event loop gets control back after this time. The pool `solo` runs a task during its delivery, and needs the
+#: loop to ack that task and to shut down.
+_DELIVERY_SECONDS_MAX: Final = 0.01
+
+
+class Transport(base.Transport):
+    driver_type = driver_name = "raftq"
+    default_port = DEFAULT_PORT
+    connection_errors = recoverable_connection_errors = (*base.Transport.connection_errors, *CONNECTION_ERRORS)
+    implements = base.Transport.implements.extend(asynchronous=True, exchange_type=EXCHANGE_TYPES)
+
+    def __init__(self, client: Connection, **options: Any) -> None:
+        super().__init__(client, **options)
+        self._settings, self._declared = read_settings(client), Declarations()
+        self.channels: list[Channel] = []
+        #: None on a connection that only sends.
+        self.inbox: Inbox | None = None
+        self._hub: Any = None
+        self._inbox_pid: int | None = None
+
+    def establish_connection(self) -> Transport:
+        """Make one small request, because health checks rely on `ensure_connection`."""
+        broker = broker_for(self._settings)
+        broker.run(broker.client.read("/v1/cluster", dict[str, Any]))
+        return self
+
+    def create_channel(self, _connection: Transport) -> Channel:
+        self.channels.append(channel := Channel(self, self._settings, self._declared))
+        return channel
+
+    def open_inbox(self) -> Inbox:
+        if self.inbox is None:
+            self.inbox, self._inbox_pid = Inbox(), os.getpid()
+        return self.inbox
+
+    def register_with_event_loop(self, _connection: Transport, loop: Any) -> None:
+        inbox, self._hub = self.open_inbox(), loop
+
+        def deliver() -> None:
+            deadline = time.monotonic() + _DELIVERY_SECONDS_MAX
+            while inbox.deliver_next() and time.monotonic() < deadline:
+                pass
+
+        loop.add_reader(inbox.fileno(), deliver)
+
+    def drain_events(self, _connection: Transport, timeout: float | None = None) -> None:
+        """Deliver one message. At the prefetch limit, return without one, so that the caller can ack."""
+        inbox, start = self.open_inbox(), time.monotonic()
+        while not inbox.deliver_next():
+            if not inbox.wait(None if timeout is None else max(start + timeout - time.monotonic(), 0)):
+                raise TimeoutError
+            if any(channel.receiver.is_full for channel in self.channels):
+                inbox.deliver_next()
+                return
+
+    def close_connection(self, _connection: Transport) -> None:
+        for channel in list(self.channels):
+            channel.close()
+        if self.inbox is not None and self._inbox_pid == os.getpid():  # a forked child shares its parent's poller
+            if self._hub is not None:
+                self._hub.remove(self.inbox.fileno())
+            self.inbox.close()
+            self.inbox = self._hub = None

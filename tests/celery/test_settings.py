@@ -1,0 +1,49 @@
+"""Broker URLs, options and binding keys."""
+
+from __future__ import annotations
+
+import pytest
+from celery.exceptions import ImproperlyConfigured
+from kombu import Connection
+
+from raftq.celery.routing import matches
+from raftq.celery.settings import read_settings
+
+
+@pytest.mark.parametrize(
+    ("url", "expected"),
+    [
+        ("raftq://", ("http://env:1", "env", "env")),
+        ("raftq://[::1]", ("http://[::1]:7701", "env", "env")),
+        ("raftqs://:t@a:1/shop;raftqs://b:2", ("https://a:1,https://b:2", "shop", "t")),
+    ],
+)
+def test_a_url_keeps_its_meaning_when_kombu_reconnects(monkeypatch, url, expected):
+    for name, value in {"URL": "http://env:1", "NAMESPACE": "env", "TOKEN": "env"}.items():
+        monkeypatch.setenv(f"RAFTQ_{name}", value)
+    connection = Connection(url)
+    assert read_settings(connection)[:3] == expected
+    connection.maybe_switch_next()
+    assert read_settings(connection.clone())[:3] == expected
+
+
+@pytest.mark.parametrize(
+    ("arguments", "text"),
+    [
+        ({"transport_options": {"visibility_timeout": 60}}, "no option visibility_timeout"),
+        ({"transport_options": {"lease_seconds": "60"}}, "positive number"),
+        ({"ssl": True}, "raftqs://"),
+        ({"userid": "rq_token"}, "after a colon"),
+    ],
+)
+def test_an_option_without_effect_is_refused(arguments, text):
+    with pytest.raises(ImproperlyConfigured, match=text):
+        read_settings(Connection("raftq://a", **arguments))
+
+
+@pytest.mark.parametrize(
+    ("pattern", "matching"),
+    [("*", "a ab"), ("a.*", "a.b"), ("a.#", "a a.b a.b.c"), ("#.b.#", "a.b a.b.c"), ("*.#.c", "a.b.c"), ("a*", "")],
+)
+def test_topic_patterns_match_whole_words(pattern, matching):
+    assert [key for key in ("", "a", "ab", "a.b", "a.b.c") if matches("topic", pattern, key)] == matching.split()

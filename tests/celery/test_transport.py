@@ -1,0 +1,165 @@
+"""Celery's producers and kombu's consumers against a real node. `make test-celery` runs these in CI."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from datetime import UTC, datetime
+
+import pytest
+from celery.exceptions import ImproperlyConfigured
+from kombu import Exchange, Queue, binding
+from kombu.common import Broadcast
+from kombu.exceptions import OperationalError
+
+from raftq import AsyncClient, OutcomeUnknown, Refused
+from raftq.bench.cluster import wait_until
+from raftq.celery import declare
+
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+
+SHOP = Exchange("shop", "topic")
+ROUTED = [Queue("one", SHOP, "a.*"), Queue("many", [binding(SHOP, "a.#"), binding(SHOP, "b")])]
+
+
+def receive(connection, queues, count, **options):
+    messages = []
+    with connection.Consumer(queues, on_message=messages.append, accept=["json", "pickle"], **options):
+        while len(messages) < count:
+            connection.drain_events(timeout=120)
+    return messages
+
+
+def test_a_task_is_readable_and_has_the_clusters_delay(site):
+    site.app().send_task("shop.add", [1, 2], {"to": "Zoë"}, countdown=900)
+    [message] = site.client.peek("celery", state="delayed").messages
+    assert all(text in json.dumps(message.body, ensure_ascii=False)[:120] for text in ("shop.add", "1, 2", "Zoë"))
+
+
+@pytest.mark.parametrize("options", [{"unknown": object()}, {"serializer": "pickle"}, {"compression": "zlib"}])
+def test_arguments_and_headers_keep_their_values(site, options):
+    app, now = site.app(), datetime.now(UTC)
+    app.send_task("job", ["é", 2**70, now], headers={"at": now}, queue="mails:ü", **options)
+    with app.connection() as connection:
+        [message] = receive(connection, [Queue("mails:ü")], 1)
+    assert (message.payload[0], message.headers["at"]) == (["é", 2**70, now], now)
+
+
+@pytest.mark.parametrize(("reverse", "order"), [(False, "950"), (True, "059")])
+def test_priorities(site, reverse, order):
+    app = site.app(options={"reverse_priorities": reverse})
+    for priority in 5, 0, 9:
+        app.send_task(str(priority), priority=priority)
+    assert site.tasks(state="ready") == list(order)
+
+
+def test_a_topic_exchange_routes_exactly_and_refuses_a_task_without_a_queue(site):
+    declare(site.app(task_queues=ROUTED))
+    app = site.app("read:shop", "produce:one", "produce:many", task_queues=ROUTED, task_default_queue="one")
+    for key in "a", "a.x", "a.x.y", "b":
+        app.send_task(key, exchange="shop", routing_key=key)
+    with pytest.raises(OperationalError, match="no queue is bound"):
+        app.send_task("c", exchange="shop", routing_key="c")
+    assert (site.tasks("one"), site.tasks("many")) == (["a.x"], ["a", "a.x", "a.x.y", "b"])
+
+
+def test_every_listener_gets_a_broadcast(site):
+    app = site.app(task_queues=[queue := Broadcast("all")])
+    with app.connection() as first, app.connection() as second:
+        for connection in first, second:
+            queue(connection).declare()
+        app.send_task("reload", queue="all")
+        assert [receive(each, [queue], 1)[0].headers["task"] for each in (first, second)] == ["reload"] * 2
+
+
+def test_a_refused_task_or_declaration_raises(site):
+    with pytest.raises(OperationalError, match="cannot create the queue celery"):
+        site.app("produce:celery").send_task("job")
+    with pytest.raises(OperationalError):
+        site.app().send_task("job", ["x" * 2**21])
+    with pytest.raises(OperationalError, match="produce"):
+        site.app("read:celery").send_task("job")
+    assert site.tasks() == []
+
+
+@pytest.mark.parametrize(
+    ("method", "route"), [("enqueue", {"queue": "celery"}), ("transact", {"queue": "one", "routing_key": "a.b"})]
+)
+def test_a_publish_that_kombu_repeats_is_stored_once(site, monkeypatch, method, route):
+    async def lose_response(*arguments, **options):
+        monkeypatch.undo()
+        await getattr(AsyncClient, method)(*arguments, **options)
+        lost.append(method)
+        raise OutcomeUnknown("lost")
+
+    app, lost = site.app(task_queues=ROUTED), []
+    monkeypatch.setattr(AsyncClient, method, lose_response)
+    for name in "first", "retry with the same id":
+        app.send_task(name, task_id="same", **route)
+    assert lost
+    assert site.tasks(route["queue"]) == ["first", "retry with the same id"]
+
+
+@pytest.mark.parametrize(
+    ("settings", "text"),
+    [
+        ({"result_backend": "rpc://"}, "rpc://"),
+        ({"task_queues": [Queue("celery", max_length=5)]}, "x-max-length"),
+        ({"task_queues": [Queue("celery", Exchange("h", "headers"))]}, "direct, topic and fanout"),
+    ],
+)
+def test_unsupported_settings_are_refused(site, settings, text):
+    with pytest.raises(ImproperlyConfigured, match=text):
+        site.app(**settings).send_task("job")
+
+
+@pytest.mark.parametrize("long_poll", ["hangs", "is refused by an older node"])
+def test_a_task_does_not_overtake_a_revoke(site, monkeypatch, long_poll):
+    async def peek(client, queue, wait_seconds=0, real=AsyncClient.peek, **options):
+        if wait_seconds and long_poll == "hangs":
+            await asyncio.Event().wait()
+        if wait_seconds:
+            raise Refused(422, {"field": "query.wait"})
+        return await real(client, queue, **options)
+
+    monkeypatch.setattr(AsyncClient, "peek", peek)
+    app = site.app()
+    with app.connection() as connection:
+        (commands := app.control.mailbox.get_queue("worker"))(connection).declare()
+        app.control.revoke(app.send_task("job").id)
+        first, _ = receive(connection, [commands, Queue("celery")], 2)
+    assert first.payload["method"] == "revoke"
+
+
+def test_a_busy_queue_does_not_starve_another_and_the_prefetch_limit_holds(site):
+    app, held, served = site.app(), [], []
+    for queue in "a" * 10 + "b" * 10:
+        app.send_task(queue, queue=queue)
+    queues = [Queue("a"), Queue("b")]
+    with app.connection() as connection, connection.Consumer(queues, on_message=held.append, prefetch_count=1):
+        while len(set(served)) < 2 or len(served) < 6:
+            while not held:
+                connection.drain_events(timeout=120)
+            connection.drain_events(timeout=120)
+            [message] = held
+            served.append(message.headers["task"])
+            held.pop().ack()
+            app.send_task(served[-1], queue=served[-1])  # so no queue ever runs empty
+            assert len(served) < 200
+
+
+def test_a_message_of_another_program_is_kept(site):
+    site.client.queue("celery").enqueue("hello")
+    (app := site.app()).send_task("job")
+    with app.connection() as connection:
+        receive(connection, [Queue("celery")], 1, no_ack=True)
+    assert [message.body for message in site.client.peek("celery", state="any").messages] == ["hello"]
+
+
+def test_a_purge_is_archived_and_control_messages_are_not(site):
+    declare(app := site.app())
+    app.send_task("job")
+    assert app.control.purge() == 1
+    wait_until(lambda: site.client.archived_purges("celery").purges, "the purge is archived")
+    modes = {queue["name"]: site.client.archive_settings(queue["name"]).mode for queue in site.client.queues()}
+    assert modes == {"celery": "on", "celery.pidbox": "off", "reply.celery.pidbox": "off", "celeryev": "off"}

@@ -1,0 +1,92 @@
+"""Real Celery workers, with the smallest grants that the manual names. `make test-celery` runs these in CI."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+
+from raftq.bench.cluster import LOG_FILE, running_process, wait_until
+from raftq.celery import declare
+
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+
+WORKER = ("consume:celery", "produce:celery", "produce:celeryev")
+CONTROL = ("read:celery.pidbox", "produce:celery.pidbox", "read:reply.celery.pidbox", "produce:reply.celery.pidbox")
+
+
+@pytest.fixture
+def start(site, tmp_path):
+    def start_worker(*flags, lease_seconds=900):
+        environment = {"CELERY_BROKER_URL": site.url(*WORKER, *CONTROL), "RAFTQ_CA": site.ca_file}
+        command = [sys.executable, "-m", "celery", "-A", "shop", "worker", "-c", "1", "-l", "info", *flags]
+        process = running_process(command, tmp_path, environment | {"LEASE_SECONDS": str(lease_seconds)})
+        return site.stack.enter_context(process)
+
+    shutil.copy(Path(__file__).with_name("shop.py"), tmp_path)
+    declare(site.app())
+    yield start_worker
+    print((tmp_path / LOG_FILE).read_text())
+
+
+def runs(folder):
+    return sorted((folder / "runs").read_text().split())
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads", "solo", "gevent"])
+def test_a_pool_runs_tasks_obeys_commands_and_sends_events(site, start, tmp_path, pool):
+    app = site.app("produce:celery", *CONTROL)
+    with site.app("read:celeryev").connection() as monitor:
+        events = []
+        receiver = app.events.Receiver(monitor, {"*": lambda event: events.append(event["type"])})
+        consumer = monitor.Consumer([receiver.queue], callbacks=[receiver._receive], no_ack=True)
+        worker = start("--pool", pool, "--task-events", *["--without-mingle"] * (pool != "prefork"))
+        for number in range(10):
+            app.send_task("job", [number], {"retries": number == 0})
+        wait_until(lambda: not site.tasks(), "all tasks are acked")
+        assert wait_until(lambda: app.control.ping(limit=1, timeout=5), "the worker responds")
+        app.control.revoke("unwanted", reply=pool == "gevent", limit=1, timeout=120)
+        app.send_task("job", ["revoked"], task_id="unwanted")
+        wait_until(lambda: not site.tasks(), "the revoked task is acked")
+        worker.terminate()
+        with consumer:
+            while "task-received" not in events:
+                monitor.drain_events(timeout=120)
+    assert runs(tmp_path) == list("00123456789")
+
+
+def test_a_restart_hides_no_task_and_repeats_none(site, start, tmp_path):
+    app, worker = site.app("produce:celery"), start("--without-mingle")
+    app.send_task("job", ["slow", "go"])
+    wait_until(lambda: runs(tmp_path), "the task runs")
+    worker.terminate()
+    wait_until(lambda: "Warm shutdown" in (tmp_path / LOG_FILE).read_text(), "the worker stops")
+    for number in range(3):
+        app.send_task("job", [number])
+    (tmp_path / "go").touch()
+    assert worker.wait(120) == 0
+    assert site.tasks(state="leased") == []
+    assert len(runs(tmp_path)) + len(site.tasks()) == 4
+
+
+def test_a_lease_is_extended_until_the_worker_is_killed(site, start, tmp_path):
+    def deadlines():
+        page = site.client.read("/v1/queues/celery/messages?state=leased", dict)
+        return {message["deadline_ms"] for message in page["messages"]}
+
+    worker = start("--without-mingle", "--pool=solo", lease_seconds=2)
+    site.app().send_task("job", ["slow", "never"])
+    wait_until(lambda: runs(tmp_path), "the task runs")
+    first = max(wait_until(deadlines, "the task is leased"))
+    wait_until(lambda: max(deadlines()) > first + 100, "the lease is extended")
+    os.killpg(worker.pid, signal.SIGKILL)
+    wait_until(lambda: site.tasks(state="ready"), "the task returns")
+
+
+def test_beat_and_replaced_processes_work_after_their_forks(start, tmp_path):
+    start("--without-mingle", "--beat", "--max-tasks-per-child=1")
+    wait_until(lambda: len(runs(tmp_path)) >= 2, "the periodic task has run twice")

@@ -1,0 +1,56 @@
+"""The row `Celery task`: Celery sends the messages, and the consumer of Celery's worker receives them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any
+
+from raftq import Rejected
+from tests.pairs.services import WAIT_SECONDS, wait_until
+
+if TYPE_CHECKING:
+    from tests.pairs.scenario import Scenario
+
+
+@contextmanager
+def _connected(scenario: Scenario) -> Iterator[tuple[Any, Any]]:
+    from celery import Celery
+
+    from raftq.celery.broker import close_brokers
+
+    url = f"raftq://:{scenario.token}@{scenario.url.removeprefix('http://')}/{scenario.access.handler or ''}"
+    app = Celery(broker=url, fixups=[], set_as_current=False, task_default_queue=scenario.queue)
+    app.conf.update(accept_content=["json", "pickle"], broker_transport_options={"timeout_seconds": WAIT_SECONDS})
+    try:
+        with app, app.connection() as connection:
+            yield app, connection
+    finally:
+        close_brokers()
+
+
+def send(scenario: Scenario, numbers: list[int]) -> None:
+    serializer = "pickle" if scenario.rows["body"] == "dataclass" else "json"
+    with _connected(scenario) as (app, connection):
+        for n in numbers:
+            options = {name.replace("delay_seconds", "countdown"): value for name, value in scenario.options(n).items()}
+            app.send_task("job", [scenario.body(n)], connection=connection, serializer=serializer, **options)
+
+
+def drain(scenario: Scenario) -> None:
+    def handle(payload: Any, message: Any) -> None:
+        try:
+            scenario.attempt(payload[0][0], priority=message.properties["priority"])
+        except (Rejected, ValueError) as error:
+            message.reject(requeue=not isinstance(error, Rejected))
+        else:
+            message.ack()
+
+    def is_empty() -> bool:
+        with suppress(TimeoutError):
+            while True:
+                connection.drain_events(timeout=0.05)
+        return not scenario.depth(scenario.queue)
+
+    with _connected(scenario) as (app, connection), app.amqp.TaskConsumer(connection, callbacks=[handle]):
+        wait_until("Celery's consumer has emptied the queue", is_empty)
