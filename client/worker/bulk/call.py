@@ -9,16 +9,20 @@ import asyncio
 import concurrent.futures
 import operator
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, MappingView, Sequence
 from types import CoroutineType
 from typing import Any
 
 from raftq.client.errors import Rejected
+from raftq.client.log import Log
 from raftq.client.worker.delivery import CompletedAwaitable
 from raftq.client.worker.thread_pool import LAZY, Outcome, has_type
 
 _FUTURES = asyncio.Future, concurrent.futures.Future
+_CONTAINERS = dict, list, tuple, set, frozenset, deque, MappingView
 _RULE = "return None, or a list with a result or an exception for each message"
+
+_log = Log("raftq.worker")
 
 
 class BulkCall:
@@ -63,11 +67,21 @@ class BulkCall:
         both orders give it the same outcome.
         """
         # Futures within entries, as in the two sets from `asyncio.wait`, may belong to any message.
-        for entry in entries:
-            if has_type(entry, list, tuple, set) and any(map(_may_have_failed, entry)):
+        for item in (item for entry in entries if entry is not None for item in _children(entry)):
+            if _may_have_failed(item):
                 return [self._rejection("unfinished or failed work within an entry")] * len(entries)
+            if has_type(item, BaseException):
+                _log.warning_once(
+                    f"{self._name} returned an exception within an entry, which counts as a result: to fail the "
+                    "message, return the exception itself as its entry"
+                )
         outcomes = list(map(self._outcome_of, entries, self._wants_result))
         for original, current in zip(self._originals, self.arguments, strict=True):
+            if len(current) < len(original):  # `pop(0)` is right, and cannot be told from `pop()`
+                _log.warning_once(
+                    f"{self._name} has removed items from its list. Unless its entries are in the original order, "
+                    "which `pop()` reverses, the wrong messages are acked: iterate over the list instead"
+                )
             for old, new in _moves(original, current):
                 own, other = outcomes[old], self._outcome_of(entries[new], self._wants_result[old])
                 if own.value is not other.value or type(own.error) is not type(other.error):
@@ -132,9 +146,15 @@ def _may_have_failed(item: Any) -> bool:
 
 def _items_in(value: Any, depth: int) -> Iterator[Any]:
     yield value
-    if depth and has_type(value, dict, list, tuple, set):
-        for item in [*value, *value.values()] if has_type(value, dict) else value:
+    if depth:
+        for item in _children(value):
             yield from _items_in(item, depth - 1)
+
+
+def _children(value: Any) -> list[Any]:
+    if not has_type(value, *_CONTAINERS):
+        return []
+    return [*value, *value.values()] if has_type(value, dict) else list(value)
 
 
 def _moves(original: Sequence[Any], current: Sequence[Any]) -> list[tuple[int, int]]:

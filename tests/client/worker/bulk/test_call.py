@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -62,6 +63,18 @@ def futures_as_keys(rows: list[int]):
     return dict(zip(futures(rows), rows, strict=True))
 
 
+def dict_values(rows: list[int]):
+    return dict(zip(rows, entries(rows), strict=True)).values()
+
+
+def futures_in_deque(rows: list[int]):
+    return deque(futures(rows))
+
+
+def futures_in_dicts(rows: list[int]):
+    return [{"upload": future} for future in futures(rows)]
+
+
 def generators(rows: list[int]):
     return [map(store, [row]) for row in rows]
 
@@ -87,6 +100,7 @@ forms = pytest.mark.parametrize(
         *[(function, [1, 3]) for function in (sorts_first, sorts_deliveries)],
         (sorts_last, [1, 2]),
         *[(function, [1, 2, 3]) for function in (futures_as_keys, generators, waits)],
+        *[(function, [1, 2, 3]) for function in (dict_values, futures_in_deque, futures_in_dicts)],
     ],
 )
 
@@ -148,3 +162,29 @@ def fetch(page: int):
         await eventually(lambda: worker.counts.ended.total() == 5)
     assert await dead_bodies(client) == [1]
     assert caplog.text.count("fetch has caught the TimeoutError") == 1
+
+
+def test_an_exception_within_an_entry_is_logged_once(caplog):
+    worker = Worker()
+
+    @worker.bulk_handler(QUEUE, size=2)
+    def pairs(rows: list[int]):
+        return list(zip(rows, entries(rows), strict=True))
+
+    with Recorder() as recorder:
+        pairs.enqueue_many([1] * 4)
+        recorder.work(worker)
+    assert caplog.text.count("an exception within an entry") == 1
+
+
+def test_entries_for_a_consumed_list_are_logged_once(caplog):
+    worker = Worker()
+
+    @worker.bulk_handler(QUEUE, size=2)
+    def consumes(rows: list[int]):
+        return entries([rows.pop() for _ in range(len(rows))])
+
+    with Recorder() as recorder:
+        consumes.enqueue_many([2] * 4)
+        recorder.work(worker)
+    assert caplog.text.count("has removed items from its list") == 1
