@@ -6,8 +6,10 @@ converts its result. The worker's event loop owns the saved results (`client/con
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, ParamSpec, TypeVar, overload
@@ -22,7 +24,7 @@ from raftq.client.errors import Refused, is_content_error
 from raftq.client.log import Log
 from raftq.client.worker.checkpoint_results import ResultType, changed_type
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
-from raftq.client.worker.thread_pool import has_type, name_of
+from raftq.client.worker.thread_pool import LAZY, has_type, name_of
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -119,13 +121,13 @@ def _run(call: _Checkpoint, args: tuple[Any, ...], kwargs: dict[str, Any]) -> An
     if inspect.iscoroutinefunction(call.function) or (call.delivery is not None and call.delivery.is_in_event_loop):
         raise call.needs_await()
     if call.delivery is None:
-        return call.checked_outside_job(call.function(*args, **kwargs))
+        return call.checked_outside_job(call.invoke(args, kwargs))
     with call.using_name():
         with call.beginning():
             data = call.begin()
         if data is not None:
             return call.convert(data)
-        result = call.function(*args, **kwargs)
+        result = call.invoke(args, kwargs)
         if inspect.iscoroutine(result):
             result.close()
             raise call.needs_await()
@@ -141,13 +143,13 @@ def _run(call: _Checkpoint, args: tuple[Any, ...], kwargs: dict[str, Any]) -> An
 
 async def _run_async(call: _Checkpoint, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     if call.delivery is None:
-        return call.checked_outside_job(await _awaited(call.function(*args, **kwargs)))
+        return call.checked_outside_job(await call.invoke_async(args, kwargs))
     with call.using_name():
         with call.beginning():
             data = await _awaited(call.begin())
         if data is not None:
             return call.convert(data)
-        result = await _awaited(call.function(*args, **kwargs))
+        result = await call.invoke_async(args, kwargs)
         try:
             with call.saving():
                 await _awaited(call.save(data := call.encode(result)))
@@ -197,7 +199,24 @@ class _Checkpoint:
             del names[self._name]
             raise
 
-    def read_annotation(self) -> None:
+    def invoke(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        result = self.function(*args, **kwargs)
+        return result.result() if self._must_wait_for(result) else result
+
+    async def invoke_async(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        result = await _awaited(self.function(*args, **kwargs))
+        return await asyncio.wrap_future(result) if self._must_wait_for(result) else result
+
+    def _must_wait_for(self, result: Any) -> bool:
+        """The handler never gets the future of a `checkpoint_call`, so it could not see that its work has failed."""
+        return not self._needs_result and has_type(result, Future)
+
+    def inspect_function(self) -> None:
+        if inspect.isgeneratorfunction(self.function) or inspect.isasyncgenfunction(self.function):
+            raise Rejected(
+                f"checkpoint {self._name!r} does not call {name_of(self.function)}, because calling a generator "
+                "function does none of its work: pass a function that iterates over it"
+            )
         try:
             self._type = ResultType(self.function) if self._needs_result else None
         except TypeError as error:
@@ -208,7 +227,7 @@ class _Checkpoint:
 
     @contextmanager
     def beginning(self) -> Iterator[None]:
-        self.read_annotation()
+        self.inspect_function()
         try:
             yield
         except CodecFailure:  # may be temporary, so the job is retried
@@ -239,6 +258,11 @@ class _Checkpoint:
 
     def encode(self, result: Any) -> bytes:
         if self._type is None:
+            if has_type(result, *LAZY):  # the call may have had an effect, so it is still recorded
+                self._warn(
+                    f"checkpoint {self._name!r} counts as done, but its function returned a {type(result).__name__}, "
+                    "whose work may not be done: iterate over it there"
+                )
             return _NONE if result is None else NO_RESULT
         return self._type.encode(result)
 
@@ -252,7 +276,7 @@ class _Checkpoint:
     def checked_outside_job(self, result: Any) -> Any:
         """Return the result unchanged, but warn of what a job would do with it, so that unit tests show it."""
         try:
-            self.read_annotation()
+            self.inspect_function()
             with self.saving():
                 data = self.encode(result)
             self.compared(result, self.convert(data))

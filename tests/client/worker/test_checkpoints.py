@@ -8,6 +8,7 @@ import sys
 import time
 import uuid
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
@@ -625,3 +626,35 @@ def test_a_result_that_would_reject_a_job_is_logged_outside_of_a_job(caplog):
     lock = asyncio.Lock()
     assert checkpoint("lock", lambda: lock) is lock
     assert "a job would fail here: checkpoint 'lock' cannot be saved: Lock has no JSON form" in caplog.text
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_a_call_is_recorded_only_when_its_future_has_succeeded(client, is_async):
+    calls = []
+
+    def send():
+        calls.append(1)
+        if len(calls) == 1:
+            raise ConnectionError
+
+    async def async_job() -> None:
+        await acheckpoint_call("send", pool.submit, send)
+
+    with ThreadPoolExecutor(1) as pool:
+        job = await work(client, async_job if is_async else lambda: checkpoint_call("send", pool.submit, send))
+    assert (job.state, calls) == ("acked", [1, 1])
+
+
+@pytest.mark.parametrize("form", [checkpoint, checkpoint_call])
+async def test_a_generator_function_is_not_recorded_as_done(client, form):
+    def send():
+        yield
+
+    job = await work(client, lambda: form("send", send))
+    assert (job.state, list(job.checkpoints)) == ("dead", [])
+    assert "generator function" in job.reason
+
+
+async def test_a_call_that_returns_a_lazy_iterator_is_logged(client, caplog):
+    await work(client, lambda: checkpoint_call("send", lambda: map(print, "ab")))
+    assert "returned a map" in caplog.text
