@@ -13,6 +13,8 @@ from dataclasses import dataclass, field
 from raftq.client.errors import Refused
 
 ATTEMPT_HEADER = "Rq-Attempt"
+#: A node revokes the earlier attempts before it refuses a write with one of these statuses.
+_REVOKING_STATUSES = (404, 409, 410)
 
 
 def _new_id() -> str:
@@ -29,21 +31,24 @@ class AttemptId:
 class AttemptIds:
     def __init__(self) -> None:
         self._free: list[AttemptId] = []
+        #: The ids of writes that gave up. They are taken first, because their attempts are not revoked yet.
+        self._abandoned: list[AttemptId] = []
         #: The epoch that the cluster last reported. The cluster refuses attempts that are two epochs behind.
         self._epoch = 0
 
     def take(self) -> AttemptId:
-        return self._free.pop() if self._free else AttemptId()
+        ids = self._abandoned or self._free
+        return ids.pop() if ids else AttemptId()
 
     def give_back(self, attempt: AttemptId) -> None:
-        self._free.append(attempt)
+        (self._abandoned if attempt.number else self._free).append(attempt)
 
     def header(self, attempt: AttemptId) -> str:
         return f"{self._epoch}-{attempt.id}-{attempt.number}"
 
-    def finish(self, attempt: AttemptId | None) -> None:
+    def finish(self, attempt: AttemptId | None, refused: Refused | None = None) -> None:
         """Record that a node has decided the write. After a revocation, the number 0 of its id is invalid."""
-        if attempt is not None and attempt.number:
+        if attempt is not None and attempt.number and (refused is None or refused.status in _REVOKING_STATUSES):
             attempt.id, attempt.number = _new_id(), 0
 
     def renew_if_stale(self, attempt: AttemptId, refused: Refused) -> bool:

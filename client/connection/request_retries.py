@@ -388,7 +388,7 @@ class RequestSender:
                 return outcome.body
             if isinstance(outcome, Refused):
                 if request.fallback_body is None or outcome.status not in (400, 413, 422):
-                    self._attempt_ids.finish(attempt_id)
+                    self._attempt_ids.finish(attempt_id, outcome)
                     attempts.refuse(outcome)
                 attempts.raise_if_unsafe()
                 request = attempts.fall_back()

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from raftq import AsyncClient, NewMessage, OutcomeUnknown, Patience
+from raftq import AsyncClient, NewMessage, OutcomeUnknown, Patience, Refused
 from raftq.client.connection.attempt_ids import ATTEMPT_HEADER
 from raftq.client.connection.transport import Lost
 from raftq.queues.commands import Attempt, CheckAttempts
@@ -91,6 +91,35 @@ async def test_the_next_write_revokes_the_attempts_of_a_call_that_gave_up(node):
         node.delays = 1
         with pytest.raises(OutcomeUnknown):
             await client.queue("jobs").delete()
+        await client.queue("jobs").enqueue("new")
+        assert (await node.thaw(), await ready(client)) == ([412], 1)
+
+
+async def test_a_call_that_gave_up_is_revoked_although_a_concurrent_write_ended_later(node):
+    async with AsyncClient(URL, transport=node, patience=Patience(timeout_seconds=0)) as client:
+        await client.queue("jobs").define()
+        await client.queue("other").define()
+        poll = asyncio.create_task(client.lease("other", wait_seconds=20))
+        while len(node.writes) < 3:
+            await asyncio.sleep(0)
+        node.delays = 1
+        with pytest.raises(OutcomeUnknown):
+            await client.queue("jobs").delete()
+        async with AsyncClient(URL, transport=node) as producer:
+            await producer.queue("other").enqueue("ends the poll")
+        await poll
+        await client.queue("jobs").delete()
+        await client.queue("jobs").enqueue("new")
+        assert (await node.thaw(), await ready(client)) == ([412], 1)
+
+
+async def test_a_call_that_gave_up_is_revoked_although_the_next_write_was_refused(node):
+    async with AsyncClient(URL, transport=node, patience=Patience(timeout_seconds=0)) as client:
+        node.delays = 1
+        with pytest.raises(OutcomeUnknown):
+            await client.queue("jobs").delete()
+        with pytest.raises(Refused):
+            await client.lease("jobs", max=10**9)
         await client.queue("jobs").enqueue("new")
         assert (await node.thaw(), await ready(client)) == ([412], 1)
 
