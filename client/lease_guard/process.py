@@ -33,6 +33,8 @@ UNREAD_REMAINING_FRACTION = 0.4
 CHECKS_PER_LEASE = 12
 #: Maximum timeout of a request to a node.
 REQUEST_TIMEOUT_SECONDS_MAX = 5.0
+#: A node may first report an epoch of attempts that is itself outdated.
+EPOCH_CORRECTIONS_MAX = 3
 
 #: Header of the shared memory: the monotonic time of the parent's last heartbeat, and the offset at which the used
 #: records end.
@@ -93,6 +95,8 @@ class Guard:
         #: Numbers of the leases that need no more attention: leases that a node refused to extend, and lease requests
         #: whose messages this process has already released.
         self._gone: set[int] = set()
+        #: The parts of the header `Rq-Attempt`, see `connection/attempt_ids.py`.
+        self._epoch, self._attempt_id, self._attempt_number = 0, os.urandom(8).hex(), 0
 
     def run(self) -> None:
         """Check the leases periodically, until the parent process has exited."""
@@ -167,7 +171,7 @@ class Guard:
         nodes = self._access["nodes"]
         for url in list(nodes):
             with suppress(OSError, http.client.HTTPException, ValueError):
-                status, response_body = self._post(url, f"/v1/queues/{queue}/{verb}", json.dumps(body), seconds)
+                status, response_body = self._attempt(url, f"/v1/queues/{queue}/{verb}", json.dumps(body), seconds)
                 if status == 200:
                     found: dict[str, Any] = json.loads(response_body)
                     return found
@@ -175,7 +179,22 @@ class Guard:
             nodes.append(url)
         return None
 
-    def _post(self, url: str, path: str, body: str, seconds: float) -> tuple[int, bytes]:
+    def _attempt(self, url: str, path: str, body: str, seconds: float) -> tuple[int, bytes]:
+        """POST a request that revokes the attempts since the last success. Repeat it if its epoch is outdated."""
+        import json
+
+        for _ in range(EPOCH_CORRECTIONS_MAX):
+            headers = {"Rq-Attempt": f"{self._epoch}-{self._attempt_id}-{self._attempt_number}"}
+            self._attempt_number += 1
+            status, response_body = self._post(url, path, body, seconds, headers)
+            if status != 412:
+                break
+            self._epoch = json.loads(response_body).get("epoch", 0)
+        if status == 200:
+            self._attempt_id, self._attempt_number = os.urandom(8).hex(), 0
+        return status, response_body
+
+    def _post(self, url: str, path: str, body: str, seconds: float, headers: dict[str, str]) -> tuple[int, bytes]:
         import http.client
         from urllib.parse import urlsplit
 
@@ -189,7 +208,7 @@ class Guard:
         else:
             connection = http.client.HTTPConnection(node.hostname, node.port, timeout=seconds)
         try:
-            connection.request("POST", node.path + path, body, self._access["headers"])
+            connection.request("POST", node.path + path, body, self._access["headers"] | headers)
             response = connection.getresponse()
             return response.status, response.read()
         finally:

@@ -8,7 +8,8 @@ import pytest
 
 from raftq import AsyncClient, NewMessage, OutcomeUnknown, Patience, Refused
 from raftq.client.connection.attempt_ids import ATTEMPT_HEADER
-from raftq.client.connection.transport import Lost
+from raftq.client.connection.transport import Exchange, Headers, Lost
+from raftq.client.lease_guard.process import Guard
 from raftq.queues.commands import Attempt, CheckAttempts
 from raftq.queues.features import attempts
 from tests.client.fake_nodes import IMPATIENT
@@ -157,6 +158,25 @@ async def test_a_write_that_has_committed_keeps_its_request_id_in_a_new_epoch(no
     node.send = lose_response
     await client.queue("jobs").enqueue("once")
     assert await ready(client) == 1
+
+
+async def test_a_late_lease_of_the_lease_guard_takes_no_message(node, client, monkeypatch):
+    def post(url, path, body, seconds, headers=()):
+        headers = Headers({"Content-Type": "application/json", **dict(headers)})
+        exchange = Exchange("POST", URL + path, headers, body.encode(), seconds)
+        if url == "silent":
+            node.delayed.append(exchange)
+            raise TimeoutError
+        response = asyncio.run_coroutine_threadsafe(node.send(exchange), loop).result()
+        return response.status, response.body
+
+    pass_epochs(node, monkeypatch)
+    guard, loop = Guard(None), asyncio.get_running_loop()
+    for _ in range(2):  # before and after the guard has learned the epoch
+        guard._access, guard._post = {"nodes": ["silent", "healthy"]}, post
+        assert (await asyncio.to_thread(guard._request, "jobs", "lease", 30.0))["messages"] == []
+    await client.queue("jobs").enqueue("new")
+    assert (await node.thaw(), await ready(client)) == ([412, 412], 1)
 
 
 async def test_a_cluster_that_is_being_upgraded_ignores_the_header():
