@@ -41,7 +41,7 @@ def idle(nodes, stack, url, count=100, seconds=20):
         connection = stack.enter_context(app.connection())
         connection.Consumer([app.amqp.default_queue, app.control.mailbox.get_queue(f"w{number}")]).consume()
         dispatchers.append(app.events.Dispatcher(connection, hostname=f"w{number}"))
-    for duration in 4, seconds:  # the first period is a warm-up
+    for duration in 62, seconds:  # measure only the second period, in which the events also expire
         pid, start = nodes.leader().pid, time.monotonic()
         before = system_stats.cpu_seconds(pid)
         for beat, dispatcher in enumerate(dispatchers * (duration // 2), 1):

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from raftq.celery import envelope, routing
 from raftq.client.client import AsyncClient
+from raftq.client.connection.request_ids import FRESH
 from raftq.client.errors import NotFound, OutcomeUnknown, RaftqError, Refused, Unavailable
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import NewMessage
@@ -96,7 +97,9 @@ class Broadcasts:
                     await self.declare(queue)
                     for first in range(0, len(events), _EVENTS_PER_REQUEST):
                         chunk = events[first : first + _EVENTS_PER_REQUEST]
-                        await self._client.enqueue(queue, chunk, request_seconds=EXPIRES_SECONDS)
+                        # A heartbeat is not worth a retry, so the cluster need not store a request id for it.
+                        is_idle = all(each.attributes == {"routing_key": "worker.heartbeat"} for each in chunk)
+                        await self._client.enqueue(queue, chunk, request_id=None if is_idle else FRESH)
                 except (RaftqError, OperationalError) as error:
                     _log.warning(f"cannot send Celery's events, so monitors miss them: {error}")
 

@@ -22,6 +22,8 @@ T = TypeVar("T")
 
 #: kombu retries after these errors, and finally raises OperationalError.
 CONNECTION_ERRORS = (Unavailable, OutcomeUnknown)
+#: Just above Celery's heartbeat interval. The heartbeats then show that the leader is alive, and replace the probes.
+_LOOK_SECONDS = 2.5
 #: The key has the process id. A forked child keeps its parent's entries, so that it never closes their sockets.
 _brokers: dict[tuple[int, Settings], Broker] = {}
 
@@ -39,7 +41,7 @@ def close_brokers() -> None:
 
 class Broker:
     def __init__(self, settings: Settings) -> None:
-        patience = Patience(timeout_seconds=settings.timeout_seconds)
+        patience = Patience(timeout_seconds=settings.timeout_seconds, look_seconds=_LOOK_SECONDS)
         self.client = AsyncClient(
             settings.urls,
             namespace=settings.namespace,
