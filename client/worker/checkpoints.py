@@ -20,7 +20,7 @@ from raftq.client.consuming.current_delivery import current_delivery, in_bulk_ca
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.progress_record import NO_RESULT
 from raftq.client.encoding.codec import CodecFailure
-from raftq.client.errors import Refused, is_content_error
+from raftq.client.errors import Refused, is_content_error, one_line
 from raftq.client.log import Log
 from raftq.client.worker.checkpoint_results import ResultType, changed_type
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
@@ -264,7 +264,12 @@ class _Checkpoint:
                     "whose work may not be done: iterate over it there"
                 )
             return _NONE if result is None else NO_RESULT
-        return self._type.encode(result)
+        try:
+            return self._type.encode(result)
+        except (TypeError, ValueError):
+            raise
+        except Exception as error:  # from the result's own code, such as a lazy field: the call must still be recorded
+            raise ValueError(f"reading its result raised {one_line(error)}") from error
 
     def save(self, data: bytes) -> Any:
         return self._job.call_method(Delivery._save_checkpoint, (self._name, data), {})

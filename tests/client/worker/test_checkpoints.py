@@ -482,7 +482,19 @@ async def redrive(client, dead, handler):
     return await client.job(QUEUE, dead.id)
 
 
-@pytest.mark.parametrize("result", [object(), "x" * 20_000, {"raftq_no_result": True}], ids=type)
+@dataclass(init=False, repr=False)
+class DetachedRow:
+    """Like an ORM's object, which loads its fields when they are read."""
+
+    id: int
+
+    def __getattribute__(self, name):
+        if name == "id":
+            raise RuntimeError("the session is closed")
+        return super().__getattribute__(name)
+
+
+@pytest.mark.parametrize("result", [object(), "x" * 20_000, {"raftq_no_result": True}, DetachedRow()], ids=type)
 async def test_a_call_whose_result_cannot_be_saved_is_neither_repeated_nor_given_a_result(client, result):
     calls = []
 
