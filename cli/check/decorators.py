@@ -12,6 +12,7 @@ import textwrap
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+_LOG_FUNCTIONS = frozenset(("print", "log", "debug", "info", "warning", "error", "exception", "critical"))
 _OPTIONS: dict[str, Any] = {"follow_wrapped": False}
 if sys.version_info >= (3, 14):  # annotations may use names that are not imported
     from annotationlib import Format
@@ -38,7 +39,7 @@ def layers(function: Any) -> Iterator[Layer]:
 
 
 def _only_forwards(wrapper: Any) -> bool:
-    """Return whether the wrapper takes `*args, **kwargs`, and uses them only in `wrapped(*args, **kwargs)`."""
+    """Return whether the wrapper takes `*args, **kwargs`, and only logs them and passes them on unchanged."""
     try:
         tree = ast.parse(textwrap.dedent(inspect.getsource(wrapper.__code__)))
         named, args, kwargs = inspect.getargs(wrapper.__code__)
@@ -47,5 +48,15 @@ def _only_forwards(wrapper: Any) -> bool:
         return False
     forms = {f"{name}(*{args}, **{kwargs})" for name, value in closure.items() if value is wrapper.__wrapped__}
     calls = sum(isinstance(node, ast.Call) and ast.unparse(node) in forms for node in ast.walk(tree))
-    uses = sum(isinstance(node, ast.Name) and node.id in (args, kwargs) for node in ast.walk(tree))
+    uses = sum(name in (args, kwargs) for name in _unlogged_names(tree))
     return not named and 0 < uses == 2 * calls
+
+
+def _unlogged_names(node: ast.AST, *, is_logged: bool = False) -> Iterator[str]:
+    """Yield each use of a variable, unless its value goes straight into a log line."""
+    if isinstance(node, ast.Call):
+        is_logged = ast.unparse(node.func).rpartition(".")[2] in _LOG_FUNCTIONS
+    elif isinstance(node, ast.Name) and not (is_logged and isinstance(node.ctx, ast.Load)):
+        yield node.id
+    for child in ast.iter_child_nodes(node):
+        yield from _unlogged_names(child, is_logged=is_logged)

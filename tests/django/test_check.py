@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Iterator
 from contextlib import nullcontext
 from functools import wraps
@@ -56,6 +57,26 @@ def with_session(function):
     return wrapper
 
 
+def with_logging(function):
+    @wraps(function)
+    def wrapper(*args, **kwargs):
+        logging.getLogger("tasks").info("%s starts with %r", function.__name__, args, extra={"options": kwargs})
+        result = function(*args, **kwargs)
+        print(f"done with {args} and {kwargs!r}")
+        return result
+
+    return wrapper
+
+
+def with_logged_default(function):
+    @wraps(function)
+    def wrapper(*args, **kwargs):
+        print(f"session: {kwargs.setdefault('session', 'open')}")
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
 def with_tenant(function):
     @wraps(function)
     def wrapper(tenant, *args, **kwargs):
@@ -71,6 +92,8 @@ def with_tenant(function):
         (mock.patch("os.getlogin"), [1], "untyped"),
         (with_tenant, [1, 2, 3], "untyped"),
         (with_tenant, [], "error"),
+        (with_logging, [1], "error"),
+        (with_logged_default, [1], "untyped"),
         (transaction.atomic, [1, 2], "ok"),
         (transaction.atomic, [1], "error"),
     ],
