@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 
@@ -28,3 +29,21 @@ def test_workers_are_safe_and_make_progress(arguments, pytestconfig):
     command = [sys.executable, "-m", "tests.client.worker.simulation", *arguments.split()]
     done = subprocess.run(command, cwd=pytestconfig.rootpath, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+LEASES_IGNORE_CANCELLATIONS = """
+from raftq.queues.features.batches.cancelled_parts import CancelledParts
+from tests.client.worker.simulation.__main__ import main
+
+CancelledParts.skip_selected = lambda *_: []
+raise SystemExit(main())
+"""
+
+
+@pytest.mark.long
+def test_the_simulation_finds_leases_that_ignore_a_cancelled_batch(pytestconfig):
+    command = [sys.executable, "-c", LEASES_IGNORE_CANCELLATIONS, "0", "10", "--features", "bulk,cancel-batch"]
+    environment = os.environ | {"PYTHONHASHSEED": "0"}
+    done = subprocess.run(command, cwd=pytestconfig.rootpath, env=environment, capture_output=True, text=True)
+    assert "cancelled-part-leased" in done.stdout, done.stdout + done.stderr
+    assert done.returncode == 1
