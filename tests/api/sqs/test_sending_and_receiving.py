@@ -412,6 +412,22 @@ def test_a_repeated_receive_renews_the_visibility_timeout(served: Served, sqs: A
     assert bodies(receive(sqs, fifo)) == ["b"]
 
 
+def test_a_repeated_receive_of_an_sdk_returns_the_messages_still_held(sqs: Any) -> None:
+    def same_invocation(request, **_):
+        request.headers["amz-sdk-invocation-id"] = "repeated"
+
+    url = sqs.create_queue(QueueName="retried")["QueueUrl"]
+    for body in ("a", "b"):
+        sqs.send_message(QueueUrl=url, MessageBody=body)
+    sqs.meta.events.register("before-send.sqs.ReceiveMessage", same_invocation)
+    try:
+        first, _ = receive(sqs, url)
+        sqs.delete_message(QueueUrl=url, ReceiptHandle=first["ReceiptHandle"])
+        assert bodies(receive(sqs, url)) == ["b"]
+    finally:
+        sqs.meta.events.unregister("before-send.sqs.ReceiveMessage", same_invocation)
+
+
 def test_a_repeated_receive_returns_the_same_messages(sqs: Any, fifo: str) -> None:
     sqs.send_message(QueueUrl=fifo, MessageBody="a", MessageGroupId="g")
     [first] = receive(sqs, fifo, ReceiveRequestAttemptId="1")
