@@ -187,16 +187,16 @@ async def test_the_proxy_refuses_an_address_that_floods_it(proxy: str, session: 
     statuses: Counter[int] = Counter()
 
     async def flood() -> None:
-        while not statuses[429]:
+        while not statuses[503]:
             async with session.get(f"{proxy}/healthz") as answer:
                 statuses[answer.status] += 1
-                if answer.status == 429:
+                if answer.status == 503:
                     assert answer.headers["Retry-After"] == "1"
 
     async with asyncio.timeout(60):
         await asyncio.gather(*(flood() for _ in range(50)))
     assert statuses[200] >= BURST
-    assert set(statuses) == {200, 429}
+    assert set(statuses) == {200, 503}
 
 
 @pytest.mark.parametrize(
