@@ -23,7 +23,7 @@ from raftq.client.encoding.body_encoding import encode_limited
 from raftq.client.errors import one_line
 from raftq.client.models import NewMessage
 from raftq.client.worker.delivery import Rejected
-from raftq.django.tasks_api import Task, TaskError, TaskResult, TaskResultDoesNotExist, TaskResultStatus
+from raftq.django.tasks_api import SUCCESSFUL, Task, TaskError, TaskResult, TaskResultDoesNotExist, TaskResultStatus
 from raftq.outbox import task_rows
 from raftq.requests import RESULT_BYTES_MAX
 
@@ -76,6 +76,8 @@ def new_result(task: Task, args: Any, kwargs: Any, **fields: Any) -> TaskResult:
     """Return a `TaskResult` with these fields. Raises TypeError for arguments that are not JSON."""
     missing = {"id": "", "status": TaskResultStatus.READY, "errors": [], "worker_ids": []}
     missing |= dict.fromkeys(["enqueued_at", "started_at", "last_attempted_at", "finished_at"])
+    if "metadata" in TaskResult.__dataclass_fields__:  # required by some versions of django-tasks
+        missing["metadata"] = {}
     return TaskResult(task=task, backend=task.backend, args=args, kwargs=kwargs, **(missing | fields))
 
 
@@ -109,7 +111,7 @@ def result_from_message(state: models.Job, *, result_id: str, queue: str, backen
 
 def _succeeded_fields(done: Done) -> tuple[Job, dict[str, Any]]:
     return done.job, {
-        "status": TaskResultStatus.SUCCESSFUL,
+        "status": SUCCESSFUL,
         "enqueued_at": done.enqueued_at,
         "started_at": done.started_at,
         "worker_ids": done.worker_ids,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 import time
@@ -31,7 +32,18 @@ from raftq.django.jobs import (
     update_result,
 )
 from raftq.django.options import get_task_options
-from raftq.django.tasks_api import Task, TaskContext, TaskResultStatus, normalize_json, task_finished, task_started
+from raftq.django.tasks_api import (
+    SUCCESSFUL,
+    Task,
+    TaskContext,
+    TaskResult,
+    TaskResultStatus,
+    normalize_json,
+    task_finished,
+    task_started,
+)
+
+log = logging.getLogger(__name__)
 
 
 class TaskHandler(Handler):
@@ -98,15 +110,15 @@ def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Jo
         last_attempted_at=now,
         worker_ids=[*[UNKNOWN_WORKER] * delivery.failures, f"{socket.gethostname()}:{os.getpid()}"],
     )
-    task_started.send(type(backend), task_result=result)
     context = [TaskContext(task_result=result)] if task.takes_context else []
     try:
+        task_started.send(type(backend), task_result=result)
         value = task.call(*context, *result.args, **result.kwargs)
         try:
             value = normalize_json(value)
             stored = build_done(job, value, result) if backend.supports_get_result else None
         # Reject instead of retrying, since a retry would repeat the work and return the same invalid value.
-        except (TypeError, ValueError) as invalid:
+        except Exception as invalid:
             raise Rejected(
                 f"the task did its work, but its return value is not JSON of up to 64 KiB: {invalid}"
             ) from invalid
@@ -114,10 +126,17 @@ def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Jo
         retries = Retries(get_task_options(task).get("retries", backend.settings.retries))
         if decide(error, delivery, retries, is_outage=delivery.circuit_breaker_open).action != "dead letter":
             raise
-        update_result(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
         result.errors.append(task_error(error))
-        task_finished.send(type(backend), task_result=result)
+        _finish(backend, result, status=TaskResultStatus.FAILED)
         raise (Rejected if isinstance(error, Rejected) else LastAttemptFailed)(failure_reason(error)) from error
-    update_result(result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=value)
-    task_finished.send(type(backend), task_result=result)
+    _finish(backend, result, status=SUCCESSFUL, _return_value=value)
     return stored
+
+
+def _finish(backend: RaftqBackend, result: TaskResult, **fields: Any) -> None:
+    """Send `task_finished`. Errors are only logged, because raising one would run the task again."""
+    try:
+        update_result(result, finished_at=timezone.now(), **fields)
+        task_finished.send_robust(type(backend), task_result=result)
+    except Exception:
+        log.exception("could not send task_finished for the task %s", result.id)

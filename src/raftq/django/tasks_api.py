@@ -28,7 +28,11 @@ else:
     from django_tasks.signals import task_enqueued, task_finished, task_started
     from django_tasks.utils import normalize_json
 
+#: Older versions of django-tasks call this status SUCCEEDED.
+SUCCESSFUL = getattr(TaskResultStatus, "SUCCESSFUL", None) or TaskResultStatus.SUCCEEDED
+
 __all__ = [
+    "SUCCESSFUL",
     "BaseTaskBackend",
     "Task",
     "TaskContext",
