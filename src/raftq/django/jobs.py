@@ -76,8 +76,6 @@ def new_result(task: Task, args: Any, kwargs: Any, **fields: Any) -> TaskResult:
     """Return a `TaskResult` with these fields. Raises TypeError for arguments that are not JSON."""
     missing = {"id": "", "status": TaskResultStatus.READY, "errors": [], "worker_ids": []}
     missing |= dict.fromkeys(["enqueued_at", "started_at", "last_attempted_at", "finished_at"])
-    if "metadata" in TaskResult.__dataclass_fields__:  # required by some versions of django-tasks
-        missing["metadata"] = {}
     return TaskResult(task=task, backend=task.backend, args=args, kwargs=kwargs, **(missing | fields))
 
 

@@ -28,6 +28,9 @@ else:
     from django_tasks.signals import task_enqueued, task_finished, task_started
     from django_tasks.utils import normalize_json
 
+    if "save_metadata" in BaseTaskBackend.__abstractmethods__:
+        raise ImportError("raftq cannot store the task metadata of django-tasks 0.11: install 0.12, 0.10 or 0.9")
+
 #: Older versions of django-tasks call this status SUCCEEDED.
 SUCCESSFUL = getattr(TaskResultStatus, "SUCCESSFUL", None) or TaskResultStatus.SUCCEEDED
 
