@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from raftq.cli.common.connection import print_if_json
 from raftq.cli.common.message_output import as_json, one_line, print_body, print_traceback
 from raftq.cli.common.output import echo
-from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_duration, format_utc, format_value, print_table
-from raftq.client.errors import Forbidden, NotFound, RaftqError, Refused
+from raftq.client.errors import Forbidden, NotFound, Refused
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
     from raftq.client.operations.archive import ArchiveCompleteness, ArchivedMessage, ArchivePage
-    from raftq.requests import ArchiveMode
 
 OFF = "the archive is off: to keep finished messages, start the nodes with RAFTQ_ARCHIVE_SECONDS=1d"
 _PAGE_MESSAGES = 500
@@ -81,15 +78,6 @@ def completeness_lines(response: ArchiveCompleteness) -> list[str]:
         *(f"gap: messages from {format_utc(gap.from_ms)} to {format_utc(gap.to_ms)} may be missing" for gap in gaps),
         f"the archive is complete since {since}",
     ]
-
-
-async def warn_if_dead_letters_are_archived(client: AsyncClient, dead_letter_queue: str, mode: ArchiveMode) -> None:
-    """Warn if dead letters can move on to a second dead-letter queue. There, the first counts as their origin."""
-    with suppress(RaftqError):  # the dead-letter queue may not exist yet, or the token may have no rights on it
-        second = (await client.queue_settings(dead_letter_queue)).get("dead_letter_queue")
-        if second and (await client.archive_settings(dead_letter_queue)).mode not in (mode, "off"):
-            advice = suggest("queues set", dead_letter_queue, archive=mode)
-            echo(f"warning: dead letters that move on to {second} lose this archive mode: run {advice}", err=True)
 
 
 def print_message(queue: str, message: ArchivedMessage) -> None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
-from raftq.cli.archive.output import format_count, warn_if_dead_letters_are_archived
+from raftq.cli.archive.output import format_count
 from raftq.cli.archive.replays import confirm_purge, undelete
 from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.confirmation import yes_option
@@ -217,8 +217,6 @@ async def _with_archive_mode(
     if mode is None:
         return settings
     result = await client.set_archive_mode(queue, mode)
-    if mode != "on" and (dead_letter_queue := settings.get("dead_letter_queue")):
-        await warn_if_dead_letters_are_archived(client, dead_letter_queue, mode)
     return {**settings, "archive": result.mode}
 
 

@@ -15,6 +15,7 @@ import structlog
 from msgspec.structs import astuple, replace
 
 from raftq.queues import keys, message_format, records
+from raftq.queues.archive import withheld
 from raftq.queues.archive.open_purges import OpenPurges
 from raftq.queues.archive.records import (
     EVENTS,
@@ -31,11 +32,11 @@ from raftq.queues.archive.records import (
     Record,
     Series,
 )
-from raftq.queues.archive.withheld import withhold
 from raftq.queues.blocks import OUTLINE, Block, encode_block
 from raftq.queues.expiry import RETENTION
 from raftq.queues.features.archive_options import DEAD_LETTER_MODE_VERSION, ArchiveOptions
 from raftq.queues.features.batches.batches import BATCH, PARTS, BatchRecord, decode_batch, decode_parts
+from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE
 from raftq.queues.features.groups.tables import GROUP_PAUSE, RATE_WINDOW
 from raftq.queues.features.message_history import FINISHED_HISTORY, HISTORY, MOVED
 from raftq.queues.features.metadata import QueueMetadata
@@ -44,7 +45,7 @@ from raftq.queues.features.pauses import Pauses
 from raftq.queues.features.queue_export import CopyReads
 from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.features.replace_keys import REPLACE_KEY
-from raftq.queues.features.results import JOB, OUTCOME
+from raftq.queues.features.results import OUTCOME
 from raftq.queues.hooks import Feature
 from raftq.queues.invariants import OBSERVER_BUGS, InvariantBroken
 from raftq.queues.records import MessageRange, QueueRecord, WorkerLeaseRecord
@@ -120,7 +121,8 @@ class Recorder(Feature):
         self._state, self._sink = state, sink
         self._options = state.component(ArchiveOptions)
         self._modes = self._options.modes
-        #: Keys of the leftovers that belong to withheld dead letters, and that the cleanup has yet to reach.
+        #: Keys of the leftovers that belong to withheld dead letters, and that the cleanup has yet to reach. After a
+        #: restart, only their histories identify them, which cannot tell the move of a whole queue from a redrive.
         self._withheld_keys: set[bytes] = set()
         self._tables = {*keys.per_queue_tables(), keys.DELETED} - _UNNEEDED
         self._last_entry = state.cluster.index, state.cluster.wall_ms
@@ -259,8 +261,7 @@ class Recorder(Feature):
         """Apply the modes of their original queues to the record's dead letters. Return sequence number -> mode."""
         if self._state.cluster.version < DEAD_LETTER_MODE_VERSION:  # an older node would enqueue the placeholders
             return {}
-        record.block, modes = withhold(record.block, self._options, keeps_groups=bool(record.table))
-        return {record.first + offset: mode for offset, mode in modes.items()}
+        return withheld.withhold(self._state, record)
 
     # Purges and deletions
 
@@ -344,7 +345,7 @@ class Recorder(Feature):
             self._on_bug(PURGED, error)
 
     def _add_leftover(self, table: bytes, key: bytes) -> None:
-        number, txn, index = keys.queue_of(key), self._state.txn, self._state.cluster.index
+        number, index = keys.queue_of(key), self._state.cluster.index
         purges = self._sink.purges.by_number
         purge = purges.get(-number if table in _SURVIVE_PURGE else number)
         if purge is None:
@@ -363,17 +364,28 @@ class Recorder(Feature):
             self._found.append((Series(PURGED, name), record))
         elif key in self._withheld_keys:
             self._withheld_keys.remove(key)
-        elif event.keeps == "all":
-            value = txn.get(key) or b""
+        elif event.keeps == "all" and (value := self._value_to_keep(table, key)) is not None:
             for item in [(key, value), *(self._batches_of(value) if table == PARTS else ())]:
                 self._found.append((Series(REMAINS, name), Leftover(index, event.at_ms, event.purge_id, *item)))
 
+    def _value_to_keep(self, table: bytes, key: bytes) -> bytes | None:
+        """Return the value of a leftover for the archive, or None if it is withheld."""
+        value = self._state.txn.get(key) or b""
+        if self._state.cluster.version < DEAD_LETTER_MODE_VERSION:
+            return value
+        if table in withheld.DETAILS and (self._modes or self._options.deleted_modes):
+            mode = withheld.mode_by_history(self._state, (keys.queue_of(key), *keys.position_of(key)))
+            return None if withheld.is_excluded(table, value, mode) else value
+        if table == FAIR_SCHEDULE:
+            return withheld.without_group_keys(value)
+        return None if table in withheld.TABLES else value
+
     def _withhold_purged(self, record: Messages) -> None:
-        """Also withhold the checkpoints and the follow-up messages of dead letters, whose leftovers come later."""
-        for number in self._withhold(record):
-            for table in (JOB, PARTS):
+        """Also withhold the details of dead letters, whose leftovers come later."""
+        for number, mode in self._withhold(record).items():
+            for table in withheld.DETAILS:
                 key = keys.position_key(table, record.queue_number, record.priority, number)
-                if (value := self._state.txn.get(key)) and (table == JOB or decode_parts(value).count == 1):
+                if (value := self._state.txn.get(key)) and withheld.is_excluded(table, value, mode):
                     self._withheld_keys.add(key)
 
     def _purged_block(self, event: Cleared, key: bytes) -> Messages:

@@ -7,38 +7,88 @@ message keeps its place in the block as a placeholder. Its body is empty JSON te
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
-from raftq.queues import message_format
+from raftq.queues import keys, message_format, records
+from raftq.queues.archive.records import Messages
 from raftq.queues.blocks import Block, encode_block
 from raftq.queues.features.archive_options import ArchiveOptions
+from raftq.queues.features.batches.batches import PARTS, decode_parts
+from raftq.queues.features.expiry_reasons import EXPIRY_REASON
+from raftq.queues.features.groups.fair_rotation import ROTATION, TURNS
+from raftq.queues.features.groups.fair_schedule import decode_schedule
+from raftq.queues.features.groups.fair_subqueues import SUBQUEUE
+from raftq.queues.features.groups.tables import ELIGIBLE, GROUP, GROUP_LEASE, RETURNED_HEAD
+from raftq.queues.features.message_history import HISTORY, Move, decode_history
+from raftq.queues.features.redrives import REDRIVEN
+from raftq.queues.features.results import JOB
+from raftq.queues.message_format import DeadLetter
+from raftq.queues.records import MessagePosition
+from raftq.queues.state import State
 from raftq.requests import ArchiveMode
 
+#: The tables with the nack reason, the checkpoint and the follow-up messages of a message, by its position.
+DETAILS: Final = (keys.REASON, JOB, PARTS)
+#: Other tables that contain group keys or reasons. An undo does not need them, so they are withheld for all messages.
+TABLES: Final = frozenset((ELIGIBLE, GROUP, GROUP_LEASE, RETURNED_HEAD, ROTATION, TURNS, SUBQUEUE, EXPIRY_REASON))
 #: The start of an encoded `DeadLetter`: an array of nine fields, and its queue key. Most blocks need no closer look.
 _DEAD_LETTER: Final = re.compile(rb"\x99(?:[\xa0-\xbf]|\xd9.|\xda..)[ -~]{3}", re.DOTALL)
 
 
-def withhold(value: bytes, options: ArchiveOptions, *, keeps_groups: bool) -> tuple[bytes, dict[int, ArchiveMode]]:
-    """Return the block with placeholders, and offset -> archive mode for each of them.
-
-    With the mode "off", a placeholder has nothing else but, with `keeps_groups`, the group key that an undo needs.
-    """
+def withhold(state: State, record: Messages) -> dict[int, ArchiveMode]:
+    """Replace the record's excluded dead letters with placeholders. Return sequence number -> mode for each of them."""
     modes: dict[int, ArchiveMode] = {}
-    if not _DEAD_LETTER.search(value):
-        return value, modes
-    block = Block(value)
+    if not _DEAD_LETTER.search(record.block):
+        return modes
+    block = Block(record.block)
     messages = block.messages(0, block.count)
     for offset, data in enumerate(messages):
-        origin = message_format.extension_of(data).dead if data else None
-        if origin is None or (mode := options.mode_of_origin(origin)) == "on":
+        if not data or (origin := message_format.extension_of(data).dead) is None:
             continue
-        modes[offset] = mode
+        number = record.first + offset
+        mode = _strictest(state, {origin, *_moves(state, (record.queue_number, record.priority, number))})
+        if mode == "on":
+            continue
+        modes[number] = mode
         if mode == "off":
-            group = message_format.group_of(data) if keeps_groups else b""
-            messages[offset] = message_format.pack_message(b"", group=group)
+            messages[offset] = message_format.pack_message(b"")
         else:
             messages[offset] = message_format.without_body(data).removesuffix(b"null")
-    return encode_block(block.enqueued_at_ms, message_format.pack(messages)) if modes else value, modes
+    if modes:
+        record.block = encode_block(block.enqueued_at_ms, message_format.pack(messages))
+    return modes
+
+
+def mode_by_history(state: State, position: MessagePosition) -> ArchiveMode:
+    """Return the mode of a dead letter whose block is gone. The cleanup of a purge removes histories later."""
+    moves = _moves(state, position)
+    return _strictest(state, moves) if moves and moves[-1].reason != REDRIVEN else "on"
+
+
+def _moves(state: State, position: MessagePosition) -> list[DeadLetter]:
+    value = state.txn.get(keys.position_key(HISTORY, *position))
+    return [entry.origin for entry in decode_history(value).entries if isinstance(entry, Move)] if value else []
+
+
+def _strictest(state: State, moves: Iterable[DeadLetter]) -> ArchiveMode:
+    options = state.component(ArchiveOptions)
+    modes = {options.mode_of_origin(origin) for origin in moves if origin.reason != REDRIVEN}
+    return "off" if "off" in modes else "no-bodies" if "no-bodies" in modes else "on"
+
+
+def is_excluded(table: bytes, value: bytes, mode: ArchiveMode) -> bool:
+    """Return whether the mode of a message excludes its record in one of the tables `DETAILS`."""
+    if table == keys.REASON:
+        return mode == "off"
+    return mode != "on" and (table == JOB or decode_parts(value).count == 1)
+
+
+def without_group_keys(value: bytes) -> bytes:
+    """Return a `FairSchedule` with numbers in place of its group keys. An undo takes the keys from the messages."""
+    schedule = decode_schedule(value)
+    schedule.groups = {b"%d" % number: group for number, group in enumerate(schedule.groups.values())}
+    return records.encode(schedule)
 
 
 def mode_of(data: bytes) -> ArchiveMode:

@@ -157,17 +157,6 @@ async def test_one_message_is_counted_in_the_singular(raftq: Raftq) -> None:
 
 
 @pytest.mark.usefixtures("archived")
-async def test_a_stricter_archive_mode_warns_only_if_dead_letters_can_move_on(raftq: Raftq) -> None:
-    await raftq("queues", "create", "dead")
-    created = await raftq("queues", "create", "cards", "--dead-letter-queue", "dead", "--archive", "no-bodies")
-    assert (created.code, created.error) == (0, "")
-    assert (await raftq("queues", "set", "dead", "--dead-letter-queue", "last")).code == 0
-    assert (await raftq("queues", "set", "dead", "--archive", "no-bodies")).error == ""
-    assert (await raftq("queues", "set", "cards", "--archive", "no-bodies")).error == ""
-    assert "raftq queues set dead --archive off" in (await raftq("queues", "set", "cards", "--archive", "off")).error
-
-
-@pytest.mark.usefixtures("archived")
 async def test_a_replay_says_that_a_purge_was_too_large_for_the_archive(raftq: Raftq) -> None:
     await raftq("enqueue", "mails", "x" * 90_000)
     await raftq("queues", "purge", "mails", "--yes")

@@ -32,7 +32,7 @@ from raftq.queues.blocks import COMPACTION_VERSION, Block, sparseness
 from raftq.queues.counters import COUNTS, TOTALS
 from raftq.queues.dedup import decode_dedup
 from raftq.queues.expiry import EXCUSED_LEASES
-from raftq.queues.features import attempts, tokens
+from raftq.queues.features import archive_options, attempts, tokens
 from raftq.queues.features.archive_options import ARCHIVE_MODE
 from raftq.queues.features.expiry_reasons import EXPIRY_REASON
 from raftq.queues.features.groups import tables
@@ -145,6 +145,7 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     )
     if any(records.decode_int(value) > cluster.last_lease for _, value in _table(txn, EXCUSED_LEASES)):
         raise_invariant_broken("a lease that has not begun is excused from failing")
+    _check_deleted_modes(txn, cluster)
     _check_tokens(txn)
     _check_revocations(txn)
     _expect_equal("deadlines", _read_timers(txn, keys.DEADLINE), _expected_lease_timers(txn))
@@ -234,6 +235,16 @@ def _check_topics(txn: Tables, cluster: Cluster, queues: set[str]) -> set[int]:
 def _parse_subscription_key(key: bytes) -> tuple[str, str]:
     """Return (topic key, queue key) from a subscription's table key that begins with the topic."""
     return key[1:].partition(b"\0")[0].decode(), subscribed_key(key)
+
+
+def _check_deleted_modes(txn: Tables, cluster: Cluster) -> None:
+    found = [archive_options.decode_deleted_mode(value) for _, value in _table(txn, archive_options.DELETED_MODE)]
+    is_allowed = cluster.version >= archive_options.DEAD_LETTER_MODE_VERSION
+    if len(found) > (archive_options.DELETED_MODES_MAX if is_allowed else 0):
+        raise_invariant_broken(f"{len(found)} archive modes of deleted queues in machine version {cluster.version}")
+    for record in found:
+        if record.mode == "on" or not 0 < record.last_queue_number <= cluster.last_queue:
+            raise_invariant_broken(f"{record} excludes nothing, or applies to future queues")
 
 
 def _check_revocations(txn: Tables) -> None:

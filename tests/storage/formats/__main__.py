@@ -299,6 +299,7 @@ class Story:
         await self._do(Enqueue(RED, [_part("forgotten", dedup_ids=["red-1"])]))
         await self._do(PurgeQueueAndIds(RED, RequestKey("purge-2", 60 * MINUTE_MS)))
         await self._do(Enqueue(GONE, [_part("deleted with its queue")]))
+        await self._do(SetArchiveMode(GONE, "no-bodies"))  # the mode outlives the queue
         await self._do(DeleteQueue(GONE))
         made = await self._do(Enqueue(RED, [_part("one", "two", "three", attributes=b'{"color":"red"}', delay_ms=0)]))
         [(priority, first, _)] = made.spans
