@@ -338,7 +338,7 @@ class _Prefetcher:
         self._ready.put_nowait(None)
         if released := self._client.leases.release(item for item in left if isinstance(item, Delivery)):
             await asyncio.wait(released, timeout=CLOSE_SECONDS)
-        self._client.leases.close_consumers.discard(self.close)
+        self._client.leases.close_consumers.pop(self.close, None)
 
     def _fetch_if_needed(self) -> None:
         """Trigger a lease request if the prefetch buffer is at least half empty or a task is waiting.
@@ -349,7 +349,7 @@ class _Prefetcher:
         if free > 0 and (free * 2 >= self._prefetch_target or self._ready.empty()):
             self._needs_messages.set()
             if self._task is None and self._closing is None:
-                self._client.leases.close_consumers.add(self.close)
+                self._client.leases.close_consumers[self.close] = None
                 self._task = asyncio.create_task(self._run())
 
     def _adapt_prefetch(self) -> None:

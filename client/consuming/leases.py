@@ -106,7 +106,7 @@ class Leases:
         #: How long the event loop was blocked before the last renewal check.
         self._blocked_seconds = 0.0
         #: Callbacks that close the running consumers.
-        self.close_consumers: set[Callable[[], Awaitable[None]]] = set()
+        self.close_consumers: dict[Callable[[], Awaitable[None]], None] = {}
         #: Queues for which the warning about an unsettled message has been logged.
         self._warned_queues: set[str] = set()
         self._is_closing = False

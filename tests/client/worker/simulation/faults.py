@@ -19,8 +19,11 @@ class Fault:
     async def strike(self, name):
         """Wait until a worker holds a random message, and then run the fault."""
         world, target = self._world, self._rng.choice(self._queue.messages)
-        while not target.leases and world.now < plan.FAULT_SECONDS and name not in ("lossy", "unanswered"):
-            await asyncio.sleep(0.02)
+        if name not in ("lossy", "unanswered"):
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(plan.FAULT_SECONDS):
+                    await target.was_leased.wait()
+            await asyncio.sleep(0.02 * self._rng.random())
         await asyncio.sleep(1.2 * self._queue.call_seconds * self._rng.random() ** 2)
         if world.workers():
             self._process = self._rng.choice(world.workers())

@@ -5,6 +5,7 @@ A new handler option or queue setting needs only a row in HANDLER_OPTIONS or QUE
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any
@@ -99,6 +100,7 @@ class Message:
     crashes: int = 0
     #: Receipt -> the verb that has ended this lease. None: the lease is open, or has expired.
     leases: dict[str, str | None] = field(default_factory=dict)
+    was_leased: asyncio.Event = field(default_factory=asyncio.Event, repr=False)
 
     def count(self, *verbs):
         return sum(verb in verbs for verb in self.leases.values())

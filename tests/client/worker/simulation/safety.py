@@ -102,6 +102,7 @@ class Safety:
     def _on_lease(self, item):
         self._leased[item["receipt"]] = message = self._world.plan.messages[item["body"]["number"]]
         message.leases.setdefault(item["receipt"], None)
+        message.was_leased.set()
         self._check(item["fence"] <= self._last_leases.get(message.batch, math.inf), "cancelled-part-leased", message)
 
     def _on_settlement(self, queue, receipt, verb):
