@@ -14,7 +14,7 @@ from typing import Any, Literal
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.errors import RaftqError, Refused
+from raftq.client.errors import Busy, RaftqError, Refused, unknown_field
 from raftq.client.worker import queue_setup
 from raftq.client.worker.settings_cache import SettingsCache
 
@@ -82,9 +82,13 @@ async def record_lone_attempt(
     options = {"lease_seconds": delivery.lease_seconds, "expiry_reason": _expiry_reason(delivery)}
     try:
         return "run" if await client.leases.settle(delivery, "extend", options) == "done" else "release"
-    except Refused:  # nodes up to 0.6.0 cannot record the attempt, so only the count of failures is left
+    except Busy:
+        return "release"
+    except Refused as error:
+        # Nodes up to 0.6.0 cannot record the attempt, so only the count of failures is left.
+        has_older_node = unknown_field(error) is not None or error.fields.get("reason") == "version"
         has_run_alone = retries is not None and delivery.failures > retries + queue_setup.EXTRA_ATTEMPTS
-        return "give up" if has_run_alone else "run"
+        return "give up" if has_older_node and has_run_alone else "run"
     except RaftqError:
         return "release"
 

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from raftq import Delivery, LeaseLost, Worker
+from raftq import Busy, Delivery, LeaseLost, Refused, Worker
 from raftq.queues.commands import VERSION_MAX, ExtendWithReason
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
 from tests.client.worker.test_worker import QUEUE, enqueued
@@ -72,3 +72,43 @@ async def test_a_message_that_one_more_crash_would_dead_letter_is_not_held_while
     await client.queue("images").enqueue(1)
     await drain(worker)
     assert events == [("leased mails", 0), ("leased images", 0)]
+
+
+@pytest.mark.parametrize("refusal", [Busy(429, {}), Refused(507, {})], ids=["overloaded", "other"])
+@with_memory_node
+async def test_a_refused_record_of_a_lone_attempt_does_not_give_up_a_good_message(client, refusal, monkeypatch):
+    worker, refusals, send_request = Worker(client, retries=1, dead_letter_queue="dead"), [refusal], client._send
+
+    async def refuse_once(queue, verb, fields, request):
+        if "expiry_reason" in fields and refusals:
+            raise refusals.pop()
+        return await send_request(queue, verb, fields, request)
+
+    @worker.handler(QUEUE)
+    async def send() -> None: ...
+
+    await enqueued(client, 1)
+    await crash(client, 5)
+    monkeypatch.setattr(client, "_send", refuse_once)
+    await drain(worker)
+    assert (refusals, await dead_bodies(client)) == ([], [])
+
+
+@with_memory_node
+async def test_a_bulk_handler_finds_a_poison_message_among_dead_letters_that_keep_their_old_reason(client):
+    worker, crashes = Worker(client, retries=1, dead_letter_queue="dead"), []
+
+    @worker.bulk_handler(QUEUE, size=4, lease_seconds=1)
+    async def resize(bodies: list[int], deliveries: list[Delivery]) -> None:
+        if 0 in bodies:
+            crashes.append(bodies)
+            for delivery in list(client.leases._held):
+                delivery.lose("its lease expires, as after a crash")
+            raise LeaseLost("crashed")
+
+    await client.define_queue("first", {"dead_letter_queue": QUEUE, "max_failures": 1})
+    for body in range(4):
+        await client.queue("first").enqueue(body)
+    await client.nack("first", [each.receipt for each in await client.lease("first", max=4)], reason="old")
+    await drain(worker)
+    assert (len(crashes), await dead_bodies(client)) == (3, [0])
