@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 from unittest import mock
 
 import tomli_w
 
 from raftq import DeadLetter, Grant, NewMessage, Refused
 from raftq.cli.check.scan import check_workers
+from raftq.client.worker.poison import record_lone_attempt
+from tests.pairs.services import wait_until
 
 if TYPE_CHECKING:
     from tests.pairs.scenario import Scenario
@@ -53,6 +55,26 @@ def redrive(scenario: Scenario, queue: str) -> None:
 def reject_and_redrive(scenario: Scenario, queue: str) -> None:
     reject(scenario, queue)
     redrive(scenario, queue)
+
+
+def run_alone_after_crash(scenario: Scenario, queue: str) -> None:
+    """Let leases expire, as after a crash. The next attempt is the last, so the worker must record it and run alone."""
+    expired, verdicts = [], []
+
+    def crash() -> None:
+        expired.extend(scenario.admin.lease(queue, max=2, lease_seconds=0.1, wait_seconds=20))
+        wait_until("the leases expire", lambda: not scenario.root.stats(queue)["leased"])
+
+    async def record(*arguments: Any) -> str:
+        verdicts.append(await record_lone_attempt(*arguments))
+        return verdicts[-1]
+
+    if scenario.depth(queue):
+        scenario.admin.change_queue(queue, {"max_failures": 2})
+        with mock.patch("raftq.client.worker.handler.record_lone_attempt", record):
+            scenario.work(before_start=crash)
+        assert verdicts.count("run") == len(expired) > 0, f"{len(expired)} leases expired, and led to {verdicts}"
+        scenario.admin.change_queue(queue, {"max_failures": scenario.settings["max_failures"]})
 
 
 def purge(scenario: Scenario, queue: str) -> None:
@@ -209,6 +231,7 @@ FAILURE = {
     "pause": Steps(second=lambda scenario, _: scenario.work("pause")),
     "pause of a group": Steps(second=lambda scenario, _: scenario.work("pause group")),
     "release with a reason": Steps(second=lambda scenario, _: scenario.work("release")),
+    "lone attempt": Steps(second=run_alone_after_crash),
     "redrive": Steps(second=reject_and_redrive),
     "event hits dead letters": Steps(reject, redrive),
 }

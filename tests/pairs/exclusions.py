@@ -62,7 +62,7 @@ INEXPRESSIBLE = [
     "handler=bulk|SQS consumer, checkpoint=one",
     # An SQS consumer has no codec and no worker, and can neither pause its queue nor give a reason.
     "handler=SQS consumer, codec=both|handler only",
-    "handler=SQS consumer, failure=pause|pause of a group|release with a reason",
+    "handler=SQS consumer, failure=lone attempt|pause|pause of a group|release with a reason",
     "handler=SQS consumer, lifespan=*",
     # A Django task has only a priority and `run_after`. One backend sends and runs it, without a codec.
     f"{_TASKS}, option=attributes|delay|expiry|dedup id|unique job|replace key|follow-up|batch part|JSON text",
@@ -80,7 +80,7 @@ INEXPRESSIBLE = [
     "send=Celery task, option=batch part|JSON text",
     "send=Celery task, body=pydantic",
     "send=Celery task, access=sender elsewhere",
-    "send=Celery task, failure=pause|pause of a group|release with a reason",
+    "send=Celery task, failure=lone attempt|pause|pause of a group|release with a reason",
     "send=Celery task, meanwhile=check",
     *(f"send=Celery task, {table}=*" for table in ("group", "codec", "handler", "kinds", "lifespan", "checkpoint")),
     # The recorder replaces the cluster, so there are no keys, no commands of an operator, and only some settings.
@@ -88,7 +88,7 @@ INEXPRESSIBLE = [
     "handler=Recorder, option=dedup id|unique job|replace key",
     "handler=Recorder, queue=fair|partitioned|ordered partitions|no dedup window|SQS FIFO",
     "handler=Recorder, event=*",
-    "handler=Recorder, failure=redrive|event hits dead letters",
+    "handler=Recorder, failure=lone attempt|redrive|event hits dead letters",
     "handler=Recorder, meanwhile=worker|check|export + apply",
 ]
 

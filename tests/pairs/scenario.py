@@ -149,7 +149,7 @@ class Scenario(Program):
 
     # Handling.
 
-    def work(self, mode: str = "succeed") -> None:
+    def work(self, mode: str = "succeed", before_start: Callable[[], None] = lambda: None) -> None:
         """Run the handlers until their queues are empty. mode: see `set_mode`."""
         self.set_mode(mode)
         if Recorder.running:
@@ -166,6 +166,7 @@ class Scenario(Program):
             self._inspect_times()
         if is_paused:
             self.admin.resume(self.queue)
+        before_start()
         if self.rows["send"].startswith("Django task"):
             self.run_task_worker(self.queue)
         elif self.rows["send"] == "Celery task":
