@@ -50,6 +50,8 @@ class Discovery:
         self.term = 0
         self._probe = probe
         self._known: list[str] = []
+        #: Whether the last response from `/v1/cluster` had a URL for every member.
+        self._is_list_complete = False
         #: Whether spreading requests over followers pays off. Followers of raftq 0.1 only proxy requests, which adds to
         #: the leader's load.
         self._can_spread = True
@@ -113,6 +115,11 @@ class Discovery:
 
     def nodes(self) -> list[str]:
         return list(dict.fromkeys([*self._known, *self.seeds]))
+
+    @property
+    def lacks_other_nodes(self) -> bool:
+        """Whether the client knows only one node, although the cluster may have more."""
+        return not self._is_list_complete and len(self._known) <= 1 and len(self.seeds) == 1
 
     def replace_seed(self, seed: str, replacement: str) -> None:
         """Replace a seed URL whose path turned out to be wrong."""
@@ -186,11 +193,13 @@ class Discovery:
     def is_update_due(self) -> bool:
         return asyncio.get_running_loop().time() >= self._refresh_at
 
-    async def update_members(self) -> None:
+    async def update_members(self, seed_probe: Probe | None = None) -> None:
         """Update the node list by querying one node, and probe the unreachable nodes again.
 
         This runs periodically even if no request fails. Members may be replaced at any time, and when the leader dies,
         the client must still know a live node.
+
+        seed_probe: replaces the usual probe if the query goes to a seed.
         """
         now = asyncio.get_running_loop().time()
         self._refresh_at = now + _REFRESH_SECONDS
@@ -203,7 +212,8 @@ class Discovery:
                     "slower. Check the network, and set the api_url of each node to a URL that clients can reach"
                 )
         probed_url = self.choose()
-        cluster = await self._probe(probed_url)
+        probe = seed_probe if seed_probe is not None and probed_url in self.seeds else self._probe
+        cluster = await probe(probed_url)
         if cluster is None:
             self._refresh_at = now + 1.0
         elif self.leader is None or self.leader == probed_url:
@@ -252,6 +262,7 @@ class Discovery:
         advertised = {node.id: node_url(node.api_url) for node in cluster.nodes if node.api_url}
         urls = {node: url for node, url in advertised.items() if self._is_allowed(url)}
         self._known = list(urls.values()) or self._known
+        self._is_list_complete = len(advertised) == len(cluster.nodes)
         self._can_spread = not any((node.version or "").startswith("0.1.") for node in cluster.nodes)
         self._failed_at = {url: at for url, at in self._failed_at.items() if url in self.nodes()}
         self._unreachable.intersection_update(self.nodes())

@@ -73,6 +73,9 @@ _LAST_ATTEMPT_SECONDS = 1.0
 _LAST_ATTEMPT_FRACTION = 0.25
 #: A node may first report an epoch of attempts that is itself outdated.
 _EPOCH_CORRECTIONS_MAX = 3
+#: How often, and after which delay, a client asks its only seed again for the other nodes.
+_DISCOVERY_RETRIES = 5
+_DISCOVERY_DELAY_SECONDS = 1.0
 
 _log = Log("raftq.client")
 
@@ -369,12 +372,27 @@ class RequestSender:
         reason = attempts.reason or f"{self.discovery.leader or self.discovery.seeds[0]} has not answered yet"
         _log.warning("waiting for the cluster until %s: %s", until, reason)
 
+    def _start_discovery(self) -> None:
+        if self.discovery.is_update_due and (self._discovery_task is None or self._discovery_task.done()):
+            self._discovery_task = asyncio.create_task(self._discover(), context=Context())
+
+    async def _discover(self) -> None:
+        """Update the node list. If the only seed is slow or has just started, wait longer and ask again: by the next
+        operation it may have failed, and then no other node can be found.
+        """
+        seconds = max(self.patience.look_seconds, self.patience.attempt_seconds)
+        for _ in range(1 + _DISCOVERY_RETRIES):
+            probe = (lambda url: self._probe_now(url, seconds)) if self.discovery.lacks_other_nodes else None
+            await self.discovery.update_members(probe)
+            if not self.discovery.lacks_other_nodes:
+                return
+            await asyncio.sleep(_DISCOVERY_DELAY_SECONDS)
+
     async def _send_with_retries(
         self, request: ApiRequest, attempts: _RetryState, attempt_id: AttemptId | None
     ) -> bytes:
         """Retry the request until it succeeds or fails for good. Raises the same errors as `call`."""
-        if self.discovery.is_update_due and (self._discovery_task is None or self._discovery_task.done()):
-            self._discovery_task = asyncio.create_task(self.discovery.update_members(), context=Context())
+        self._start_discovery()
         for attempt, delay in enumerate(self.patience.delays()):
             spread = self._in_flight > LEADER_ONLY_REQUESTS_MAX
             url = await self.discovery.next_node() if request.any_node else self.discovery.choose(spread=spread)
@@ -468,6 +486,8 @@ class RequestSender:
                         raise outcome
                     if not isinstance(outcome, Response | AttemptFailure):
                         self._detector.record_response(url, served=True)
+                        if self.discovery.lacks_other_nodes:
+                            self._start_discovery()
                         return WatchedSocket(outcome, url, self._detector)
                     if isinstance(outcome, Response):
                         outcome = AttemptFailure(f"{url} answered {outcome.status}", maybe_applied=False)
