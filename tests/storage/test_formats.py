@@ -138,7 +138,8 @@ def test_the_state_machine_continues_with_released_data(old: Old) -> None:
         leased = going.do(Lease(key, 1_000))
         assert isinstance(leased, Leased)
         count = sum(taken.count for taken in leased.ranges)
-        assert count == leasable or key not in known
+        # The other messages of "chunks" are parts of a cancelled batch, which a lease removes.
+        assert count == (1 if key == "default/chunks" else leasable) or key not in known
         if count:
             bodies = [message and message.data for message in going.machine.deliveries(leased)]
             assert len(bodies) == count
