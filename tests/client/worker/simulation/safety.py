@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from msgspec.msgpack import decode
 
 from raftq.client.worker.circuit_breaker import FAILURES_TO_OPEN
+from raftq.client.worker.poison import DIED_ALONE
 from tests.client.worker.simulation import plan
 
 #: A call may still begin this long after the cancellation of one of its messages, and this long after the expiry.
@@ -28,6 +29,8 @@ class Safety:
         self._latest = {}
         #: Cancelled batch -> the id of the last lease before the cancellation.
         self._last_leases = {}
+        #: The receipts of messages that have crashed a worker alone. The expiry of such a lease erases that record.
+        self._proven = set()
 
     @contextmanager
     def call(self, process, queue, jobs):
@@ -60,6 +63,7 @@ class Safety:
     def _check_start(self, message, delivery):
         world, check = self._world, self._check
         check(not delivery.lost, "runs-without-lease", message)
+        check(delivery.receipt not in self._proven or message.may_be_removed, "runs-proven-poison", message)
         if not self._features & {*plan.DELAYS_RESPONSES, "delete"}:
             check(world.now < (message.cancelled_at or math.inf) + CANCELLED_SECONDS, "runs-cancelled", message)
             expires_at_ms = delivery.expires_at_ms or math.inf
@@ -103,6 +107,8 @@ class Safety:
         self._leased[item["receipt"]] = message = self._world.plan.messages[item["body"]["number"]]
         message.leases.setdefault(item["receipt"], None)
         message.was_leased.set()
+        if DIED_ALONE in (item.get("nack_reason") or ""):
+            self._proven.add(item["receipt"])
         self._check(item["fence"] <= self._last_leases.get(message.batch, math.inf), "cancelled-part-leased", message)
 
     def _on_settlement(self, queue, receipt, verb):
@@ -145,7 +151,8 @@ class Safety:
     def _check_attempts(self, message, retries, is_dead):
         check, features = self._check, self._features
         check(message.count("nack") <= retries, "too-many-attempts", message)
-        check(message.crashes <= retries + 2, "too-many-crashes", message)
+        erased = sum(verb is None and receipt in self._proven for receipt, verb in message.leases.items())
+        check(message.crashes <= retries + 2 + erased, "too-many-crashes", message)
         if is_dead and message.kind not in ("rejected", "expires"):
             check(message.count("nack", "reject", None) > retries, "too-few-attempts", message)
         has_failed_request = "unknown" in map(self.verdicts.get, message.leases)
