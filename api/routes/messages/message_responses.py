@@ -100,7 +100,7 @@ def leased_json(reply: Leased, receipt_prefix: bytes, messages: Iterable[Deliver
     With the rest encoded once in a template, 100 messages take 90 us instead of 600 us.
     """
     fragments: list[bytes | memoryview] = []
-    last, template, plain, redelivered = None, b"", b"", False
+    last, template, plain = None, b"", b""
     # The bytes that precede the body in the previous stored message. Most messages of a lease have the same ones.
     head = message_format.PLAIN_JSON
     for slot, message in enumerate(messages):
@@ -108,14 +108,12 @@ def leased_json(reply: Leased, receipt_prefix: bytes, messages: Iterable[Deliver
             continue
         shared = message.priority, message.deliveries, message.failures, message.enqueued_at_ms, message.expires_at_ms
         if shared != last:
-            last, queue, lease, redelivered = shared, reply.queue_number, reply.lease_id, message.deliveries > 1
+            last, queue, lease = shared, reply.queue_number, reply.lease_id
             template = _TEMPLATE % (queue, message.priority, receipt_prefix, lease, *shared[:-1], reply.deadline_ms)
             if message.expires_at_ms is not None:
                 template = template.replace(_DEADLINE, b',"expires_at_ms":%d%b' % (message.expires_at_ms, _DEADLINE))
             plain = template.replace(b"%b", _PLAIN_CONTENT)
-        has_extra_fields = message.batch is not None or (
-            redelivered and (message.nack_reason is not None or message.progress)
-        )
+        has_extra_fields = message.batch is not None or message.nack_reason is not None or message.progress
         data = message.data
         if not data.startswith(head):
             head = message_format.plain_prefix(data) or _NO_HEAD

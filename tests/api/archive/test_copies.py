@@ -357,3 +357,19 @@ async def test_the_pause_of_a_group_is_left_out_only_after_a_deletion(cluster: C
     is_deleted = method == "DELETE"
     assert ("pauses of groups" in left_out, "acme" in left_out) == (is_deleted, is_deleted)
     assert len(await cluster.client.lease()) == is_deleted
+
+
+@pytest.mark.parametrize("queue", ["jobs", "other"], ids=["undo", "move"])
+async def test_the_first_json_lease_of_a_copy_has_its_progress(cluster: Cluster, queue: str) -> None:
+    client = await cluster.start()
+    store(cluster, SMALL, SMALL, SMALL)
+    leased = await client.lease(max=3)
+    await cluster.settle("extend", leased[1:2], progress={"rows": 500})
+    await cluster.settle("release", leased)
+    if queue == "jobs":
+        await purge(cluster)
+        await finish(cluster, UNDO)
+    else:
+        await client("PUT", f"/v1/queues/{queue}")
+        await finish(cluster, f"{PATH}/move", to=queue)
+    assert [message.get("progress") for message in await client.lease(queue, max=3)] == [None, {"rows": 500}, None]
