@@ -22,6 +22,9 @@ _FUTURES = asyncio.Future, concurrent.futures.Future
 _CONTAINERS = dict, list, tuple, set, frozenset, deque, MappingView
 _RULE = "return None, or a list with a result or an exception for each message"
 
+#: The old indexes of some items, and their new indexes in an unknown order.
+_Move = tuple[list[int], list[int]]
+
 _log = Log("raftq.worker")
 
 
@@ -77,20 +80,57 @@ class BulkCall:
                 )
         outcomes = list(map(self._outcome_of, entries, self._wants_result))
         for original, current in zip(self._originals, self.arguments, strict=True):
-            if len(current) < len(original):  # `pop(0)` is right, and cannot be told from `pop()`
-                _log.warning_once(
-                    f"{self._name} has removed items from its list. Unless its entries are in the original order, "
-                    "which `pop()` reverses, the wrong messages are acked: iterate over the list instead"
+            for index in self._ambiguous(entries, self._moves(original, current)):
+                reason = (
+                    f"{self._name} has reordered its list, so its entry for this message is unknown: work on a "
+                    "sorted copy, and return the entries in the original order"
                 )
-            for old, new in _moves(original, current):
-                own, other = outcomes[old], self._outcome_of(entries[new], self._wants_result[old])
-                if own.value is not other.value or type(own.error) is not type(other.error):
-                    reason = (
-                        f"{self._name} has reordered its list, so its entry for this message is unknown: work on a "
-                        "sorted copy, and return the entries in the original order"
-                    )
-                    outcomes[old] = Outcome(error=Rejected(reason))
+                outcomes[index] = Outcome(error=Rejected(reason))
         return outcomes
+
+    def _moves(self, original: Sequence[Any], current: Sequence[Any]) -> list[_Move]:
+        """Return where the items went, if the list is visibly reordered. Warn of changes that could hide this.
+
+        A subclass of `list` could see each `sort`, but libraries such as PyYAML refuse subclasses.
+        """
+        if len(current) < len(original):  # `pop(0)` is right, and cannot be told from `pop()`
+            _log.warning_once(
+                f"{self._name} has removed items from its list. Unless its entries are in the original order, "
+                "which `pop()` reverses, the wrong messages are acked: iterate over the list instead"
+            )
+        if len(current) != len(original) or all(map(operator.is_, original, current)):
+            return []
+        changed = [index for index, item in enumerate(original) if item is not current[index]]
+        old_indexes: defaultdict[int, deque[int]] = defaultdict(deque)
+        for old in changed:
+            old_indexes[id(original[old])].append(old)
+        moves, replacements = [], []
+        for new in changed:
+            if found := old_indexes[id(current[new])]:
+                moves.append(([found.popleft()], [new]))
+            else:
+                replacements.append(new)
+        if moves:
+            return [*moves, ([old for left in old_indexes.values() for old in left], replacements)]
+        if len(replacements) > 1:  # right if each item has kept its position
+            _log.warning_once(
+                f"{self._name} has replaced items of its list. If it also sorts them and returns its entries in "
+                "that order, the wrong messages are acked: build a new list, and keep the entries in the original order"
+            )
+        return []
+
+    def _ambiguous(self, entries: Sequence[Any], moves: list[_Move]) -> Iterator[int]:
+        """Yield the index of each message whose outcome depends on the order of the entries."""
+
+        def key(index: int, wants_result: bool) -> tuple[int, type]:
+            outcome = self._outcome_of(entries[index], wants_result)
+            return id(outcome.value), type(outcome.error)
+
+        for old_indexes, new_indexes in moves:
+            possible = {wanted: {key(new, wanted) for new in new_indexes} for wanted in (False, True)}
+            for old in old_indexes:
+                if possible[self._wants_result[old]] != {key(old, self._wants_result[old])}:
+                    yield old
 
     def _outcome_of(self, entry: Any, wants_result: bool) -> Outcome:
         if entry is None:
@@ -155,16 +195,3 @@ def _children(value: Any) -> list[Any]:
     if not has_type(value, *_CONTAINERS):
         return []
     return [*value, *value.values()] if has_type(value, dict) else list(value)
-
-
-def _moves(original: Sequence[Any], current: Sequence[Any]) -> list[tuple[int, int]]:
-    """Return the old and the new index of each item if `current` is a reordering of `original`, otherwise nothing."""
-    if len(current) != len(original) or all(map(operator.is_, original, current)):
-        return []
-    indexes: defaultdict[int, deque[int]] = defaultdict(deque)
-    for index, item in enumerate(original):
-        indexes[id(item)].append(index)
-    try:
-        return [(indexes[id(item)].popleft(), new) for new, item in enumerate(current)]
-    except IndexError:  # the handler has replaced items
-        return []

@@ -188,3 +188,31 @@ def test_entries_for_a_consumed_list_are_logged_once(caplog):
         consumes.enqueue_many([2] * 4)
         recorder.work(worker)
     assert caplog.text.count("has removed items from its list") == 1
+
+
+@pytest.mark.parametrize(
+    ("bodies", "is_sorted", "dead", "warnings"),
+    [
+        (["cc", "bad", "dd "], True, ["bad", "cc"], 0),
+        (["cc", "bad ", "dd"], True, ["bad ", "cc"], 0),
+        (["dd", "cc ", "bad ", "ee"], True, ["bad ", "cc ", "dd"], 0),
+        (["dd", "cc ", "bb "], True, [], 0),
+        (["cc", "bad ", "dd"], False, ["bad "], 0),
+        (["cc ", "bad ", "dd "], False, ["bad "], 1),
+    ],
+)
+def test_replaced_items_do_not_hide_that_others_have_moved(caplog, bodies, is_sorted, dead, warnings):
+    worker = Worker(retries=0, dead_letter_queue="dead")
+
+    @worker.bulk_handler(QUEUE, size=4)
+    def strips(rows: list[str]):
+        if is_sorted:
+            rows.sort()
+        rows[:] = [row.strip() if " " in row else row for row in rows]
+        return [ValueError("bad row") if row == "bad" else None for row in rows]
+
+    with Recorder() as recorder:
+        strips.enqueue_many(bodies)
+        recorder.work(worker, follow_failures=True)
+    assert sorted(message.body for message in recorder.enqueued("dead")) == dead
+    assert caplog.text.count("has replaced items of its list") == warnings
