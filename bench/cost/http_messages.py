@@ -11,11 +11,21 @@ from typing import Any, Final
 import msgspec
 
 from raftq.bench.connection import BenchmarkError
+from raftq.client.connection.attempt_ids import ATTEMPT_HEADER
 from raftq.client.encoding.text_bodies import with_text_bodies
 from raftq.requests import PREFER_JSON_TEXT
 
 #: Request ids are numbered, so that each run sends the same bytes.
 _request_numbers: Final = itertools.count(1)
+_CLIENT_HEADERS: Final = {
+    "Accept": "application/msgpack",
+    "Raftq-Worker": "web-1:22308",
+    "Prefer": PREFER_JSON_TEXT,
+    "Accept-Encoding": "gzip, deflate",
+    "User-Agent": "Python/3.11 aiohttp/3.14.5",
+}
+#: The client has an attempt id for each concurrent write, and uses the ids again.
+_attempts: Final = itertools.cycle([f"0-5f2c9a01d4e7b3{number:02x}-0" for number in range(8)])
 
 
 def plain_request(method: str, path: str, content: object = None) -> bytes:
@@ -31,16 +41,14 @@ def client_enqueue(queue: str, body: Any) -> bytes:
 
 def client_request(path: str, content: dict[str, Any]) -> bytes:
     """Return a write request of the Python client."""
-    headers = {
-        "Accept": "application/msgpack",
-        "Raftq-Worker": "web-1:22308",
-        "Prefer": PREFER_JSON_TEXT,
-        "Content-Type": "application/msgpack",
-        "Accept-Encoding": "gzip, deflate",
-        "User-Agent": "Python/3.11 aiohttp/3.14.5",
-    }
+    headers = _CLIENT_HEADERS | {"Content-Type": "application/msgpack", ATTEMPT_HEADER: next(_attempts)}
     body = msgspec.msgpack.encode(content | {"request_id": _next_id().hex})
     return _encode("POST", path, headers, with_text_bodies(body) or body)
+
+
+def client_probe() -> bytes:
+    """Return the request of the Python client's failure detector."""
+    return _encode("GET", "/v1/cluster", _CLIENT_HEADERS | {"Cache-Control": "max-stale=1"}, b"")
 
 
 def sqs_send(queue: str, body: str) -> bytes:

@@ -10,7 +10,7 @@ from typing import Any, ClassVar, Final
 
 from raftq.bench import bodies
 from raftq.bench.cost.cluster import STEP_MS, CountedCluster
-from raftq.bench.cost.http_messages import client_enqueue, client_request, plain_request, sqs_send
+from raftq.bench.cost.http_messages import client_enqueue, client_probe, client_request, plain_request, sqs_send
 
 BODY: Final = "x" * 100
 
@@ -61,7 +61,10 @@ class Enqueues(Load):
         cluster.send([self.request(f"in-{self.size}") for _ in range(self.connections)], after_ms)
 
 
+@dataclass(frozen=True)
 class Deliveries(Load):
+    request: Callable[[str, dict[str, Any]], bytes]
+
     def warm_up(self, cluster: CountedCluster) -> None:
         # The job timings measure all of a queue's first leases in a minute, and only a sample of the later ones.
         rounds = 16 if self.size == 1 else 1
@@ -71,11 +74,11 @@ class Deliveries(Load):
             self.run_round(cluster, 0)
 
     def run_round(self, cluster: CountedCluster, after_ms: int) -> None:
-        lease = plain_request("POST", "/v1/queues/work/lease", {"max": self.size})
-        leases = cluster.send([lease] * self.connections, after_ms)
+        requests = [self.request("/v1/queues/work/lease", {"max": self.size}) for _ in range(self.connections)]
+        leases = cluster.send(requests, after_ms)
         assert all(len(lease["messages"]) == self.size for lease in leases)
         acks = [{"receipts": [message["receipt"] for message in lease["messages"]]} for lease in leases]
-        cluster.send([plain_request("POST", "/v1/queues/work/ack", ack) for ack in acks], after_ms)
+        cluster.send([self.request("/v1/queues/work/ack", ack) for ack in acks], after_ms)
 
 
 class ClientJobs(Load):
@@ -110,6 +113,16 @@ class Reads(Load):
         cluster.send([plain_request("GET", self.path)], after_ms)
 
 
+class Probes(Load):
+    roles = ("leader",)
+
+    def warm_up(self, cluster: CountedCluster) -> None:
+        self.run_round(cluster, 0)
+
+    def run_round(self, cluster: CountedCluster, after_ms: int) -> None:
+        cluster.send([client_probe()] * self.connections, after_ms)
+
+
 #: Runs before the counted loads, because the first count of a cluster includes work that is done only once.
 PRIMER: Final = Enqueues("primer", 1, 1, 8, 1, plain_enqueue)
 LOADS: Final = (
@@ -119,9 +132,11 @@ LOADS: Final = (
     Enqueues("client enqueue, 32 connections", 32, 1, 6, 5, partial(client_enqueue, body=BODY)),
     Enqueues("SQS send, 32 connections", 32, 1, 6, 5, partial(sqs_send, body=BODY)),
     Enqueues("bulk enqueue, 8 x 100", 8, 100, 5, 6, partial(plain_enqueue, size=100)),
-    Deliveries("bulk lease and ack, 8 x 100", 8, 100, 8, 5),
-    Deliveries("lease and ack, 32 connections", 32, 1, 10, 5),
+    Deliveries("bulk lease and ack, 8 x 100", 8, 100, 8, 5, partial(plain_request, "POST")),
+    Deliveries("lease and ack, 32 connections", 32, 1, 10, 5, partial(plain_request, "POST")),
     Reads("list of 90 queues (per request)", 1, 1, 2, STEP_MS, "/v1/queues?prefix=q"),
     Reads("stats of all (per request)", 1, 1, 2, STEP_MS, "/v1/stats"),
     ClientJobs("client dict of 2 KiB to its ack, 8 x 10", 8, 10, 5, 5),
+    Deliveries("client lease and ack, 32 connections", 32, 1, 10, 5, client_request),
+    Probes("client probe, 32 connections", 32, 1, 10, STEP_MS),
 )
