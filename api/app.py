@@ -122,6 +122,7 @@ class Api:
         `role` is the Raft role of this node.
         """
         self.shared.elected_term = term if role == "leader" else 0
+        self.shared.probes.clear()
         self.shared.waiters.wake_all()
         self.shared.leader_changed.notify_all()
         self.shared.events.on_leader_change(role, leader, term)

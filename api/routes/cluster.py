@@ -59,8 +59,23 @@ async def describe(ctx: RequestContext) -> Response:
 
     A standby is listed with an empty `api_url`, so that clients send it no requests. A node that has stopped serving,
     because a recovery has replaced its cluster, lists all nodes like that.
+
+    With `Cache-Control: max-stale=1`, the response is cheaper, and may be 50 ms old unless the leader has changed.
     """
-    status, host = ctx.node.replica.status(), ctx.request.headers.get(hdrs.HOST)
+    headers = ctx.request.headers
+    host = headers.get(hdrs.HOST)
+    cached = ctx.shared.probes.bodies() if headers.get(hdrs.CACHE_CONTROL) == "max-stale=1" else {}
+    if (body := cached.get((host, ctx.response_type))) is not None:
+        return Response(body, 200, ctx.response_type)
+    cluster = _description(ctx, host)
+    response = ctx.respond(cluster)
+    if cluster.ready:  # clients must see the end of an outage at once
+        cached[host, response.content_type] = response.body
+    return response
+
+
+def _description(ctx: RequestContext, host: str | None) -> response_schemas.Cluster:
+    status = ctx.node.replica.status()
     own = advertised_urls.own_urls(status)
     urls = [advertised_urls.url_for_client(advertised_urls.urls_for_clients(peer), own, host) for peer in status.peers]
     if ctx.shared.is_replaced:
@@ -84,7 +99,7 @@ async def describe(ctx: RequestContext) -> Response:
         cluster.verification = response_schemas.Verification(
             last.index, last.at_ms, age_seconds, last.result, last.nodes
         )
-    return ctx.respond(cluster)
+    return cluster
 
 
 async def transfer(ctx: RequestContext) -> Response:

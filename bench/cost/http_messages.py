@@ -19,7 +19,6 @@ from raftq.requests import PREFER_JSON_TEXT
 _request_numbers: Final = itertools.count(1)
 _CLIENT_HEADERS: Final = {
     "Accept": "application/msgpack",
-    "Raftq-Worker": "web-1:22308",
     "Prefer": PREFER_JSON_TEXT,
     "Accept-Encoding": "gzip, deflate",
     "User-Agent": "Python/3.11 aiohttp/3.14.5",
@@ -42,6 +41,7 @@ def client_enqueue(queue: str, body: Any) -> bytes:
 def client_request(path: str, content: dict[str, Any]) -> bytes:
     """Return a write request of the Python client."""
     headers = _CLIENT_HEADERS | {"Content-Type": "application/msgpack", ATTEMPT_HEADER: next(_attempts)}
+    headers["Raftq-Worker"] = "web-1:22308"
     body = msgspec.msgpack.encode(content | {"request_id": _next_id().hex})
     return _encode("POST", path, headers, with_text_bodies(body) or body)
 

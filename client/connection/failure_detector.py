@@ -4,6 +4,9 @@ A frozen or unplugged machine closes no connections, and its silence looks like 
 waits for a node that has served it nothing for one interval, the detector probes that node. If the probe does not
 promptly show a node that can serve, the detector asks the other nodes, the *witnesses*, one in each round.
 
+The leader is the busiest node. Once it has passed a probe, a follower may vouch for it in every other interval, until
+the client makes a new attempt. The remaining probes are needed, because no other node can show that the route works.
+
 A missed probe proves nothing, because the node may only be slow, and repeated requests would slow it down further. The
 attempts at a node are abandoned only if a witness can serve, and one of these holds:
 
@@ -38,6 +41,8 @@ INTERVAL_SECONDS_MIN = 0.5
 ROUNDS_PER_INTERVAL = 4
 #: Silence is counted in rounds and not in seconds, so that a blocked event loop is not mistaken for a silent node.
 BROKEN_ROUNDS = 10
+#: The interval by which a leader's probe is postponed counts as this many of those rounds.
+VOUCHED_ROUNDS = 2
 #: After this many rounds, a check ends if no attempt is left, and otherwise slows down to one round per interval.
 ROUNDS_MAX = 20
 
@@ -59,6 +64,8 @@ class _Node:
     term: int = 0
     #: The timer that starts the next check, or the task of the running check.
     check: asyncio.TimerHandle | asyncio.Task[None] | None = None
+    #: Whether the node has passed a probe as the leader since the latest attempt began.
+    has_passed_as_leader: bool = False
     #: Why attempts were last abandoned.
     reason: str = ""
 
@@ -94,6 +101,7 @@ class FailureDetector:
     async def watch(self, url: str, attempt: Awaitable[T]) -> T:
         """Await something from the node at `url`. Raises Abandoned if that node has failed."""
         node = self._nodes.get(url) or self._nodes.setdefault(url, _Node(url))
+        node.has_passed_as_leader = False
         if node.quiet_since is None:
             node.quiet_since = asyncio.get_running_loop().time()
         if node.check is None:
@@ -136,16 +144,35 @@ class FailureDetector:
             self._schedule(node)
 
     async def _check(self, node: _Node) -> None:
+        quiet_since = node.quiet_since
         if witnesses := [url for url in self._discovery.nodes() if url != node.url]:
             random.shuffle(witnesses)  # so that the clients of a failed leader do not all ask the same node
-            await self._investigate(node, witnesses)
-        _restart_interval(node)
+            has_waited = node.has_passed_as_leader and await self._wait_if_vouched_for(node, witnesses[-1])
+            if node.quiet_since == quiet_since:
+                await self._investigate(node, witnesses, VOUCHED_ROUNDS if has_waited else 0)
+        if node.quiet_since == quiet_since:
+            _restart_interval(node)
         self._schedule(node)
 
-    async def _investigate(self, node: _Node, witnesses: list[str]) -> None:
+    async def _wait_if_vouched_for(self, node: _Node, witness: str) -> bool:
+        """Let one interval pass if the witness promptly says that it follows the node. Return whether it did."""
+        now = asyncio.get_running_loop().time
+        ends = now() + self._interval_seconds
+        try:
+            # A cancelled question closes its connection, so leave time for a TLS handshake.
+            async with asyncio.timeout(self._interval_seconds / 2):
+                view = await self._ask_witness(witness)
+        except TimeoutError:
+            return False
+        if not _can_serve(view) or _leads_elsewhere(view, node.url):
+            return False
+        await asyncio.sleep(ends - now())
+        return True
+
+    async def _investigate(self, node: _Node, witnesses: list[str], silent_rounds: int) -> None:
         """Return when the node has proved to work, when its attempts are abandoned, or when no attempt is left."""
         now, round_seconds = asyncio.get_running_loop().time, self._interval_seconds / ROUNDS_PER_INTERVAL
-        quiet_since, responses, silent_rounds = node.quiet_since, node.responses, 0
+        quiet_since, responses = node.quiet_since, node.responses
         probe = asyncio.ensure_future(self._probe(node.url, ROUNDS_MAX * round_seconds))
         questions: dict[str, asyncio.Future[Cluster | None]] = {}
         last_replies: dict[str, Cluster | None] = {}
@@ -161,7 +188,7 @@ class FailureDetector:
                     await asyncio.wait([questions[witness]], timeout=round_seconds)
                 own_view = _result(probe)
                 if _can_serve(own_view):
-                    node.term = own_view.term
+                    node.term, node.has_passed_as_leader = own_view.term, not _leads_elsewhere(own_view, node.url)
                     return
                 if node.quiet_since != quiet_since or (number > ROUNDS_MAX and not node.attempts):
                     return

@@ -298,6 +298,9 @@ class RequestSender:
         if token is not None:
             self._headers["Authorization"] = f"Bearer {token}"
         self._body_headers = Headers({**self._headers, "Content-Type": MSGPACK})
+        # Without the worker's name, the probes of all clients are equal, so a node parses them only once.
+        self._probe_headers = Headers({**self._headers, "Cache-Control": "max-stale=1"})
+        del self._probe_headers["Raftq-Worker"]
         self._discovery_task: asyncio.Task[None] | None = None
         #: The releases that the nodes ran at the last probe, as far as the probed node knew them.
         self.releases: set[str] = set()
@@ -624,7 +627,7 @@ class RequestSender:
         if self._loop.is_closed:
             return _CLOSED
         timeout = (seconds or self.patience.look_seconds) + self._lag_allowance_seconds()
-        exchange = Exchange("GET", url + "/v1/cluster", self._headers, None, timeout)
+        exchange = Exchange("GET", url + "/v1/cluster", self._probe_headers, None, timeout)
         try:
             response = await self._transport.send(exchange)
             if not _is_gateway_error(response):

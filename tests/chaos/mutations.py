@@ -122,7 +122,7 @@ MUTATIONS: Final = (
         "programs",
         "long-pause:leader",
         (
-            Edit("client.connection.failure_detector", "await self._investigate(node, witnesses)", "pass"),
+            Edit("client.connection.failure_detector", "if witnesses := [", "if witnesses := [] and ["),
             Edit("client.connection.request_retries", "self._record_last_failure(outcome, url)", "pass"),
         ),
         seconds=13.0,

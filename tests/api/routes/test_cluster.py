@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from raftq.api.request import leader_retries
+from raftq.api.state import probe_cache
 from raftq.replication.replica import ChangeRefused, ChangeUnderway, NotLeader, OutcomeUnknown, ReplicaError
 from tests.api.conftest import Client, Serve
 from tests.api.routes.messages.test_leases import until
@@ -204,3 +205,22 @@ async def test_health_and_readiness(client: Client) -> None:
 async def test_the_root_points_at_the_documents(client: Client) -> None:
     reply = await client("GET", "/")
     assert (reply.status, b"http://HOST/docs" in reply.data) == (200, True)
+
+
+async def test_probes_share_a_description_until_it_expires_or_the_leader_changes(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def probe(**headers: str) -> Any:
+        return (await client("GET", "/v1/cluster", headers={"Cache-Control": "max-stale=1", **headers})).json
+
+    now = 1.0
+    monkeypatch.setattr(probe_cache, "monotonic", lambda: now)
+    before = await probe()
+    await client("POST", NODES, N4)
+    after = (await client("GET", "/v1/cluster")).json
+    assert await probe() == before != after
+    assert await probe(Host="localhost:1") == after
+    now += probe_cache.KEEP_SECONDS
+    assert await probe() == after
+    client.node.follow(None)
+    assert (await probe())["leader"] is None

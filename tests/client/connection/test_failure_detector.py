@@ -171,7 +171,7 @@ async def test_followers_forward_while_the_route_to_the_leader_is_broken(nodes, 
 
 
 @pytest.mark.parametrize("fault", [Nodes.freeze, Nodes.isolate, Nodes.hang_disk])
-@pytest.mark.parametrize("after", [0.1, 0.9, 3.1, 3.6])
+@pytest.mark.parametrize("after", [0.1, 0.9, 3.01, 3.1, 3.6])
 @virtual
 async def test_a_long_poll_moves_to_the_new_leader_with_its_request_id(nodes, fault, after):
     client = await nodes.client()
@@ -243,7 +243,33 @@ async def test_a_slow_leader_gets_each_request_once_and_shared_probes(nodes, del
     nodes.routes[A], nodes.commit_seconds = delay, commit_seconds
     await asyncio.gather(*[client.enqueue("jobs", HELLO) for _ in range(16)])
     assert [url for url, _ in nodes.writes] == [A] * 16
-    assert nodes.probes.count(A) <= 4
+    assert nodes.probes.count(A) <= 2
+
+
+@virtual
+async def test_a_write_with_a_timeout_of_five_seconds_survives_a_broken_route(nodes):
+    client = await nodes.client(timeout_seconds=5)
+    await client.lease("jobs", wait_seconds=1.5)
+    nodes.routes[A] = math.inf
+    await client.enqueue("jobs", HELLO)
+    assert nodes.writes[-1][0] != A
+
+
+@virtual
+async def test_followers_get_half_of_an_idle_clients_probes(nodes):
+    client = await nodes.client()
+    await client.lease("jobs", wait_seconds=10.5)
+    assert [url == A for url in nodes.probes] == [True, False] * 5
+
+
+@pytest.mark.parametrize("after", [0.1, 1.1, 2.1, 2.9])
+@virtual
+async def test_a_long_poll_leaves_a_broken_route_although_followers_vouch_for_the_leader(nodes, after):
+    client = await nodes.client()
+    poll = asyncio.create_task(client.lease("jobs", wait_seconds=20))
+    await asyncio.sleep(after)
+    nodes.routes[A] = math.inf
+    await asyncio.wait_for(poll, 5)
 
 
 @virtual
