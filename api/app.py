@@ -40,7 +40,7 @@ from raftq.api.monitoring.monitoring_state import MonitoringState
 from raftq.api.request import attempts, audit, auth, leader_redirect, reads
 from raftq.api.request.context import REQUESTS_LIMIT, RequestContext
 from raftq.api.request.listener import Listener
-from raftq.api.request.routing import RequestPlan, Route, Router, plan_request
+from raftq.api.request.routing import RequestPlan, Router, plan_request
 from raftq.api.route_table import ROUTES
 from raftq.api.sqs import route as sqs
 from raftq.queues.replies import Effect
@@ -154,7 +154,7 @@ class Api:
                 plan = _plan_request(ctx)
             await self._admit(ctx, plan)
             handler = plan.route.handler
-            if (attempt := request.headers.get(ATTEMPT)) is not None and _takes_attempt(plan.route):
+            if (attempt := request.headers.get(ATTEMPT)) is not None and plan.route.takes_attempt:
                 ctx.attempt = attempts.parse(attempt)
                 if ctx.attempt.number:
                     handler = partial(attempts.run_repetition, handler)
@@ -247,10 +247,6 @@ class Api:
             request, target = ctx.request, token_format.redacted(ctx.target[:200])
             _log.error("a request failed", method=request.method, target=target, **problems.log_fields(error))
         return problem.response()
-
-
-def _takes_attempt(route: Route) -> bool:
-    return route.leader and route.method != "GET" and route is not sqs.ROUTE
 
 
 def _plan_request(ctx: RequestContext) -> RequestPlan:

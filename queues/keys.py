@@ -121,6 +121,7 @@ _POSITION = struct.Struct(">cIBQ")
 POSITION_KEY_BYTES = _POSITION.size
 _LEASE = struct.Struct(">cIQ")
 _TIMER = struct.Struct(">cQ")
+_REQUEST = struct.Struct(">cIB")
 _REQUESTS = struct.Struct(">cIQQ")
 _U32 = struct.Struct(">I")
 _pack_position = _POSITION.pack
@@ -180,7 +181,7 @@ def dedup(queue: int, dedup_id: str) -> bytes:
 
 
 def request(queue: int, command: int, request_id: str) -> bytes:
-    return queue_prefix(REQUEST, queue) + bytes((command,)) + request_id.encode()
+    return _REQUEST.pack(REQUEST, queue, command) + request_id.encode()
 
 
 def shared_replies(index: int, number: int) -> bytes:

@@ -58,10 +58,16 @@ def set_namespace(namespace: str) -> None:
 
 def check_headers(header_names: Iterable[str]) -> None:
     """Raises Problem 422 for a misspelt Raftq-Namespace header: the request would silently use the wrong namespace."""
-    for name in header_names:
-        plain = name.lower()
-        if plain.startswith("raftq") and plain != _HEADER and get_close_matches(plain, [_HEADER], 1, _TYPO_SIMILARITY):
-            raise problems.invalid(name, f"is not a header of raftq: did you mean {headers.NAMESPACE}?")
+    for name in filter(_is_misspelt, header_names):
+        raise problems.invalid(name, f"is not a header of raftq: did you mean {headers.NAMESPACE}?")
+
+
+@lru_cache(128)  # the comparison is slow, and each request of the Python client has a `Raftq-Worker` header
+def _is_misspelt(header_name: str) -> bool:
+    name = header_name.lower()
+    return (
+        name.startswith("raftq") and name != _HEADER and bool(get_close_matches(name, [_HEADER], 1, _TYPO_SIMILARITY))
+    )
 
 
 def namespace() -> str:

@@ -58,7 +58,8 @@ async def propose(
             await confirm_version(ctx, _ATTEMPTS_VERSION)
         if attempt.epoch < shared.attempt_epoch - 1:  # a new client begins with epoch 0: spare the log its command
             raise problems.StaleAttempt(shared.attempt_epoch)
-        proposal = guarded(ctx, command)
+        if shared.version >= _ATTEMPTS_VERSION:
+            proposal = commands.Guarded([attempt], command)
     commit: Any  # has the signature of `Replica.propose`, for this type of command
     if len(ctx.body) > LARGE_BYTES:
         commit = partial(_commit_large, ctx)
@@ -100,17 +101,13 @@ def record_producer(ctx: RequestContext, queue: str, reply: replies.Enqueued, wa
 
 def _has_changed(reply: object) -> bool:
     """Return whether the command of this reply may have changed something."""
-    match reply:
-        case replies.Leased():
-            return bool(reply.ranges)
-        case replies.Settled():
-            return replies.DONE in b"".join(reply.results)
-        case replies.Transacted():
-            return not reply.failures
-        case replies.AttemptsValid():
-            return False
-        case _:
-            return True
+    if isinstance(reply, replies.Leased):
+        return bool(reply.ranges)
+    if isinstance(reply, replies.Settled):
+        return replies.DONE in b"".join(reply.results)
+    if isinstance(reply, replies.Transacted):
+        return not reply.failures
+    return not isinstance(reply, replies.AttemptsValid)
 
 
 def read_before_change(ctx: RequestContext, read: Callable[[View], T]) -> T | None:

@@ -94,12 +94,15 @@ class Route:
     catches_up: bool = False
     #: True if every request to this route is passed to the audit log, not only the refused ones.
     audited: bool = field(init=False)
+    #: True for the writes that honour the header `Rq-Attempt`, which are all except those of SQS.
+    takes_attempt: bool = field(init=False)
 
     def __post_init__(self) -> None:
         self.leader = self.leader or (self.method not in ("GET", "HEAD") and self.needs is not Permission.NOTHING)
         self.catches_up = self.catches_up or (self.needs is Permission.ADMIN and self.method in ("PUT", "PATCH"))
         self.skips_admission = self.skips_admission or self.always_served
         self.audited = self.needs in (Permission.ADMIN, Permission.CLUSTER) or self.activity is not None
+        self.takes_attempt = self.leader and self.method != "GET" and self.needs is not Permission.SIGNATURE
 
     @property
     def allows_head(self) -> bool:

@@ -132,8 +132,8 @@ def _ids(messages: Sequence[MessageRequest], name: Literal["dedup_id", "replace_
     ids: list[str | None] = []
     for position, message in enumerate(messages):
         value = getattr(message, name)
-        field = name if len(messages) == 1 else f"messages[{position}].{name}"
         if value is not None:
+            field = name if len(messages) == 1 else f"messages[{position}].{name}"
             value = identifiers.checked_id(field, value)
             if name == "dedup_id" and value.startswith(HELD_PREFIX):
                 raise problems.invalid(field, "must not begin with U+FFFF U+FDD0, which raftq uses itself")

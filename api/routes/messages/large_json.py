@@ -72,6 +72,8 @@ class BodyConverter:
             self._bytes = 0
             await asyncio.sleep(0)
         if self._keeps_text and len(data) >= TEXT_BODY_BYTES_MIN:
+            if prefix := message_format.plain_prefix(data):
+                return {"body": as_msgpack_string(data[len(prefix) :]), "encoding": "json"}
             message = message_format.unpack_message(data)
             if message.kind != message_format.BINARY:
                 return {"body": as_msgpack_string(message.body), "encoding": "json"}

@@ -104,12 +104,17 @@ def _body_fields(message: message_format.UnpackedMessage, response_type: str) ->
     if message.kind == message_format.BINARY:
         # msgspec writes bytes as base64 in JSON.
         return {"body": message.body, "encoding": "base64"} if response_type is JSON else {"body": message.body}
+    return json_body_fields(message.body, response_type)
+
+
+def json_body_fields(text: bytes, response_type: str) -> dict[str, Any]:
+    """Return the fields `body` and `encoding` of a stored JSON body."""
     if response_type is JSON:
-        return {"body": msgspec.Raw(message.body)}
+        return {"body": msgspec.Raw(text)}
     try:
-        return {"body": msgspec.Raw(encoding.as_msgpack(msgspec.json.decode(message.body)))}
+        return {"body": msgspec.Raw(encoding.as_msgpack(msgspec.json.decode(text)))}
     except (msgspec.MsgspecError, OverflowError):
-        return body_as_json_text(message.body)
+        return body_as_json_text(text)
 
 
 def body_as_json_text(body: bytes) -> dict[str, Any]:

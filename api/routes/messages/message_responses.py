@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Any
 
 import msgspec
-from msgspec import Raw
+from msgspec import UNSET, Raw
 
 from raftq.api.http import identifiers
 from raftq.api.http.response_schemas import LeasedMessage, PeekedMessage, ScheduledMessage
@@ -27,8 +27,29 @@ def leased_message(
     reply: Leased, receipt: str, message: Delivery, response_type: str, body: dict[str, Any] | None = None
 ) -> LeasedMessage:
     """Return a leased message for the response. `body` has the body fields if they were already converted."""
+    message_id = identifiers.message_id(reply.queue_number, message.priority, message.number)
+    prefix = message_format.plain_prefix(message.data)
+    if prefix and message.batch is None and message.nack_reason is None and not message.progress:
+        # Fast path for a message that has only a JSON body.
+        body = body or message_content.json_body_fields(message.data[len(prefix) :], response_type)
+        return LeasedMessage(
+            message_id,
+            receipt,
+            reply.lease_id,
+            body=body["body"],
+            encoding=body.get("encoding", UNSET),
+            attributes={},
+            group=None,
+            dead_letter=None,
+            priority=message.priority,
+            deliveries=message.deliveries,
+            failures=message.failures,
+            enqueued_at_ms=message.enqueued_at_ms,
+            expires_at_ms=UNSET if message.expires_at_ms is None else message.expires_at_ms,
+            deadline_ms=reply.deadline_ms,
+        )
     return LeasedMessage(
-        identifiers.message_id(reply.queue_number, message.priority, message.number),
+        message_id,
         receipt,
         reply.lease_id,
         deadline_ms=reply.deadline_ms,

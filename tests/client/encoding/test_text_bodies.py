@@ -147,7 +147,11 @@ def test_json_of_other_programs_arrives_as_in_released_clients(text):
 
 @pytest.mark.parametrize("body", [ORDER, [ORDER] * 300], ids=["small", "large"])
 async def test_the_node_converts_no_body(client, monkeypatch, body):
-    for module, name in (large_msgpack, "small_to_json"), (large_json, "convert"), (message_content, "_body_fields"):
+    for module, name in (
+        (large_msgpack, "small_to_json"),
+        (large_json, "convert"),
+        (message_content, "json_body_fields"),
+    ):
         monkeypatch.setattr(module, name, Mock(side_effect=AssertionError))
     await client.queue("jobs").enqueue(body)
     await client.enqueue("jobs", [NewMessage(body=body)])
