@@ -15,9 +15,9 @@ import asyncio
 import math
 import random
 from collections import OrderedDict
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import suppress
-from typing import Literal
+from typing import Any, Literal
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
@@ -36,6 +36,8 @@ SUCCESSES_TO_END_PROTECTION = 5
 RELEASED_MAX = 10_000
 #: While jobs fail and the breaker is still closed, a retry gives way to new messages for this long, at most this often.
 POSTPONE_SECONDS, POSTPONEMENTS_MAX = 1.0, 2 * FAILURES_TO_OPEN
+#: A low rate limit lengthens a postponement up to this time.
+POSTPONE_SECONDS_MAX = 3600.0
 #: How often the worker of an open breaker checks whether the queue is paused.
 PAUSE_POLL_SECONDS = 1.0
 #: Interval between the starts of two jobs while the breaker is open.
@@ -127,7 +129,7 @@ class CircuitBreaker:
         return True
 
     def postpones(self, delivery: Delivery) -> bool:
-        """Return whether the caller must release this retry for POSTPONE_SECONDS, so that a new message runs first.
+        """Return whether the caller must release this retry for `postpone_seconds`, so that new messages run first.
 
         Only new messages can tell an outage from a few poison messages. If failures take longer than the backoff,
         retries would take all slots, and run out before the breaker opens. If no new message has started since the
@@ -274,6 +276,15 @@ async def release(
     except Refused:
         await asyncio.sleep(min(delay_seconds or pause_seconds or 0.0, 1.0))
         await delivery.release()
+
+
+def postpone_seconds(settings: Mapping[str, Any]) -> float:
+    """Return the redelivery delay for a postponed retry, given the settings of its queue.
+
+    Each redelivery counts against a rate limit. Retries that returned sooner would leave no delivery for a new message.
+    """
+    interval: float = (settings.get("rate_seconds") or 1) / (settings.get("rate_limit") or math.inf)
+    return min(max(POSTPONE_SECONDS, 2 * FAILURES_TO_OPEN * interval), POSTPONE_SECONDS_MAX)
 
 
 def deferral_seconds(delivery: Delivery) -> float:

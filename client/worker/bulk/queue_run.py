@@ -156,13 +156,13 @@ class BulkQueueRun:
             message = HeldMessage(delivery, self._services.counts, loop)
             _track(message.task, self._messages)
             await self._services.check_settings(delivery)
+            if message.failures:
+                self._settings = await self._handler.settings.cached(self._context.client, self._queue)
             if self._accepts(message):
                 messages.append(message)
                 body_bytes += message.body_bytes
-                if message.failures:
-                    self._settings = await self._handler.settings.cached(self._context.client, self._queue)
-                    if self._starts_recovery(message):
-                        break
+                if message.failures and self._starts_recovery(message):
+                    break
                 if until is None:
                     until = loop.time() + self._handler.wait_seconds
                     await self._warn_of_waiting_groups()
@@ -172,7 +172,7 @@ class BulkQueueRun:
         """Return whether the handler can take the message. If not, settle the message alone."""
         handler, delivery = self._handler, message.delivery
         if message.failures and (breaker := self._breaker()) is not None and breaker.postpones(delivery):
-            self._release([message], circuit_breaker.POSTPONE_SECONDS)
+            self._release([message], circuit_breaker.postpone_seconds(self._settings))
             return False
         try:
             kind_routing.select_handler(self._queue, [handler], delivery)
@@ -302,7 +302,6 @@ class BulkQueueRun:
             return []
         elif requested_pause_seconds(error) or splitter.on_raise(call) or is_abandoned:
             outcomes = [Outcome(error=error)] * len(call)
-            breaker = breaker if len(call) == 1 else None
         else:
             if (now := asyncio.get_running_loop().time()) >= self._split_logged_at + SPLIT_LOG_INTERVAL_SECONDS:
                 self._split_logged_at = now
