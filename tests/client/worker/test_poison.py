@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from raftq import Busy, Delivery, LeaseLost, Refused, Worker
+from raftq import Busy, Delivery, LeaseLost, Refused, Unavailable, Worker
 from raftq.queues.commands import VERSION_MAX, ExtendWithReason
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
 from tests.client.worker.test_worker import QUEUE, enqueued
@@ -112,3 +112,26 @@ async def test_a_bulk_handler_finds_a_poison_message_among_dead_letters_that_kee
     await client.nack("first", [each.receipt for each in await client.lease("first", max=4)], reason="old")
     await drain(worker)
     assert (len(crashes), await dead_bodies(client)) == (3, [0])
+
+
+@with_memory_node
+async def test_no_job_starts_until_the_cluster_has_the_ack_of_a_lone_attempt(client, monkeypatch):
+    worker, acked = Worker(client, retries=0, dead_letter_queue="dead"), []
+    errors, send_request = [Unavailable("no leader")] * 3, client._send
+
+    async def fail_first_acks(queue, verb, fields, request):
+        if verb == "ack" and errors:
+            raise errors.pop()
+        return await send_request(queue, verb, fields, request)
+
+    @worker.handler(QUEUE)
+    async def send(body: int) -> None:
+        acked.append((await client.stats(QUEUE))["totals"]["acked"])
+        if body == 1:
+            await client.queue(QUEUE).enqueue(2)
+
+    await enqueued(client, 1)
+    await crash(client, 1)
+    monkeypatch.setattr(client, "_send", fail_first_acks)
+    await drain(worker)
+    assert acked == [0, 1]
