@@ -62,7 +62,9 @@ async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequ
     # With a visibility timeout of 0, lease for one second; the messages are released below, before the response is
     # sent.
     lease_ms = None if visibility is None else max(visibility, 1) * 1000
-    attempt = _attempt_key(params, is_fifo=is_fifo) or request.idempotency_key
+    attempt = _attempt_key(params, is_fifo=is_fifo)
+    if attempt is None and (invocation := request.idempotency_key) is not None:
+        attempt = replace(invocation, id=leases.INVOCATION_PREFIX + invocation.id)
     command = kind(key, limit, lease_ms, attempt, worker=request.ctx.worker)
     leased = await _lease(request, command, float(wait))
     if leased is None or not leased.details:
