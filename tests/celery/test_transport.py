@@ -12,7 +12,7 @@ from kombu import Exchange, Queue, binding
 from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 
-from raftq import AsyncClient, OutcomeUnknown, Refused
+from raftq import AsyncClient, Busy, OutcomeUnknown, Refused
 from raftq.bench.cluster import wait_until
 from raftq.celery import declare
 
@@ -43,6 +43,35 @@ def test_arguments_and_headers_keep_their_values(site, options):
     with app.connection() as connection:
         [message] = receive(connection, [Queue("mails:ü")], 1)
     assert (message.payload[0], message.headers["at"]) == (["é", 2**70, now], now)
+
+
+def test_an_undecodable_file_name_is_a_valid_argument(site):
+    (app := site.app()).send_task("job", ["caf\udce9"], {"to": "\udce9"})
+    with app.connection() as connection:
+        assert receive(connection, [Queue("celery")], 1)[0].payload[:2] == [["caf\udce9"], {"to": "\udce9"}]
+
+
+def test_a_retry_policy_does_not_break_later_connections(site):
+    (app := site.app()).send_task("job", retry_policy={"retry_errors": (KeyError,), "on_revive": None})
+    with app.connection() as connection:
+        assert receive(connection, [Queue("celery")], 1)
+
+
+def test_a_full_cluster_fails_a_command_and_does_not_block_a_reply(site, monkeypatch):
+    async def refuse(_client, queue, *_, **__):
+        assert queue not in refused, "kombu would retry forever"
+        refused.append(queue)
+        if queue.startswith("reply."):
+            await asyncio.Event().wait()
+        raise Busy(429, {"detail": "full"})
+
+    app, refused = site.app(), []
+    monkeypatch.setattr(AsyncClient, "enqueue", refuse)
+    with pytest.raises(OperationalError, match="full"):
+        app.control.revoke("unwanted")
+    with app.connection() as connection:
+        app.control.mailbox.Node("worker", channel=connection.channel()).reply("pong", "reply.celery.pidbox", "a", "1")
+    wait_until(lambda: len(refused) == 2, "the reply is being sent")
 
 
 @pytest.mark.parametrize(("reverse", "order"), [(False, "950"), (True, "059")])

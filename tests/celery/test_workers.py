@@ -21,8 +21,8 @@ CONTROL = ("read:celery.pidbox", "produce:celery.pidbox", "read:reply.celery.pid
 
 @pytest.fixture
 def start(site, tmp_path):
-    def start_worker(*flags, lease_seconds=900):
-        environment = {"CELERY_BROKER_URL": site.url(*WORKER, *CONTROL), "RAFTQ_CA": site.ca_file}
+    def start_worker(*flags, lease_seconds=900, grants=WORKER + CONTROL):
+        environment = {"CELERY_BROKER_URL": site.url(*grants), "RAFTQ_CA": site.ca_file}
         command = [sys.executable, "-m", "celery", "-A", "shop", "worker", "-c", "1", "-l", "info", *flags]
         process = running_process(command, tmp_path, environment | {"LEASE_SECONDS": str(lease_seconds)})
         return site.stack.enter_context(process)
@@ -47,15 +47,15 @@ def test_a_pool_runs_tasks_obeys_commands_and_sends_events(site, start, tmp_path
         worker = start("--pool", pool, "--task-events", *["--without-mingle"] * (pool != "prefork"))
         for number in range(10):
             app.send_task("job", [number], {"retries": number == 0})
+        with consumer:  # at once, because events expire
+            while "task-received" not in events:
+                monitor.drain_events(timeout=120)
         wait_until(lambda: not site.tasks(), "all tasks are acked")
         assert wait_until(lambda: app.control.ping(limit=1, timeout=5), "the worker responds")
         app.control.revoke("unwanted", reply=pool == "gevent", limit=1, timeout=120)
         app.send_task("job", ["revoked"], task_id="unwanted")
         wait_until(lambda: not site.tasks(), "the revoked task is acked")
         worker.terminate()
-        with consumer:
-            while "task-received" not in events:
-                monitor.drain_events(timeout=120)
     assert runs(tmp_path) == list("00123456789")
 
 
@@ -74,17 +74,23 @@ def test_a_restart_hides_no_task_and_repeats_none(site, start, tmp_path):
 
 
 def test_a_lease_is_extended_until_the_worker_is_killed(site, start, tmp_path):
-    def deadlines():
+    def is_extended():
         page = site.client.read("/v1/queues/celery/messages?state=leased", dict)
-        return {message["deadline_ms"] for message in page["messages"]}
+        return any(message["deadline_ms"] - message["leased_at_ms"] > 2200 for message in page["messages"])
 
     worker = start("--without-mingle", "--pool=solo", lease_seconds=2)
     site.app().send_task("job", ["slow", "never"])
     wait_until(lambda: runs(tmp_path), "the task runs")
-    first = max(wait_until(deadlines, "the task is leased"))
-    wait_until(lambda: max(deadlines()) > first + 100, "the lease is extended")
+    wait_until(is_extended, "the lease is extended")
     os.killpg(worker.pid, signal.SIGKILL)
     wait_until(lambda: site.tasks(state="ready"), "the task returns")
+
+
+def test_a_worker_whose_enqueues_are_refused_starts_and_keeps_a_task_that_retries(site, start, tmp_path):
+    site.app().send_task("job", ["again"], {"retries": 1})
+    worker = start(grants=("consume:celery", "read:*"))  # like a full disk, this token allows leases, but no enqueues
+    wait_until(lambda: worker.poll() or not site.tasks() or len(runs(tmp_path)) >= 2, "the task has run twice")
+    assert (worker.poll(), site.tasks()) == (None, ["job"])
 
 
 def test_beat_and_replaced_processes_work_after_their_forks(start, tmp_path):

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from celery import current_app
+from kombu import serialization
 from kombu.exceptions import OperationalError
 from msgspec.structs import replace
 
@@ -29,6 +30,8 @@ QUEUE_SUFFIX: Final = ".broadcast"
 EXPIRES_SECONDS: Final = 60
 _WAIT_SECONDS: Final = 20.0
 _RETRY_SECONDS: Final = 0.25
+#: How long a worker's main loop waits for its reply to a command. The reply then continues in the background.
+_REPLY_SECONDS: Final = 1.0
 _EVENTS_MAX, _EVENTS_PER_REQUEST = 10_000, 200
 
 _log = RateLimitedLog(Log("raftq.celery"))
@@ -46,6 +49,14 @@ def expiring(message: NewMessage) -> NewMessage:
     return replace(message, eta=None, priority=0, expires_seconds=EXPIRES_SECONDS)
 
 
+def _is_hello(command: NewMessage) -> bool:
+    """Return whether this process's own command is the one with which a new worker asks for the revoked tasks."""
+    content = envelope.unpack(command.body)
+    assert content is not None
+    body = serialization.loads(content["body"], content["content_type"], content["content_encoding"], force=True)
+    return isinstance(body, dict) and body.get("method") == "hello"
+
+
 class Broadcasts:
     """The broadcasts of one process."""
 
@@ -56,6 +67,7 @@ class Broadcasts:
         self._events: dict[str, deque[NewMessage]] = {}
         self._sender: asyncio.Task[None] | None = None
         self._sending = asyncio.Lock()
+        self._replies: set[asyncio.Task[None]] = set()
         #: The running listeners for commands to workers.
         self.command_listeners: set[Listener] = set()
 
@@ -66,6 +78,33 @@ class Broadcasts:
                 with routing.creating(f"the archive setting of the queue {queue}"):
                     await self._client.set_archive_mode(queue, "off")
             self._declared.add(queue)
+
+    async def _send(self, queue: str, message: NewMessage, request_id: str) -> None:
+        await self.declare(queue)
+        await self._client.enqueue(queue, [expiring(message)], request_id=request_id)
+
+    async def send_command(self, queue: str, message: NewMessage, request_id: str) -> None:
+        try:
+            await self._send(queue, message, request_id)
+        except Refused as error:
+            if not _is_hello(message):
+                raise OperationalError(str(error)) from error  # kombu would retry `Busy` forever
+            # Only workers can drain a full cluster, so they must be able to start.
+            _log.warning(f"cannot ask the other workers which tasks are revoked: {error}")
+
+    async def send_reply(self, queue: str, message: NewMessage, request_id: str) -> None:
+        """Raise no error of the cluster. kombu would retry forever, and the worker would start no task meanwhile."""
+
+        async def send() -> None:
+            try:
+                await self._send(queue, message, request_id)
+            except (RaftqError, OperationalError) as error:
+                _log.warning(f"cannot reply to a command: {error}")
+
+        is_stalled = bool(self._replies)
+        self._replies.add(task := asyncio.create_task(send()))
+        task.add_done_callback(self._replies.discard)
+        await asyncio.wait([task], timeout=0 if is_stalled else _REPLY_SECONDS)
 
     async def read_commands(self) -> None:
         """Hand over every command that was committed before this call."""

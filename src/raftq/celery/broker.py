@@ -69,8 +69,8 @@ class Broker:
         elif broadcasts.is_for_events(exchange):
             self.run(self.broadcasts.add_event(name, message))
         elif broadcasts.is_for_control(exchange):
-            self.run(self.broadcasts.declare(name))
-            self.run(self.client.enqueue(name, [broadcasts.expiring(message)], request_id=request_id))
+            send = self.broadcasts.send_reply if exchange.startswith("reply.") else self.broadcasts.send_command
+            self.run(send(name, message, request_id))
         else:
             shared = routing.valid_name(exchange + broadcasts.QUEUE_SUFFIX)
             queues = self.run(routing.route(self.client, name, routing_key))

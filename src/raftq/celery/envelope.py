@@ -47,8 +47,9 @@ class Envelope(msgspec.Struct):
 def pack(message: dict[str, Any], exchange: str, routing_key: str, *, reverse_priorities: bool) -> NewMessage:
     """Convert the result of `Channel.prepare_message`."""
     headers, body = message["headers"], message["body"]
+    first = {name: _printable(headers[name]) for name in _FIRST_HEADERS if name in headers}
     envelope = Envelope(
-        headers={name: headers[name] for name in _FIRST_HEADERS if name in headers} | headers,
+        headers=first | headers | first,
         body=body if isinstance(body, str) else base64.b64encode(body).decode(),
         is_base64=not isinstance(body, str),
         content_type=message["content_type"],
@@ -67,6 +68,11 @@ def pack(message: dict[str, Any], exchange: str, routing_key: str, *, reverse_pr
         # Only the worker knows the time zone of a naive `eta`.
         eta=min(eta, datetime.now(UTC) + _DELAY_MAX) if eta and eta.tzinfo else None,
     )
+
+
+def _printable(value: object) -> object:
+    """Escape lone surrogates, as in an undecodable file name, because nodes accept only valid Unicode."""
+    return value.encode(errors="backslashreplace").decode() if isinstance(value, str) else value
 
 
 def _is_json(value: object) -> bool:

@@ -12,10 +12,10 @@ from raftq.client.connection import environment
 
 DEFAULT_PORT: Final = 7701
 _OWN_OPTIONS: Final = ("ca_file", "lease_seconds", "reverse_priorities", "timeout_seconds")
-#: kombu itself reads these options. The exception is `confirm_publish`, which is always in effect.
+#: kombu reads these options, or copies them here from a retry policy. `confirm_publish` is always in effect.
 _KOMBU_OPTIONS: Final = (
     *("max_retries", "interval_start", "interval_step", "interval_max", "connect_retries_timeout"),
-    *("callback", "errback", "confirm_publish"),
+    *("callback", "errback", "retry_errors", "on_revive", "confirm_publish"),
 )
 
 
