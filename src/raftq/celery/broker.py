@@ -7,6 +7,7 @@ import os
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
+from celery.signals import worker_process_shutdown
 from kombu.exceptions import OperationalError
 
 from raftq.celery import broadcasts, routing
@@ -37,6 +38,16 @@ def broker_for(settings: Settings) -> Broker:
 def close_brokers() -> None:
     for key in [key for key in _brokers if key[0] == os.getpid()]:
         _brokers.pop(key).close()
+
+
+def _flush_events(**_: object) -> None:
+    for (pid, _settings), broker in list(_brokers.items()):
+        if pid == os.getpid():
+            broker.flush_events()
+
+
+# The processes of the pool `prefork` exit without running `atexit`.
+worker_process_shutdown.connect(_flush_events)
 
 
 class Broker:

@@ -11,6 +11,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 import msgspec
+from celery.utils.time import maybe_make_aware
 from kombu.utils import json
 
 from raftq.client.models import NewMessage
@@ -59,14 +60,14 @@ def pack(message: dict[str, Any], exchange: str, routing_key: str, *, reverse_pr
         routing_key=routing_key,
     )
     priority = max(0, min(int(envelope.properties["priority"]), _PRIORITY_MAX))
-    eta = datetime.fromisoformat(headers["eta"]) if headers.get("eta") else None
+    # Celery's workers read a naive `eta` as UTC, whatever their time zone.
+    eta = maybe_make_aware(datetime.fromisoformat(headers["eta"])) if headers.get("eta") else None
     attributes = {"task": headers.get("task"), "routing_key": exchange and routing_key}
     return NewMessage(
         body=msgspec.json.decode(json.dumps(msgspec.structs.asdict(envelope))),
         attributes={name: value for name, value in attributes.items() if value},
         priority=_PRIORITY_MAX - priority if reverse_priorities else priority,
-        # Only the worker knows the time zone of a naive `eta`.
-        eta=min(eta, datetime.now(UTC) + _DELAY_MAX) if eta and eta.tzinfo else None,
+        eta=min(eta, datetime.now(UTC) + _DELAY_MAX) if eta else None,
     )
 
 

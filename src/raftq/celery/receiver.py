@@ -44,8 +44,10 @@ class Receiver:
         self.broker, self._lease_seconds, self._hand_over, self._wake = broker, lease_seconds, hand_over, wake
         self._loop: asyncio.AbstractEventLoop | None = None
         self._limit = MESSAGES_MAX
-        #: Receipt -> a task that Celery has not settled. The client extends these leases.
+        #: First receipt -> a task that Celery has not settled. The client extends these leases.
         self._held: dict[str, Delivery] = {}
+        #: Message id -> its key in `_held`.
+        self._first_receipts: dict[str, str] = {}
         self._has_room = asyncio.Event()
         self._wake_timer: asyncio.TimerHandle | None = None
         self._settlements: deque[tuple[str, Verb]] = deque()
@@ -81,6 +83,7 @@ class Receiver:
         while self._settlements:
             receipt, verb = self._settlements.popleft()
             if (delivery := self._held.pop(receipt, None)) is not None:
+                self._first_receipts.pop(delivery.id, None)
                 self._spawn(_settle(delivery, verb))
         if not self.is_full:
             self._has_room.set()
@@ -136,6 +139,8 @@ class Receiver:
                 reason = "not a task that Celery has sent through raftq://"
                 self._spawn(_settle(delivery, "nack", delay_seconds=_FOREIGN_MESSAGE_SECONDS, reason=reason))
                 continue
+            if self._replace_lease(delivery):
+                continue
             try:
                 # A task must not overtake a revoke that precedes its lease in the Raft log. The tasks of one lease
                 # have the same fence, and share one linearizable read.
@@ -153,7 +158,17 @@ class Receiver:
             else:
                 if not delivery.lost:
                     self._held[delivery.receipt] = delivery
+                    self._first_receipts[delivery.id] = delivery.receipt
                     self._hand_over(tag, arguments | {"delivery_tag": delivery.receipt})
+
+    def _replace_lease(self, delivery: Delivery) -> bool:
+        """If Celery still has this task, as after an outage, settle the new lease when that run ends."""
+        receipt = self._first_receipts.get(delivery.id)
+        # A cluster that was rebuilt may use an id again.
+        if receipt is None or self._held[receipt].body != delivery.body:
+            return False
+        self._held[receipt] = delivery
+        return True
 
     async def _wait_for_turn(self, tag: str) -> None:
         """Wait for room, so that no queue starves the others."""

@@ -1,0 +1,45 @@
+"""What waits in a worker's memory is neither doubled nor lost. `make test-celery` runs these in CI."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from celery.signals import worker_process_shutdown
+from kombu import Queue
+
+from raftq.celery import declare
+from raftq.celery.broadcasts import Broadcasts
+
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+
+
+def test_a_naive_eta_is_utc_and_waits_in_the_cluster(site):
+    app, now = site.app(timezone="Asia/Tokyo"), datetime.now(UTC).replace(tzinfo=None)
+    app.send_task("later", eta=now + timedelta(minutes=30))
+    app.send_task("due", eta=now - timedelta(minutes=30))
+    assert (site.tasks(state="delayed"), site.tasks(state="ready")) == (["later"], ["due"])
+
+
+def test_a_task_that_returns_to_the_worker_that_still_has_it_is_not_started_again(site):
+    app, held = site.app(options={"lease_seconds": 900}), []
+    app.send_task("slow")
+    with app.connection() as connection, connection.Consumer([Queue("celery")], on_message=held.append):
+        connection.drain_events(timeout=120)
+        site.client.release("celery", [held[0].delivery_tag])  # ends the lease, as a long outage does
+        app.send_task("next")
+        connection.drain_events(timeout=120)
+        assert [message.headers["task"] for message in held] == ["slow", "next"]
+        for message in held:
+            message.ack()
+    assert site.tasks() == []
+
+
+def test_a_pool_process_sends_its_events_before_it_exits(site, monkeypatch):
+    monkeypatch.setattr(Broadcasts, "_send_events", lambda _: asyncio.sleep(0))  # the full second never comes
+    declare(app := site.app())
+    with app.events.default_dispatcher() as events:
+        events.send("task-progress")
+    worker_process_shutdown.send(sender=None)
+    assert len(site.tasks("celeryev")) == 1
