@@ -16,6 +16,8 @@ from pathlib import Path
 
 import aiohttp
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 
 from raftq.free_ports import free_port
 from raftq.node.certificate_authority import CertificateAuthority
@@ -84,8 +86,10 @@ def nginx(site: str, port: int, folder: Path) -> Iterator[None]:
             except ConnectionRefusedError:
                 continue
         assert running.poll() is None
-        yield
-        running.terminate()
+        try:
+            yield
+        finally:
+            running.terminate()
 
 
 @pytest.fixture
@@ -109,14 +113,19 @@ def authority(tmp_path: Path) -> CertificateAuthority:
 
 @pytest.fixture
 def proxy(nodes: tuple[LocalNode, LocalNode], authority: CertificateAuthority, tmp_path: Path) -> Iterator[str]:
+    with documented_proxy([node.port for node in nodes], authority, tmp_path) as url:
+        yield url
+
+
+@contextmanager
+def documented_proxy(upstreams: list[int], authority: CertificateAuthority, tmp_path: Path) -> Iterator[str]:
     """Start nginx with the documented configuration, and return its URL. Only addresses, files and the rate differ."""
     [site] = [block.text for block in blocks.of(blocks.ROOT / "docs" / "security.md") if block.language == "nginx"]
-    leader, follower = nodes
     port = free_port()
     for documented, here in {
-        "10.0.0.1:7701": f"127.0.0.1:{leader.port}",
-        "10.0.0.2:7701": f"127.0.0.1:{follower.port}",
-        "    server 10.0.0.3:7701;\n": "",
+        "server 10.0.0.1:7701;": "".join(f"server 127.0.0.1:{each};" for each in upstreams),
+        "server 10.0.0.2:7701;": "",
+        "server 10.0.0.3:7701;": "",
         "rate=200r/s": "rate=1r/s",  # so that a slow machine reaches it
         "listen 443 ssl": f"listen 127.0.0.1:{port} ssl",
         "/etc/nginx/queue.crt": str(authority.certificate_path("queue")),
@@ -197,6 +206,33 @@ async def test_the_proxy_refuses_an_address_that_floods_it(proxy: str, session: 
         await asyncio.gather(*(flood() for _ in range(50)))
     assert statuses[200] >= BURST
     assert set(statuses) == {200, 503}
+
+
+@pytest.mark.parametrize("method", ["GET", "POST", "PUT", "DELETE"])
+@pytest.mark.parametrize("states", ["down down up", "dies up up", "down dies up", "down down down"])
+@pytest.mark.parametrize("body", [b"", b"0123456789" * 10_000], ids=["empty", "large"])
+async def test_the_proxy_fails_over_but_never_repeats_a_sent_write(authority, session, tmp_path, method, states, body):
+    received = []
+
+    async def respond(request):
+        received.append((request.method, request.path_qs, await request.read()))
+        return web.Response(status=201)
+
+    async def die(request):
+        response = await respond(request)
+        request.transport.abort()
+        return response
+
+    async with RawTestServer(respond) as up, RawTestServer(die) as dies:
+        with socket.socket() as down:
+            down.bind(("127.0.0.1", 0))
+            ports = {"up": up.port, "dies": dies.port, "down": down.getsockname()[1]}
+            with documented_proxy([ports[state] for state in states.split()], authority, tmp_path) as url:
+                async with session.request(method, f"{url}/v1/queues/a?b=c", data=body) as response:
+                    await response.read()
+    expected = {"down down up": (201, 1), "down down down": (502, 0)}
+    assert (response.status, len(received)) == expected.get(states, (201, 2) if method == "GET" else (502, 1))
+    assert set(received) <= {(method, "/v1/queues/a?b=c", body)}
 
 
 @pytest.mark.parametrize(
