@@ -87,6 +87,12 @@ test-lowest: $(LOWEST)/.installed
 # Test the task backend with Django 6, which needs Python 3.12 or newer. `make test` runs the same with Django 5.2.
 test-django: $(DJANGO)/.installed
 	$(DJANGO)/bin/pytest tests/django
+	$(MAKE) test-django-tasks-0.9
+
+# A short run with Django 5.2 and an older django-tasks, which is installed on top of .venv.
+test-django-tasks-%: $(DEVELOP)
+	.venv/bin/uv pip install --quiet --python .venv/bin/python --no-deps --target .venv/django-tasks-$* 'django-tasks==$*.*'
+	PYTHONPATH="$(CURDIR)/.venv/django-tasks-$*" .venv/bin/pytest -m 'not long' tests/django/test_results.py tests/django/test_failures.py
 
 # The Celery transport with the two newest versions of Celery, side by side. Each is installed on top of .venv.
 test-celery: $(DEVELOP)

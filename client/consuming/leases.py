@@ -39,6 +39,8 @@ LOST_LEASE_SUFFIX = "; another program may have it"
 CLOSE_SECONDS = 5.0
 #: Pause before an ack or release that no node has accepted is sent again.
 REPEAT_PAUSE_SECONDS = 0.5
+#: Why the lease of a cancelled message is lost.
+CANCELLED = "it was cancelled"
 
 _logger = Log("raftq.client")
 _log = RateLimitedLog(_logger)
@@ -311,7 +313,7 @@ class Leases:
             elif delivery.settling:
                 continue
             elif status == "cancelled":
-                self._lose(delivery, "it was cancelled")
+                self._lose(delivery, CANCELLED)
                 # releasing a cancelled message removes it at once, without waiting for the lease to expire
                 self.release([delivery])
             else:

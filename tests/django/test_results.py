@@ -11,7 +11,7 @@ from raftq import Client
 from raftq.django import task_options
 from raftq.django.backend import RaftqBackend
 from raftq.django.jobs import failure_reason
-from raftq.django.tasks_api import Task, TaskResultDoesNotExist
+from raftq.django.tasks_api import SUCCESSFUL, Task, TaskResultDoesNotExist
 from tests.django.conftest import Run
 from tests.django.tasks import fail, measure, note, reject
 
@@ -21,7 +21,7 @@ def test_a_result_has_what_the_task_returned(run: Run) -> None:
     assert (result.status, result.attempts) == ("READY", 0)
     run()
     result.refresh()
-    assert (result.status, result.return_value, result.attempts) == ("SUCCESSFUL", {"a": [1, None]}, 1)
+    assert (result.status, result.return_value, result.attempts) == (SUCCESSFUL, {"a": [1, None]}, 1)
     found = note.get_result(result.id)
     assert (found.args, found.kwargs, found.task.priority) == ([{"a": [1, None]}], {"times": 2}, 7)
     assert asyncio.run(note.aget_result(result.id)).return_value == {"a": [1, None]}
@@ -59,7 +59,7 @@ def test_a_failed_task_has_its_error(run: Run) -> None:
     assert "tasks.py:" in error.traceback
 
 
-@pytest.mark.parametrize(("task", "status"), [(note, "SUCCESSFUL"), (reject, "FAILED")])
+@pytest.mark.parametrize(("task", "status"), [(note, SUCCESSFUL), (reject, "FAILED")])
 def test_the_result_of_a_task_from_the_outbox_keeps_its_id(run: Run, task: Task, status: str) -> None:
     with transaction.atomic():
         result = task.enqueue(*["a"] * (task is note))

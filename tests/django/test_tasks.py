@@ -21,7 +21,7 @@ from raftq import Client, Rejected
 from raftq.django import task_options
 from raftq.django.backend import RaftqBackend
 from raftq.django.task_worker import TaskWorker
-from raftq.django.tasks_api import Task, TaskResult, TaskResultDoesNotExist, task_finished
+from raftq.django.tasks_api import SUCCESSFUL, Task, TaskResult, TaskResultDoesNotExist, task_finished
 from raftq.testing import Server
 from tests.django.conftest import Run
 from tests.django.tasks import (
@@ -95,7 +95,7 @@ def test_a_failed_task_runs_again_and_knows_its_attempt(run: Run, finished: list
     result = fail.enqueue(1)
     run()
     assert done == [(1, result.id), (2, result.id)]
-    assert [(found.status, found.attempts) for found in finished] == [("SUCCESSFUL", 2)]
+    assert [(found.status, found.attempts) for found in finished] == [(SUCCESSFUL, 2)]
 
 
 def test_a_task_that_fails_too_often_becomes_a_dead_letter(
@@ -117,7 +117,7 @@ def test_a_task_may_have_its_own_retries(run: Run, finished: list[TaskResult]) -
     fail_thrice.enqueue()
     run()
     assert done == [*["failed"] * 3, "succeeded"]
-    assert [(found.status, found.attempts) for found in finished] == [("SUCCESSFUL", 4)]
+    assert [(found.status, found.attempts) for found in finished] == [(SUCCESSFUL, 4)]
 
 
 def test_the_log_says_if_a_queue_allows_too_few_failures_for_a_task(run: Run, caplog: pytest.LogCaptureFixture) -> None:
@@ -152,14 +152,14 @@ def test_each_task_has_its_own_circuit_breaker(
             note.enqueue("another task succeeds")
         run()
     statuses = {found.args[0]: found.status for found in finished if found.task.name == task.name}
-    assert statuses == dict(enumerate(["FAILED"] * 5 + ["SUCCESSFUL"] * 3))
+    assert statuses == dict(enumerate(["FAILED"] * 5 + [SUCCESSFUL] * 3))
     assert (len(finished), done.count("down")) == (16, 8)
 
 
 def test_a_task_that_pauses_its_queue_uses_up_no_attempt(run: Run, finished: list[TaskResult]) -> None:
     throttled.enqueue()
     run()
-    assert (done, [found.status for found in finished]) == (["throttled"] * 3, ["SUCCESSFUL"])
+    assert (done, [found.status for found in finished]) == (["throttled"] * 3, [SUCCESSFUL])
 
 
 def test_a_wrong_circuit_breaker_is_refused() -> None:

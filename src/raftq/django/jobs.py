@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import builtins
 import os
+import re
 import traceback
 from datetime import UTC, datetime
 from pathlib import Path
@@ -23,13 +24,24 @@ from raftq.client.encoding.body_encoding import encode_limited
 from raftq.client.errors import one_line
 from raftq.client.models import NewMessage
 from raftq.client.worker.delivery import Rejected
-from raftq.django.tasks_api import SUCCESSFUL, Task, TaskError, TaskResult, TaskResultDoesNotExist, TaskResultStatus
+from raftq.client.worker.poison import DIED_ALONE
+from raftq.django.attempts import UNKNOWN_WORKER, Attempts
+from raftq.django.removed_task import removed_task
+from raftq.django.tasks_api import (
+    HAS_METADATA,
+    SUCCESSFUL,
+    Task,
+    TaskError,
+    TaskResult,
+    TaskResultDoesNotExist,
+    TaskResultStatus,
+)
 from raftq.outbox import task_rows
 from raftq.requests import RESULT_BYTES_MAX
 
 _RAFTQ = f"{Path(raftq.__file__).parent}{os.sep}"
-#: Placeholder for the worker id of an earlier attempt, which is not recorded.
-UNKNOWN_WORKER = "unknown"
+#: Matches the class at the start of an `error_line` or a `failure_reason`.
+_ERROR_CLASS = re.compile(r"[\w.<>]+(?=: | \(|$)")
 
 
 class Job(msgspec.Struct, omit_defaults=True, kw_only=True):
@@ -70,12 +82,17 @@ class Done(msgspec.Struct, omit_defaults=True, kw_only=True):
     enqueued_at: datetime
     started_at: datetime
     worker_ids: list[str]
+    #: None if it equals `started_at`.
+    last_attempted_at: datetime | None = None
+    metadata: dict[str, Any] = {}
 
 
 def new_result(task: Task, args: Any, kwargs: Any, **fields: Any) -> TaskResult:
     """Return a `TaskResult` with these fields. Raises TypeError for arguments that are not JSON."""
     missing = {"id": "", "status": TaskResultStatus.READY, "errors": [], "worker_ids": []}
     missing |= dict.fromkeys(["enqueued_at", "started_at", "last_attempted_at", "finished_at"])
+    if HAS_METADATA:
+        missing["metadata"] = {}
     return TaskResult(task=task, backend=task.backend, args=args, kwargs=kwargs, **(missing | fields))
 
 
@@ -88,8 +105,18 @@ def update_result(result: TaskResult, **fields: Any) -> None:
 def result_from_message(state: models.Job, *, result_id: str, queue: str, backend: str) -> TaskResult:
     """Build the `TaskResult` of a task from the state of its message.
 
-    Raises TaskResultDoesNotExist if the task can no longer be identified, because its dead letter was deleted.
+    Raises TaskResultDoesNotExist if the message is not a task.
     """
+    if state.state == "dead" and state.dead_letter is None:
+        return new_result(
+            removed_task(backend),
+            [],
+            {},
+            id=result_id,
+            status=TaskResultStatus.FAILED,
+            finished_at=to_datetime(state.ended_at_ms),
+            errors=[_final_error(state, state.reason or "deleted")],
+        )
     try:
         if state.state == "acked":
             job, fields = _succeeded_fields(msgspec.convert(state.result, Done))
@@ -101,7 +128,6 @@ def result_from_message(state: models.Job, *, result_id: str, queue: str, backen
         raise TaskResultDoesNotExist(result_id) from error
     value = fields.pop("_return_value", None)
     task = job.find_task(queue=queue, backend=backend)
-    fields["last_attempted_at"] = fields.get("started_at")
     result = new_result(task, job.args, job.kwargs, id=result_id, finished_at=to_datetime(state.ended_at_ms), **fields)
     update_result(result, _return_value=value)
     return result
@@ -112,30 +138,49 @@ def _succeeded_fields(done: Done) -> tuple[Job, dict[str, Any]]:
         "status": SUCCESSFUL,
         "enqueued_at": done.enqueued_at,
         "started_at": done.started_at,
+        "last_attempted_at": done.last_attempted_at or done.started_at,
         "worker_ids": done.worker_ids,
+        **({"metadata": done.metadata} if HAS_METADATA else {}),
         "_return_value": done.value,
     }
 
 
 def _failed_fields(state: models.Job, dead_letter: models.DeadLetter) -> dict[str, Any]:
-    why = dead_letter.reason.removeprefix("rejected: ")
-    attempts = dead_letter.failures + (why != dead_letter.reason)
+    attempts, error = Attempts.from_progress(state.progress), _final_error(state, dead_letter.reason)
+    # A reject counts no failure. It ends an attempt, unless the worker has given up on a task that crashes workers.
+    is_given_up = DIED_ALONE in error.traceback
+    count = dead_letter.failures + (dead_letter.reason.startswith("rejected") and not is_given_up)
     return {
         "status": TaskResultStatus.FAILED,
         "enqueued_at": to_datetime(dead_letter.enqueued_at_ms),
-        "worker_ids": [UNKNOWN_WORKER] * attempts,
-        "errors": [_read_error(state.nack_reason if why == "max_failures" and state.nack_reason else why)],
+        "errors": [error],
+        **attempt_fields(attempts, count),
     }
+
+
+def _final_error(state: models.Job, reason: str) -> TaskError:
+    return _read_error((reason == "max_failures" and state.nack_reason) or reason.removeprefix("rejected: "))
 
 
 def _pending_fields(state: models.Job) -> dict[str, Any]:
     is_running = state.state == "leased"
+    attempts, count = Attempts.from_progress(state.progress if state.failures else None), state.failures + is_running
+    if is_running and count not in dict(attempts.workers):
+        attempts = attempts.with_attempt(count, state.leased_at_ms, state.worker or UNKNOWN_WORKER)
     return {
         "status": TaskResultStatus.RUNNING if is_running else TaskResultStatus.READY,
         "enqueued_at": to_datetime(state.enqueued_at_ms),
-        "started_at": to_datetime(state.leased_at_ms),
-        "worker_ids": [UNKNOWN_WORKER] * state.failures + [state.worker or UNKNOWN_WORKER] * is_running,
         "errors": [_read_error(state.nack_reason)] if state.nack_reason else [],
+        **attempt_fields(attempts, count),
+    }
+
+
+def attempt_fields(attempts: Attempts, count: int) -> dict[str, Any]:
+    """Return the fields of a `TaskResult` that describe its `count` attempts."""
+    return {
+        "started_at": to_datetime(attempts.started_at_ms),
+        "last_attempted_at": to_datetime(attempts.last_attempted_at_ms),
+        "worker_ids": attempts.worker_ids(count),
     }
 
 
@@ -151,6 +196,8 @@ def build_done(job: Job, value: Any, result: TaskResult) -> Done:
         enqueued_at=result.enqueued_at,
         started_at=result.started_at,
         worker_ids=result.worker_ids,
+        last_attempted_at=None if result.last_attempted_at == result.started_at else result.last_attempted_at,
+        metadata=result.metadata if HAS_METADATA else {},
     )
     try:
         encode_limited(complete, RESULT_BYTES_MAX)
@@ -173,25 +220,29 @@ def task_error(error: BaseException) -> TaskError:
     return TaskError(exception_class_path=_class_path(error), traceback="".join(traceback.format_exception(error)))
 
 
+def error_line(error: BaseException) -> str:
+    """Return the import path of the error's class, and its text."""
+    return _class_path(error).removeprefix("builtins.") + one_line(error).removeprefix(type(error).__name__)
+
+
 def failure_reason(error: BaseException) -> str:
     """Format the error as the reason of a dead letter: its class, text and source location.
 
     The location is the innermost frame outside of raftq, if there is one. The TimeoutError of a slow task, for example,
     is raised inside raftq.
     """
-    text = one_line(error).removeprefix(type(error).__name__)
     frames = traceback.extract_tb(error.__traceback__)
     [last] = [frame for frame in frames if not frame.filename.startswith(_RAFTQ)][-1:] or frames[-1:]
-    return f"{_class_path(error).removeprefix('builtins.')}{text} ({last.filename}:{last.lineno} in {last.name})"
+    return f"{error_line(error)} ({last.filename}:{last.lineno} in {last.name})"
 
 
 def _read_error(text: str) -> TaskError:
     """Parse the text of a failure reason into a `TaskError`.
 
-    Only a reason that `failure_reason` wrote includes the exception's module. For other reasons, the class is the
+    Only a reason that `error_line` wrote includes the exception's module. For other reasons, the class is the
     builtin of that name, or else Exception.
     """
-    name = text.partition(":")[0].partition(" ")[0]
+    name = found[0] if (found := _ERROR_CLASS.match(text)) else ""
     path = name if "." in name else f"builtins.{name if hasattr(builtins, name) else 'Exception'}"
     return TaskError(exception_class_path=path, traceback=text)
 

@@ -2,48 +2,34 @@
 
 from __future__ import annotations
 
-import logging
+import asyncio
 import os
 import socket
 import time
+from contextlib import suppress
 from typing import Any
 
-from django.utils import timezone
+import msgspec
 from django.utils.module_loading import import_string
 
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.consuming.leases import WorkSpec
+from raftq.client.consuming.leases import CANCELLED, WorkSpec
+from raftq.client.errors import LeaseLost, RaftqError
 from raftq.client.worker import queue_setup
-from raftq.client.worker.circuit_breaker import LastAttemptFailed
 from raftq.client.worker.decision import Retries, decide
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import HandlerContext
+from raftq.client.worker.poison import failure_limit
+from raftq.client.worker.processes.messages import JobCrashed
+from raftq.client.worker.settler import Settler
+from raftq.client.worker.thread_pool import Outcome
+from raftq.django.attempts import Attempts
 from raftq.django.backend import RaftqBackend
-from raftq.django.jobs import (
-    UNKNOWN_WORKER,
-    Done,
-    Job,
-    build_done,
-    failure_reason,
-    new_result,
-    task_error,
-    to_datetime,
-    update_result,
-)
+from raftq.django.jobs import error_line
 from raftq.django.options import get_task_options
-from raftq.django.tasks_api import (
-    SUCCESSFUL,
-    Task,
-    TaskContext,
-    TaskResult,
-    TaskResultStatus,
-    normalize_json,
-    task_finished,
-    task_started,
-)
-
-log = logging.getLogger(__name__)
+from raftq.django.task_run import attempt_outcomes, send_failure
+from raftq.django.tasks_api import Task
 
 
 class TaskHandler(Handler):
@@ -51,6 +37,8 @@ class TaskHandler(Handler):
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
+        self.backend: RaftqBackend = vars(self._function)["backend"]
+        self.settler = _TaskSettler(self)
         #: Cache: name of a task -> its retry policy and timeout.
         self._options: dict[str, tuple[Retries, WorkSpec]] = {}
 
@@ -90,53 +78,89 @@ class TaskHandler(Handler):
         except Rejected:
             return ""
 
-
-def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Job) -> Done | None:
-    """Run one attempt of the task, and return the result to store with the ack.
-
-    If the last attempt fails, raise Rejected with the text of `failure_reason`. An attempt that began while the task's
-    circuit breaker was open is never the last.
-    """
-    task = job.find_task(queue=queue, backend=backend.alias)
-    now = to_datetime(time.time_ns() // 1_000_000)  # whole milliseconds, like the finish time that the cluster records
-    result = new_result(
-        task,
-        job.args,
-        job.kwargs,
-        id=job.result_id or f"{queue}:{delivery.id}",
-        status=TaskResultStatus.RUNNING,
-        enqueued_at=to_datetime(delivery.enqueued_at_ms),
-        started_at=now,
-        last_attempted_at=now,
-        worker_ids=[*[UNKNOWN_WORKER] * delivery.failures, f"{socket.gethostname()}:{os.getpid()}"],
-    )
-    context = [TaskContext(task_result=result)] if task.takes_context else []
-    try:
-        task_started.send(type(backend), task_result=result)
-        value = task.call(*context, *result.args, **result.kwargs)
+    async def _attempt(self, delivery: Delivery, context: HandlerContext, retries: Retries, work: WorkSpec) -> Outcome:
+        """Run the task. A retry is recorded before it starts, and a first attempt only after it has failed."""
+        attempts = Attempts.from_progress(delivery.progress).with_attempt(
+            delivery.failures + 1, time.time_ns() // 1_000_000, f"{socket.gethostname()}:{os.getpid()}"
+        )
+        delivery.progress = msgspec.to_builtins(attempts)
+        if delivery.failures:
+            await self._record(delivery)
+            if delivery.lost:
+                return Outcome(error=LeaseLost(str(delivery._lost)))
+        outcomes: list[Outcome] = []
+        attempt_outcomes.set(outcomes)
         try:
-            value = normalize_json(value)
-            stored = build_done(job, value, result) if backend.supports_get_result else None
-        # Reject instead of retrying, since a retry would repeat the work and return the same invalid value.
-        except Exception as invalid:
-            raise Rejected(
-                f"the task did its work, but its return value is not JSON of up to 64 KiB: {invalid}"
-            ) from invalid
-    except Exception as error:
-        retries = Retries(get_task_options(task).get("retries", backend.settings.retries))
-        if decide(error, delivery, retries, is_outage=delivery.circuit_breaker_open).action != "dead letter":
+            outcome = await super()._attempt(delivery, context, retries, work)
+        except asyncio.CancelledError as error:
+            outcomes.append(Outcome(error=error))
             raise
-        result.errors.append(task_error(error))
-        _finish(backend, result, status=TaskResultStatus.FAILED)
-        raise (Rejected if isinstance(error, Rejected) else LastAttemptFailed)(failure_reason(error)) from error
-    _finish(backend, result, status=SUCCESSFUL, _return_value=value)
-    return stored
+        outcomes.append(outcome)
+        if isinstance(outcome.error, TimeoutError | LeaseLost):
+            outcome = outcomes[0]  # the task may have finished in time, with a slow receiver of `task_finished`
+        action = decide(outcome.error, delivery, retries, is_outage=delivery.circuit_breaker_open).action
+        if action in ("retry", "dead letter") and not delivery.failures:
+            await self._record(delivery)
+        return outcome
+
+    async def _record(self, delivery: Delivery) -> None:
+        if self.result_seconds is not None and not delivery.lost:
+            with suppress(RaftqError):  # the record must not change the task's outcome
+                await delivery.report(delivery.progress)
 
 
-def _finish(backend: RaftqBackend, result: TaskResult, **fields: Any) -> None:
-    """Send `task_finished`. Errors are only logged, because raising one would run the task again."""
-    try:
-        update_result(result, finished_at=timezone.now(), **fields)
-        task_finished.send_robust(type(backend), task_result=result)
-    except Exception:
-        log.exception("could not send task_finished for the task %s", result.id)
+class _TaskSettler(Settler):
+    """Sends `task_finished` for the failures that only the worker sees: timeouts, crashes and cancellations.
+
+    A task that ends with Rejected has sent the signal itself, or is no task.
+    """
+
+    _handler: TaskHandler
+
+    async def fail(
+        self, delivery: Delivery, error: BaseException, context: HandlerContext, retries: Retries | None = None
+    ) -> str:
+        if isinstance(error, Rejected):
+            return await super().fail(delivery, error, context, retries)
+        attempts = delivery.failures + 1
+        if (delivery._lost or "").endswith(CANCELLED):
+            await self._send_failure(delivery, Exception("cancelled"), context, attempts)
+            raise LeaseLost(str(delivery._lost))
+        outcome = await super().fail(delivery, error, context, retries)
+        if (
+            outcome == "rejected"
+            # In these cases, the node ends a nacked message instead of retrying it.
+            or delivery._expires_at <= asyncio.get_running_loop().time()
+            or attempts >= failure_limit(await self._handler.settings.cached(context.client, delivery.queue))
+        ):
+            await self._send_failure(delivery, error, context, attempts)
+        return outcome
+
+    async def give_up(self, delivery: Delivery, reason: str, context: HandlerContext) -> str:
+        error = JobCrashed(reason)
+        outcome = await super().give_up(delivery, error_line(error), context)
+        if outcome == "rejected":
+            await self._send_failure(delivery, error, context, delivery.failures)
+        return outcome
+
+    async def _retry_or_reject(
+        self,
+        delivery: Delivery,
+        reason: str,
+        context: HandlerContext,
+        error: BaseException | None,
+        retries: Retries | None,
+    ) -> str:
+        if error is not None and not isinstance(error, Rejected):
+            reason = error_line(error)  # a result needs the module of the exception's class
+        return await super()._retry_or_reject(delivery, reason, context, error, retries)
+
+    async def _send_failure(
+        self, delivery: Delivery, error: BaseException, context: HandlerContext, attempts: int
+    ) -> None:
+        read_job = self._handler.parameters.body
+        assert read_job is not None
+        with suppress(Rejected):
+            await context.threads.call(
+                send_failure, self._handler.backend, delivery, read_job(delivery), error, attempts
+            )

@@ -22,7 +22,8 @@ from raftq.client.worker.worker import Worker
 from raftq.django.backend import RaftqBackend
 from raftq.django.jobs import Job
 from raftq.django.task_check import TaskCheck
-from raftq.django.task_handler import TaskHandler, run_task_once
+from raftq.django.task_handler import TaskHandler
+from raftq.django.task_run import run_task_once
 from raftq.django.tasks_api import task_backends
 from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay
 
@@ -138,6 +139,7 @@ class TaskWorker(Worker):
             def run_task(delivery: Delivery, job: Job, *, queue: str = queue, own: RaftqBackend = backend) -> Any:
                 return run_task_once(own, queue, delivery, job)
 
+            vars(run_task)["backend"] = backend  # for TaskHandler
             options = backend.settings
             self.handler(
                 queue,

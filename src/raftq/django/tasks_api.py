@@ -13,6 +13,9 @@ if django.VERSION < (6, 0) and find_spec("django_tasks") is None:
         name="django_tasks",
     )
 
+if django.VERSION < (6, 0) and find_spec("django_tasks.base") is None:
+    raise ImportError("raftq.django needs django-tasks 0.9 or later: run `pip install --upgrade django-tasks`")
+
 if django.VERSION >= (6, 0):
     from django.tasks import TaskContext, TaskResult, TaskResultStatus, task, task_backends
     from django.tasks.backends.base import BaseTaskBackend
@@ -28,13 +31,13 @@ else:
     from django_tasks.signals import task_enqueued, task_finished, task_started
     from django_tasks.utils import normalize_json
 
-    if "save_metadata" in BaseTaskBackend.__abstractmethods__:
-        raise ImportError("raftq cannot store the task metadata of django-tasks 0.11: install 0.12, 0.10 or 0.9")
-
+#: Only the results of django-tasks 0.11 have metadata.
+HAS_METADATA = "metadata" in TaskResult.__dataclass_fields__
 #: Older versions of django-tasks call this status SUCCEEDED.
 SUCCESSFUL = getattr(TaskResultStatus, "SUCCESSFUL", None) or TaskResultStatus.SUCCEEDED
 
 __all__ = [
+    "HAS_METADATA",
     "SUCCESSFUL",
     "BaseTaskBackend",
     "Task",

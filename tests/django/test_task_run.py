@@ -8,7 +8,7 @@ import pytest
 from django.dispatch import Signal
 
 from raftq.client.worker.delivery import Rejected
-from raftq.django import task_handler
+from raftq.django import task_run
 from raftq.django.jobs import Job
 from raftq.django.tasks_api import task, task_backends
 
@@ -23,17 +23,17 @@ def fail(*_, **__):
 
 
 def run():
-    delivery = SimpleNamespace(id="1-0-1", enqueued_at_ms=0, failures=0, circuit_breaker_open=False)
-    return task_handler.run_task_once(task_backends["default"], "default", delivery, Job(task=answer.module_path))
+    delivery = SimpleNamespace(id="1-0-1", enqueued_at_ms=0, failures=0, progress=None, circuit_breaker_open=False)
+    return task_run.run_task_once(task_backends["default"], "default", delivery, Job(task=answer.module_path))
 
 
 def test_a_failing_receiver_does_not_repeat_a_finished_task(monkeypatch):
-    monkeypatch.setattr(task_handler, "task_finished", Signal())
-    task_handler.task_finished.connect(fail)
+    monkeypatch.setattr(task_run, "task_finished", Signal())
+    task_run.task_finished.connect(fail)
     assert run().value == 42
 
 
 def test_a_result_that_cannot_be_built_does_not_repeat_the_task(monkeypatch):
-    monkeypatch.setattr(task_handler, "build_done", fail)
+    monkeypatch.setattr(task_run, "build_done", fail)
     with pytest.raises(Rejected, match="did its work"):
         run()

@@ -1,0 +1,116 @@
+"""Calls a Django task, and sends the signals `task_started` and `task_finished`. All functions may block."""
+
+from __future__ import annotations
+
+import logging
+from contextvars import ContextVar
+from typing import Any
+
+from django.utils import timezone
+
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.worker.circuit_breaker import LastAttemptFailed
+from raftq.client.worker.decision import Retries, decide
+from raftq.client.worker.delivery import Rejected
+from raftq.client.worker.thread_pool import Outcome
+from raftq.django.attempts import Attempts
+from raftq.django.backend import RaftqBackend
+from raftq.django.jobs import (
+    Done,
+    Job,
+    attempt_fields,
+    build_done,
+    failure_reason,
+    new_result,
+    task_error,
+    to_datetime,
+    update_result,
+)
+from raftq.django.options import get_task_options
+from raftq.django.tasks_api import (
+    SUCCESSFUL,
+    TaskContext,
+    TaskResult,
+    TaskResultStatus,
+    normalize_json,
+    task_finished,
+    task_started,
+)
+
+#: The outcomes of the current attempt, of which the first is valid. The task's thread appends one, and so does the
+#: worker, which may have abandoned that thread. Not set in a child process, which is killed instead.
+attempt_outcomes: ContextVar[list[Outcome]] = ContextVar("attempt_outcomes")
+
+_log = logging.getLogger("raftq.worker")
+
+
+def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Job) -> Done | None:
+    """Run one attempt of the task, and return the result to store with the ack.
+
+    If the last attempt fails, raise Rejected with the text of `failure_reason`. An attempt that began while the task's
+    circuit breaker was open is never the last.
+    """
+    result = _running_result(backend, queue, delivery, job, delivery.failures + 1)
+    context = [TaskContext(task_result=result)] if result.task.takes_context else []
+    try:
+        task_started.send(type(backend), task_result=result)
+        value = result.task.call(*context, *result.args, **result.kwargs)
+        try:
+            value = normalize_json(value)
+            stored = build_done(job, value, result) if backend.supports_get_result else None
+        # Reject instead of retrying, since a retry would repeat the work and return the same invalid value.
+        except Exception as invalid:
+            raise Rejected(
+                f"the task did its work, but its return value is not JSON of up to 64 KiB: {invalid}"
+            ) from invalid
+    except Exception as error:
+        retries = Retries(get_task_options(result.task).get("retries", backend.settings.retries))
+        if decide(error, delivery, retries, is_outage=delivery.circuit_breaker_open).action != "dead letter":
+            raise
+        rejected = (Rejected if isinstance(error, Rejected) else LastAttemptFailed)(failure_reason(error))
+        if _is_first(Outcome(error=rejected)):
+            _finish(backend, result, status=TaskResultStatus.FAILED, errors=[task_error(error)])
+        raise rejected from error
+    if _is_first(Outcome(stored)):
+        _finish(backend, result, status=SUCCESSFUL, _return_value=value)
+    return stored
+
+
+def send_failure(backend: RaftqBackend, delivery: Delivery, job: Job, error: BaseException, attempts: int) -> None:
+    """Send `task_finished` for a failure that `run_task_once` could not report, such as a crash."""
+    try:
+        result = _running_result(backend, delivery.queue, delivery, job, attempts)
+    except Exception:  # the task cannot be imported, and Django has no result without a task
+        return
+    errors = [task_error(error)]
+    try:
+        raise error  # Django's own receiver logs the current exception
+    except BaseException:
+        _finish(backend, result, status=TaskResultStatus.FAILED, errors=errors)
+
+
+def _running_result(backend: RaftqBackend, queue: str, delivery: Delivery, job: Job, attempts: int) -> TaskResult:
+    return new_result(
+        job.find_task(queue=queue, backend=backend.alias),
+        job.args,
+        job.kwargs,
+        id=job.result_id or f"{queue}:{delivery.id}",
+        status=TaskResultStatus.RUNNING,
+        enqueued_at=to_datetime(delivery.enqueued_at_ms),
+        **attempt_fields(Attempts.from_progress(delivery.progress), attempts),
+    )
+
+
+def _is_first(outcome: Outcome) -> bool:
+    outcomes = attempt_outcomes.get([])
+    outcomes.append(outcome)
+    return outcomes[0] is outcome
+
+
+def _finish(backend: RaftqBackend, result: TaskResult, **fields: Any) -> None:
+    """Send `task_finished`. Errors are only logged, because raising one would run the task again."""
+    try:
+        update_result(result, finished_at=timezone.now(), **fields)
+        task_finished.send_robust(type(backend), task_result=result)
+    except BaseException:
+        _log.exception("could not send task_finished for the task %s", result.id)

@@ -1,0 +1,59 @@
+"""A task for each way to fail. Child processes import this module too."""
+
+import os
+import threading
+from decimal import InvalidOperation
+
+from raftq import Client
+from raftq.django import task_options
+from raftq.django.tasks_api import task
+
+#: Ends the tasks that block.
+released = threading.Event()
+
+
+@task
+def raises():
+    raise InvalidOperation("no number")
+
+
+@task
+def exits():
+    raise SystemExit(3)
+
+
+@task
+@task_options(retries=0)
+def crashes():
+    os._exit(3)
+
+
+@task
+@task_options(retries=0, timeout_seconds=0.1)
+def hangs():
+    released.wait()
+
+
+@task
+def returns_an_object():
+    return object()
+
+
+@task
+def returns_too_much():
+    return "x" * 70_000
+
+
+@task(takes_context=True)
+def is_cancelled(context, blocks):
+    with Client(os.environ["RAFTQ_URL"]) as client:
+        client.cancel_message(*context.task_result.id.split(":"))
+    if not blocks:
+        raise LookupError
+    hangs.call()
+
+
+@task(takes_context=True)
+def sets_metadata(context):
+    context.metadata["rows"] = 3
+    context.save_metadata()
