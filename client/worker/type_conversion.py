@@ -98,6 +98,10 @@ def _pydantic_reader(kind: Any) -> Callable[[Any], Any] | None:
     needs pydantic 2.11 or later.
     """
     pydantic: Any = sys.modules["pydantic"]
+    if not hasattr(pydantic, "TypeAdapter"):
+        if any(hasattr(part, "__get_validators__") for part in pydantic_types.parts(kind)):
+            raise TypeError("raftq cannot read the types of pydantic 1: upgrade to pydantic 2, or use a dataclass")
+        return None
     try:
         adapter = pydantic.TypeAdapter(kind)
     except pydantic.errors.PydanticSchemaGenerationError:

@@ -18,7 +18,6 @@ from raftq.django.tasks_api import HAS_METADATA, SUCCESSFUL, task_finished, task
 from tests.django import failing_tasks as tasks
 from tests.django.tasks import done, fail, note
 
-
 #: An event for each attempt, which is set when its thread has left the task.
 attempt_ends = []
 

@@ -148,6 +148,7 @@ def test_a_task_outside_of_transactions_is_sent_at_once(client: Client) -> None:
     assert bodies(client) == ["now"]
 
 
+@pytest.mark.filterwarnings("ignore:the task is sent before")  # django-tasks 0.9
 def test_without_the_application_a_task_is_sent_at_once(client: Client) -> None:
     with override_settings(INSTALLED_APPS=[]), transaction.atomic():
         note.enqueue("now")

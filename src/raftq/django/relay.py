@@ -245,16 +245,18 @@ class _DjangoConnection(Connection):
             if self.dialect == "sqlite":
                 wrapper = self._wrapper
                 wrapper.ensure_connection()
-                mode, wrapper.transaction_mode = wrapper.transaction_mode, "EXCLUSIVE"
-                try:
+                with wrapper.execute_wrapper(_begin_exclusive):
                     begin_when_idle(wrapper.connection, lambda: stack.enter_context(transaction.atomic(self.alias)))
-                finally:
-                    wrapper.transaction_mode = mode
             yield
 
     def close(self) -> None:
         with suppress(Exception):
             self._wrapper.close()
+
+
+def _begin_exclusive(execute: Callable[..., Any], sql: str, *arguments: Any) -> Any:
+    """Make Django's SQLite transaction exclusive. The option `transaction_mode` exists only since Django 5.1."""
+    return execute("BEGIN EXCLUSIVE" if sql.startswith("BEGIN") else sql, *arguments)
 
 
 class _Tasks(Table):

@@ -105,7 +105,7 @@ class TaskHandler(Handler):
 
     async def _record(self, delivery: Delivery) -> None:
         if self.result_seconds is not None and not delivery.lost:
-            with suppress(RaftqError):  # the record must not change the task's outcome
+            with suppress(RaftqError, ValueError):  # checkpoints may leave no room, which must not fail the task
                 await delivery.report(delivery.progress)
 
 

@@ -167,7 +167,7 @@ _DRIVERS: tuple[tuple[str, tuple[str, ...], Callable[[Any, Row], Any]], ...] = (
     ("sqlalchemy.ext.asyncio", ("AsyncSession", "async_scoped_session"), _sqlalchemy_async_session),
     ("sqlalchemy.ext.asyncio", ("AsyncConnection",), _sqlalchemy_async),
     ("sqlalchemy.orm", ("Session", "scoped_session"), _sqlalchemy_session),
-    ("sqlalchemy", ("Connection",), _sqlalchemy),
+    ("sqlalchemy.engine", ("Connection",), _sqlalchemy),
     ("psycopg", ("Connection",), _psycopg),
     ("psycopg", ("AsyncConnection",), _psycopg_async),
     ("asyncpg", ("Connection",), _asyncpg),
