@@ -213,7 +213,8 @@ def watch_and_cancel(scenario: Scenario, queue: str) -> None:
         if scenario.is_watched:
             watch = scenario.job.watch(enqueued.id)
             job = scenario.await_(anext(watch)) if is_async else next(watch)
-            assert (job.state, job.body) == ("ready", "cancelled"), job
+            states = ("ready", "delayed") if scenario.rows["queue"] == "timed" else ("ready",)
+            assert (job.state in states, job.body) == (True, "cancelled"), job
         if is_async:
             assert scenario.await_(scenario.job.acancel(enqueued.id))
         elif scenario.rows["handler"] == "async":
