@@ -2,7 +2,8 @@
 
 A write borrows an attempt id, and raises its number after each attempt whose outcome is unknown. Ids are used again,
 so that the nodes can cache the request heads. A write that gives up passes its id and number on to the next write,
-which is often the program's own repetition.
+which is often the program's own repetition. The id of a consumer's long poll is reserved for the repetition of that
+poll: an empty lease is not in the reply cache, so only a revocation keeps the poll from leasing messages afterwards.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from raftq.client.errors import Refused
 ATTEMPT_HEADER = "Rq-Attempt"
 #: A node revokes the earlier attempts before it refuses a write with one of these statuses.
 _REVOKING_STATUSES = (404, 409, 410)
+#: Maximum number of reserved ids. Beyond it, the oldest id passes to the next write.
+_RESERVED_MAX = 1000
 
 
 def _new_id() -> str:
@@ -33,15 +36,26 @@ class AttemptIds:
         self._free: list[AttemptId] = []
         #: The ids of writes that gave up. They are taken first, because their attempts are not revoked yet.
         self._abandoned: list[AttemptId] = []
+        #: Request id -> the id of a long poll that gave up. Oldest first.
+        self._reserved: dict[str, AttemptId] = {}
         #: The epoch that the cluster last reported. The cluster refuses attempts that are two epochs behind.
         self._epoch = 0
 
-    def take(self) -> AttemptId:
+    def take(self, request_id: str | None = None) -> AttemptId:
+        if request_id in self._reserved:
+            return self._reserved.pop(request_id)
         ids = self._abandoned or self._free
         return ids.pop() if ids else AttemptId()
 
-    def give_back(self, attempt: AttemptId) -> None:
-        (self._abandoned if attempt.number else self._free).append(attempt)
+    def give_back(self, attempt: AttemptId, reserved_for: str | None = None) -> None:
+        if not attempt.number:
+            self._free.append(attempt)
+        elif reserved_for is None or reserved_for in self._reserved:
+            self._abandoned.append(attempt)
+        else:
+            self._reserved[reserved_for] = attempt
+            if len(self._reserved) > _RESERVED_MAX:
+                self._abandoned.append(self._reserved.pop(next(iter(self._reserved))))
 
     def header(self, attempt: AttemptId) -> str:
         return f"{self._epoch}-{attempt.id}-{attempt.number}"

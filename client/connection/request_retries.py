@@ -139,6 +139,8 @@ class ApiRequest(NamedTuple):
     #: The same request without JSON text in it, which is sent if a node refuses the content of `body`. Nodes of
     #: release 0.1 accept no such text, and text may exceed a size limit that msgpack stays within.
     fallback_body: bytes | None = None
+    #: The request id of a lease, if the caller has chosen it, and can therefore repeat the lease in another call.
+    lease_request_id: str | None = None
 
     @property
     def is_read(self) -> bool:
@@ -345,13 +347,13 @@ class RequestSender:
         self._warn_later(request.wait_seconds + SLOW_SECONDS, attempts, timeout)
         is_counted = not request.wait_seconds
         self._in_flight += is_counted
-        is_repeatable = request.idempotent or request.reply_cache_seconds
-        attempt_id = self._attempt_ids.take() if is_repeatable and not request.is_read else None
+        is_revocable = (request.idempotent or request.reply_cache_seconds) and not request.is_read
+        attempt_id = self._attempt_ids.take(request.lease_request_id) if is_revocable else None
         try:
             return await self._send_with_retries(request, attempts, attempt_id)
         finally:
             if attempt_id is not None:
-                self._attempt_ids.give_back(attempt_id)
+                self._attempt_ids.give_back(attempt_id, request.lease_request_id if request.wait_seconds else None)
             self._in_flight -= is_counted
             if attempts.timer is not None:
                 attempts.timer.cancel()

@@ -118,6 +118,7 @@ class MessageOperations(BaseOperations, SettleOperations):
             reply_cache_seconds=reply_cache_seconds(body),
             wait_seconds=wait_seconds,
             for_retry=build_request,
+            lease_request_id=request_id if isinstance(request_id, str) else None,
         )
         return (await self._exchange(api_request, Leased)).messages
 
