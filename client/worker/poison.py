@@ -17,6 +17,7 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import Busy, RaftqError, Refused, unknown_field
 from raftq.client.worker import queue_setup
 from raftq.client.worker.settings_cache import SettingsCache
+from raftq.requests import DIED_ALONE
 
 #: How to treat a message with earlier failures:
 #: - `none`: run it normally.
@@ -26,8 +27,6 @@ from raftq.client.worker.settings_cache import SettingsCache
 #: - `give up`: reject it, since its worker has died while it ran alone.
 Isolation = Literal["none", "alone", "lease again", "give up"]
 
-#: Workers of different versions recognize this text, so it never changes.
-DIED_ALONE = "its worker died while it ran alone in "
 #: Maximum number of messages for which a handler remembers an isolation.
 REMEMBERED_MAX = 10_000
 

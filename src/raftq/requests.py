@@ -39,6 +39,8 @@ PROGRESS_BYTES_MAX = 16 * 1024
 REQUEST_PROGRESS_BYTES_MAX = 1024 * 1024
 #: Value of the header `Prefer`, with which a msgpack client asks for the stored JSON text of leased bodies.
 PREFER_JSON_TEXT = "json-text"
+#: Begins the `expiry_reason` of a lone attempt. Workers and nodes of all versions recognize it, so it never changes.
+DIED_ALONE = "its worker died while it ran alone in "
 #: A smaller body travels as a msgpack value, since converting it costs a node little.
 TEXT_BODY_BYTES_MIN = 512
 #: Prefix of every value that a client's codec has encoded.

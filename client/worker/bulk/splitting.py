@@ -15,7 +15,8 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from raftq.client.pauses import asks_for_group_pause
 from raftq.client.worker.decision import Retries
-from raftq.client.worker.poison import DIED_ALONE, failure_limit
+from raftq.client.worker.poison import failure_limit
+from raftq.requests import DIED_ALONE
 
 #: After this many failed calls in a row, random single messages test whether any call can succeed. Further halving
 #: would need two calls for each message to find an outage.
