@@ -126,7 +126,7 @@ class Delivery:
         self._settling = False
         #: True once a node has confirmed the settlement.
         self._settled = False
-        #: The ack or release to retry in the background after the block, if the last settlement got no response.
+        #: The settlement to send in the background after the block, if the last one got no response.
         self._unanswered: tuple[Verb, Mapping[str, Any]] | None = None
         self._lost: str | None = None
         #: The task that runs the innermost `async with delivery` block.
@@ -258,6 +258,9 @@ class Delivery:
             except Refused:  # the request was refused, so the message is still unsettled
                 self._settling = False
                 raise
+            except (Unavailable, asyncio.CancelledError):
+                self._unanswered = self._unanswered or ("release", {})  # a nack would exceed the retries
+                raise
         await self._settle("nack", {"delay_seconds": delay_seconds, **_failure_fields(reason, traceback)})
 
     async def release(
@@ -290,6 +293,14 @@ class Delivery:
             reason: Why the message is rejected. The first 1,024 bytes are stored with the dead letter.
             traceback: Where the work failed. The last 1,024 bytes are stored with the dead letter.
         """
+        try:
+            await self._reject(reason, traceback)
+        except (Unavailable, OutcomeUnknown):
+            self._unanswered = "nack", _failure_fields(reason, traceback)  # the caller may now rely on another delivery
+            raise
+
+    async def _reject(self, reason: str | None, traceback: str | None) -> None:
+        """The worker's reject, which is repeated in the background if no node responds."""
         await self._settle("reject", _failure_fields(reason, traceback))
 
     async def extend(self) -> None:
@@ -369,15 +380,15 @@ class Delivery:
 
     async def _settle(self, verb: Verb, options: Mapping[str, Any], linger_seconds: float = 0.0) -> None:
         self._settling, self._is_open = True, False
-        if self._record is not None and verb != "ack" and self._lost is None:
-            await self._record.flush(self)
         try:
+            if self._record is not None and verb != "ack" and self._lost is None:
+                await self._record.flush(self)
             status = await self._leases.settle(self, verb, options, linger_seconds)
         except Refused:  # the request was refused, so the message is still unsettled
             self._settling = False
             raise
-        except (Unavailable, OutcomeUnknown):
-            self._unanswered = (verb, options) if verb in ("ack", "release") else None
+        except (Unavailable, OutcomeUnknown, asyncio.CancelledError):
+            self._unanswered = verb, options
             raise
         self._unanswered = None
         self._leases.drop(self)

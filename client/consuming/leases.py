@@ -37,7 +37,7 @@ PREFETCHED_LEASES_MAX = 10
 LOST_LEASE_SUFFIX = "; another program may have it"
 #: How long `close` waits for the cluster to confirm pending releases and other settlements.
 CLOSE_SECONDS = 5.0
-#: Pause before an ack or release that no node has accepted is sent again.
+#: Pause before a settlement that no node has accepted is sent again.
 REPEAT_PAUSE_SECONDS = 0.5
 #: Why the lease of a cancelled message is lost.
 CANCELLED = "it was cancelled"
@@ -126,6 +126,8 @@ class Leases:
         self._pending_requests = 0
         #: The progress reports that have no response yet.
         self._reports: dict[LeaseHolder, asyncio.Future[str]] = {}
+        #: The receipts whose settlement in the background has no response yet.
+        self._unanswered: set[str] = set()
 
     def hold(self, deliveries: Sequence[LeaseHolder]) -> None:
         """Extend the leases of these deliveries from now on, until `drop`."""
@@ -261,11 +263,15 @@ class Leases:
             futures.append(self._settle_persistently(Action(delivery.queue, "release", options), delivery.own_receipt))
         return futures
 
+    def is_pending(self, delivery: LeaseHolder) -> bool:
+        """Return whether the client still extends the lease, or still tries to settle it."""
+        return delivery in self._held or delivery.own_receipt in self._unanswered
+
     def settle_after_outage(self, action: Action, receipt: str, result: bytes = b"") -> None:
-        """Repeat an ack or a release in the background, until a node responds or the client is closed.
+        """Repeat a settlement in the background, until a node responds or the client is closed.
 
         Lease time stands still while the cluster is halted or has no leader. So the lease may still be valid then, and
-        its expiry would count a failure, although the job has not failed.
+        its expiry would count as the crash of a worker.
         """
         if not self._is_closing:
             self._settle_persistently(action, receipt, result)
@@ -276,7 +282,10 @@ class Leases:
         def retry(future: asyncio.Future[str]) -> None:
             if not future.cancelled() and isinstance(future.exception(), Unavailable | OutcomeUnknown):
                 future.get_loop().call_later(REPEAT_PAUSE_SECONDS, self.settle_after_outage, action, receipt, result)
+            else:
+                self._unanswered.discard(receipt)
 
+        self._unanswered.add(receipt)
         first = self._settlements.settle(action, receipt, result)
         first.add_done_callback(retry)
         return first
@@ -380,6 +389,7 @@ class Leases:
                 if not self._blocked_seconds:
                     # The job has until the earliest expiry of its lease to stop.
                     release = Action(delivery.queue, "release"), delivery.own_receipt
+                    self._unanswered.add(delivery.own_receipt)
                     asyncio.get_running_loop().call_at(delivery.until, self.settle_after_outage, *release)
             elif left < EXTEND_AT:
                 due.append(delivery)

@@ -225,7 +225,7 @@ class Settler:
 async def _reject(
     delivery: Delivery, reason: str, traceback: str | None, settings: Mapping[str, Any], log_level: int
 ) -> None:
-    await delivery.reject(reason=reason, traceback=traceback)
+    await delivery._reject(reason, traceback)
     _log.log(log_level, "%s was dead-lettered to %s", label(delivery), settings["dead_letter_queue"])
 
 

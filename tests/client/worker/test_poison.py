@@ -8,6 +8,8 @@ import pytest
 
 from raftq import Busy, Delivery, LeaseLost, Refused, Unavailable, Worker
 from raftq.queues.commands import VERSION_MAX, ExtendWithReason
+from raftq.requests import DIED_ALONE
+from tests.client.memory_node import MemoryNode
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
 from tests.client.worker.test_worker import QUEUE, enqueued
 
@@ -135,3 +137,73 @@ async def test_no_job_starts_until_the_cluster_has_the_ack_of_a_lone_attempt(cli
     monkeypatch.setattr(client, "_send", fail_first_acks)
     await drain(worker)
     assert acked == [0, 1]
+
+
+@pytest.mark.parametrize("is_leased_again", [False, True])
+@pytest.mark.parametrize("end", ["ack", "lost lease", "timeout in ack"])
+@with_memory_node
+async def test_no_job_starts_while_the_cluster_holds_the_lease_of_a_lone_attempt(
+    client, monkeypatch, end, is_leased_again
+):
+    worker, is_early, began, send_request = Worker(client, retries=0), [], [], client._send
+    now = asyncio.get_running_loop().time
+
+    async def fail_for_a_while(queue, verb, fields, request):
+        if queue == QUEUE and began and now() < began[0] + 5:
+            await asyncio.sleep(1)
+            raise Unavailable("no leader")
+        return await send_request(queue, verb, fields, request)
+
+    @worker.handler("images")
+    async def resize(body: int) -> None:
+        if body == 1:
+            await client.resume(QUEUE)
+            await asyncio.sleep(1)
+        else:
+            is_early.append(now() < began[0] + 5)
+
+    @worker.handler(QUEUE, lease_seconds=3, timeout_seconds=0.5 if end == "timeout in ack" else None)
+    async def send(delivery: Delivery) -> None:
+        if not began:
+            # In an outage, the lease does not expire in the cluster.
+            await client.extend(QUEUE, [delivery.receipt], lease_seconds=20)
+            began.append(now())
+            await client.queue("images").enqueue(2)
+            if end != "ack":
+                await (asyncio.sleep(10) if end == "lost lease" else delivery.ack())
+
+    await client.define_queue(QUEUE, {"dead_letter_queue": "dead", "max_failures": 2 if is_leased_again else 20})
+    await enqueued(client, 1)
+    await crash(client, 1)
+    await client.pause(QUEUE)
+    await client.queue("images").enqueue(1)
+    monkeypatch.setattr(client, "_send", fail_for_a_while)
+    await drain(worker)
+    assert (is_early, await dead_bodies(client)) == ([False], [])
+
+
+@pytest.mark.parametrize(
+    ("missing_headers", "reason", "is_shown"),
+    [
+        (["Prefer", "Rq-Attempt"], DIED_ALONE + QUEUE, False),
+        (["Prefer", "Rq-Attempt"], "out of memory", True),
+        (["Prefer"], DIED_ALONE + QUEUE, True),
+        (["Rq-Attempt"], DIED_ALONE + QUEUE, True),
+    ],
+)
+@with_memory_node
+async def test_released_workers_see_a_crashed_lone_attempt_as_an_expired_lease(
+    client, monkeypatch, missing_headers, reason, is_shown
+):
+    send = MemoryNode.send
+
+    async def drop_headers(node, exchange):
+        headers = {name: value for name, value in exchange.headers.items() if name not in missing_headers}
+        return await send(node, exchange._replace(headers=headers))
+
+    await enqueued(client, 1)
+    [message] = await client.lease(QUEUE)
+    await client._settle(QUEUE, "extend", [message.receipt], {"lease_seconds": 1, "expiry_reason": reason})
+    monkeypatch.setattr(MemoryNode, "send", drop_headers)
+    [message] = await client.lease(QUEUE, wait_seconds=2)
+    assert (message.failures, message.nack_reason) == (1, reason if is_shown else None)
