@@ -10,11 +10,11 @@ from django.db import transaction
 
 import raftq.django
 from raftq import Rejected
-from raftq.client.worker.poison import DIED_ALONE
 from raftq.client.worker.processes.messages import JobCrashed
 from raftq.django.task_run import run_task_once
 from raftq.django.task_worker import TaskWorker
 from raftq.django.tasks_api import HAS_METADATA, SUCCESSFUL, task_finished, task_started
+from raftq.requests import DIED_ALONE
 from tests.django import failing_tasks as tasks
 from tests.django.tasks import done, fail, note
 

@@ -24,7 +24,6 @@ from raftq.client.encoding.body_encoding import encode_limited
 from raftq.client.errors import one_line
 from raftq.client.models import NewMessage
 from raftq.client.worker.delivery import Rejected
-from raftq.client.worker.poison import DIED_ALONE
 from raftq.django.attempts import UNKNOWN_WORKER, Attempts
 from raftq.django.removed_task import removed_task
 from raftq.django.tasks_api import (
@@ -37,7 +36,7 @@ from raftq.django.tasks_api import (
     TaskResultStatus,
 )
 from raftq.outbox import task_rows
-from raftq.requests import RESULT_BYTES_MAX
+from raftq.requests import DIED_ALONE, RESULT_BYTES_MAX
 
 _RAFTQ = f"{Path(raftq.__file__).parent}{os.sep}"
 #: Matches the class at the start of an `error_line` or a `failure_reason`.

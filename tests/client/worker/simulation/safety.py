@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from msgspec.msgpack import decode
 
 from raftq.client.worker.circuit_breaker import FAILURES_TO_OPEN
-from raftq.client.worker.poison import DIED_ALONE
+from raftq.requests import DIED_ALONE
 from tests.client.worker.simulation import plan
 
 #: A call may still begin this long after the cancellation of one of its messages, and this long after the expiry.
