@@ -22,3 +22,18 @@ def job(self, name, until=None, retries=0):
         time.sleep(0.02)
     if self.request.retries < retries:
         raise self.retry(countdown=0.01)
+
+
+@app.task(name="on_error")
+def on_error(_request, error, _traceback):
+    job(type(error).__name__)
+
+
+@app.task(name="send")
+def send(queue):
+    job.apply_async(["sent"], queue=queue)
+
+
+@app.task(name="large")
+def large():
+    return "x" * 2**21

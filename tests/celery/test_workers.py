@@ -96,3 +96,31 @@ def test_a_worker_whose_enqueues_are_refused_starts_and_keeps_a_task_that_retrie
 def test_beat_and_replaced_processes_work_after_their_forks(start, tmp_path):
     start("--without-mingle", "--beat", "--max-tasks-per-child=1")
     wait_until(lambda: len(runs(tmp_path)) >= 2, "the periodic task has run twice")
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_a_task_is_kept_until_its_next_step_or_callback_is_sent(site, start, tmp_path, pool):
+    def job(name, **options):
+        return app.signature("job", [name], immutable=True, **options)
+
+    def have_run_twice():
+        return all(runs(tmp_path).count(name) >= 2 for name in ("chain", "link"))
+
+    app = site.app()
+    on_error = app.signature("on_error")
+    declare(app, "other")
+    (job("chain") | job("step", queue="other")).apply_async(link_error=on_error)
+    job("link").apply_async(link=job("callback", queue="other"), link_error=on_error)
+    # These two fail: one has called `delay()` itself, and the other's callback can never be sent.
+    app.send_task("send", ["other"], link_error=on_error)
+    app.send_task("large", link=app.signature("job"), link_error=on_error)
+    worker = start("--without-mingle", "--pool", pool, "-c", "2", grants=(*WORKER, "read:*"))
+    wait_until(lambda: not site.tasks() or have_run_twice(), "the tasks return")
+    wait_until(lambda: set(site.tasks()) <= {"job"}, "the other tasks have failed")
+    assert site.tasks() == ["job", "job"]
+    worker.terminate()
+    worker.wait(120)
+    start("--without-mingle", "--pool", pool, grants=(*WORKER, "read:*", "produce:other"))
+    wait_until(lambda: not site.tasks(), "the tasks are acked")
+    assert site.tasks("other") == ["job", "job"]
+    assert [run for run in runs(tmp_path) if run not in ("chain", "link")] == ["OperationalError"] * 2

@@ -8,11 +8,10 @@ so leases are extended while Celery is busy.
 from __future__ import annotations
 
 from celery import Celery
-from celery.signals import task_postrun
 from celery.worker.consumer.mingle import Mingle
 from kombu.transport import TRANSPORT_ALIASES
 
-from raftq.celery import unsent_retries
+from raftq.celery import unsent_tasks
 
 __all__ = ["declare"]
 
@@ -20,7 +19,7 @@ __all__ = ["declare"]
 TRANSPORT_ALIASES["raftq"] = TRANSPORT_ALIASES["raftqs"] = "raftq.celery.transport:Transport"
 # A new worker asks the others which tasks are revoked. Gossip stays off: each worker would read every heartbeat.
 Mingle.compatible_transports.add("raftq")
-task_postrun.connect(unsent_retries.requeue)
+unsent_tasks.install()
 
 
 def declare(app: Celery, *queues: str) -> None:
