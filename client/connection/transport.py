@@ -18,6 +18,7 @@ from typing import Any, NamedTuple, Protocol
 import aiohttp
 
 from raftq.client.connection.loop_lag import LoopLag
+from raftq.client.connection.open_sockets import OpenSockets
 from raftq.tls_trust import TrustStore, extension_hint, handshake_failure_reason
 
 _CHUNK_BYTES = 256 * 1024
@@ -198,11 +199,12 @@ class AiohttpTransport:
     async def _opened(self) -> aiohttp.ClientSession:
         open_session = self._open_session
         if open_session is None or open_session.session.closed or open_session.loop.is_closed():
+            sockets = OpenSockets()
             # No connection limit: a request that waited for a free connection would use up part of its timeout before
             # it is sent.
-            session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
+            session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0, socket_factory=sockets.create))
             open_session = self._open_session = _OpenSession(
-                session, asyncio.get_running_loop(), _close_with_loop(session)
+                session, asyncio.get_running_loop(), _close_with_loop(session, sockets)
             )
             await anext(open_session.end)
         return open_session.session
@@ -219,7 +221,7 @@ class _OpenSession(NamedTuple):
     end: AsyncGenerator[None, None]
 
 
-async def _close_with_loop(session: aiohttp.ClientSession) -> AsyncGenerator[None, None]:
+async def _close_with_loop(session: aiohttp.ClientSession, sockets: OpenSockets) -> AsyncGenerator[None, None]:
     """An async generator that closes the session when the generator itself is closed.
 
     `asyncio.run` closes all async generators before it closes the event loop, so the session is closed then at the
@@ -229,6 +231,7 @@ async def _close_with_loop(session: aiohttp.ClientSession) -> AsyncGenerator[Non
         yield
     finally:
         await session.close()
+        await sockets.close()
 
 
 class _AiohttpSocket:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import gc
 import uuid
-import warnings
 from contextlib import ExitStack
 
 import pytest
@@ -50,9 +48,3 @@ class Site:
 def site(node):
     with ExitStack() as stack:
         yield Site(node, stack)
-        # A client that closes right after a request sometimes leaves a TLS socket to the garbage collector.
-        # The warning would fail an arbitrary later test.
-        with warnings.catch_warnings():
-            warnings.filterwarnings("ignore", "unclosed (transport|<socket)", ResourceWarning)
-            stack.close()
-            gc.collect()
