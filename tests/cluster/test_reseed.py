@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 import pytest
 
@@ -29,7 +30,8 @@ def test_a_leader_that_finds_damage_copies_the_data_again_in_the_same_process(up
             file.seek(offset)
             file.write(b"pay 900 EUR")
     with load_on(running):
-        http_probe.request("POST", f"{url}/q/invoices/take?lease=1")
+        with suppress(ConnectionError):  # the node may have found the damage already, and closed its port
+            http_probe.request("POST", f"{url}/q/invoices/take?lease=1")
         wait_until(lambda: (marker := reseed_marker.read(folder)) and marker.step == "done", 90, "the re-seed")
     assert (voters(running), running.node(node.id).pid) == (["n1", "n2", "n3"], node.pid)
     assert_equal(running)
