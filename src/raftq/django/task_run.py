@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from contextvars import ContextVar
 from typing import Any
 
 from django.utils import timezone
 
 from raftq.client.consuming.delivery import Delivery
+from raftq.client.log import Log
 from raftq.client.worker.circuit_breaker import LastAttemptFailed
 from raftq.client.worker.decision import Retries, decide
 from raftq.client.worker.delivery import Rejected
@@ -41,7 +41,7 @@ from raftq.django.tasks_api import (
 #: worker, which may have abandoned that thread. Not set in a child process, which is killed instead.
 attempt_outcomes: ContextVar[list[Outcome]] = ContextVar("attempt_outcomes")
 
-_log = logging.getLogger("raftq.worker")
+_log = Log("raftq.worker")
 
 
 def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Job) -> Done | None:
