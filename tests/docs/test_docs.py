@@ -50,18 +50,7 @@ def test_links_resolve(page: Path) -> None:
         assert not anchor or anchor in ANCHORS[target], link
 
 
-@pytest.mark.parametrize(
-    "address",
-    [
-        "api.md#batches",
-        "operations.md#a-queue-is-quarantined",
-        "operations.md#run-a-cluster-in-docker",
-        "operations.md#when-the-cluster-has-halted",
-        "standby.md#monitor-the-lag",
-        *(f"{page}.md" for page in ("cli", "configuration", "kubernetes", "machines", "monitoring", "problems")),
-        *(f"{page}.md" for page in ("architecture", "benchmarks", "runbooks", "security", "sns", "sqs")),
-    ],
-)
+@pytest.mark.parametrize("address", (ROOT / "tests/released/manual_links.txt").read_text(encoding="utf-8").split())
 def test_an_address_that_a_release_prints_still_exists(address: str) -> None:
     page, _, anchor = address.partition("#")
     assert anchor in {"", *ANCHORS[ROOT / "docs" / page]}
