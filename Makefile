@@ -1,13 +1,16 @@
-# Development tasks. `make help` lists the common targets; CONTRIBUTING.md names the others.
+# Development tasks. `make help` lists the targets, and CONTRIBUTING.md says when to run them.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run test test-changed test-long test-lowest test-django test-celery test-browser screenshots test-bench cost lint format types contracts check hostile fuzz lock audit release publish stream client stalls crowd docker-test drill filecopy compared deadletters underfire power rolling upgrades openapi pairs simulate swarm teeth chaos soak chaos-teeth ci-cluster ci-slow ci-extended docs site test-site clean
+.PHONY: help setup run test test-changed check format docs site screenshots bench cost chaos pairs simulate swarm teeth fuzz drill lock audit release publish clean
 
 # raftq and its tests start many processes: with cached bytecode, each starts in half the time.
 unexport PYTHONDONTWRITEBYTECODE
 
 DATA ?= data
 MINUTES ?= 10
+# Only the command line sets these two. WSL, for example, has NAME in the environment.
+NAME :=
+SUITE := quick
 # Stamp files: raftq is installed with its runtime dependencies, and with the development tools.
 INSTALLED := .venv/.installed
 DEVELOP := .venv/.installed-dev
@@ -23,10 +26,15 @@ NOT_INSTALLED := raftq was not installed, for the reason above. If a package cou
 # The first Python that is 3.11 or newer.
 PYTHON ?= $(shell for each in python3 python3.15 python3.14 python3.13 python3.12 python3.11; do \
 	"$$each" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1 && { echo "$$each"; break; }; done)
+# $(call flags,SECONDS SEED) turns SECONDS=5 into --seconds 5, and omits the variables that are not set.
+flags = $(foreach name,$(1),$(if $($(name)),--$(shell echo $(name) | tr A-Z a-z) $($(name))))
+# `test`, `bench` and `chaos` take an argument. The variable suite.long, for example, holds the commands of SUITE=long.
+choices = $(sort $(patsubst $(1).%,%,$(filter $(1).%,$(.VARIABLES))))
+chosen = $(or $($(1).$(2)),$(error there is no $(1) `$(2)`: choose one of $(call choices,$(1))))
 
 help: ## Show this
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
-	@echo "  CONTRIBUTING.md names the other targets."
+	@printf '\n%s\n' "Suites: $(call choices,suite)" "Benchmarks: $(call choices,benchmark)" "Campaigns: $(call choices,campaign)" | fold -s -w 110
 
 setup: $(INSTALLED) ## Install raftq into .venv
 
@@ -55,105 +63,40 @@ BY_FILE := $(PARALLEL) --dist loadfile
 # tests/conftest.py decides the groups and their order.
 BY_GROUP := $(PARALLEL) --dist loadgroup --durations 20
 QUICK := not cluster and not long and not bench and not browser
+SLOW := (long or (cluster and not bench))
+PYTEST := .venv/bin/pytest
+# $(call overlay,FOLDER,PACKAGES) runs the following command with other versions of packages, on top of .venv.
+overlay = $(UV) pip install --quiet --python .venv/bin/python --target .venv/$(1) $(2) && PYTHONPATH="$(CURDIR)/.venv/$(1)"
+with_celery = $(call overlay,celery-$(1),'celery==$(1).*' 'kombu==$(1).*') $(PYTEST) tests/celery
 
-test: $(DEVELOP) ## Run the quick tests, in about 4 minutes
-	.venv/bin/pytest $(BY_FILE) -p tests.cpu_report -m "$(QUICK)"
+# CONTRIBUTING.md says what each suite tests.
+suite.quick = $(PYTEST) $(BY_FILE) -p tests.cpu_report -m "$(QUICK)"
+suite.slow = $(PYTEST) $(BY_GROUP) -m "$(SLOW) and not extended"
+suite.extended = $(PYTEST) $(BY_GROUP) -m "$(SLOW) and extended"
+suite.lowest = $(LOWEST)/bin/pytest $(BY_FILE) tests/api --ignore tests/api/test_event_loop_blocking.py \
+	tests/node/test_cluster_file.py tests/node/test_exit_codes.py tests/node/test_https.py
+suite.django = $(DJANGO)/bin/pytest tests/django && $(call overlay,django-tasks-0.9,--no-deps 'django-tasks==0.9.*') \
+	$(PYTEST) -m 'not long' tests/django/test_results.py tests/django/test_failures.py
+suite.celery = +$(MAKE) --jobs=2 test-celery-5.6 test-celery-5.7
+suite.celery-5.6 = $(call with_celery,5.6)
+suite.celery-5.7 = $(call with_celery,5.7)
+suite.browser = $(PYTEST) -m browser tests/browser $(if $(ONLY),-k '$(ONLY)')
+suite.docker = DOCKER_TESTS=$${DOCKER_TESTS:-run} $(PYTEST) tests/docker --timeout 600
+suite.site = SITE=build/site $(PYTEST) tests/docs/test_site.py tests/docs/test_built_site.py
+suite.bench = $(PYTEST) -m bench
+suite.upgrades = UPGRADE_TESTS=all $(PYTEST) tests/released/test_upgrade.py
+suite.openapi = OPENAPI_TESTS=all $(PYTEST) tests/cluster/test_openapi.py
+suite.compared = .venv/bin/python -m tests.cluster.features $(ONLY)
+needs.lowest := $(LOWEST)/.installed
+needs.django := $(DJANGO)/.installed
+needs.browser := $(INSTALLED)-browser
+needs.site := site
+
+test: $(DEVELOP) $(needs.$(SUITE)) ## Run the quick tests, in about 4 minutes; SUITE=slow runs another suite
+	$(call chosen,suite,$(SUITE))
 
 test-changed: $(DEVELOP) ## Run the tests of what was changed since origin/main
 	@.venv/bin/python -m tests.changed "$(QUICK)"
-
-# The tests on clusters of real processes.
-ci-cluster: $(DEVELOP)
-	.venv/bin/pytest $(BY_GROUP) -m "cluster and not long and not bench"
-
-# The slow tests: killed and overloaded clusters, power cuts, schemathesis, attacks, seeds of the simulator, and all others
-# that use a second of CPU time or more.
-test-long: $(DEVELOP)
-	.venv/bin/pytest $(BY_GROUP) -m long
-
-# ci-cluster and test-long, in the two parts that `.ci/run` and `.ci/run extended` run. The mark `extended` divides them.
-SLOW := (long or (cluster and not bench))
-ci-slow: $(DEVELOP)
-	.venv/bin/pytest $(BY_GROUP) -m "$(SLOW) and not extended"
-
-ci-extended: $(DEVELOP)
-	.venv/bin/pytest $(BY_GROUP) -m "$(SLOW) and extended"
-
-# The tests of the API and the node, with the lowest versions of its dependencies that pyproject.toml allows.
-test-lowest: $(LOWEST)/.installed
-	$(LOWEST)/bin/pytest $(BY_FILE) tests/api --ignore tests/api/test_event_loop_blocking.py \
-		tests/node/test_cluster_file.py tests/node/test_exit_codes.py tests/node/test_https.py
-
-# Test the task backend with Django 6, which needs Python 3.12 or newer. `make test` runs the same with Django 5.2.
-test-django: $(DJANGO)/.installed
-	$(DJANGO)/bin/pytest tests/django
-	$(MAKE) test-django-tasks-0.9
-
-# A short run with Django 5.2 and an older django-tasks, which is installed on top of .venv.
-test-django-tasks-%: $(DEVELOP)
-	.venv/bin/uv pip install --quiet --python .venv/bin/python --no-deps --target .venv/django-tasks-$* 'django-tasks==$*.*'
-	PYTHONPATH="$(CURDIR)/.venv/django-tasks-$*" .venv/bin/pytest -m 'not long' tests/django/test_results.py tests/django/test_failures.py
-
-# The Celery transport with the two newest versions of Celery, side by side. Each is installed on top of .venv.
-test-celery: $(DEVELOP)
-	$(MAKE) --jobs=2 test-celery-5.6 test-celery-5.7
-
-test-celery-%: $(DEVELOP)
-	.venv/bin/uv pip install --quiet --python .venv/bin/python --target .venv/celery-$* 'celery==$*.*' 'kombu==$*.*'
-	PYTHONPATH="$(CURDIR)/.venv/celery-$*" .venv/bin/pytest tests/celery
-
-# Test the dashboard in Chromium, against a real cluster. ONLY=stories selects tests by name.
-test-browser: $(INSTALLED)-browser
-	.venv/bin/pytest -m browser tests/browser $(if $(ONLY),-k '$(ONLY)')
-
-# Take screenshots of the dashboard into docs/pictures; needs chromium.
-screenshots: $(INSTALLED)-browser
-	.venv/bin/python -m tests.browser.screenshots
-
-# Smoke-test each benchmark with a small cluster and load.
-test-bench: $(DEVELOP)
-	.venv/bin/pytest -m bench
-
-check: lint types contracts ## Check style, types and imports
-
-lint: $(DEVELOP)
-	.venv/bin/ruff check .
-	.venv/bin/ruff format --check .
-
-format: $(DEVELOP) ## Correct the style
-	.venv/bin/ruff check --fix .
-	.venv/bin/ruff format .
-
-types: $(DEVELOP)
-	.venv/bin/mypy
-
-contracts: $(DEVELOP)
-	.venv/bin/lint-imports
-
-# Attack a cluster with malformed, slow and oversized requests. Writes chaos/DESIGN.md.
-hostile: $(DEVELOP)
-	.venv/bin/python -m tests.hostile
-
-# Fuzz each decoder of network input for SECONDS=30; HARNESS=NAME selects one harness.
-fuzz: $(INSTALLED)-fuzz
-	.venv/bin/python -m tests.fuzz $(if $(SECONDS),--seconds $(SECONDS)) $(HARNESS)
-
-# Write deploy/requirements.lock; UPGRADE=1 upgrades the locked versions.
-lock: $(DEVELOP)
-	.venv/bin/python -m tests.release.lock $(if $(UPGRADE),--upgrade)
-
-# Look for known vulnerabilities in the packages of the lock file.
-audit: $(INSTALLED)-release
-	.venv/bin/python -m tests.release.audit
-
-release: $(INSTALLED)-release ## Build the packages into dist/, and try them in an empty environment
-	REPOSITORY=$(URL) .venv/bin/python -m tests.release.build
-
-# Upload the packages to PyPI, or where TWINE_REPOSITORY_URL says. URL=https://... is the public repository's URL.
-publish:
-	@test -n "$(URL)" || { echo "say where the repository is, for the links: make publish URL=https://..."; exit 1; }
-	@$(MAKE) --no-print-directory release
-	.venv/bin/twine upload dist/*
 
 $(LOWEST)/.installed: $(DEVELOP)
 	.venv/bin/uv venv --quiet --clear --python .venv/bin/python $(LOWEST)
@@ -167,123 +110,17 @@ $(DJANGO)/.installed: $(DEVELOP)
 	.venv/bin/uv pip install --quiet --python $(DJANGO) -e '.[server,dev]' 'django>=6,<7'
 	@touch $@
 
-bench: ## Measure throughput and latency; writes docs/benchmarks.md
+check: $(DEVELOP) ## Check style, types and imports
+	.venv/bin/ruff check .
+	.venv/bin/ruff format --check .
+	.venv/bin/mypy
+	.venv/bin/lint-imports
 
-# bench/DESIGN.md says what each benchmark measures and needs, and `python -m raftq.bench NAME --help` gives its defaults.
-BENCHMARKS := bench failover steady catchup verify standby archive scale fleet overload fairness turns nodes sqs workers outbox peers dashboard
-# The variables that each benchmark accepts: SECONDS=5 becomes --seconds 5.
-bench: VARIABLES := SECONDS NAME
-overload fairness turns nodes sqs fleet: VARIABLES := SECONDS
-standby outbox peers: VARIABLES := SECONDS ROUNDS
-workers: VARIABLES := ROUNDS
-failover: VARIABLES := FAULTS RUNS ROUNDS
-steady: VARIABLES := MINUTES
-catchup: VARIABLES := MESSAGES
-verify: VARIABLES := MEGABYTES
-scale: VARIABLES := MESSAGES QUEUES
-# The commands of raftq.bench, where they are not the name of the target.
-bench: COMMANDS := load
-fleet: COMMANDS := fleet sizing
-peers: COMMANDS := peers peers-json
-archive: COMMANDS := archive archive-list
-# The systems that raftq is compared with.
-sqs: COMPARED := moto[server]
-workers: COMPARED := celery[redis] dramatiq[redis]>=2
-dashboard: $(INSTALLED)-browser
-flag = $(if $($(1)),--$(shell echo $(1) | tr A-Z a-z) $($(1)))
+format: $(DEVELOP) ## Correct the style
+	.venv/bin/ruff check --fix .
+	.venv/bin/ruff format .
 
-.PHONY: $(BENCHMARKS)
-$(BENCHMARKS): $(DEVELOP)
-	$(if $(COMPARED),$(PIP) $(foreach name,$(COMPARED),'$(name)'))
-	$(foreach command,$(or $(COMMANDS),$@),.venv/bin/python -m raftq.bench $(command) --data $(DATA) $(foreach name,$(VARIABLES),$(call flag,$(name))) &&) true
-
-# Count the instructions per message on three nodes, and compare them with bench/cost/baseline.json. Needs valgrind and cc.
-# ONLY=REGEX selects loads, FUNCTIONS=1 counts bytecodes by function, SAVE=1 writes the baseline, BASELINE=FILE names
-# another baseline, SOURCE=FOLDER counts another checkout, and PORT=18950 is the first of six ports.
-cost: $(DEVELOP)
-	@.venv/bin/python -m raftq.bench.cost $(foreach name,BASELINE SOURCE PORT,$(call flag,$(name))) $(if $(ONLY),--only '$(ONLY)') $(if $(FUNCTIONS),--functions) $(if $(SAVE),--save)
-
-# Aliases for benchmarks that were replaced.
-stalls: scale
-crowd: fleet
-stream client: bench
-
-# The life of a cluster with the manual's commands, from the set-up to a failback, on hosts made of namespaces. Needs root,
-# and Debian's openssh-server, sudo, iproute2 and curl.
-drill: $(DEVELOP)
-	DRILL_TESTS=run .venv/bin/pytest --capture=no tests/drill
-
-# Build the image and test cluster.yml. Starts a Docker engine if none runs.
-docker-test: $(DEVELOP)
-	DOCKER_TESTS=$${DOCKER_TESTS:-run} .venv/bin/pytest tests/docker --timeout 600
-
-# One chaos run in a new folder.
-CHAOS = .venv/bin/raftq chaos run --out "$$(mktemp -d)/run" $(if $(SEED),--seed $(SEED))
-
-# Copy a file of LINES=100000 while leaders are killed.
-filecopy: $(DEVELOP)
-	$(CHAOS) --workload files --nemesis kill:leader --messages $(or $(LINES),100000)
-
-# Ack, nack, reject, abandon and redrive MESSAGES=10000 while leaders are killed.
-deadletters: $(DEVELOP)
-	$(CHAOS) --workload dead-letters --nemesis kill:leader --messages $(or $(MESSAGES),10000)
-
-# Enqueue, lease and ack for SECONDS=300 while leaders are killed.
-underfire: $(DEVELOP)
-	$(CHAOS) --workload queue --nemesis kill:leader --seconds $(or $(SECONDS),300)
-
-# Restart the nodes of a cluster under load one after another, RUNS=3 times.
-rolling: $(DEVELOP)
-	for run in $$(seq $(or $(RUNS),3)); do $(CHAOS) --nemesis rolling || exit; done
-
-# Upgrade a cluster under load from every release, with the commands of the manual. Needs the history of the repository.
-upgrades: $(DEVELOP)
-	UPGRADE_TESTS=all .venv/bin/pytest tests/released/test_upgrade.py
-
-# Test a real cluster with schemathesis, including the boundary values of every field.
-openapi: $(DEVELOP)
-	OPENAPI_TESTS=all .venv/bin/pytest tests/cluster/test_openapi.py
-
-# Test all pairs of features with another SEED=2, or all triples with SIZE=3, which needs about 2,000 scenarios.
-# ONLY='send=topic, codec=both' runs one scenario, and REDUCE=1 finds the rows that make a scenario fail.
-pairs: $(DEVELOP)
-	.venv/bin/python -m tests.pairs $(foreach name,SEED SIZE JOBS,$(call flag,$(name))) $(if $(ONLY),--only '$(ONLY)') $(if $(REDUCE),--reduce)
-
-# Demonstrate each feature that other queues have with one command; WORD=redrive selects features by name.
-compared: $(DEVELOP)
-	.venv/bin/python -m tests.cluster.features $(WORD)
-
-# Cut the power of a cluster under load, ROUNDS=20 times. Needs fuse3.
-power: $(DEVELOP)
-	.venv/bin/python -m tests.power.rounds $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SEED),--seed $(SEED))
-
-simulate: $(DEVELOP) ## Simulate SEEDS=100 clusters under random faults
-	.venv/bin/raftq simulate --coverage --seeds $(or $(SEEDS),100) $(if $(FIRST),--first $(FIRST)) $(if $(JOBS),--jobs $(JOBS))
-	.venv/bin/raftq simulate --weather standbys --seeds $(or $(SEEDS),100) $(if $(FIRST),--first $(FIRST)) $(if $(JOBS),--jobs $(JOBS))
-	.venv/bin/raftq simulate --weather copies --seeds 2 $(if $(FIRST),--first $(FIRST)) $(if $(JOBS),--jobs $(JOBS))
-	.venv/bin/raftq simulate --weather pairs --seeds $(or $(SEEDS),100) $(if $(FIRST),--first $(FIRST)) $(if $(JOBS),--jobs $(JOBS))
-
-# Random commands with small step limits in the state machine, for MINUTES=10 of CPU time. SEED=7 repeats one run.
-swarm: $(DEVELOP)
-	.venv/bin/python -m tests.queues.swarm --minutes $(MINUTES) $(if $(FIRST),--first $(FIRST)) $(if $(SEED),--seed $(SEED))
-
-# Mutation tests: check that the simulator finds deliberate bugs. NAME=PART selects mutations by a part of their name.
-teeth: $(DEVELOP)
-	.venv/bin/python -m raftq.chaos.simulation.mutation_runner $(if $(JOBS),--jobs $(JOBS)) $(if $(NAME),--name $(NAME))
-
-chaos: $(DEVELOP) ## Kill, pause and partition real nodes under load; writes chaos/DESIGN.md
-	.venv/bin/python -m raftq.chaos.run_matrix --page chaos/DESIGN.md $(if $(SECONDS),--seconds $(SECONDS)) $(if $(CLUSTER),--cluster $(CLUSTER))
-
-# Random faults for MINUTES=10; CLUSTER=docker for containers.
-soak: $(DEVELOP)
-	.venv/bin/raftq chaos run --nemesis mixed --seconds $$(($(MINUTES) * 60)) --cluster $(or $(CLUSTER),local) $(if $(SEED),--seed $(SEED))
-
-# Mutation tests: check that chaos runs find deliberate bugs. NAME=PART selects bugs by a part of their name. Needs fuse3.
-chaos-teeth: $(DEVELOP)
-	.venv/bin/python -m tests.chaos.run_mutation_tests $(if $(NAME),--name "$(NAME)",--page chaos/DESIGN.md)
-
-# Run the generators in tools/: they write the reference tables of docs/, and client/sync.py.
-docs: $(DEVELOP)
+docs: $(DEVELOP) ## Generate the reference tables of docs/, and client/sync.py
 	.venv/bin/python -m tools.docs_tables docs
 	.venv/bin/python -m tools.command_table docs
 	.venv/bin/python -m tools.sync_client_generator
@@ -304,10 +141,100 @@ $(MERMAID):
 		package/dist/mermaid.esm.min.mjs package/dist/chunks/mermaid.esm.min && rm mermaid-*.tgz
 	@mv $@.new $@
 
-test-site: site
-	SITE=build/site .venv/bin/pytest tests/docs/test_site.py tests/docs/test_built_site.py
+screenshots: $(INSTALLED)-browser ## Take the dashboard's pictures for the manual; needs chromium
+	.venv/bin/python -m tests.browser.screenshots
 
-# Remove everything that setup, tests and tools wrote, except ./data.
-clean:
+# $(call measure,COMMAND,VARIABLES). bench/DESIGN.md says what each benchmark measures and needs.
+measure = .venv/bin/python -m raftq.bench $(1) --data $(DATA) $(call flags,$(2))
+benchmark.load = $(call measure,load,SECONDS)
+benchmark.peers = $(call measure,peers,SECONDS ROUNDS) && $(call measure,peers-json,SECONDS ROUNDS)
+benchmark.failover = $(call measure,failover,FAULTS RUNS ROUNDS)
+benchmark.workers = $(PIP) 'celery[redis]' 'dramatiq[redis]>=2' && $(call measure,workers,ROUNDS)
+benchmark.fleet = $(call measure,fleet,SECONDS) && $(call measure,sizing,SECONDS)
+benchmark.nodes = $(call measure,nodes,SECONDS)
+benchmark.overload = $(call measure,overload,SECONDS)
+benchmark.scale = $(call measure,scale,MESSAGES QUEUES)
+benchmark.catchup = $(call measure,catchup,MESSAGES)
+benchmark.verify = $(call measure,verify,MEGABYTES)
+benchmark.fairness = $(call measure,fairness,SECONDS)
+benchmark.turns = $(call measure,turns,SECONDS)
+benchmark.standby = $(call measure,standby,SECONDS ROUNDS)
+benchmark.archive = $(call measure,archive) && $(call measure,archive-list)
+benchmark.outbox = $(call measure,outbox,SECONDS ROUNDS)
+benchmark.steady = $(call measure,steady,MINUTES)
+benchmark.sqs = $(PIP) 'moto[server]' && $(call measure,sqs,SECONDS)
+benchmark.dashboard = $(call measure,dashboard)
+needs.dashboard := $(INSTALLED)-browser
+
+bench: $(DEVELOP) $(needs.$(NAME)) ## Measure throughput and latency; NAME=peers runs another benchmark
+	$(call chosen,benchmark,$(or $(NAME),load))
+
+# ONLY=REGEX selects loads, FUNCTIONS=1 counts bytecodes by function, SAVE=1 writes the baseline, BASELINE=FILE names
+# another baseline, SOURCE=FOLDER counts another checkout, and PORT=18950 is the first of six ports.
+cost: $(DEVELOP) ## Count the instructions per message, and compare them with the baseline; needs valgrind and cc
+	@.venv/bin/python -m raftq.bench.cost $(call flags,BASELINE SOURCE PORT) $(if $(ONLY),--only '$(ONLY)') $(if $(FUNCTIONS),--functions) $(if $(SAVE),--save)
+
+# One chaos run in a new folder.
+CHAOS = .venv/bin/raftq chaos run --out "$$(mktemp -d)/run" $(call flags,SEED)
+# CONTRIBUTING.md says what each campaign does.
+campaign.matrix = .venv/bin/python -m raftq.chaos.run_matrix --page chaos/DESIGN.md $(call flags,SECONDS CLUSTER)
+campaign.soak = .venv/bin/raftq chaos run --nemesis mixed --seconds $$(($(MINUTES) * 60)) --cluster $(or $(CLUSTER),local) $(call flags,SEED)
+campaign.filecopy = $(CHAOS) --workload files --nemesis kill:leader --messages $(or $(MESSAGES),100000)
+campaign.deadletters = $(CHAOS) --workload dead-letters --nemesis kill:leader --messages $(or $(MESSAGES),10000)
+campaign.underfire = $(CHAOS) --workload queue --nemesis kill:leader --seconds $(or $(SECONDS),300)
+campaign.rolling = for run in $$(seq $(or $(RUNS),3)); do $(CHAOS) --nemesis rolling || exit; done
+campaign.power = .venv/bin/python -m tests.power.rounds $(call flags,ROUNDS SEED)
+campaign.hostile = .venv/bin/python -m tests.hostile
+campaign.mutations = .venv/bin/python -m tests.chaos.run_mutation_tests $(if $(ONLY),--name '$(ONLY)',--page chaos/DESIGN.md)
+
+chaos: $(DEVELOP) ## Kill, pause and partition real nodes under load; NAME=power runs another campaign
+	$(call chosen,campaign,$(or $(NAME),matrix))
+
+# SEED=2 chooses other scenarios, and SIZE=3 covers all triples, which needs about 2,000 scenarios.
+# ONLY='send=topic, codec=both' runs one scenario, and REDUCE=1 finds the rows that make a scenario fail.
+pairs: $(DEVELOP) ## Test all pairs of features on a real node
+	.venv/bin/python -m tests.pairs $(call flags,SEED SIZE JOBS) $(if $(ONLY),--only '$(ONLY)') $(if $(REDUCE),--reduce)
+
+simulate: $(DEVELOP) ## Simulate SEEDS=100 clusters under random faults
+	.venv/bin/raftq simulate --coverage --seeds $(or $(SEEDS),100) $(call flags,FIRST JOBS)
+	.venv/bin/raftq simulate --weather standbys --seeds $(or $(SEEDS),100) $(call flags,FIRST JOBS)
+	.venv/bin/raftq simulate --weather copies --seeds 2 $(call flags,FIRST JOBS)
+	.venv/bin/raftq simulate --weather pairs --seeds $(or $(SEEDS),100) $(call flags,FIRST JOBS)
+
+swarm: $(DEVELOP) ## Run random commands in the state machine for MINUTES=10; SEED=7 repeats one run
+	.venv/bin/python -m tests.queues.swarm --minutes $(MINUTES) $(call flags,FIRST SEED)
+
+teeth: $(DEVELOP) ## Check that the simulator finds deliberate bugs; NAME=PART selects some
+	.venv/bin/python -m raftq.chaos.simulation.mutation_runner $(call flags,JOBS NAME)
+
+fuzz: $(INSTALLED)-fuzz ## Fuzz each decoder of network input for SECONDS=30; HARNESS=NAME selects one
+	.venv/bin/python -m tests.fuzz $(call flags,SECONDS) $(HARNESS)
+
+# The life of a cluster with the manual's commands, from the set-up to a failback, on hosts made of namespaces. Needs root,
+# and Debian's openssh-server, sudo, iproute2 and curl.
+drill: $(DEVELOP) ## Run the manual's commands from the set-up to a failback; needs root
+	DRILL_TESTS=run .venv/bin/pytest --capture=no tests/drill
+
+lock: $(DEVELOP) ## Write deploy/requirements.lock; UPGRADE=1 upgrades the locked versions
+	.venv/bin/python -m tests.release.lock $(if $(UPGRADE),--upgrade)
+
+audit: $(INSTALLED)-release ## Look for known vulnerabilities in the locked packages
+	.venv/bin/python -m tests.release.audit
+
+release: $(INSTALLED)-release ## Build the packages into dist/, and try them in an empty environment
+	REPOSITORY=$(URL) .venv/bin/python -m tests.release.build
+
+# TWINE_REPOSITORY_URL names another index. URL=https://... is the public repository's URL.
+publish: ## Upload the packages to PyPI
+	@test -n "$(URL)" || { echo "say where the repository is, for the links: make publish URL=https://..."; exit 1; }
+	@$(MAKE) --no-print-directory release
+	.venv/bin/twine upload dist/*
+
+clean: ## Remove everything that setup, tests and tools wrote, except ./data
 	rm -rf .venv .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache build dist src/*.egg-info
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
+
+# Shorthands: `make peers` is `make bench NAME=peers`, and `make test-browser` is `make test SUITE=browser`.
+.DEFAULT:
+	@$(MAKE) --no-print-directory $(or $(if $(value benchmark.$@),bench NAME=$@),$(if $(value campaign.$@),chaos NAME=$@),\
+		$(if $(value suite.$(@:test-%=%)),test SUITE=$(@:test-%=%)),$(error there is no target `$@`: see make help))

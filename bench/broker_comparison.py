@@ -1,4 +1,4 @@
-"""`make peers`: benchmark of raftq against RabbitMQ and NATS on this machine, with a cluster of three nodes each.
+"""`make bench NAME=peers`: raftq against RabbitMQ and NATS on this machine, with a cluster of three nodes each.
 
 Every acknowledged message is synced to disk on a majority: RabbitMQ uses quorum queues and publisher confirms, NATS a
 JetStream with three replicas and `sync_interval: always`. Both are Debian's newest builds, unpacked into `build/peers`.
@@ -41,7 +41,7 @@ _HOME: Final = Path("/mnt")
 _RABBITMQ: Final = "/usr/lib/rabbitmq"
 _NATS: Final = "/usr/sbin/nats-server"
 _INSTALL_HINT: Final = (
-    "make peers needs Go and some packages: apt-get install --no-install-recommends mmdebstrap golang-go "
+    "make bench NAME=peers needs Go and some packages: apt-get install --no-install-recommends mmdebstrap golang-go "
     "golang-github-rabbitmq-amqp091-go-dev golang-github-nats-io-go-nats-dev golang-github-gorilla-websocket-dev"
 )
 

@@ -1,4 +1,4 @@
-"""The second part of `make peers`: raftq, RabbitMQ and NATS with JSON bodies of realistic sizes."""
+"""The second part of `make bench NAME=peers`: raftq, RabbitMQ and NATS with JSON bodies of realistic sizes."""
 
 from __future__ import annotations
 

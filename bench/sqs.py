@@ -1,4 +1,4 @@
-"""`make sqs`: benchmark of raftq's SQS API against moto's server, and of single sends against raftq's own API.
+"""`make bench NAME=sqs`: raftq's SQS API against moto's server, and single sends against raftq's own API.
 
 Each worker is a process with boto3 that sends, receives and deletes ten messages at a time. moto keeps messages in the
 memory of one process, and is made for tests.

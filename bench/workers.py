@@ -1,4 +1,4 @@
-"""`make workers`: benchmark of raftq's workers against Celery and Dramatiq, with jobs that do nothing.
+"""`make bench NAME=workers`: benchmark of raftq's workers against Celery and Dramatiq, with jobs that do nothing.
 
 A raftq job is stored on the disks of three nodes, and is acked when it is done. The others use Redis without
 persistence. Dramatiq acks a job when it is done, and Celery is configured to do so. One row runs Celery on raftq.

@@ -29,7 +29,7 @@ from raftq.urls import DEFAULT_URL, FALLBACK_URLS, DefaultUrl, node_url
 #: Requests `/v1/cluster` from the node at a URL. Returns None if the node does not respond.
 Probe = Callable[[str], Awaitable[Cluster | None]]
 #: When many concurrent requests are spread over the nodes of a cluster of at least this size, the leader is left out.
-#: It is busy enough with the commands that followers forward. `make nodes` measures this threshold.
+#: It is busy enough with the commands that followers forward. `make bench NAME=nodes` measures this threshold.
 MANY_NODES = 5
 #: Interval between updates of the node list while no request fails.
 _REFRESH_SECONDS = 30.0

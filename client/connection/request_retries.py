@@ -56,7 +56,7 @@ LEADER_HEADER = "Raftq-Leader"
 #: Request header that tells a follower to serve the request instead of redirecting it to the leader.
 FORWARD_HEADERS = {"Raftq-Forward": "proxy"}
 #: Up to this many concurrent requests go to the leader, which has the lowest latency. Further requests go to all nodes
-#: round robin, for higher throughput. `make nodes` measures the break-even point.
+#: round robin, for higher throughput. `make bench NAME=nodes` measures the break-even point.
 LEADER_ONLY_REQUESTS_MAX = 16
 #: A request with a larger body may have to queue behind other large requests at the leader, so it gets more time.
 LARGE_BYTES = 512 * 1024

@@ -1,4 +1,4 @@
-"""Small runs of `make fleet`: it works, whatever its speed."""
+"""Small runs of `make bench NAME=fleet`: it works, whatever its speed."""
 
 from __future__ import annotations
 

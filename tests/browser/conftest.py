@@ -22,7 +22,7 @@ CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
 def browser() -> Iterator[Any]:
     if CHROMIUM is None and os.environ.get("BROWSER_TESTS") != "required":
         pytest.skip("there is no chromium: apt-get install chromium")
-    playwright = pytest.importorskip("playwright.sync_api", reason="make test-browser installs playwright")
+    playwright = pytest.importorskip("playwright.sync_api", reason="make test SUITE=browser installs playwright")
     with playwright.sync_playwright() as started:
         opened = started.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
         yield opened

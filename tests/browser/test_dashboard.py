@@ -604,7 +604,7 @@ def below_a_path(url: str, tmp_path: Path) -> Iterator[str]:
 
 
 def test_the_page_works_below_a_path_of_a_proxy(page: Any, below_a_path: str, client: Client) -> None:
-    from playwright.sync_api import Error  # only `make test-browser` installs it
+    from playwright.sync_api import Error  # only `make test SUITE=browser` installs it
 
     client.enqueue("proxied", [NewMessage(body="through nginx")])
     for _ in range(100):

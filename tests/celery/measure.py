@@ -24,7 +24,7 @@ from raftq.free_ports import free_port
 
 
 def rate(nodes, stack, url, rounds=3, tasks=6000):
-    """The two rows of `make workers` with 8 processes."""
+    """The two rows of `make bench NAME=workers` with 8 processes."""
     port = free_port()
     redis = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
     stack.enter_context(running_process(redis, nodes.folder))

@@ -1,4 +1,4 @@
-"""What waits in a worker's memory is neither doubled nor lost. `make test-celery` runs these in CI."""
+"""What waits in a worker's memory is neither doubled nor lost. `make test SUITE=celery` runs these in CI."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Celery's producers and kombu's consumers against a real node. `make test-celery` runs these in CI."""
+"""Celery's producers and kombu's consumers against a real node. `make test SUITE=celery` runs these in CI."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""`make chaos-teeth`: run nodes with deliberate bugs until a checker finds each, and the same runs without bugs,
-which must pass. Writes a table to chaos/DESIGN.md."""
+"""`make chaos NAME=mutations`: run nodes with deliberate bugs until a checker finds each, and the same runs without
+bugs, which must pass. Writes a table to chaos/DESIGN.md."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Run the commands of `features.toml`, each of which shows one feature, against a fresh cluster of three nodes.
 
-`make compared`, or `python -m tests.cluster.features [WORD]` for the features with the word in their name. Exits with 1
-when a command failed.
+`make test SUITE=compared`, or `python -m tests.cluster.features [WORD]` for the features with the word in their name.
+Exits with 1 when a command failed.
 """
 
 from __future__ import annotations

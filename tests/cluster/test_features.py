@@ -1,4 +1,4 @@
-"""Some commands of `features.toml` succeed; `make compared` runs all of them."""
+"""Some commands of `features.toml` succeed; `make test SUITE=compared` runs all of them."""
 
 from __future__ import annotations
 

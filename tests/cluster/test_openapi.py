@@ -24,7 +24,7 @@ WAYS = (
     "messages_enqueue|leases_lease|transactions_transact",
     "topics_(define|subscribe|publish)",
 )
-#: The coverage phase sends 16,000 boundary values and takes minutes, so only `make openapi` runs it.
+#: The coverage phase sends 16,000 boundary values and takes minutes, so only `make test SUITE=openapi` runs it.
 PHASES = "examples,fuzzing,stateful" + ",coverage" * (os.environ.get("OPENAPI_TESTS") == "all")
 
 

@@ -1,4 +1,4 @@
-"""`make docker-test` runs these tests. They need a Docker engine and some minutes.
+"""`make test SUITE=docker` runs these tests. They need a Docker engine and some minutes.
 
 Without an engine they are skipped; with DOCKER_TESTS=required they fail."""
 
@@ -17,7 +17,7 @@ from tests.docker.composed import Composed
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Composed]:
     wanted = os.environ.get("DOCKER_TESTS")
     if not wanted:
-        pytest.skip("run make docker-test")
+        pytest.skip("run make test SUITE=docker")
     folder = tmp_path_factory.mktemp("docker")
     try:
         with engine.running(folder), composed.up(folder) as found:

@@ -1,4 +1,4 @@
-"""The site that `make test-site` has built: its search finds the usual terms, and its API reference is complete."""
+"""`make test SUITE=site`: the search of the built site finds the usual terms, and its API reference is complete."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 import raftq
 
 SITE = os.environ.get("SITE", "")
-pytestmark = pytest.mark.skipif(not SITE, reason="needs the built site: make test-site")
+pytestmark = pytest.mark.skipif(not SITE, reason="needs the built site: make test SUITE=site")
 
 #: What a reader searches for -> the pages that must be among the first three results.
 TERMS = {

@@ -63,11 +63,10 @@ def test_paths_exist(page: Path) -> None:
 
 def test_make_targets_exist() -> None:
     makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
-    targets = " ".join(
-        re.findall(r"^([a-z -]+):", makefile, re.MULTILINE) + re.findall(r"^BENCHMARKS :=(.*)", makefile, re.MULTILINE)
-    )
-    named = {target for code in CODE.values() for target in re.findall(r"\bmake ([a-z][a-z-]*)", "\n".join(code))}
-    assert named - set(targets.split()) == set()
+    code = "\n".join(text for texts in CODE.values() for text in texts)
+    assert set(re.findall(r"\bmake ([a-z][a-z-]*)", code)) <= set(re.findall(r"^([a-z-]+):", makefile, re.MULTILINE))
+    for command, kind in ("test SUITE", "suite"), ("bench NAME", "benchmark"), ("chaos NAME", "campaign"):
+        assert set(re.findall(rf"\bmake {command}=([a-z-]+)", code)) <= set(re.findall(rf"\n{kind}\.(\S+) =", makefile))
 
 
 def test_tests_exist() -> None:

@@ -34,7 +34,7 @@ def test_no_two_menu_entries_share_a_title() -> None:
 def built(folder: Path, text: str) -> subprocess.CompletedProcess[str]:
     """Build a site of two pages in `folder`, one with this text."""
     if find_spec("sphinx") is None:
-        pytest.skip("needs Sphinx: make test-site")
+        pytest.skip("needs Sphinx: make test SUITE=site")
     for name, content in {"README.md": "# One\n", "docs/guide.md": f"# Two\n\n{text}\n"}.items():
         (folder / name).parent.mkdir(exist_ok=True)
         (folder / name).write_text(content)

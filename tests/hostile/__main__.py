@@ -1,4 +1,4 @@
-"""`make hostile`: the hostile pass with more crafted frames, and its summary in chaos/DESIGN.md."""
+"""`make chaos NAME=hostile`: the hostile pass with more crafted frames, and its summary in chaos/DESIGN.md."""
 
 from __future__ import annotations
 
@@ -49,8 +49,9 @@ def summary(tally: Tally, more_mib: dict[str, float], seconds: float) -> str:
     )
     held = ", ".join(f"{node} {mib:+.0f}" for node, mib in more_mib.items())
     return (
-        f"`make hostile`, {datetime.date.today()}, commit {commit.stdout.strip()}: {attacks:,} attacks, {requests:,} "
-        f"answers, {seconds:.0f} s. After each attack all nodes ran under the same leader, a message could be "
+        f"`make chaos NAME=hostile`, {datetime.date.today()}, commit {commit.stdout.strip()}: "
+        f"{attacks:,} attacks, {requests:,} responses, {seconds:.0f} s. "
+        "After each attack all nodes ran under the same leader, a message could be "
         "enqueued, leased and acked, and no log reported a failure. At the end no smuggled request was applied and "
         f"all nodes had the same digest. Memory changed by {held} MiB, at most {MEMORY_MIB_MAX}; open descriptors grew "
         f"by at most {DESCRIPTORS_MAX}."

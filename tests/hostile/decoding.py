@@ -22,7 +22,7 @@ DONE = frozenset({"200", "201", "202"})
 JSON, MSGPACK = "application/json", "application/msgpack"
 _QUEUE = "/v1/queues/decoded"
 
-#: Send one in this number of the values in msgpack. `make hostile` sends all.
+#: Send one in this number of the values in msgpack. `make chaos NAME=hostile` sends all.
 EACH_OF_MSGPACK = 4
 
 #: Values of all types: each is wrong for some fields.

@@ -1,4 +1,4 @@
-"""All attacks, with fewer crafted frames than `make hostile` sends."""
+"""All attacks, with fewer crafted frames than `make chaos NAME=hostile` sends."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`make power`: cut the power of three nodes under load, repeatedly.
+"""`make chaos NAME=power`: cut the power of three nodes under load, repeatedly.
 
 The nodes are real processes, and their data is on a file system that forgets what was not synced. Each round cuts the
 power at a random change, kills the nodes and starts them again. Every acknowledged message must be there once, and all

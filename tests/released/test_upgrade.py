@@ -1,7 +1,7 @@
 """The manual's upgrade works as printed, from every release, under load, with old and new clients.
 
-The releases come from the history of the repository, so a clone without it skips these tests. `make upgrades` runs all
-of them; otherwise only those from 0.3.0 and from the newest release run.
+The releases come from the history of the repository, so a clone without it skips these tests.
+`make test SUITE=upgrades` runs all of them; otherwise only those from 0.3.0 and from the newest release run.
 """
 
 from __future__ import annotations
