@@ -18,6 +18,7 @@ import python_api  # noqa: E402 - it is next to this file
 
 #: The reader's questions, and the pages that answer them. A page that does not exist is left out.
 MENU = {
+    "Where do I start?": ("docs/README",),
     "How do I write a program?": (
         "docs/install",
         "docs/tutorial",
@@ -48,6 +49,7 @@ MENU = {
     "How do I run it?": ("docs/machines", "docs/docker", "docs/kubernetes", "docs/growth"),
     "How do I keep it running?": (
         "docs/operations",
+        "docs/upgrading",
         "docs/monitoring",
         "docs/runbooks",
         "docs/disaster-recovery",
@@ -59,7 +61,7 @@ MENU = {
         "docs/halts",
     ),
     "Why does my message not arrive?": ("docs/problems", "docs/dashboard"),
-    "Is it safe, and fast?": ("docs/semantics", "docs/proof", "docs/benchmarks"),
+    "Is it safe, and fast?": ("docs/semantics", "docs/proof", "docs/benchmarks", "docs/non-goals"),
     "Where do I look up ...?": (
         "docs/words",
         "docs/python-api",

@@ -56,6 +56,11 @@ def test_an_address_that_a_release_prints_still_exists(address: str) -> None:
     assert anchor in {"", *ANCHORS[ROOT / "docs" / page]}
 
 
+def test_the_index_links_to_every_page() -> None:
+    linked = re.findall(r"\]\(([\w-]+\.md)", TEXTS[ROOT / "docs" / "README.md"])
+    assert {"README.md", *linked} == {page.name for page in (ROOT / "docs").glob("*.md")}
+
+
 @pages
 def test_paths_exist(page: Path) -> None:
     assert [path for path in CODE[page] if _PATH.fullmatch(path) and not (ROOT / path).exists()] == []
