@@ -62,6 +62,15 @@ class Mount:
         self._say(f"{after} {survives} {seed} {self._saved}")
         assert self._hear() == "cut", self._trouble()
 
+    def lose_unsynced(self) -> None:
+        """Cut the power of an idle file system, lose everything that was not synced, and mount again."""
+        makes_files = "import itertools, sys\nfor number in itertools.count(): open(f'{sys.argv[1]}/more{number}', 'w')"
+        busy = subprocess.Popen([sys.executable, "-c", makes_files, str(self.point)], stderr=subprocess.DEVNULL)
+        self.cut(after=1, survives=0.0, seed=1)
+        self.settle()
+        assert busy.wait(20) == 1, "its last file was refused"
+        self.mount()
+
     def record(self, to: Path) -> None:
         """From now on write to folders in `to` what some cuts at each change would leave."""
         to.mkdir()
@@ -111,6 +120,12 @@ class Mount:
         if not select.select([self._process.stdout], [], [], _SECONDS)[0]:
             raise TimeoutError(f"the file system said nothing for {_SECONDS:g} s: was nothing changed?")
         return self._process.stdout.readline().decode().rstrip()
+
+
+def sync(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    os.fsync(descriptor)
+    os.close(descriptor)
 
 
 def why_not() -> str | None:

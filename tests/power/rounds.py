@@ -3,6 +3,7 @@
 The nodes are real processes, and their data is on a file system that forgets what was not synced. Each round cuts the
 power at a random change, kills the nodes and starts them again. Every acknowledged message must be there once, and all
 nodes must be equal. At the end, nodes that sync too little must lose messages, which shows that the test works.
+Stock pysyncobj is a second control.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from raftq.node_process import last_line
 from raftq.storage.environment import Environment
 from tests.cluster.client import ask
 from tests.cluster.load import Load, Lost
+from tests.power import stock_queue
 from tests.power.mount import Mount, why_not
 
 #: Syncs of the nodes in the runs that must lose messages.
@@ -161,6 +163,8 @@ def main() -> int:
                 print(f"round {number}: {made.round()}", flush=True)
             made.end()
             print(f"{given.rounds} rounds, {len(made.load.enqueued)} messages acknowledged, none lost")
+        after_kill, after_cut = stock_queue.survivors(folder / "stock")
+        print(f"stock pysyncobj, {stock_queue.PUTS} puts: {after_kill} left after a kill, {after_cut} after a cut")
         for what in TOO_LITTLE:
             os.environ.update(syncing(what))
             print(f"syncing {what}: {until_found(folder / what, given.rounds, seed=given.seed)}", flush=True)

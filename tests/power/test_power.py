@@ -11,7 +11,8 @@ from pathlib import Path
 import lmdb
 import pytest
 
-from tests.power.mount import Mount
+from tests.power import stock_queue
+from tests.power.mount import Mount, sync
 from tests.power.rounds import TOO_LITTLE, rounds, syncing, until_found
 
 pytestmark = [pytest.mark.cluster, pytest.mark.power, pytest.mark.usefixtures("power"), pytest.mark.long]
@@ -26,22 +27,6 @@ def mount(tmp_path: Path) -> Iterator[Mount]:
         yield made
 
 
-def cut_and_mount(mount: Mount) -> None:
-    """Cut the power, lose everything that was not synced, and mount again."""
-    makes_files = "import itertools, sys\nfor number in itertools.count(): open(f'{sys.argv[1]}/more{number}', 'w')"
-    busy = subprocess.Popen([sys.executable, "-c", makes_files, str(mount.point)], stderr=subprocess.DEVNULL)
-    mount.cut(after=1, survives=0.0, seed=1)
-    mount.settle()
-    assert busy.wait(20) == 1, "its last file was refused"
-    mount.mount()
-
-
-def sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    os.fsync(descriptor)
-    os.close(descriptor)
-
-
 def test_files_and_names_that_were_not_synced_are_gone(mount: Mount) -> None:
     for name in ("kept", "emptied", "moved"):
         (mount.point / name).write_bytes(b"x" * 10_000)
@@ -51,7 +36,7 @@ def test_files_and_names_that_were_not_synced_are_gone(mount: Mount) -> None:
     (mount.point / "moved").rename(mount.point / "elsewhere")
     (mount.point / "unnamed").write_bytes(b"x")
     assert (mount.point / "elsewhere").read_bytes() == b"x" * 10_000
-    cut_and_mount(mount)
+    mount.lose_unsynced()
     assert {path.name: path.stat().st_size for path in mount.point.iterdir()} == {
         "kept": 10_000,
         "emptied": 0,
@@ -70,7 +55,7 @@ def test_writes_through_a_synced_descriptor_are_kept_and_others_are_not(mount: M
     assert os.pread(plain, 6, 4096) == b"synced"
     os.close(plain)
     os.close(synced)
-    cut_and_mount(mount)
+    mount.lose_unsynced()
     found = path.read_bytes()
     assert (found[:5], found[4096:4102], len(found)) == (bytes(5), b"synced", 8192)
 
@@ -91,7 +76,7 @@ def test_a_transaction_of_lmdb_is_kept_if_it_was_synced(mount: Mount, synced: bo
             txn.put(b"after", b"y" * 10_000)
         with environment.begin() as txn:  # through the memory map
             assert txn.get(b"after") == b"y" * 10_000
-        cut_and_mount(mount)
+        mount.lose_unsynced()
     with opened() as environment, environment.begin() as txn:
         assert txn.get(b"before") == b"x" * 10_000
         assert (txn.get(b"after") is not None) == synced
@@ -102,7 +87,7 @@ def test_a_new_data_folder_is_kept_with_all_that_was_made_above_it(mount: Mount)
     folder = mount.point / "var" / "raftq" / "n1"
     opens = "import sys, pathlib, raftq.storage.environment as e; e.Environment(pathlib.Path(sys.argv[1])).close()"
     subprocess.run([sys.executable, "-c", opens, str(folder)], check=True)
-    cut_and_mount(mount)
+    mount.lose_unsynced()
     assert (folder / "data.mdb").stat().st_size > 0
 
 
@@ -120,3 +105,7 @@ def test_a_power_cut_finds_a_cluster_that_syncs_too_little(
     for name, value in syncing(what).items():
         monkeypatch.setenv(name, value)
     print(until_found(tmp_path, 20, seed=3))
+
+
+def test_stock_pysyncobj_keeps_acknowledged_puts_in_a_kill_but_not_in_a_power_cut(tmp_path: Path) -> None:
+    assert stock_queue.survivors(tmp_path) == (stock_queue.PUTS, 0)
