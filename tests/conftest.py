@@ -35,7 +35,7 @@ _SLOWEST = (
 )
 _ON_CLUSTERS = ("bench", "chaos", "cli", "cluster", "hostile", "power")
 #: The tests of these files share a fixture that takes seconds.
-_SHARING = ("api/test_event_loop_blocking.py",)
+_SHARING = ("api/test_event_loop_blocking.py", "pairs/test_copies.py")
 
 
 @pytest.hookimpl(wrapper=True)
