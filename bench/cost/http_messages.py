@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
+from raftq.api.http.headers import FOR
 from raftq.bench.connection import BenchmarkError
 from raftq.client.connection.attempt_ids import ATTEMPT_HEADER
 from raftq.client.encoding.text_bodies import with_text_bodies
@@ -17,6 +18,7 @@ from raftq.requests import PREFER_JSON_TEXT
 
 #: Request ids are numbered, so that each run sends the same bytes.
 _request_numbers: Final = itertools.count(1)
+_fleet_numbers: Final = itertools.count(1)
 _CLIENT_HEADERS: Final = {
     "Accept": "application/msgpack",
     "Prefer": PREFER_JSON_TEXT,
@@ -38,10 +40,24 @@ def client_enqueue(queue: str, body: Any) -> bytes:
     return client_request(f"/v1/queues/{queue}/messages", {"messages": [{"body": body}]})
 
 
-def client_request(path: str, content: dict[str, Any]) -> bytes:
+def fleet_enqueue(queue: str, body: str, *, varied: bool) -> bytes:
+    """Return an enqueue from one of 32 hosts.
+
+    `varied` requests also differ in their size, process and trace header, and some have a priority or a delay.
+    """
+    number = next(_fleet_numbers)
+    headers, fields = {FOR: f"10.0.0.{number % 32}"}, {}
+    if varied:
+        headers |= {"Raftq-Worker": f"web:{number % 500}", "traceparent": f"00-{_next_id().hex}-{number:016x}-01"}
+        body += "x" * (number % 50)
+        fields = {"delay_seconds": 600 + number} if number % 10 == 0 else {"priority": 5} if number % 5 == 1 else {}
+    return client_request(f"/v1/queues/{queue}/messages", {"messages": [{"body": body, **fields}]}, **headers)
+
+
+def client_request(path: str, content: dict[str, Any], **more_headers: str) -> bytes:
     """Return a write request of the Python client."""
     headers = _CLIENT_HEADERS | {"Content-Type": "application/msgpack", ATTEMPT_HEADER: next(_attempts)}
-    headers["Raftq-Worker"] = "web-1:22308"
+    headers |= {"Raftq-Worker": "web-1:22308"} | more_headers
     body = msgspec.msgpack.encode(content | {"request_id": _next_id().hex})
     return _encode("POST", path, headers, with_text_bodies(body) or body)
 

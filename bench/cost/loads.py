@@ -10,7 +10,14 @@ from typing import Any, ClassVar, Final
 
 from raftq.bench import bodies
 from raftq.bench.cost.cluster import STEP_MS, CountedCluster
-from raftq.bench.cost.http_messages import client_enqueue, client_probe, client_request, plain_request, sqs_send
+from raftq.bench.cost.http_messages import (
+    client_enqueue,
+    client_probe,
+    client_request,
+    fleet_enqueue,
+    plain_request,
+    sqs_send,
+)
 
 BODY: Final = "x" * 100
 
@@ -130,6 +137,8 @@ LOADS: Final = (
     Enqueues("plain enqueue, 32 connections", 32, 1, 6, 5, plain_enqueue),
     Enqueues("client enqueue, 1 connection", 1, 1, 40, 1, partial(client_enqueue, body=BODY)),
     Enqueues("client enqueue, 32 connections", 32, 1, 6, 5, partial(client_enqueue, body=BODY)),
+    Enqueues("client enqueue, 32 hosts", 32, 1, 6, 5, partial(fleet_enqueue, body=BODY, varied=False)),
+    Enqueues("client enqueue, 32 hosts, varied", 32, 1, 6, 5, partial(fleet_enqueue, body=BODY, varied=True)),
     Enqueues("SQS send, 32 connections", 32, 1, 6, 5, partial(sqs_send, body=BODY)),
     Enqueues("bulk enqueue, 8 x 100", 8, 100, 5, 6, partial(plain_enqueue, size=100)),
     Deliveries("bulk lease and ack, 8 x 100", 8, 100, 8, 5, partial(plain_request, "POST")),
