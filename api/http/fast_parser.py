@@ -17,30 +17,11 @@ from aiohttp.web_request import BaseRequest
 from msgspec import Struct
 from multidict import CIMultiDict, CIMultiDictProxy
 
-from raftq.api.http.headers import ATTEMPT, FOR, FORWARD, FORWARDED, NAMESPACE, WAITED, WORKER
+from raftq.api.http.headers import FOR, FORWARD, FORWARDED, NAMESPACE, WAITED, WORKER
 from raftq.api.interfaces import ClientConnection
 
-_HEAD: Final = re.compile(
-    r"(GET|HEAD|POST|PUT|DELETE) (/[!-~]*) HTTP/1\.1\r\n((?:[!#$%&'*+.^_`|~0-9A-Za-z-]+:[\t -~]*\r\n)*)\r\n"
-)
-#: Matches one header line, and captures its name and its value without surrounding white space.
-_FIELD: Final = re.compile(r"([^:]+):[\t ]*((?:[^\r]*[^\r\t ])?)[\t ]*\r\n")
-#: Headers that vary between the requests of one client. The rest of the head (`CommonHead`) is parsed once and cached.
-#: A `RequestPlan` must not depend on these headers, since it is cached with the `CommonHead`.
-_VARYING_NAMES: Final = (
-    hdrs.AUTHORIZATION,
-    hdrs.CONTENT_LENGTH,
-    ATTEMPT,
-    "Amz-Sdk-Invocation-Id",
-    "X-Amz-Content-Sha256",
-    "X-Amz-Date",
-    "X-Amzn-Trace-Id",
-)
-#: Matches the line of a varying header, without its final CRLF, in the usual form: one space before the value, none
-#: after.
-_VARYING: Final = re.compile(
-    rf"\r\n({'|'.join([*_VARYING_NAMES, *map(str.lower, _VARYING_NAMES)])}): ([!-~][ -~]*)(?<! )(?=\r\n)"
-)
+_REQUEST_LINE: Final = re.compile(r"(GET|HEAD|POST|PUT|DELETE) (/[!-~]*) HTTP/1\.1")
+_FIELD: Final = re.compile(r"([!#$%&'*+.^_`|~0-9A-Za-z-]+):([\t -~]*)")
 #: A request head (request line and headers) up to this size is cached as a whole, including the headers that vary
 #: between requests. Larger heads contain an AWS signature, which differs in every request, so caching them would not
 #: help.
@@ -54,22 +35,28 @@ _SLOW_PATH_HEADERS: Final = (
     hdrs.SEC_WEBSOCKET_KEY1,
 )
 _LENGTH_DIGITS_MAX: Final = 9
-_KNOWN: Final = "|".join(f"{name[5:]}:" for name in (NAMESPACE, FORWARD, FORWARDED, FOR, WAITED, WORKER))
-#: Finds an unknown `Raftq-` header, which may be a typo. Such a request falls back to aiohttp, because only then does
-#: `identifiers.check_headers` check the header names. The pattern omits the `R`, which may be in either case, so that
-#: it begins with a literal. That makes the search fast.
-_UNKNOWN_RAFTQ_HEADER: Final = re.compile(rf"aftq(?!{_KNOWN}|{_KNOWN.lower()})[-_][\w-]*:")
+#: The headers of a `CommonHead`. Its cached `RequestPlan` must depend on no others. All other headers, such as those
+#: that proxies and tracing libraries add, may differ in every request at little cost.
+COMMON_HEADERS: Final = frozenset(
+    name.lower()
+    for name in (
+        *(hdrs.HOST, hdrs.CONNECTION, hdrs.CONTENT_TYPE, hdrs.ACCEPT, hdrs.ORIGIN, "Sec-Fetch-Site", "X-Amz-Target"),
+        *(NAMESPACE, FORWARD, FOR, *_SLOW_PATH_HEADERS),
+    )
+)
+#: Any other `Raftq-` header may be a typo. Such a request falls back to aiohttp, because only then does
+#: `identifiers.check_headers` check the header names.
+_KNOWN: Final = frozenset(name.lower() for name in (NAMESPACE, FORWARD, FORWARDED, FOR, WAITED, WORKER))
 
 
 class CommonHead(Struct):
-    """The request line and the headers that are the same in many requests of a client.
+    """The request line and the `COMMON_HEADERS`, which are the same in many requests.
 
     They are parsed once, and all those requests share one instance.
     """
 
     method: str
     target: str
-    headers: CIMultiDictProxy[str]
     keep_alive: bool
     #: The cached `RequestPlan` (route, content types and namespace) of the requests with this request line and these
     #: headers. None until the first of them is dispatched.
@@ -137,20 +124,19 @@ def parse(
 def _parse_head(data: bytes, fields_max: int) -> Head | None:
     """Parse the request line and headers into a `Head`. Return None if aiohttp must parse the request instead.
 
-    The headers that vary between requests (`_VARYING`) are split off, so that the rest can come from a cache. A request
-    that has such a header twice is left to aiohttp, because the order of the two values would be lost here.
+    Each line is cached by itself, so a head costs little more than its new lines.
     """
-    parts = _VARYING.split(data.decode("latin-1"))
-    repeated = _parse_common_head("".join(parts[::3]), fields_max - len(parts) // 3)
-    if repeated is None:
+    request_line, *lines = data[:-4].decode("latin-1").split("\r\n")
+    if not 0 < len(lines) <= fields_max:
         return None
-    headers = CIMultiDict(repeated.headers)
-    for index in range(1, len(parts), 3):
-        if parts[index] in headers:
-            return None
-        headers.add(parts[index], parts[index + 1])
-    length = headers.get(hdrs.CONTENT_LENGTH, "0")
-    if len(length) > _LENGTH_DIGITS_MAX or not length.isdecimal():
+    try:
+        fields, common_lines = zip(*map(_parse_field, lines), strict=True)
+    except ValueError:
+        return None
+    repeated = _parse_common_head(request_line, *filter(None, common_lines))
+    headers = CIMultiDict(fields)
+    length = ",".join(headers.getall(hdrs.CONTENT_LENGTH, ("0",)))
+    if repeated is None or len(length) > _LENGTH_DIGITS_MAX or not length.isdecimal():
         return None
     return Head(repeated, CIMultiDictProxy(headers), int(length))
 
@@ -158,25 +144,36 @@ def _parse_head(data: bytes, fields_max: int) -> Head | None:
 _parse_head_cached: Final = lru_cache(256)(_parse_head)
 
 
-@lru_cache(256)
-def _parse_common_head(text: str, fields_max: int) -> CommonHead | None:
-    """Parse a head from which the `_VARYING` lines were removed. Return None to fall back to aiohttp.
+@lru_cache(1024)
+def _parse_field(line: str) -> tuple[tuple[str, str], str]:
+    """Return (name, value) of a header, and its line if it is one of the `COMMON_HEADERS`, or else "".
 
-    The removed lines are valid, so the whole head is valid if this part is.
+    Raises ValueError if aiohttp must parse the request instead.
     """
-    match = _HEAD.fullmatch(text) if text.count("\r\n") - 2 <= fields_max else None
+    match = _FIELD.fullmatch(line)
+    if match is None:
+        raise ValueError
+    name, value = match.groups()
+    plain = name.lower()
+    if plain[:5] == "raftq" and plain not in _KNOWN:
+        raise ValueError
+    return (name, value.strip()), line if plain in COMMON_HEADERS else ""
+
+
+@lru_cache(1024)
+def _parse_common_head(request_line: str, *lines: str) -> CommonHead | None:
+    """Parse the request line and the valid lines of the `COMMON_HEADERS`. Return None to fall back to aiohttp."""
+    match = _REQUEST_LINE.fullmatch(request_line)
     if match is None:
         return None
-    method, target, fields = match.groups()
-    if _UNKNOWN_RAFTQ_HEADER.search(fields):
-        return None
-    headers = CIMultiDict(_FIELD.findall(fields))
+    method, target = match.groups()
+    headers = CIMultiDict([_parse_field(line)[0] for line in lines])
     for name in _SLOW_PATH_HEADERS:
         if name in headers:
             return None
-    if len(headers.getall(hdrs.HOST, ())) != 1 or len(headers.getall(hdrs.CONTENT_LENGTH, ())) > 1:
+    if len(headers.getall(hdrs.HOST, ())) != 1:
         return None
     connection = ",".join(headers.getall(hdrs.CONNECTION, ["keep-alive"])).lower()
     if connection not in ("keep-alive", "close"):
         return None
-    return CommonHead(method, target, CIMultiDictProxy(headers), connection == "keep-alive")
+    return CommonHead(method, target, connection == "keep-alive")

@@ -31,25 +31,37 @@ _CROWD: Final = 4
 _WAIT_SECONDS_MAX = 0.01
 #: It takes this many iterations of the event loop to write a response, read the next request, and handle it.
 _IDLE_ITERATIONS: Final = 3
+#: A group of one request costs more than no group. After this many of them in a row, a new group opens only for a
+#: request that resembles the previous request.
+_LONE_GROUPS_MAX: Final = 8
 
 
 class _Group:
     """Commands that differ only in their message, dedup id and request id."""
 
-    __slots__ = ("bytes", "client", "commands", "deadline", "futures", "key", "proposals", "timer", "token")
+    __slots__ = ("bytes", "clients", "commands", "deadline", "futures", "key", "proposals", "timer", "tokens")
 
     #: Proposes the group when it has gathered for long enough.
     timer: asyncio.Handle
 
-    def __init__(self, key: Hashable, client: str, token: Token | None, deadline: float) -> None:
-        self.key, self.client, self.token = key, client, token
+    def __init__(self, key: Hashable, deadline: float) -> None:
+        self.key = key
         #: Event loop time after which the group waits for nothing.
         self.deadline = deadline
         self.commands: list[Enqueue] = []
         #: Each command as its request would propose it alone.
         self.proposals: list[Enqueue | Guarded] = []
+        self.clients: list[str] = []
+        self.tokens: list[Token | None] = []
         self.futures: list[asyncio.Future[Committed]] = []
         self.bytes = 0
+
+    def shared_client(self) -> str:
+        """Return the name under which the command takes its turn, since the leader serves clients round robin.
+
+        A command of several clients must not wait behind the backlog of one of them, or of another queue.
+        """
+        return self.clients[0] if len(set(self.clients)) == 1 else f"* {self.commands[0].queue}"
 
     def shared_command(self) -> EnqueueSingles | Guarded:
         first, parts = self.commands[0], [command.parts[0] for command in self.commands]
@@ -72,6 +84,8 @@ class EnqueueCoalescer:
         self._latest: asyncio.Future[Committed] | None = None
         #: True if the latest group had several requests. Their clients tend to send their next requests together too.
         self._is_crowded = False
+        self._lone_groups = 0
+        self._previous_key: Hashable = None
         #: Number of requests that a shared command has enqueued.
         self.coalesced = 0
 
@@ -90,20 +104,23 @@ class EnqueueCoalescer:
             or not message_format.is_single(part.blob)
         ):
             return self._node.replica.propose(proposal, client, token)
-        # The leader serves clients round robin, and checks the token of a forwarded command.
-        sender = client if token is None else (client, token.id, token.digest)
+        # The leader checks the token of a forwarded command again, and a command has room for only one token.
+        sender = None if token is None or self._node.leads() else (token.id, token.digest)
         key = sender, command.queue, part.priority, part.delay_ms, part.dedup_ids is None, request and request.keep_ms
         group = self._groups.get(key)
         if group is None:
-            if not self._can_share(command.queue):
+            previous_key, self._previous_key = self._previous_key, key
+            if (self._lone_groups >= _LONE_GROUPS_MAX and key != previous_key) or not self._can_share(command.queue):
                 return self._node.replica.propose(proposal, client, token)
-            group = self._open_group(key, client, token)
+            group = self._open_group(key)
         elif group.bytes + size > message_format.BLOB_BYTES_MAX or len(group.commands) == _REQUESTS_MAX:
             self._propose_group(group)
-            group = self._open_group(key, client, token)
+            group = self._open_group(key)
         self._latest = future = self._loop.create_future()
         group.commands.append(command)
         group.proposals.append(proposal)
+        group.clients.append(client)
+        group.tokens.append(token)
         group.futures.append(future)
         group.bytes += size
         return future
@@ -116,8 +133,8 @@ class EnqueueCoalescer:
             return False
         return view.version >= EnqueueSingles.since and view.partitions(queue) is None and bool(view.settings(queue))
 
-    def _open_group(self, key: Hashable, client: str, token: Token | None) -> _Group:
-        group = self._groups[key] = _Group(key, client, token, self._loop.time() + _WAIT_SECONDS_MAX)
+    def _open_group(self, key: Hashable) -> _Group:
+        group = self._groups[key] = _Group(key, self._loop.time() + _WAIT_SECONDS_MAX)
         if self._in_flight[key] >= _CROWD:
             group.timer = self._loop.call_later(_WAIT_SECONDS_MAX, self._propose_group, group)
         else:
@@ -127,10 +144,15 @@ class EnqueueCoalescer:
     def _propose_group(self, group: _Group) -> None:
         group.timer.cancel()
         del self._groups[group.key]
+        token = group.tokens[0]
+        if not self._node.leads() and group.tokens.count(token) < len(group.tokens):  # deposed while it gathered
+            self._propose_each(group)
+            return
         self._in_flight[group.key] += len(group.commands)
         self._is_crowded = len(group.commands) > 1
+        self._lone_groups = 0 if self._is_crowded else self._lone_groups + 1
         command = group.shared_command() if self._is_crowded else group.proposals[0]
-        self._submit(command, group).add_done_callback(partial(self._on_outcome, group))
+        self._submit(command, group.shared_client(), token).add_done_callback(partial(self._on_outcome, group))
 
     def _on_outcome(self, group: _Group, outcome: asyncio.Future[Committed]) -> None:
         self._in_flight[group.key] -= len(group.commands)
@@ -161,16 +183,22 @@ class EnqueueCoalescer:
                 if not future.done():
                     future.set_result(Committed(index, position, reply, None, wall_ms))
         elif error is None or (isinstance(error, ReplicaError) and not isinstance(error, OutcomeUnknown)):
-            for command, future in zip(group.proposals, group.futures, strict=True):
-                self._submit(command, group).add_done_callback(partial(_copy_outcome, future))
+            self._propose_each(group)
         else:
             for future in group.futures:
                 _copy_outcome(future, outcome)
 
-    def _submit(self, command: Enqueue | EnqueueSingles | Guarded, group: _Group) -> asyncio.Future[Committed]:
+    def _propose_each(self, group: _Group) -> None:
+        requests = zip(group.proposals, group.clients, group.tokens, group.futures, strict=True)
+        for proposal, client, token, future in requests:
+            self._submit(proposal, client, token).add_done_callback(partial(_copy_outcome, future))
+
+    def _submit(
+        self, command: Enqueue | EnqueueSingles | Guarded, client: str, token: Token | None
+    ) -> asyncio.Future[Committed]:
         """Propose a command, and report even an immediate error through the future."""
         try:
-            return self._node.replica.propose(command, group.client, group.token)
+            return self._node.replica.propose(command, client, token)
         except Exception as error:
             failed: asyncio.Future[Committed] = self._loop.create_future()
             failed.set_exception(error)

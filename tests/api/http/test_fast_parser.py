@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import product
 from operator import itemgetter
 from unittest.mock import MagicMock
 
@@ -17,11 +18,14 @@ from raftq.api.http import fast_parser
 from raftq.api.http.fast_parser import BufferedRequest
 from raftq.api.http.responses import SMALL_BYTES
 from raftq.api.interfaces import Limits
+from raftq.api.request.routing import plan_request
+from raftq.api.sqs import route as sqs
+from raftq.queues.commands import RevokeToken
 from tests.api.conftest import Client, Connect, Serve
 from tests.api.raw_http_client import GET
 from tests.api.request.test_connection import connection_of
 from tests.api.routes.messages.test_leases import until
-from tests.api.token_helpers import bearer, guarded
+from tests.api.token_helpers import bearer, guarded, header, made
 
 POST = b"POST /q/jobs HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhello"
 FIELDS = 100
@@ -53,7 +57,6 @@ LINES = (
         b"",
         b"Sec-WebSocket-Key1: 1",
     ),
-    # The varying headers, which the fast path parses separately from the cached rest of the head.
     *(
         b"Authorization: AWS4 a",
         b"authorization: b",
@@ -130,7 +133,24 @@ def test_heads_that_differ_only_in_headers_of_one_request_are_parsed_once() -> N
     assert second is not None
     assert first.repeated is second.repeated
     assert second.headers["Authorization"] == "AWS4-HMAC-SHA256 " + "b" * 600
-    assert "Authorization" not in second.repeated.headers
+
+
+@pytest.mark.parametrize("name", [b"Raftq-Worker", b"traceparent", b"Rq-Attempt", b"X-Anything"])
+def test_workers_proxies_and_tracers_do_not_defeat_the_cache(name: bytes) -> None:
+    first, second = (read(POST.replace(b"Host: x", b"Host: x\r\n%b: %d" % (name, value))) for value in (1, 2))
+    assert first is not None
+    assert second is not None
+    assert first.repeated is second.repeated
+    assert second.headers[name.decode()] == "2"
+
+
+def test_the_cached_plan_depends_only_on_the_common_headers() -> None:
+    request, headers = read(POST.replace(b"/q/jobs", b"/")), MagicMock()
+    assert request is not None
+    headers.get.side_effect, request.headers = request.headers.get, headers
+    sqs.is_aws_request(request, ())
+    plan_request(request, sqs.ROUTE, [])
+    assert {"raftq-namespace"} < {call.args[0].lower() for call in headers.mock_calls} <= fast_parser.COMMON_HEADERS
 
 
 async def test_requests_that_differ_only_in_their_token_are_judged_by_it(serve: Serve, connect: Connect) -> None:
@@ -140,6 +160,41 @@ async def test_requests_that_differ_only_in_their_token_are_judged_by_it(serve: 
         for token, status in ((good, 200), (good[:-1] + "!", 401), (good, 200)):
             asked = GET.replace(b"Host: x\r\n", b"Host: x\r\nAuthorization: " + token.encode() + b"\r\n" + more)
             assert (await raw.ask(asked)).status == status
+
+
+@pytest.mark.parametrize("padding", ["", "x" * 600], ids=["cached whole", "cached by line"])
+async def test_no_cache_gives_a_request_the_rights_or_namespace_of_another(
+    serve: Serve, connect: Connect, padding: str
+) -> None:
+    client = await guarded(serve)
+    raw, replica = await connect(client), client.replica
+    red = made(client, "produce:jobs", namespace="red")
+    blue = bearer(client, "produce:jobs", namespace="blue", expires_ms=replica.clock_ms + 1000)
+    anywhere, reader = bearer(client, "produce:jobs", namespace="*"), bearer(client, "read:jobs", namespace="red")
+
+    async def enqueue(headers: dict[str, str]) -> str | int:
+        """Return the queue that got the message, or the status of the refusal."""
+        lines = "".join(f"\r\n{name}: {value}" for name, value in {**headers, "X-Padding": padding}.items())
+        status = (await raw.ask(POST.replace(b"Host: x", b"Host: x" + lines.encode()))).status
+        return replica.applied[-1].queue if status == 201 else status
+
+    cases = [
+        (header(red), "red/jobs"),
+        (blue, "blue/jobs"),
+        (anywhere, "default/jobs"),
+        (anywhere | {"Raftq-Namespace": "red"}, "red/jobs"),
+        (anywhere | {"RAFTQ-NAMESPACE": "blue"}, "blue/jobs"),
+        (blue | {"Raftq-Namespace": "red"}, 403),
+        (reader, 403),
+        (header(red._replace(secret="A" * 43)), 401),
+        ({}, 401),
+    ]
+    for pair in product(cases, repeat=2):
+        assert [await enqueue(headers) for headers, _ in pair] == [expected for _, expected in pair]
+    replica.apply(RevokeToken(red.id))
+    assert [await enqueue(header(red)), await enqueue(blue)] == [401, "blue/jobs"]
+    replica.clock_ms += 1000
+    assert [await enqueue(blue), await enqueue(anywhere)] == [401, "default/jobs"]
 
 
 async def test_a_body_may_come_behind_its_head_in_any_pieces(client: Client, connect: Connect) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -219,10 +220,13 @@ async def test_only_the_requests_of_a_crowd_wait_for_the_commands_in_flight(
     client = await started(serve)
     client.replica.gate = asyncio.Event()
     futures = await trickle(client, range(8)) + await trickle(client, range(8, 9), "another client")
-    assert client.replica.withheld == [*map(single, range(5)), single(8)]
+    elsewhere = msgspec.structs.replace(single(9), queue="other/jobs")
+    futures.append(client.node.api.shared.enqueues.propose(elsewhere, "a", None))
+    await until(lambda: elsewhere in client.replica.withheld)
+    assert client.replica.withheld == [*map(single, range(5)), elsewhere]
     client.replica.gate.set()
     await asyncio.gather(*futures)
-    assert client.replica.applied[-1].request_ids == ["r5", "r6", "r7"]
+    assert client.replica.applied[-1].request_ids == ["r5", "r6", "r7", "r8"]
 
 
 async def test_a_crowd_does_not_wait_for_a_slow_commit(serve: Serve) -> None:
@@ -240,14 +244,43 @@ async def test_no_shared_command_is_proposed_while_a_node_may_not_know_it(serve:
     assert client.replica.applied == list(map(single, range(5)))
 
 
-async def test_clients_and_tokens_do_not_share_commands(serve: Serve) -> None:
+@pytest.mark.parametrize(
+    ("led", "leads", "expected"),
+    [
+        (True, True, [("r1 r2 r3 r4", f"* {QUEUE}", "web")]),
+        (False, False, [("r1 r3", f"* {QUEUE}", "web"), ("r2 r4", "b", "cron")]),
+        (True, False, [("r1", "a", "web"), ("r2", "b", "cron"), ("r3", "c", "web"), ("r4", "b", "cron")]),
+    ],
+    ids=["leader", "follower", "deposed leader"],
+)
+async def test_clients_share_commands_but_no_request_is_forwarded_with_another_token(
+    serve: Serve, led: bool, leads: bool, expected: list[tuple[str, str, str]]
+) -> None:
     client = await started(serve)
     web, cron = (client.replica.stale().token(TOKENS[name][0].id) for name in ("web", "cron"))
-    senders = [("first", None), *[("a", None), ("b", None), ("a", web), ("a", cron)] * 2]
-    propose = client.node.api.shared.enqueues.propose
-    await asyncio.gather(*(propose(single(number), *sender) for number, sender in enumerate(senders)))
-    shared = [command.request_ids for command in client.replica.applied[1:]]
-    assert shared == [["r1", "r5"], ["r2", "r6"], ["r3", "r7"], ["r4", "r8"]]
+    senders = [("first", None), ("a", web), ("b", cron), ("c", web), ("b", cron)]
+    client.replica.propose = spy = Mock(wraps=client.replica.propose)
+    client.node.believes = led
+    futures = [client.node.api.shared.enqueues.propose(single(at), *sender) for at, sender in enumerate(senders)]
+    client.node.believes = leads
+    await asyncio.gather(*futures)
+    assert expected == [
+        (command.request.id if type(command) is Enqueue else " ".join(command.request_ids), name, token.name)
+        for (command, name, token), _ in spy.call_args_list[1:]
+    ]
+
+
+async def test_requests_with_nothing_in_common_stop_gathering_until_similar_ones_arrive(serve: Serve) -> None:
+    client = await started(serve)
+    client.replica.propose = spy = Mock(wraps=client.replica.propose)
+    for proposed_at_once in (1, 20):
+        spy.reset_mock()
+        delayed = [Enqueue(QUEUE, [EnqueuePart(0, delay, single(0).parts[0].blob)]) for delay in range(20)]
+        futures = [client.node.api.shared.enqueues.propose(command, "a", None) for command in delayed]
+        assert spy.call_count == proposed_at_once
+        await asyncio.gather(*futures)
+    await asyncio.gather(*propose_together(client, 5))
+    assert client.replica.applied[-1].request_ids == ["r2", "r3", "r4"]
 
 
 @pytest.mark.parametrize(("count", "size"), [(600, 1), (40, 4_000)])
