@@ -148,5 +148,7 @@ def one_line(text: str) -> str:
 
 
 def exit_with_error(code: Exit, line: str) -> NoReturn:
-    sys.stderr.write(f"raftq: {escape_lines(line)}\n")
+    from raftq import systemd_journal
+
+    sys.stderr.write(systemd_journal.as_error(f"raftq: {escape_lines(line)}") + "\n")
     sys.exit(int(code))

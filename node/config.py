@@ -190,6 +190,13 @@ class Config(Struct, frozen=True, kw_only=True):
             "cluster of one node."
         ),
     ] = "127.0.0.1:8701"
+    wait_for_address: Annotated[
+        Switch,
+        about(
+            "If the machine does not have the address of `api_listen` or `peer_listen` yet, wait for it instead of "
+            "exiting. The systemd unit of `raftq setup` sets this."
+        ),
+    ] = False
     peer_address: Annotated[
         OptionalAddress,
         about(

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
+import logging
 import socket
 
 import msgspec
@@ -10,6 +12,12 @@ import msgspec
 from raftq.node import addresses
 from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
+
+SETTINGS = ("api_listen", "peer_listen")
+_POLL_SECONDS = 0.5
+_POLLS_PER_WARNING = 120
+
+_log = logging.getLogger("raftq.node")
 
 
 def bind(address: str, setting: str) -> socket.socket:
@@ -35,6 +43,29 @@ def bind(address: str, setting: str) -> socket.socket:
     except OSError as error:
         raise listen_error(error, address, setting) from error
     return bound
+
+
+async def wait_for_addresses(config: Config, stop: asyncio.Future[str]) -> None:
+    """Wait until the machine has both listen addresses, or until `stop`. DHCP, a VPN or DNS may be late at boot."""
+    for setting in SETTINGS:
+        address, polls = getattr(config, setting), 0
+        while not stop.done() and (reason := why_missing(address)):
+            if polls % _POLLS_PER_WARNING == 0:
+                line = "waiting until this machine has the address %s (%s): if the address is wrong, correct %s"
+                _log.warning(line, address, reason, setting)
+            polls += 1
+            await asyncio.wait([stop], timeout=_POLL_SECONDS)
+
+
+def why_missing(address: str) -> str:
+    """Return why the host of `address` is not an address of this machine, or "". A taken port is no such reason."""
+    try:
+        bind(f"{address.rpartition(':')[0]}:0", "").close()
+    except Fatal as failure:
+        error = failure.__cause__
+        if isinstance(error, socket.gaierror) or (isinstance(error, OSError) and error.errno == errno.EADDRNOTAVAIL):
+            return str(error.strerror)
+    return ""
 
 
 def with_bound_port(config: Config, bound: socket.socket) -> Config:

@@ -17,7 +17,7 @@ from typing import Any, Literal
 import structlog
 from structlog.typing import EventDict, Processor
 
-from raftq import terminals
+from raftq import systemd_journal, terminals
 from raftq.node.log_buffer import BufferedHandler
 
 Format = Literal["auto", "json", "logfmt", "human"]
@@ -39,11 +39,10 @@ def setup(level: str, log_format: Format, node_id: str) -> None:
     stamp = structlog.processors.TimeStamper(fmt="iso", utc=True, key="time")
     common: list[Processor] = [structlog.stdlib.add_log_level, stamp, name_node]
     handler = _stderr_handler()
-    handler.setFormatter(
-        structlog.stdlib.ProcessorFormatter(
-            foreign_pre_chain=common, processors=_final_processors(resolve_format(log_format))
-        )
+    formatter = structlog.stdlib.ProcessorFormatter(
+        foreign_pre_chain=common, processors=_final_processors(resolve_format(log_format))
     )
+    handler.setFormatter(systemd_journal.with_priorities(formatter))
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level.upper())

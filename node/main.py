@@ -1,5 +1,8 @@
 """The main function of a node process: sets up logging, the event loop and signal handlers, runs the node, and
 determines the exit code.
+
+An upgrade replaces the installed packages while the node runs. So after its start, a node imports only from the
+standard library, and opens no file of its package.
 """
 
 from __future__ import annotations
@@ -14,9 +17,11 @@ import sys
 from contextlib import suppress
 from typing import Any
 
+import cronsim  # noqa: F401 - the first schedule would import it after the start
 import structlog
 import uvloop
 
+from raftq.api.openapi import docs_page
 from raftq.node import (
     addresses,
     bootstrap_record,
@@ -76,6 +81,9 @@ async def _serve(config: Config, *, until_stdin_closes: bool) -> None:
     if (refusal := network_exposure.refusal_reason(config)) is not None:
         raise Fatal(Exit.CONFIG, refusal)
     node_security = security.load(config)
+    docs_page.open_assets()
+    if config.wait_for_address:
+        await listen_sockets.wait_for_addresses(config, stop)
     while not stop.done():  # a further round follows a repair of the data folder
         with listen_sockets.bind(config.api_listen, "api_listen") as api_socket:
             config = listen_sockets.with_bound_port(config, api_socket)

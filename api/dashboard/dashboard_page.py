@@ -20,7 +20,8 @@ from raftq.api.request import advertised_urls
 from raftq.api.request.context import RequestContext
 from raftq.api.routes import cluster
 
-_PAGE_FOLDER = Path(__file__).with_name("page")
+#: Read at the start, because an upgrade replaces the files while the node still runs.
+_FILES = {file.name: file.read_bytes() for file in Path(__file__).with_name("page").iterdir() if file.is_file()}
 _CONTENT_TYPES = {
     ".css": "text/css; charset=utf-8",
     ".html": "text/html; charset=utf-8",
@@ -87,26 +88,14 @@ def _is_cluster_origin(ctx: RequestContext, origin: str) -> bool:
 async def asset(ctx: RequestContext) -> Response:
     """GET /dashboard/{asset}: Load a file of the dashboard."""
     name = ctx.parameters[0]
-    if name not in _file_names():
+    if name not in _FILES:
         raise Problem("not-found", "The dashboard has no such file.")
-    return static_files.respond(
-        ctx.request, _file_content(name), _CONTENT_TYPES[name[name.rindex(".") :]], _NO_REFERRER
-    )
-
-
-@cache
-def _file_names() -> frozenset[str]:
-    return frozenset(file.name for file in _PAGE_FOLDER.iterdir())
+    return static_files.respond(ctx.request, _FILES[name], _CONTENT_TYPES[name[name.rindex(".") :]], _NO_REFERRER)
 
 
 @cache
 def _index_page() -> bytes:
     """Return index.html with a preload link for each script, so that the browser loads all modules in parallel."""
-    modules = sorted(name for name in _file_names() if name.endswith(".js"))
+    modules = sorted(name for name in _FILES if name.endswith(".js"))
     links = "\n".join(f'<link rel="modulepreload" href="dashboard/{name}">' for name in modules)
-    return _file_content("index.html").replace(b"<!-- modules -->", links.encode())
-
-
-@cache
-def _file_content(name: str) -> bytes:
-    return (_PAGE_FOLDER / name).read_bytes()
+    return _FILES["index.html"].replace(b"<!-- modules -->", links.encode())

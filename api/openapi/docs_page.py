@@ -7,7 +7,11 @@ not follow a redirect to another origin.
 
 from __future__ import annotations
 
+import os
+from contextlib import suppress
 from functools import cache
+from importlib import import_module
+from pathlib import Path
 
 from raftq.api.http import static_files
 from raftq.api.http.headers import FORWARD
@@ -102,8 +106,19 @@ async def asset(ctx: RequestContext) -> Response:
     return static_files.respond(ctx.request, _content(name), ASSETS[name])
 
 
+def open_assets() -> None:
+    """Open the files of Swagger UI, so that they stay readable after an upgrade. Unread, they take no memory."""
+    with suppress(ImportError, OSError):  # a node works without this page
+        for name in ASSETS:
+            _descriptor(name)
+
+
+@cache
+def _descriptor(name: str) -> int:
+    return os.open(Path(import_module(_PACKAGE).__path__[0], "vendor", name), os.O_RDONLY)
+
+
 @cache
 def _content(name: str) -> bytes:
-    from importlib.resources import files  # imported lazily: most nodes never serve this page
-
-    return (files(_PACKAGE) / "vendor" / name).read_bytes()
+    descriptor = _descriptor(name)
+    return os.pread(descriptor, os.fstat(descriptor).st_size, 0)

@@ -1,11 +1,8 @@
-"""Recognises requests from AWS clients and routes them to the SQS endpoint. Also serves a token's AWS keys.
-
-Few clusters get such requests, so the SQS operations are imported lazily, by the first request.
-"""
+"""Recognises requests from AWS clients and routes them to the SQS endpoint. Also serves a token's AWS keys."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Container
+from collections.abc import Container
 from typing import Final
 
 from aiohttp import hdrs
@@ -17,7 +14,7 @@ from raftq.api.http.response_schemas import AwsKeys
 from raftq.api.http.responses import Response
 from raftq.api.request.context import RequestContext
 from raftq.api.request.routing import Permission, Route
-from raftq.api.sqs import signature
+from raftq.api.sqs import endpoint, signature
 from raftq.api.sqs.request import TARGET_HEADER
 
 
@@ -50,12 +47,4 @@ def is_aws_request(request: Request, native_segments: Container[str]) -> bool:
     return request.method == "GET" and (bool(name) or not first) and has_aws_query
 
 
-def _handle_first_request(ctx: RequestContext) -> Awaitable[Response]:
-    """Import the endpoint, and make it the route's handler, so that later requests go there directly."""
-    from raftq.api.sqs.endpoint import handle
-
-    ROUTE.handler = handle
-    return handle(ctx)
-
-
-ROUTE: Final = Route("POST", "/", _handle_first_request, Permission.SIGNATURE, None, {}, proxied=True, large_body=True)
+ROUTE: Final = Route("POST", "/", endpoint.handle, Permission.SIGNATURE, None, {}, proxied=True, large_body=True)

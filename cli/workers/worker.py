@@ -35,7 +35,8 @@ from raftq.client.worker.thread_pool import NAME as THREAD_NAME
 from raftq.client.worker.thread_pool import cancel_other_tasks
 from raftq.client.worker.worker import Worker
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.terminals import escape_lines
+from raftq.systemd_journal import with_priorities
+from raftq.terminals import escape_lines, flush_each_line
 from raftq.urls import DEFAULT_URL
 
 #: How long to wait for handler threads after the worker has stopped.
@@ -108,6 +109,7 @@ def worker(
           print("working on", name)
     """
     setup_logging(log_format)
+    flush_each_line()
     # PID 1 of a container ignores SIGTERM without a handler, and importing the application may take long.
     signal.signal(signal.SIGTERM, exit_cleanly)
     export_cluster_environment()
@@ -225,7 +227,7 @@ def setup_logging(log_format: str) -> None:
     """Send log records of level INFO and above to stderr, as text or JSON."""
     handler = logging.StreamHandler()
     handler.addFilter(LogFields())
-    handler.setFormatter(_JsonFormatter() if log_format == "json" else _TextFormatter())
+    handler.setFormatter(with_priorities(_JsonFormatter() if log_format == "json" else _TextFormatter()))
     logging.basicConfig(level=logging.INFO, handlers=[handler])
 
 

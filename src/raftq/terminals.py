@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
+import io
 import os
 import re
+import sys
 from typing import TextIO
+
+
+def flush_each_line() -> None:
+    """Make `print` write at once, as on a terminal. For a pipe or the journal, Python would collect 8 KiB first."""
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)
 
 
 def colors() -> bool | None:

@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-#: Needed only by a web application of aiohttp, by schedules, by clients of AWS, by HTTPS, and for coloured tracebacks.
-UNNEEDED = {"aiohttp.web", "cronsim", "raftq.api.sqs.endpoint", "cryptography.fernet", "rich.console"}
+#: Needed only by a web application of aiohttp, by HTTPS, and for coloured tracebacks.
+UNNEEDED = {"aiohttp.web", "cryptography.fernet", "rich.console"}
 #: Import what `raftq node` does. Its settings are missing, so it ends there.
 PROGRAM = """
 import sys

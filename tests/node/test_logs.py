@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import logging
+import os
+import sys
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -94,3 +96,12 @@ def test_a_node_that_waits_to_be_added_says_so(start: Callable[..., Node], setti
     node = start([*settings.flags, "--join", "--members=n2=127.0.0.1:1"])
     told = f"raftq cluster add n1 --peer-address {settings['peer-listen']}"
     wait_until(lambda: told in node.log.read_text(), 60, "a line that says what to do")
+
+
+def test_lines_have_a_priority_only_if_they_go_to_the_journal(capfd, monkeypatch) -> None:
+    stream = os.fstat(sys.stderr.fileno())
+    monkeypatch.setenv("JOURNAL_STREAM", f"{stream.st_dev}:{stream.st_ino}")
+    assert [line[:4] for line in said(capfd, "json")] == ["<6>{", "<4>{", "<3>{"]
+    assert {line[:3] for line in said(capfd, "human")[2:]} == {"<3>"}
+    monkeypatch.setenv("JOURNAL_STREAM", f"{stream.st_dev}:{stream.st_ino + 1}")
+    assert [line[0] for line in said(capfd, "json")] == ["{"] * 3

@@ -50,6 +50,7 @@ from raftq.client.worker.processes.messages import (
 from raftq.client.worker.processes.pipe import Pipe, encode
 from raftq.client.worker.processes.worker_import import ChildBulkHandler, ChildHandler, WorkerLocation
 from raftq.client.worker.thread_pool import name_of, outcome_of, refuse_lazy
+from raftq.terminals import flush_each_line
 
 #: Signal that interrupts a job at its timeout. The OS sends the same signal when a CPU time limit is exceeded.
 TIMEOUT_SIGNAL = signal.SIGXCPU
@@ -70,6 +71,7 @@ def run(connection: Connection, location: WorkerLocation, keys: Collection[Handl
         signals.handle(number, lambda *_: None)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
     _detach_from_terminal()
+    flush_each_line()
     threading.Thread(target=_exit_with_worker, daemon=True).start()
     if sys.stderr is not None and not faulthandler.is_enabled():
         faulthandler.enable()

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from raftq.queues.features.schedules.schedules import Schedule
 
-if TYPE_CHECKING:  # cronsim and zoneinfo are imported lazily, because they use memory and few nodes have schedules.
+if TYPE_CHECKING:  # An installation of only the client lacks cronsim. zoneinfo is imported lazily to save memory.
     from cronsim import CronSim
 
 #: Maximum length of a cron expression.
