@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
@@ -18,8 +19,8 @@ from raftq.cli.setup import credentials, node_folder
 from raftq.cli.setup.file_errors import file_errors
 from raftq.cli.setup.installation import MOVED_PREFIX, Installation, Step
 from raftq.cli.setup.machine import Machine
-from raftq.cli.setup.node_folder import CA, ETC, SECRET, SETTINGS, UNIT
-from raftq.node import folder_lock, secret_file
+from raftq.cli.setup.node_folder import CA, ETC, RECORD, SECRET, SETTINGS, UNIT
+from raftq.node import bootstrap_record, folder_lock, secret_file
 from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.old_site import records
@@ -38,6 +39,10 @@ class Request(msgspec.Struct, kw_only=True):
     replace_settings: bool = False
     #: Stop the node that is installed, and rename its folders.
     move_aside: bool = False
+    #: Listen on the node's addresses until standard input closes. Only for an agent that `checks_ports`.
+    listen: bool = False
+    #: Addresses to which the machine tries to connect.
+    connect: list[str] = []
 
 
 class InstalledNode(msgspec.Struct, kw_only=True):
@@ -53,6 +58,11 @@ class InstalledNode(msgspec.Struct, kw_only=True):
     secret_fingerprints: list[str] = []
     #: The clusters that the node's cluster has replaced -> whether the recovery had `--stop-old-site`.
     replaced_clusters: dict[str, bool] = {}
+    #: False if the node is known to have never stored a committed entry.
+    has_been_member: bool = True
+    #: The content of the installed settings file, and the URLs in it.
+    settings: bytes = b""
+    api_urls: list[str] = []
 
 
 class Response(msgspec.Struct, kw_only=True):
@@ -62,10 +72,15 @@ class Response(msgspec.Struct, kw_only=True):
     lines: list[str] = []
     error: str = ""
     exit_code: int = 0
+    #: Whether the agent understands `listen` and `connect`.
+    checks_ports: bool = False
+    #: The reason for each address of `connect` that the machine cannot reach.
+    connection_failures: dict[str, str] = {}
 
 
-def serve(request: Request, machine: Machine) -> Response:
-    response = Response()
+def serve(request: Request, machine: Machine, sockets: ExitStack) -> Response:
+    """The sockets of a request to listen stay open until the caller closes `sockets`."""
+    response = Response(checks_ports=True, connection_failures=machine.connection_failures(request.connect))
     memory = machine.path(Path("/run"))  # so that the secrets are not written to a disk twice
     with tempfile.TemporaryDirectory(prefix="raftq-setup-", dir=memory if memory.is_dir() else None) as temporary:
         source = Path(temporary)
@@ -77,6 +92,10 @@ def serve(request: Request, machine: Machine) -> Response:
                     for line in _install(request, source, machine):
                         response.lines.append(line.replace(temporary, request.label))
                 response.node = _inspect(source, machine)
+                if request.listen:
+                    is_running = response.node is not None and response.node.is_running
+                    running = node_folder.load_settings(machine.path(ETC)) if is_running else None
+                    sockets.enter_context(machine.listening(node_folder.load_settings(source), running))
         except Fatal as error:
             response.error, response.exit_code = str(error).replace(temporary, request.label), int(error.code)
     return response
@@ -93,6 +112,10 @@ def _inspect(source: Path, machine: Machine) -> InstalledNode | None:
         is_running=machine.runs_node(config),
         different_settings=node_folder.different_settings(config, node_folder.load_settings(source)),
     )
+    node.settings, node.api_urls = (etc / SETTINGS).read_bytes(), config.public_url.split(",")
+    with suppress(ValueError):
+        if config.bootstrap_record_file == str(etc / RECORD):
+            node.has_been_member = config.cluster_id in bootstrap_record.read(etc / RECORD)
     recoveries = records.read_recoveries(machine.path(config.data), config.cluster_id)
     node.replaced_clusters = {item.old_cluster_id: item.stops_old_site for item in recoveries}
     certificate = etc / node_folder.certificate_name(config.node_id)

@@ -43,5 +43,12 @@ def set_value(file: Path, variable: str, new: str) -> None:
         secret_file.replace(file, changed.encode())
 
 
+def replace_urls(file: Path, old: Sequence[str], new: Sequence[str]) -> None:
+    """Replace the former URLs of a node by its new URLs of the same position."""
+    changes = {url: new[min(index, len(new) - 1)] for index, url in enumerate(old) if url not in new}
+    if changes:
+        set_value(file, "RAFTQ_URL", ",".join(dict.fromkeys(changes.get(url, url) for url in urls(file))))
+
+
 def _assignment(variable: str) -> re.Pattern[str]:
     return re.compile(rf"""^((?:export )?{variable}=)((?:'[^'\n]*'|"[^"\n]*"|[^\s'"])*)""", re.MULTILINE)

@@ -109,6 +109,14 @@ class ClusterFolder:
         api_port, peer_port = (addresses.split(address)[1] for address in (config.api_listen, config.peer_listen))
         return Network(api_port, peer_port, ipv6=config.peer_listen.startswith("["))
 
+    def host(self, node: str) -> str:
+        """Return the host to which ssh logs in."""
+        return node_folder.hosts(self.nodes[node])[0]
+
+    def has_run(self) -> bool:
+        """Return whether the folder's cluster is known to exist."""
+        return any(self.cluster_id() in bootstrap_record.read(self.path / name / RECORD) for name in self.nodes)
+
     def certificate_path(self, node: str) -> Path:
         return self.path / node / node_folder.certificate_name(node)
 
@@ -223,7 +231,9 @@ class ClusterFolder:
     @contextmanager
     def _new_node(self, node: NewNode, network: Network, cluster_id: str, members: Mapping[str, str]) -> Iterator[Path]:
         """Yield the complete folder of a node under a temporary name."""
-        settings = node_folder.settings_text(cluster_id, node, network, members, self._shared_settings())
+        settings = node_folder.settings_text(
+            cluster_id, node, network, members, self._shared_settings(), list(self.nodes.values())
+        )
         authority = self._authority() if self.can_sign else None
         with _new_folder(self.path / node.name) as staged:
             _write_node(self.path, staged, settings, authority)

@@ -229,6 +229,8 @@ def _adopt_members(folder: ClusterFolder) -> bool:
     views = live.survey(folder.nodes)
     ids = {config.cluster_id for config in folder.nodes.values()}
     cluster = live.leader_view(ids.pop(), views) if len(ids) == 1 else None
+    if cluster is not None:
+        folder_sync.warn_of_unknown_members(folder, cluster)
     for step in list(folder_sync.missing_folders(folder, cluster)) if cluster else []:
         echo(step.description)
         step.run()

@@ -176,3 +176,11 @@ def _is_issued_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:
     except (ValueError, TypeError, InvalidSignature):
         return False
     return True
+
+
+def parse_certificates(pem: str) -> list[x509.Certificate]:
+    """Return the certificates in an installed file. A damaged file has none."""
+    try:
+        return x509.load_pem_x509_certificates(pem.encode())
+    except ValueError:
+        return []

@@ -6,7 +6,7 @@ import shlex
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -80,7 +80,8 @@ def _locked(path: Path) -> Iterator[ClusterFolder]:
 @click.option(
     "--move-aside",
     is_flag=True,
-    help="If the machine of a new node has an old node, stop that node, and rename its settings and data folders.",
+    help="If the machine of a new node has an old node, stop that node, and rename its settings and data folders. With "
+    "a new FOLDER, this starts a set-up again.",
 )
 @click.option("--remove-names", is_flag=True, help="Install certificates that lack a host name of the installed ones.")
 @click.option("--no-start", is_flag=True, help="Do not start nodes. Use this if you want to run `raftq restore` first.")
@@ -146,6 +147,7 @@ def sync(folder: Path, source: str | None, dry_run: bool) -> None:
             if not views:
                 raise live.no_leader_error(cluster_folder.cluster_id())
         cluster = live.wait_for_leader(source)
+        folder_sync.warn_of_unknown_members(cluster_folder, cluster)
         for step in folder_sync.plan(cluster_folder, cluster):
             echo(f"would {step.description}" if dry_run else step.description)
             if not dry_run:
@@ -257,10 +259,12 @@ def agent() -> None:
     from raftq.cli.setup.agent import Request, serve
 
     try:
-        request = msgspec.json.decode(sys.stdin.buffer.read(), type=Request)
+        request = msgspec.json.decode(sys.stdin.buffer.readline(), type=Request)
     except msgspec.DecodeError as error:
         raise Fatal(Exit.USAGE, f"standard input is not a request of raftq setup deploy: {error}") from error
-    echo_exact(b"\n" + msgspec.json.encode(serve(request, Machine())))
+    with ExitStack() as sockets:
+        echo_exact(b"\n" + msgspec.json.encode(serve(request, Machine(), sockets)))
+        sys.stdin.buffer.read()
 
 
 @click.command("nightly-backup", hidden=True)

@@ -13,20 +13,23 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 
-from cryptography import x509
+import msgspec
 
 from raftq.cli.common.output import echo
-from raftq.cli.setup import credentials, folder_sync, live_cluster, node_folder, ssh
+from raftq.cli.setup import client_env, credentials, folder_sync, live_cluster, ssh
 from raftq.cli.setup.agent import InstalledNode, Request
-from raftq.cli.setup.cluster_folder import CHANGE_CA, ClusterFolder
+from raftq.cli.setup.cluster_folder import ClusterFolder
 from raftq.cli.setup.installation import Step
-from raftq.cli.setup.live_cluster import LiveCluster, wait_while
-from raftq.cli.setup.node_folder import CA, ETC, SETTINGS
-from raftq.client.models import Cluster, ClusterNode, Restarts
+from raftq.cli.setup.live_cluster import LiveCluster, find_member, wait_while
+from raftq.cli.setup.machine_checks import MachineChecks
+from raftq.cli.setup.network_check import NetworkCheck
+from raftq.cli.setup.node_folder import SETTINGS
+from raftq.client.models import Cluster, Restarts
 from raftq.node.exit_codes import Exit, Fatal
 
 #: A standby has caught up when its lag is at most this.
 _CAUGHT_UP_SECONDS = 2.0
+_ADDRESS_SETTINGS = frozenset({"api_listen", "api_url", "peer_listen", "peer_address"})
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,28 +52,31 @@ class Deployment:
     def __init__(self, folder: ClusterFolder, options: Options) -> None:
         self._folder, self._options = folder, options
         self.cluster = LiveCluster(folder)
+        #: Whether the agent of each inspected machine can check ports.
+        self._checks_ports: dict[str, bool] = {}
         if unknown := [name for name in options.skip if name not in folder.nodes]:
             raise Fatal(Exit.USAGE, f"{folder.path} has no node {unknown[0]}: its nodes are {', '.join(folder.nodes)}")
 
     def run(self) -> None:
         folder, options = self._folder, self._options
-        views = self.cluster.survey(self._selected_nodes())
-        folder_sync.require_one_cluster(folder, {name: view.cluster_id for name, view in views.items()})
-        before = self.cluster.leader_view(folder.cluster_id(), views)
-        if before is not None:
-            self._run_steps(folder_sync.plan(folder, before))
-        elif (refusal := self.cluster.refusal()) is not None:
-            raise refusal
-        former = folder_sync.former_nodes(folder, before) if before else []  # only a dry run still has their folders
-        installed = {name: self.inspect(name) for name in self._selected_nodes() if name not in former}
-        replaced = {name for name, node in installed.items() if node and self._must_move(name, node, before, views)}
+        views, before, installed = self._survey()
+        if before is None and any(node and "api_url" in node.different_settings for node in installed.values()):
+            views, before, installed = self._survey()  # now also at the URLs that the machines have reported
+        checks = MachineChecks(folder, self.cluster, before, views, move_aside=options.move_aside)
+        checks.check_hosts([name for name, node in installed.items() if node is None])
+        replaced = {name for name, node in installed.items() if node and checks.must_move(name, node)}
         kept = {name: node for name, node in installed.items() if node and name not in replaced}
         folder_sync.require_one_cluster(folder, {name: node.cluster_id for name, node in kept.items()})
-        self._check_trust(list(installed), kept)
+        checks.check_trust(list(installed), kept)
         if not options.remove_names:
-            self._check_names(kept)
+            checks.check_names(kept)
+        self._check_network(list(installed), kept, has_leader=before is not None)
+        if before is not None:
+            folder_sync.warn_of_unknown_members(folder, before)
+            for member in folder_sync.members_to_adopt(folder, before):  # only a dry run has not written their folders
+                echo(f"{member.id} ({member.peer_address}):\n  would install its files, including the cluster secret")
         for name in installed:
-            echo(f"{name} ({self._host(name)}):")
+            echo(f"{name} ({self._folder.host(name)}):")
             with self._errors_of(name):
                 self._deploy(name, kept.get(name), before, move_aside=name in replaced)
         if options.dry_run:
@@ -88,78 +94,42 @@ class Deployment:
         names = (name for name in self._folder.nodes if name not in self._options.skip)
         return sorted(names, key=lambda name: name in self._folder.joining)
 
-    def _must_move(self, name: str, old: InstalledNode, cluster: Cluster | None, views: dict[str, Cluster]) -> bool:
-        """Return whether the machine of a joining node has another node, whose folders must move aside."""
-        folder, joining = self._folder, self._folder.joining.get(name)
-        is_same_cluster = old.cluster_id == folder.cluster_id()
-        is_same_node = is_same_cluster and old.node_id == name
-        found = f"the machine of {name} has the node {old.node_id} of the cluster {old.cluster_id}"
-        if joining is None:
-            if old.node_id != name:
-                raise Fatal(Exit.CONFIG, f"{found}: correct the address of {name}, or use another machine")
-            return False
-        # A node of the same name is this node from an earlier run, unless it is known to have data.
-        if is_same_node and name not in views and (old.is_running or not self._options.move_aside):
-            return False
-        if cluster is None:
-            raise self.cluster.no_leader_error(folder.cluster_id())
-        if is_same_cluster and (member := _member(cluster, old.node_id)) and member.reachable:
-            if is_same_node:
-                return False
-            raise Fatal(Exit.CONFIG, f"{found}, which is a working member: stop it, or use another machine")
-        if old.is_running and folder.cluster_id() in old.replaced_clusters:
-            is_alone = name in views and len(views[name].nodes) == 1
-            if old.replaced_clusters[folder.cluster_id()] or not is_alone:  # not what a drill leaves behind
-                raise Fatal(
-                    Exit.REFUSED,
-                    f"{found}, which has replaced {folder.cluster_id()} and may be in production: use the set-up "
-                    f"folder of {old.cluster_id}, or run raftq setup sync {folder.argument} --from {name}. If you no "
-                    "longer need that cluster, stop the node yourself, and deploy again",
-                )
-        if not self._options.move_aside:
-            advice = f"add --move-aside, which stops that node, and renames {ETC} and its data folder"
-            raise Fatal(Exit.CONFIG, f"{found}: {advice}")
-        return True
-
-    def _check_trust(self, names: list[str], installed: dict[str, InstalledNode]) -> None:
-        """Raise Fatal if a node would refuse the certificate of another node at any time of the deployment."""
+    def _survey(self) -> tuple[dict[str, Cluster], Cluster | None, dict[str, InstalledNode | None]]:
+        """Update the folder. Return the nodes' views of the cluster, the leader's view, and what is installed."""
         folder = self._folder
-        new_chains = [credentials.read_certificates(folder.certificate_path(name)) for name in names]
-        new_cas = credentials.read_certificates(folder.path / CA)
-        for name, chain in zip(names, new_chains, strict=True):
-            if not credentials.issuers(chain, new_cas):
-                line = f"{folder.certificate_path(name)} is not signed by a CA in {folder.path / CA}: renew it first"
-                raise Fatal(Exit.CONFIG, line)
-        for name, node in installed.items():
-            if node.certificate and not credentials.issuers(parse_certificates(node.certificate), new_cas):
-                raise Fatal(
-                    Exit.CONFIG,
-                    f"the certificate on {name} is not signed by a CA in {folder.path / CA}: use the set-up folder of "
-                    f"this cluster. To change the CA, keep the old one in that file for now, and {CHANGE_CA}",
-                )
-            if node.ca and not all(credentials.issuers(chain, parse_certificates(node.ca)) for chain in new_chains):
-                raise Fatal(
-                    Exit.CONFIG,
-                    f"{name} does not trust the CA of the new certificates yet: copy {folder.path / CA} to the "
-                    f"clients, and to {ETC / CA} on each node. Then deploy again",
-                )
+        views = self.cluster.survey(self._selected_nodes())
+        folder_sync.require_one_cluster(folder, {name: view.cluster_id for name, view in views.items()})
+        before = self.cluster.leader_view(folder.cluster_id(), views)
+        if before is not None:
+            self._run_steps(folder_sync.plan(folder, before))
+        elif (refusal := self.cluster.refusal()) is not None:
+            raise refusal
+        former = folder_sync.former_nodes(folder, before) if before else []  # only a dry run still has their folders
+        installed = {name: self.inspect(name) for name in self._selected_nodes() if name not in former}
+        return views, before, installed
 
-    def _check_names(self, installed: dict[str, InstalledNode]) -> None:
-        """Raise Fatal if a node would lose a name under which clients may reach it."""
-        folder = self._folder
-        for name, node in installed.items():
-            old, new = (
-                parse_certificates(node.certificate),
-                credentials.read_certificates(folder.certificate_path(name)),
-            )
-            if old and (lost := credentials.lost_names(old[0], new[0])):
-                raise Fatal(
-                    Exit.CONFIG,
-                    f"the certificate on {name} is valid for {', '.join(lost)}, but {folder.certificate_path(name)} is "
-                    "not: if this folder is an old copy, use the current one. To keep a name that all nodes share, run "
-                    f"raftq setup renew {folder.argument} --tls-name NAME. If no client uses it, run raftq setup "
-                    f"deploy {folder.argument} --remove-names",
-                )
+    def _check_network(self, names: list[str], kept: dict[str, InstalledNode], *, has_leader: bool) -> None:
+        """Check the connections that are not known to work. A partition must not hold up a renewal of certificates."""
+        folder, options = self._folder, self._options
+        moving = {name for name, node in kept.items() if _ADDRESS_SETTINGS.intersection(node.different_settings)}
+        if not options.replace_settings:  # the folder does not have the addresses that these nodes keep
+            names = [name for name in names if name not in moving]
+        is_new = not (has_leader or folder.has_run())
+        changed = [name for name in names if is_new or name not in kept or name in moving or name in folder.joining]
+        if not changed:
+            return
+        check = NetworkCheck(folder, options.ssh)
+        problems = check.problems([name for name in names if self._checks_ports[name]], changed)
+        for name in names:
+            if not self._checks_ports[name]:
+                problems += check.problems_without_agent(name)
+        if problems and options.start:
+            lines = ["no machine was changed, because the nodes would not work:", *problems]
+            if is_new:
+                lines.append('To correct a host, follow "Start again" in docs/machines.md')
+            raise Fatal(Exit.NOT_READY, "\n  ".join(lines))
+        for problem in problems:  # the firewall may be closed on purpose until the nodes start
+            echo(f"warning: {problem}")
 
     def _deploy(self, name: str, old: InstalledNode | None, cluster: Cluster | None, *, move_aside: bool) -> None:
         folder, options = self._folder, self._options
@@ -179,6 +149,30 @@ class Deployment:
             replace_settings=options.replace_settings,
             move_aside=move_aside,
         )
+        try:
+            self._install(name, request, has_leader=cluster is not None)
+        except Fatal as error:
+            if old and restart and is_changed and not options.dry_run and self._restore_settings(name, old, request):
+                raise Fatal(error.code, f"{error}. The node runs with its previous settings again") from error
+            raise
+        if old and is_changed and not options.dry_run:
+            urls = folder.nodes[name].public_url.split(",")
+            client_env.replace_urls(folder.path / client_env.NAME, old.api_urls, urls)
+
+    def _restore_settings(self, name: str, old: InstalledNode, request: Request) -> bool:
+        """Undo a change of the settings after which the node has failed. Return whether that was done."""
+        try:
+            if not old.settings or (node := self.inspect(name)) is None or node.settings == old.settings:
+                return False
+            echo("  the node does not work with the new settings, so restore the previous ones")
+            self._call(name, msgspec.structs.replace(request, files=request.files | {SETTINGS: old.settings}))
+        except Fatal as error:
+            echo(f"  warning: cannot restore the previous settings: {error}")
+            return False
+        return True
+
+    def _install(self, name: str, request: Request, *, has_leader: bool) -> None:
+        folder, options = self._folder, self._options
         node = self._call(name, request)
         if not options.start:
             return
@@ -191,7 +185,7 @@ class Deployment:
         wait_while(lambda: self._certificate_obstacle(name))
         if name in folder.joining:
             self._join(name)
-        elif cluster is not None or restart:
+        elif has_leader or request.restart:
             wait_while(lambda: self._membership_obstacle(name))
 
     def _wait_for_safe_restart(self, name: str) -> None:
@@ -212,23 +206,27 @@ class Deployment:
         except OSError as error:
             url = self._folder.nodes[name].public_url
             return f"this computer cannot reach {url} ({error}): check the address and the firewall"
-        return "" if served == wanted else "the node does not serve the installed certificate: see journalctl -u raftq"
+        return (
+            ""
+            if served == wanted
+            else "the node does not serve the installed certificate: see sudo journalctl -u raftq"
+        )
 
     def _membership_obstacle(self, name: str) -> str:
-        member = _member(self.cluster.wait_for_leader(), name)
+        member = find_member(self.cluster.wait_for_leader(), name)
         if member is not None and member.reachable:
             return ""
         return (
-            "the node runs, but the leader has no contact with it: see journalctl -u raftq. If it has lost its data, "
-            f"run raftq cluster replace {name} {name}"
+            "the node runs, but the leader has no contact with it: check that its peer port is open, and see "
+            f"sudo journalctl -u raftq. If it has lost its data, run raftq cluster replace {name} {name}"
         )
 
     def _join(self, name: str) -> None:
         joining, address = self._folder.joining[name], self._folder.nodes[name].public_peer_address
         cluster = self.cluster.wait_for_leader()
-        replaces = joining.replaces if _member(cluster, joining.replaces) else None
+        replaces = joining.replaces if find_member(cluster, joining.replaces) else None
         # A node that has data has been added before. Replacing it again would discard that data.
-        if _member(cluster, name) is None or (replaces == name and self.cluster.is_empty(name)):
+        if find_member(cluster, name) is None or (replaces == name and self.cluster.is_empty(name)):
             standby = joining.standby and replaces is None
             role = f" in place of {replaces}" if replaces else " as a standby" if standby else ""
             echo(f"  add {name} to the cluster{role}")
@@ -237,15 +235,15 @@ class Deployment:
         deadline = time.monotonic() + live_cluster.WAIT_SECONDS
         while True:
             cluster = self.cluster.wait_for_leader()
-            member = _member(cluster, name)
+            member = find_member(cluster, name)
             if member is not None and member.reachable and not member.disk_low:
                 has_caught_up = member.lag_seconds is not None and member.lag_seconds <= _CAUGHT_UP_SECONDS
-                if (member.voter or has_caught_up) and (replaces == name or _member(cluster, replaces) is None):
+                if (member.voter or has_caught_up) and (replaces == name or find_member(cluster, replaces) is None):
                     break
                 deadline = time.monotonic() + live_cluster.WAIT_SECONDS  # loading a snapshot may take long
             if time.monotonic() > deadline:
                 problem = "is short of disk space" if member and member.disk_low else f"is not reachable at {address}"
-                raise Fatal(Exit.NOT_READY, f"the node {problem}: see journalctl -u raftq, and deploy again")
+                raise Fatal(Exit.NOT_READY, f"the node {problem}: see sudo journalctl -u raftq, and deploy again")
             time.sleep(live_cluster.POLL_SECONDS)
         self._folder.mark_joined(name)
         echo(f"  {name} {'votes' if member.voter else 'has caught up'}")
@@ -270,12 +268,9 @@ class Deployment:
             if not self._options.dry_run:
                 step.run()
 
-    def _host(self, name: str) -> str:
-        return node_folder.hosts(self._folder.nodes[name])[0]
-
     def _call(self, name: str, request: Request) -> InstalledNode | None:
         try:
-            response = ssh.call(self._options.ssh, self._host(name), request)
+            response = ssh.call(self._options.ssh, self._folder.host(name), request)
         except Fatal as error:
             if error.code is not Exit.UNAVAILABLE:
                 raise
@@ -285,6 +280,9 @@ class Deployment:
             echo(f"  {line}")
         if response.error:
             raise Fatal(next((code for code in Exit if code == response.exit_code), Exit.CONFIG), response.error)
+        self._checks_ports[name] = response.checks_ports
+        if response.node is not None and response.node.node_id == name:
+            self.cluster.installed_urls[name] = response.node.api_urls
         return response.node
 
     @contextmanager
@@ -293,15 +291,3 @@ class Deployment:
             yield
         except Fatal as error:
             raise Fatal(error.code, f"{name}: {error}") from error
-
-
-def parse_certificates(pem: str) -> list[x509.Certificate]:
-    """Return the certificates in an installed file. A damaged file has none."""
-    try:
-        return x509.load_pem_x509_certificates(pem.encode())
-    except ValueError:
-        return []
-
-
-def _member(cluster: Cluster, name: str | None) -> ClusterNode | None:
-    return next((member for member in cluster.nodes if member.id == name), None)

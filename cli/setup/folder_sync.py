@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from raftq.cli.common.output import echo
 from raftq.cli.setup import client_env
 from raftq.cli.setup.cluster_folder import ClusterFolder
 from raftq.cli.setup.installation import Step
@@ -37,12 +38,12 @@ def plan(folder: ClusterFolder, cluster: Cluster) -> list[Step]:
         if joining.replaces == name:  # the cluster lists the old node under the same name
             has_joined = member.reachable and member.peer_address == folder.nodes[name].public_peer_address
         else:
-            has_joined = joining.replaces not in members
+            has_joined = joining.replaces not in members and _has_authenticated(member)
         if has_joined:
             steps.append(Step(f"note that {name} has joined", partial(folder.mark_joined, name)))
-    replaced = {joining.replaces for joining in folder.joining.values()}
+    adopted = members_to_adopt(folder, cluster)
     for name, member in members.items():
-        if (name in folder.nodes or name not in replaced) and member.standby != folder.is_standby(name):
+        if (name in folder.nodes or member in adopted) and member.standby != folder.is_standby(name):
             description = f"note that {name} is {'a' if member.standby else 'no longer a'} standby"
             steps.append(Step(description, partial(folder.set_standby, name, member.standby)))
     records = [folder.path / name / RECORD for name in folder.nodes if name not in former]
@@ -57,14 +58,38 @@ def former_nodes(folder: ClusterFolder, cluster: Cluster) -> list[str]:
     return [name for name in folder.nodes if name not in members and name not in folder.joining]
 
 
+def members_to_adopt(folder: ClusterFolder, cluster: Cluster) -> list[ClusterNode]:
+    """Return the members that get a folder, and so get the secrets at the next deployment."""
+    return list(filter(_has_authenticated, _members_without_folder(folder, cluster)))
+
+
 def missing_folders(folder: ClusterFolder, cluster: Cluster) -> Iterator[Step]:
     """Yield a step for each member that has joined without the set-up folder."""
-    replaced = {joining.replaces for joining in folder.joining.values()}
     peers = {member.id: member.peer_address for member in cluster.nodes}
-    for member in cluster.nodes:
-        if member.id not in folder.nodes and member.id not in replaced:
-            adopt = partial(folder.adopt, *_describe(folder, member), cluster.cluster_id, peers)
-            yield Step(f"write {folder.path / member.id} for the member {member.id}, which had no folder", adopt)
+    for member in members_to_adopt(folder, cluster):
+        adopt = partial(folder.adopt, *_describe(folder, member), cluster.cluster_id, peers)
+        yield Step(f"write {folder.path / member.id} for the member {member.id}, which had no folder", adopt)
+
+
+def warn_of_unknown_members(folder: ClusterFolder, cluster: Cluster) -> None:
+    for member in _members_without_folder(folder, cluster):
+        if not _has_authenticated(member):
+            echo(
+                f"warning: the member {member.id} does not respond at {member.peer_address}, so it gets no folder and "
+                f"no secrets. If the address is wrong, run raftq cluster remove {member.id}. If it is right, run raftq "
+                f"setup add {folder.argument} {member.id}={addresses.split(member.peer_address)[0]}"
+                f"{' --standby' if member.standby else ''}"
+            )
+
+
+def _members_without_folder(folder: ClusterFolder, cluster: Cluster) -> list[ClusterNode]:
+    known = {*folder.nodes, *(joining.replaces for joining in folder.joining.values())}
+    return [member for member in cluster.nodes if member.id not in known]
+
+
+def _has_authenticated(member: ClusterNode) -> bool:
+    """`raftq cluster add` lists any address as a member, but an added node votes only after it has caught up."""
+    return member.voter or member.reachable
 
 
 def require_one_cluster(folder: ClusterFolder, cluster_by_node: Mapping[str, str]) -> None:
@@ -99,16 +124,18 @@ def _client_env_steps(folder: ClusterFolder, cluster: Cluster, former: list[str]
     listed = client_env.urls(file)
     urls_by_node = {name: config.public_url.split(",") for name, config in folder.nodes.items()}
     for member in cluster.nodes:
-        if member.id not in urls_by_node and member.id not in {item.replaces for item in folder.joining.values()}:
-            node, network = _describe(folder, member)
-            urls_by_node[member.id] = network.api_urls(node)
+        if member.id in urls_by_node and member.id not in folder.joining:
+            urls_by_node[member.id].append(member.api_url)  # differs while a new URL is not deployed yet
+    for member in members_to_adopt(folder, cluster):
+        node, network = _describe(folder, member)
+        urls_by_node[member.id] = network.api_urls(node)
     standbys = {member.id for member in cluster.nodes if member.standby}
     standbys |= {name for name, joining in folder.joining.items() if joining.standby}
     urls = [url for url in listed if not any(url in own for own in urls_by_node.values())]
     members = {member.id for member in cluster.nodes}
     names = urls_by_node.keys() - set(former)
     for name in sorted(names, key=lambda name: (name in standbys, name not in members, name)):
-        urls += [url for url in urls_by_node[name] if url in listed] or urls_by_node[name][:1]
+        urls += [url for url in dict.fromkeys(urls_by_node[name]) if url in listed] or urls_by_node[name][:1]
     if listed and urls != listed:
         description = f"set RAFTQ_URL={','.join(urls)} in {file}"
         yield Step(description, partial(client_env.set_value, file, "RAFTQ_URL", ",".join(urls)))

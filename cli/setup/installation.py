@@ -2,7 +2,7 @@
 
 Planning changes nothing, so a refused installation leaves the machine as it was. Each step is planned from the state of
 the machine, and each file is replaced atomically, so a repeated installation completes an interrupted one. Data, and
-units that differ, are never overwritten. Settings are replaced only on request.
+edits of units, are never overwritten. Settings are replaced only on request.
 
 Root runs these steps, so neither the service user nor another user of the machine may control what they change.
 """
@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from raftq import text_files
-from raftq.cli.setup import client_env, credentials, nightly_backup, node_folder
+from raftq.cli.setup import client_env, credentials, nightly_backup, node_folder, ports
 from raftq.cli.setup.cluster_folder import CA_KEY
 from raftq.cli.setup.machine import Machine, last_line
 from raftq.cli.setup.node_folder import BACKUP_TOKEN, ETC, RECORD, SECRET, SETTINGS, UNIT, UNITS, USER
@@ -68,7 +68,12 @@ class Installation:
             raise Fatal(Exit.CONFIG, "the node runs without the service raftq: change and restart it yourself")
         self._starts = start and machine.has_systemd() and not self._is_running
         self._check_address()
+        if self._replaces_settings:
+            ports.check_change(self.config, copied)
+            machine.check_ports(copied, self.config if self._is_running else None)
         self._plan_user()
+        if self._is_first and machine.has_systemd():
+            self._plan_disable(start)
         if self.config.data == copied.data:  # the service user can write any path into the installed settings
             self._plan_data()
         self._plan_files()
@@ -83,7 +88,7 @@ class Installation:
         """Describe the state of the node after the steps, and how to start it if it does not run."""
         node = f"{self.config.node_id} of the cluster {self.config.cluster_id}"
         if self._starts:
-            return f"{node} runs at {self.config.public_url}. Its log: journalctl -u raftq"
+            return f"{node} runs at {self.config.public_url}. Its log: sudo journalctl -u raftq"
         if self._is_running:
             return f"{node} keeps running, and loads changed certificates and secrets by itself"
         if self._machine.has_systemd():
@@ -152,6 +157,14 @@ class Installation:
             )
         if machine.service_user() is None:
             self.steps.append(Step(f"create the user {USER}", partial(machine.create_user, self.config.data)))
+
+    def _plan_disable(self, start: bool) -> None:
+        """An earlier node of the machine may have left its units enabled, so that a reboot would start them."""
+        wanted = {UNIT: start, nightly_backup.TIMER: start and (self._source / BACKUP_TOKEN).exists()}
+        for unit, is_wanted in wanted.items():
+            if not is_wanted and self._machine.service_is("enabled", unit):
+                disable = partial(self._machine.must_run, "systemctl", "disable", "--now", unit)
+                self.steps.append(Step(f"disable {unit}", disable))
 
     def _plan_data(self) -> None:
         data, config = self._data, self.config
@@ -222,7 +235,8 @@ class Installation:
 
     def _plan_service(self, start: bool) -> None:
         machine = self._machine
-        self._plan_unit(UNIT, text_files.read(self._source / UNIT), f"{self._source / UNIT} differs")
+        template = node_folder.upgrade_unit(text_files.read(self._source / UNIT))
+        self._plan_unit(UNIT, template, f"{self._source / UNIT} differs")
         if start and not machine.service_is("enabled"):  # `enable` also makes systemd reload its units
             self.steps.append(Step("enable the service raftq", partial(machine.must_run, "systemctl", "enable", UNIT)))
         if self._starts:
@@ -235,8 +249,15 @@ class Installation:
         text = node_folder.adapt_unit(template, self._machine.program(), self.config.data)
         if not unit.exists():
             self.steps.append(Step(f"write {unit}", partial(self._write_unit, unit, text)))
-        elif text_files.read(unit) != text:
-            self.notes.append(f"keep {unit}: {difference}")
+            return
+        installed = text_files.read(unit)
+        upgraded = node_folder.upgrade_unit(installed) if name == UNIT else installed
+        if upgraded != installed:
+            self.steps.append(Step(f"update {unit}", partial(self._write_unit, unit, upgraded)))
+        if upgraded != installed or self._machine.has_outdated_unit(name):
+            self.steps.append(Step("reload the units", partial(self._machine.must_run, "systemctl", "daemon-reload")))
+        if upgraded != text:
+            self.notes.append(f"keep {'your edits of ' if upgraded != installed else ''}{unit}: {difference}")
 
     def _plan_backup(self, start: bool) -> None:
         """Install the nightly backup if the node's folder has a token for it."""

@@ -23,7 +23,7 @@ from raftq.cli.common.connection import TOKEN_VARIABLE
 from raftq.cli.setup import client_env
 from raftq.cli.setup.cluster_folder import ClusterFolder
 from raftq.cli.setup.node_folder import CA
-from raftq.client.models import Cluster
+from raftq.client.models import Cluster, ClusterNode
 from raftq.client.validation import checked_token
 from raftq.node import http_probe
 from raftq.node.exit_codes import Exit, Fatal
@@ -54,6 +54,8 @@ class LiveCluster:
             with suppress(ValueError):
                 self._tokens += [checked_token(units.strip_quotes(text))] if text else []
         self._leader_url = ""
+        #: The URLs in the installed settings, by node. They apply until the folder's settings replace them.
+        self.installed_urls: dict[str, list[str]] = {}
         #: Why the nodes gave no usable response in the last survey, by node.
         self.errors: dict[str, Fatal] = {}
 
@@ -106,7 +108,7 @@ class LiveCluster:
 
     def served_certificate(self, node: str) -> x509.Certificate:
         """Return the certificate that the node presents to clients. Raises OSError."""
-        *others, last = (urlsplit(url) for url in self._folder.nodes[node].public_url.split(","))
+        *others, last = (urlsplit(url) for url in self._urls(node))
         for url in others:
             with suppress(OSError):
                 return _served_certificate(url)
@@ -118,7 +120,7 @@ class LiveCluster:
 
     def no_leader_error(self, cluster_id: str) -> Fatal:
         reasons = "".join(f"; {node}: {error}" for node, error in sorted(self.errors.items()))
-        line = f"found no leader of the cluster {cluster_id}{reasons}. Check the nodes with journalctl -u raftq"
+        line = f"found no leader of the cluster {cluster_id}{reasons}. Check the nodes with sudo journalctl -u raftq"
         return self.refusal() or Fatal(Exit.NOT_READY, line)
 
     def call_leader(self, method: str, path: str, result_type: type[T], body: Any = None) -> T:
@@ -134,8 +136,13 @@ class LiveCluster:
             '"Let an old node serve again" in docs/old-site.md',
         )
 
+    def _urls(self, node: str) -> list[str]:
+        return list(
+            dict.fromkeys([*self.installed_urls.get(node, []), *self._folder.nodes[node].public_url.split(",")])
+        )
+
     def _ask(self, node: str) -> Cluster | None:
-        for url in self._folder.nodes[node].public_url.split(","):
+        for url in self._urls(node):
             try:
                 view = self._view(url)
             except Fatal as error:
@@ -188,3 +195,7 @@ def wait_while(find_obstacle: Callable[[], str], code: Exit = Exit.NOT_READY) ->
         if time.monotonic() > deadline:
             raise Fatal(code, obstacle)
         time.sleep(POLL_SECONDS)
+
+
+def find_member(cluster: Cluster, name: str | None) -> ClusterNode | None:
+    return next((member for member in cluster.nodes if member.id == name), None)

@@ -11,11 +11,12 @@ import subprocess
 import sysconfig
 import time
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 
+from raftq.cli.setup import ports
 from raftq.cli.setup.node_folder import UNIT, USER
-from raftq.node import addresses, folder_lock, listen_sockets
+from raftq.node import addresses, folder_lock
 from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node_process import RAFTQ
@@ -93,6 +94,10 @@ class Machine:
         """Return whether the service is "active" or "enabled"."""
         return self.run("systemctl", f"is-{state}", "--quiet", unit).returncode == 0
 
+    def has_outdated_unit(self, unit: str) -> bool:
+        """Return whether the file of a unit has changed since systemd loaded it."""
+        return "=yes" in self.run("systemctl", "show", "--property=NeedDaemonReload", unit).stdout
+
     def runs_node(self, config: Config) -> bool:
         return (self.has_systemd() and self.service_is("active")) or folder_lock.is_locked(self.path(config.data))
 
@@ -107,10 +112,16 @@ class Machine:
             return True
         return False
 
-    def check_ports(self, config: Config) -> None:
-        """Raise Fatal if the node could not listen on its addresses."""
-        for setting in ("api_listen", "peer_listen"):
-            listen_sockets.bind(getattr(config, setting), setting).close()
+    def listening(self, config: Config, running: Config | None) -> AbstractContextManager[None]:
+        return ports.listening(config, running)
+
+    def connection_failures(self, targets: Sequence[str]) -> dict[str, str]:
+        return ports.connection_failures(targets)
+
+    def check_ports(self, config: Config, running: Config | None = None) -> None:
+        """Raise Fatal if the node could not listen on its addresses after the `running` node has stopped."""
+        with self.listening(config, running):
+            pass
 
     def start_service(self, config: Config) -> None:
         """Start the service, and wait until the node listens. It needs no other node for that. Raises Fatal."""
@@ -118,9 +129,9 @@ class Machine:
         deadline = time.monotonic() + START_SECONDS
         while not self.accepts_connections(config.api_listen):
             if not self.service_is("active"):
-                raise Fatal(Exit.NOT_READY, f"{config.node_id} exited at its start: journalctl -u raftq says why")
+                raise Fatal(Exit.NOT_READY, f"{config.node_id} exited at its start: sudo journalctl -u raftq says why")
             if time.monotonic() > deadline:
-                line = f"{config.node_id} does not listen after {START_SECONDS:g} s: see journalctl -u raftq"
+                line = f"{config.node_id} does not listen after {START_SECONDS:g} s: see sudo journalctl -u raftq"
                 raise Fatal(Exit.NOT_READY, line)
             time.sleep(0.2)
 

@@ -29,6 +29,8 @@ UNITS = Path("/etc/systemd/system")
 PROGRAM = "/opt/raftq/bin/raftq"
 #: The exit codes of a node after which a restart would fail again. The codes from UNAVAILABLE on are those of commands.
 _NO_RESTART = " ".join(f"{code:d}" for code in Exit if needs_operator(code) and code < Exit.UNAVAILABLE)
+#: The setting is in the unit, because older releases ignore the variable, but would refuse it in the settings file.
+_WAIT_VARIABLE = config_sources.variable("wait_for_address")
 UNIT_TEXT = f"""\
 [Unit]
 Description=raftq node
@@ -39,9 +41,10 @@ RequiresMountsFor={DATA}
 StartLimitIntervalSec=0
 
 [Service]
+Environment={_WAIT_VARIABLE}=true
 User={USER}
 ExecStart={PROGRAM} node --config {ETC / SETTINGS}
-Restart=on-failure
+Restart=always
 RestartSec=1
 # After these exit codes, an operator must act first. `raftq --help` explains them.
 RestartPreventExitStatus={_NO_RESTART}
@@ -105,12 +108,34 @@ def hosts(config: Config) -> list[str]:
     return list(dict.fromkeys([addresses.split(config.public_peer_address)[0].lower(), *of_urls]))
 
 
+def api_addresses(config: Config) -> list[str]:
+    """Return the host and port of each URL of the node."""
+    urls = map(urlsplit, config.public_url.split(","))
+    return [host_and_port(url.hostname or "", url.port or (443 if url.scheme == "https" else 80)) for url in urls]
+
+
+def _narrow_listen_address(setting: str, node: NewNode, port: int, others: Sequence[Config]) -> str | None:
+    """If each of the other nodes listens on only one address, return the corresponding address of a new node."""
+    if not others or any(addresses.is_wildcard(getattr(other, setting)) for other in others):
+        return None
+    listen_hosts = [(addresses.split(getattr(other, setting))[0], hosts(other)) for other in others]
+    of_same_machine = (host for host, public in listen_hosts if public[0] == node.hosts[0])
+    host, public = listen_hosts[0]
+    at_same_position = dict(zip(public, node.hosts, strict=False)).get(host, node.hosts[0])
+    return host_and_port(next(of_same_machine, at_same_position), port)
+
+
 def settings_text(
-    cluster_id: str, node: NewNode, network: Network, members: Mapping[str, str], shared: Mapping[str, Any]
+    cluster_id: str,
+    node: NewNode,
+    network: Network,
+    members: Mapping[str, str],
+    shared: Mapping[str, Any],
+    others: Sequence[Config] = (),
 ) -> str:
     """Return the settings file of a node, which joins the cluster if it is not one of `members`.
 
-    `shared` has settings of the other nodes. They override the defaults, but nothing that identifies the node.
+    `shared` has the common settings of the `others`. They override the defaults, but nothing that identifies the node.
     """
     certificate, key = str(ETC / certificate_name(node.name)), str(ETC / key_name(node.name))
     settings: dict[str, Any] = {
@@ -132,6 +157,8 @@ def settings_text(
         "peer_tls_key": key,
         "peer_tls_ca": str(ETC / CA),
     }
+    for setting, port in (("api_listen", network.api_port), ("peer_listen", network.peer_port)):
+        settings[setting] = _narrow_listen_address(setting, node, port, others) or settings[setting]
     settings |= {name: value for name, value in shared.items() if name not in {*settings, "members"}}
     lines = [
         "# `raftq node --help` lists all settings. Add them above the table of members.",
@@ -148,6 +175,15 @@ def adapt_unit(text: str, program: Sequence[str], data: Path) -> str:
     """Return the unit with the paths of one machine: the command that runs raftq, and the data folder."""
     text = text.replace("\r\n", "\n").replace(f"ExecStart={PROGRAM} ", f"ExecStart={' '.join(map(_quote, program))} ")
     return text.replace(f"RequiresMountsFor={DATA}\n", f"RequiresMountsFor={_quote(str(data))}\n")
+
+
+def upgrade_unit(text: str) -> str:
+    """Return the node's unit of an earlier release with today's directives. The operator's own edits stay."""
+    if _WAIT_VARIABLE in text:
+        return text
+    # With on-failure, systemd takes death by SIGHUP for a clean exit.
+    text = re.sub(r"(?m)^Restart=on-failure\b", "Restart=always", text)
+    return re.sub(r"(?m)^\[Service\]\s*?\n", f"[Service]\nEnvironment={_WAIT_VARIABLE}=true\n", text, count=1)
 
 
 def _quote(word: str) -> str:

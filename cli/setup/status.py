@@ -13,7 +13,8 @@ from raftq.cli.common.table_output import print_table
 from raftq.cli.setup import credentials
 from raftq.cli.setup.agent import InstalledNode
 from raftq.cli.setup.cluster_folder import CHANGE_CA, ClusterFolder
-from raftq.cli.setup.deployment import Deployment, parse_certificates
+from raftq.cli.setup.credentials import parse_certificates
+from raftq.cli.setup.deployment import Deployment
 from raftq.cli.setup.node_folder import CA, SECRET
 from raftq.node.exit_codes import Exit, Fatal
 

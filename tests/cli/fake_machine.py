@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 from collections.abc import Sequence
+from contextlib import nullcontext
 from pathlib import Path
 
 from raftq.cli.setup.machine import Machine
@@ -24,6 +25,8 @@ class FakeMachine(Machine):
         self.states: set[str] = set()
         self.timer_states: set[str] = set()
         self.mounts: set[Path] = set()
+        #: An address -> why this machine cannot connect to it.
+        self.closed: dict[str, str] = {}
         self.commands: list[str] = []
         #: A word of a command -> the error with which the command fails.
         self.failures: dict[str, str] = {}
@@ -43,8 +46,11 @@ class FakeMachine(Machine):
     def is_mount(self, folder: Path) -> bool:
         return folder in self.mounts
 
-    def check_ports(self, config: Config) -> None:
-        pass
+    def listening(self, config: Config, running: Config | None) -> nullcontext[None]:
+        return nullcontext()
+
+    def connection_failures(self, targets: Sequence[str]) -> dict[str, str]:
+        return {target: self.closed[target] for target in targets if target in self.closed}
 
     def accepts_connections(self, listen_address: str) -> bool:
         return "active" in self.states
@@ -59,5 +65,7 @@ class FakeMachine(Machine):
             states.add({"enable": "enabled", "start": "active"}[command[1]])
         elif command[1] == "stop":
             states.discard("active")
+        elif command[1] == "disable":
+            states.clear()
         is_false = command[1].startswith("is-") and command[1].removeprefix("is-") not in states
         return subprocess.CompletedProcess(command, int(is_false), "", "")

@@ -319,7 +319,7 @@ def test_a_node_that_does_not_start_is_reported_and_its_copy_stays_complete(setu
     with pytest.raises(Fatal, match="the node would not start: the key is wrong"):
         setup("install copy")
     machine.failures, machine.node_exits = {}, True
-    with pytest.raises(Fatal, match="n1 exited at its start: journalctl"):
+    with pytest.raises(Fatal, match="n1 exited at its start: sudo journalctl"):
         setup("install copy")
     assert contents(Path("copy")) == contents(Path("orders/n1"))
 

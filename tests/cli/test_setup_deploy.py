@@ -8,6 +8,7 @@ from __future__ import annotations
 import functools
 import json
 import shutil
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,7 +19,7 @@ import pytest
 from cryptography import x509
 
 from raftq.cli.main import run
-from raftq.cli.setup import agent, client_env, live_cluster, nightly_backup, node_folder, ssh, status
+from raftq.cli.setup import agent, client_env, live_cluster, nightly_backup, node_folder, ports, ssh, status
 from raftq.node import bootstrap_record, cluster_secrets, config_file, http_probe
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
@@ -43,6 +44,9 @@ class Sites:
         self.changes, self.old_aws_keys, self.token = [], [], None
         #: The hosts whose nodes serve no clients, because a recovery has replaced their cluster.
         self.replaced = set()
+        self.computer = FakeMachine(root / "computer")
+        #: The names of the files that each host was sent.
+        self.received = {}
 
     def __getitem__(self, host):
         if host not in self.machines:
@@ -75,10 +79,15 @@ class Sites:
         is_up = host not in self.unreachable and "active" in self[host].states
         return load_settings(self[host].etc, (self[host].etc / "raftq.toml").read_text()) if is_up else None
 
-    def call(self, _ssh, host, request):
+    @contextmanager
+    def session(self, _ssh, host, request):
+        self.received.setdefault(host, set()).update(request.files)
         if host in self.unreachable:
             raise Fatal(Exit.UNAVAILABLE, "ssh failed")
-        return agent.serve(msgspec.json.decode(msgspec.json.encode(request), type=agent.Request), self[host])
+        with ExitStack() as sockets:
+            yield agent.serve(
+                msgspec.json.decode(msgspec.json.encode(request), type=agent.Request), self[host], sockets
+            )
 
     def served_certificate(self, url):
         file = self[url.hostname].etc / f"{self.config(url.hostname).node_id}.crt"
@@ -87,8 +96,10 @@ class Sites:
     def request(self, method, url, body=None, *, credentials, **_):
         host, path = urlsplit(url).hostname, urlsplit(url).path
         assert host is not None
-        if (config := self.config(host)) is None:
+        if (config := self.config(host)) is None or not config.api_listen.endswith(f":{urlsplit(url).port}"):
             raise ConnectionRefusedError
+        if credentials.ca_file and not authorities(self[host].etc / "ca.crt") & authorities(credentials.ca_file):
+            raise OSError("certificate verify failed")
         members = self.members[config.cluster_id]
         if members.get(config.node_id, [""])[0] != host or (self[host].data / "wiped").exists():
             return ProbeResponse(503, None, '{"type": "not-formed"}')
@@ -126,7 +137,7 @@ class Sites:
         nodes = [
             {
                 "id": node,
-                "api_url": "" if is_standby or node not in up else f"https://{host}:7701",
+                "api_url": "" if is_standby or node not in up else self.config(host).public_url,
                 "peer_address": f"{host}:8701",
             }
             | {"voter": not is_standby, "standby": is_standby, "reachable": node in up, "lag_seconds": 0}
@@ -138,6 +149,10 @@ class Sites:
 @functools.cache
 def load_settings(folder, _text):
     return node_folder.load_settings(folder)
+
+
+def authorities(file):
+    return set(x509.load_pem_x509_certificates(file.read_bytes()))
 
 
 def contents(folder):
@@ -160,7 +175,8 @@ def new(tmp_path, monkeypatch, capsys):
     for name in ("SUDO_UID", "RAFTQ_TOKEN"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr("os.fsync", lambda _: None)
-    monkeypatch.setattr(ssh, "call", sites.call)
+    monkeypatch.setattr(ssh, "session", sites.session)
+    monkeypatch.setattr(ports, "connection_failures", sites.computer.connection_failures)
     monkeypatch.setattr(http_probe, "request", sites.request)
     monkeypatch.setattr(live_cluster, "_served_certificate", sites.served_certificate)
     monkeypatch.setattr(live_cluster, "WAIT_SECONDS", -1)
@@ -284,6 +300,7 @@ def test_a_corrected_address_still_replaces_the_dead_node(sites):
 def test_the_folder_follows_members_that_were_added_and_removed_by_hand(sites):
     members = sites.members["orders"]
     members |= {"a0": ("10.9.0.7", True), "n5": ("10.0.0.5", False)}
+    sites.machines["10.9.0.7"] = sites["10.0.0.1"]  # so that a0 responds
     del members["n2"]
     client_env.set_value(ENV, "RAFTQ_URL", ",".join([*client_env.urls(ENV), "https://lb.example"]))
     assert "certificates of n1, n2, n3, a0, n5 for" in sites.setup("renew orders")
@@ -523,3 +540,123 @@ def test_a_failed_login_names_its_cause(script, advice):
 def test_the_output_of_a_login_script_is_ignored():
     script = """cat >/dev/null; echo Welcome; echo '{"lines": ["done"]}'; echo '{}'; echo bye"""
     assert ssh.call(["sh", "-c", script, "ssh"], "h1", agent.Request(label="", files={})).lines == ["done"]
+
+
+@pytest.mark.parametrize("options", ["", "--dry-run"])
+def test_unknown_names_and_closed_ports_are_named_before_the_first_change(new, options):
+    new.computer.closed["10.0.0.2:7701"] = ports.UNKNOWN_NAME
+    new["10.0.0.3"].closed["10.0.0.1:8701"] = "timed out"
+    new.refuses(
+        f"deploy orders {options}", r"this computer cannot resolve .*alias.*\n.*peer port of n1 .* closed to n3"
+    )
+    assert set().union(*new.received.values()) == {"raftq.toml"}
+    assert "warning: the peer port of n1" in new.setup(f"deploy orders --no-start {options}")
+
+
+def test_a_closed_port_holds_up_a_new_node_but_no_renewal(sites):
+    sites["10.0.0.3"].closed["10.0.0.1:8701"] = sites["10.0.0.4"].closed["10.0.0.2:8701"] = "timed out"
+    sites.setup("renew orders")
+    sites.setup("deploy orders")
+    sites.setup("add orders n4=10.0.0.4")
+    sites.refuses("deploy orders", r"work:\n  the peer port of n2 .* closed to n4.*$")
+
+
+def create_again(sites):
+    Path("orders").rename("first")
+    sites.setup("create orders n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3")
+
+
+def test_a_failed_set_up_can_start_again_and_keeps_the_old_data(new):
+    new["10.0.0.2"].node_exits = True
+    with pytest.raises(Fatal):
+        new.setup("deploy orders")
+    new["10.0.0.2"].node_exits = False
+    (new["10.0.0.1"].data / "data.mdb").write_text("old")
+    create_again(new)
+    new.refuses("deploy orders", "another set-up folder: to start again, add --move-aside")
+    assert "the cluster orders runs" in new.setup("deploy orders --move-aside")
+    assert (new["10.0.0.1"].root / "var/lib/raftq.orders/data.mdb").read_text() == "old"
+    assert "move " not in new.setup("deploy orders --move-aside")
+
+
+def test_a_new_folder_stops_no_running_cluster_and_no_start_disables_the_old_units(sites):
+    sites.setup("deploy orders")  # writes the bootstrap records
+    create_again(sites)
+    for machine in sites.machines.values():
+        sites.refuses("deploy orders --move-aside", "may be in production")
+        machine.states.discard("active")
+        machine.timer_states.add("enabled")
+    sites.setup("deploy orders --move-aside --no-start")
+    assert not any(machine.states or machine.timer_states for machine in sites.machines.values())
+
+
+def test_a_member_that_never_responded_gets_secrets_only_when_the_operator_names_it(sites):
+    sites.members["orders"]["dr1"] = ("10.9.0.11", True)
+    for command in ("deploy orders --dry-run", "sync orders", "renew orders", "deploy orders"):
+        assert "dr1 does not respond at 10.9.0.11:8701" in sites.setup(command)
+    assert "10.9.0.11" not in [*sites.received, *hosts_in_env()]
+    sites.setup("add orders dr1=10.9.0.11 --standby")
+    assert "dr1 has caught up" in sites.setup("deploy orders")
+
+
+def test_a_folder_that_an_earlier_release_wrote_for_a_mistyped_member_is_not_deployed(sites):
+    sites.members["orders"]["dr1"] = ("10.9.0.11", True)
+    sites.setup("add orders dr1=10.9.0.11 --standby")
+    Path("orders/dr1/joining.json").unlink()
+    sites.refuses("deploy orders", "that host gets no secrets")
+    assert sites.received["10.9.0.11"] == {"raftq.toml"}
+
+
+@pytest.mark.usefixtures("standby")
+def test_a_dry_run_shows_that_a_member_without_a_folder_would_get_the_secret(sites):
+    shutil.rmtree("orders/dr1")
+    assert "dr1 (10.9.0.1:8701):\n  would install" in sites.setup("deploy orders --dry-run")
+
+
+def test_the_unit_of_an_earlier_release_is_updated_and_keeps_its_edits(sites):
+    machine = sites["10.0.0.1"]
+    wanted = machine.unit.read_text().replace("65536", "99999")
+    old = wanted.replace("=always", "=on-failure").replace("Environment=RAFTQ_WAIT_FOR_ADDRESS=true\n", "")
+    machine.unit.write_text(old)
+    assert "stop the service" not in sites.setup("deploy orders")
+    assert old != machine.unit.read_text() == wanted
+    assert "systemctl daemon-reload" in machine.commands
+
+
+def test_the_api_port_can_be_changed(sites):
+    edit_settings(":7701", ":7702")
+    for options, port in (("", 7701), ("--replace-settings", 7702)):
+        sites.setup(f"deploy orders {options}")
+        assert client_env.urls(ENV) == [f"https://10.0.0.{number}:{port}" for number in (1, 2, 3)]
+
+
+@pytest.mark.parametrize("change", [("0.0.0.0:7701", "0.0.0.0:7702"), ("0.0.0.0:8701", "127.0.0.1:8701")])
+def test_a_listen_address_that_nobody_dials_is_refused(sites, change):
+    edit_settings(*change)
+    sites.refuses("deploy orders --replace-settings", "nothing would reach the node")
+
+
+def test_a_node_that_fails_with_new_settings_gets_its_previous_ones(sites, monkeypatch):
+    edit_settings('"1d"', '"2d"')
+    fails = property(lambda machine: '"2d"' in (machine.etc / "raftq.toml").read_text())
+    monkeypatch.setattr(FakeMachine, "node_exits", fails, raising=False)
+    with pytest.raises(Fatal, match=r"n1 exited .* previous settings again"):
+        sites.setup("deploy orders --replace-settings")
+    assert {sites.config(host).archive_seconds for host in sites.machines} == {86_400}
+
+
+def test_a_new_node_listens_on_one_address_if_the_others_do(new):
+    for number in (1, 2, 3):
+        file = Path(f"orders/n{number}/raftq.toml")
+        file.write_text(file.read_text().replace("0.0.0.0:8701", f"10.0.0.{number}:8701"))
+    new.setup("add orders n4=10.0.0.4 --replace n3")
+    config = node_folder.load_settings(Path("orders/n4"))
+    assert (config.api_listen, config.peer_listen) == ("0.0.0.0:7701", "10.0.0.4:8701")
+
+
+def test_a_login_request_is_shown_while_ssh_waits(tmp_path, monkeypatch):
+    script = """printf 'Touch your key' >&2; until test -s "$0"; do sleep 0.01; done; echo '{"lines": []}'"""
+    with (tmp_path / "terminal").open("w") as terminal, monkeypatch.context() as patch:
+        patch.setattr("sys.stderr", terminal)
+        ssh.call(["sh", "-c", script, terminal.name], "h1", agent.Request(label="", files={}))
+    assert (tmp_path / "terminal").read_text() == "Touch your key"

@@ -46,7 +46,7 @@ def test_a_node_starts_with_its_machine(unit):
 
 def test_a_node_is_restarted_however_often_it_fails(unit):
     """By default, systemd gives up after five failures within 10 seconds."""
-    assert unit["Service"]["Restart"] == "on-failure"
+    assert unit["Service"]["Restart"] == "always"  # on-failure would leave the node down after SIGHUP
     assert unit["Unit"]["StartLimitIntervalSec"] == "0"
 
 
