@@ -103,7 +103,8 @@ def main(arguments: list[str] | None = None) -> int:
     except BenchmarkError as error:
         print(f"no figures: {error}", file=sys.stderr)
         return 1
-    command = " ".join(["python -m raftq.bench", options.command, *(f"--{name} {values[name]}" for name in values)])
+    flags = [f"--{name} {value}" for name, value in values.items() if value != ""]
+    command = " ".join(["python -m raftq.bench", options.command, *flags])
     report = Report(options.name, command, datetime.date.today(), machine, outcome)
     file = save(report, options.results or options.data / "results", options.page)
     print(report.as_markdown(), "", *outcome.thresholds, f"\nwritten: {file} and {options.page}", sep="\n")

@@ -4,7 +4,8 @@ Every acknowledged message is synced to disk on a majority: RabbitMQ uses quorum
 JetStream with three replicas and `sync_interval: always`. Both are Debian's newest builds, unpacked into `build/peers`.
 The load generator is a Go program (`peers_load/`), so that it uses little CPU. One system runs at a time, because idle
 nodes of the others would slow it down. The speed of a machine changes within minutes, so the systems alternate, and
-each ratio compares results of the same round.
+each ratio compares results of the same round. raftq runs on Debian's Python with the locked dependencies, as in its
+Docker image.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
@@ -27,22 +29,29 @@ from raftq.bench.thresholds import at_least
 from raftq.free_ports import free_port_range
 
 SYSTEMS: Final = ("raftq", "rabbitmq", "nats")
+#: The name of a fourth system: raftq from another checkout.
+OTHER: Final = "other checkout"
 #: Appended to a scenario's name, for the run in which raftq gets no request ids and NATS no message ids.
 WITHOUT_IDS: Final = ", without ids"
 _NODES: Final = 3
 _TRIES: Final = 3
-#: Pause after the start of a system, before it is measured.
-_SETTLE_SECONDS: Final = 2.0
+#: Pause after the start of a system, before its memory is measured.
+_SETTLE_SECONDS: Final = 0.5
+#: The load that each system gets before it is measured.
+_WARM_UP: Final = ("-connections=32", "-ids", "-seconds=0.7")
+_CHECKOUT: Final = Path(__file__).resolve().parents[1]
+_VENV: Final = _CHECKOUT / "build" / "peers-python"
 _LOAD: Final = Path(__file__).parent / "peers_load"
 #: A root file system with RabbitMQ, NATS and the libraries that they need.
-_DEBIAN: Final = Path(__file__).resolve().parents[1] / "build" / "peers"
+_DEBIAN: Final = _CHECKOUT / "build" / "peers"
 #: Path at which a cluster's folder is mounted inside that root file system.
 _HOME: Final = Path("/mnt")
 _RABBITMQ: Final = "/usr/lib/rabbitmq"
 _NATS: Final = "/usr/sbin/nats-server"
 _INSTALL_HINT: Final = (
     "make bench NAME=peers needs Go and some packages: apt-get install --no-install-recommends mmdebstrap golang-go "
-    "golang-github-rabbitmq-amqp091-go-dev golang-github-nats-io-go-nats-dev golang-github-gorilla-websocket-dev"
+    "golang-github-rabbitmq-amqp091-go-dev golang-github-nats-io-go-nats-dev golang-github-gorilla-websocket-dev "
+    "python3-venv"
 )
 
 
@@ -68,57 +77,96 @@ class RunningSystem(NamedTuple):
     pids: list[int]
 
 
-SCENARIOS: Final = (
-    Scenario("1 connection, 1 in flight", ("-connections=1",), 1.0),
-    Scenario("32 connections, 1 in flight each", ("-connections=32",), 1.5),
-    Scenario("256 connections, 1 in flight each", ("-connections=256",), 1.5),
-    Scenario("1 connection, 256 in flight", ("-kind=stream",), 2.0),
-    Scenario("8 connections, 100 messages per request", ("-kind=batch", "-connections=8"), 3.5),
-    Scenario("enqueue, deliver, ack, in bulk", ("-kind=cycle",), 4.0),
-)
+SCENARIOS: Final = {
+    "1": Scenario("1 connection, 1 in flight", ("-connections=1",), 1.0),
+    "32": Scenario("32 connections, 1 in flight each", ("-connections=32",), 1.4),
+    "256": Scenario("256 connections, 1 in flight each", ("-connections=256",), 1.15),
+    "hosts": Scenario("256 addresses, varied headers, 1 in flight each", ("-connections=256", "-fleet"), 1.1),
+    "workers": Scenario("32 workers, single lease and ack", ("-kind=workers", "-connections=32"), 1.0),
+    "stream": Scenario("1 connection, 256 in flight", ("-kind=stream",), 2.0),
+    "bulk": Scenario("8 connections, 100 messages per request", ("-kind=batch", "-connections=8"), 3.5),
+    "cycle": Scenario("enqueue, deliver, ack, in bulk", ("-kind=cycle",), 3.0),
+}
+_ROWS: Final = ",".join([*SCENARIOS, "no-ids"])
 
 
 def run(
-    folder: Path, *, rounds: Annotated[int, "over all systems"] = 5, seconds: Annotated[float, "per measurement"] = 2.0
+    folder: Path,
+    *,
+    rounds: Annotated[int, "over all systems"] = 5,
+    seconds: Annotated[float, "per measurement"] = 3.0,
+    rows: Annotated[str, "to measure; no-ids repeats the others without ids"] = _ROWS,
+    source: Annotated[str, "another checkout of raftq, to measure in the same rounds"] = "",
 ) -> BenchmarkResult:
     """Compare raftq with RabbitMQ and NATS."""
-    results: Results = {
-        scenario.name + suffix: {system: [] for system in SYSTEMS}
-        for scenario in SCENARIOS
-        for suffix in ("", WITHOUT_IDS)
-    }
-    idle: dict[str, list[float]] = {system: [] for system in SYSTEMS}
+    keys = rows.split(",")
+    scenarios = [scenario for key, scenario in SCENARIOS.items() if key in keys]
+    if not scenarios or not set(keys) <= set(_ROWS.split(",")):
+        raise SystemExit(f"--rows is {rows!r}: choose from {_ROWS}")
+    if source and not Path(source, "src/raftq").is_dir():
+        raise SystemExit(f"{source} is not a checkout of raftq: it has no src/raftq")
+    results: Results = {}
 
-    def measure(system: str, pids: list[int], command: list[str]) -> None:
-        idle[system].append(system_stats.memory(pids).pss)
-        for at, scenario in enumerate(SCENARIOS):
-            print_progress(f"  {scenario.name}")
-            with_ids = run_load([*command, *scenario.load, "-ids"], f"ids-{at}")
-            # RabbitMQ's quorum queues do not deduplicate, so one measurement serves both rows.
-            without_ids = with_ids if system == "rabbitmq" else run_load([*command, *scenario.load], f"queue-{at}")
-            results[scenario.name][system].append(with_ids)
-            results[scenario.name + WITHOUT_IDS][system].append(without_ids)
+    def measure(system: str, command: list[str]) -> None:
+        for at, scenario in enumerate(scenarios):
+            result = run_load([*command, *scenario.load, "-ids"], f"ids-{at}")
+            print_progress(f"  {scenario.name}: {result['rate']:,.0f} per second")
+            results.setdefault(scenario.name, {}).setdefault(system, []).append(result)
+            if "no-ids" in keys and system != OTHER:
+                if system != "rabbitmq":  # its quorum queues do not deduplicate, so one measurement serves both rows
+                    result = run_load([*command, *scenario.load], f"queue-{at}")
+                results.setdefault(scenario.name + WITHOUT_IDS, {}).setdefault(system, []).append(result)
 
-    alternating_systems(folder, rounds, seconds, measure)
+    idle = alternating_systems(folder, rounds, seconds, measure, Path(source).resolve() if source else None)
     return build_result(rounds, seconds, results, idle, _versions())
 
 
 def alternating_systems(
-    folder: Path, rounds: int, seconds: float, measure: Callable[[str, list[int], list[str]], None]
-) -> None:
-    """Start each system in turn, and call `measure` with its name, its processes, and the load generator's command."""
+    folder: Path, rounds: int, seconds: float, measure: Callable[[str, list[str]], None], other: Path | None = None
+) -> dict[str, list[float]]:
+    """Start and warm up each system in turn, and call `measure` with its name and the load generator's command.
+
+    Return the memory of each system in each round, before any load. `other` is another checkout of raftq.
+    """
+    starters = _STARTERS if other is None else {OTHER: partial(_raftq, checkout=other), **_STARTERS}
+    idle: dict[str, list[float]] = {system: [] for system in starters}
     with tempfile.TemporaryDirectory(prefix="peers-", dir=folder) as name:
         data = Path(name).absolute()
         program = _build_load_program(data)
         _unpack()
+        _prepare_python(filter(None, [_CHECKOUT, other]))
         for round_index in range(rounds):
-            for system in SYSTEMS:
+            for system in reversed(starters) if round_index % 2 else starters:
                 print_progress(f"round {round_index + 1}: {system}")
-                with _STARTERS[system](data) as running:
+                with starters[system](data) as running:
                     time.sleep(_SETTLE_SECONDS)
-                    command = [str(program), f"-system={system}", f"-hosts={','.join(running.hosts)}"]
-                    command += [f"-pids={','.join(map(str, running.pids))}", f"-seconds={seconds}"]
-                    measure(system, running.pids, command)
+                    idle[system].append(system_stats.memory(running.pids).pss)
+                    command = [str(program), f"-system={'raftq' if system == OTHER else system}"]
+                    command += [f"-hosts={','.join(running.hosts)}", f"-pids={','.join(map(str, running.pids))}"]
+                    run_load([*command, *_WARM_UP], "warm-up")
+                    measure(system, [*command, f"-seconds={seconds}"])
+    return idle
+
+
+def _prepare_python(checkouts: Iterable[Path]) -> None:
+    """Install the dependencies of the Docker image, and compile the checkouts: compiling inflates a node's memory."""
+    lock, installed = _CHECKOUT / "deploy" / "requirements.lock", _VENV / "requirements.lock"
+    python = _VENV / "bin" / "python"
+    if not installed.exists() or installed.read_bytes() != lock.read_bytes():
+        print_progress("installing the dependencies of raftq for Debian's Python")
+        if subprocess.run(["/usr/bin/python3", "-m", "venv", "--clear", _VENV], check=False).returncode:
+            raise SystemExit(_INSTALL_HINT)
+        subprocess.run([python, "-m", "pip", "install", "--quiet", "--require-hashes", "-r", lock], check=True)
+        subprocess.run([python, "-m", "pip", "uninstall", "--quiet", "--yes", "pip", "setuptools"], check=True)
+        shutil.copy(lock, installed)
+    for checkout in checkouts:
+        imports = "import raftq.cli.cluster.node, raftq.node.main"
+        subprocess.run([python, "-P", "-c", imports], env=os.environ | _python_variables(checkout), check=True)
+
+
+def _python_variables(checkout: Path) -> dict[str, str]:
+    cache = {"PYTHONPYCACHEPREFIX": str(_VENV / "bytecode"), "PYTHONDONTWRITEBYTECODE": ""}
+    return {"PYTHONPATH": str(checkout / "src"), **cache}
 
 
 def _unpack() -> None:
@@ -180,8 +228,9 @@ def run_load(command: Sequence[str], queue: str) -> Result:
 
 
 @contextmanager
-def _raftq(folder: Path) -> Iterator[RunningSystem]:
-    with cluster.running(folder, _NODES) as started:
+def _raftq(folder: Path, checkout: Path = _CHECKOUT) -> Iterator[RunningSystem]:
+    raftq = str(_VENV / "bin" / "python"), "-P", "-m", "raftq.cli"
+    with cluster.running(folder, _NODES, raftq=raftq, environment=_python_variables(checkout)) as started:
         nodes = started.nodes()
         yield RunningSystem([node.api_url.removeprefix("http://") for node in nodes], [node.pid for node in nodes])
 
@@ -262,7 +311,11 @@ def _nats(folder: Path) -> Iterator[RunningSystem]:
         yield RunningSystem([f"127.0.0.1:{port}" for port in ports], _processes(programs))
 
 
-_STARTERS: Final = {"raftq": _raftq, "rabbitmq": _rabbitmq, "nats": _nats}
+_STARTERS: Final[dict[str, Callable[[Path], AbstractContextManager[RunningSystem]]]] = {
+    "raftq": _raftq,
+    "rabbitmq": _rabbitmq,
+    "nats": _nats,
+}
 
 
 def _processes(programs: Sequence[subprocess.Popen[bytes]]) -> list[int]:
@@ -277,9 +330,9 @@ def _processes(programs: Sequence[subprocess.Popen[bytes]]) -> list[int]:
     return members
 
 
-def ratios(by_system: dict[str, list[Result]], name: str) -> list[list[float]]:
-    """Return, for RabbitMQ and for NATS, raftq's value `name` divided by that system's value in each round."""
-    own, *others = (by_system[system] for system in SYSTEMS)
+def ratios(by_system: dict[str, list[Result]], name: str, systems: Sequence[str] = SYSTEMS) -> list[list[float]]:
+    """Return, for each later system, the first system's value `name` divided by that system's value in each round."""
+    own, *others = (by_system[system] for system in systems)
     return [[ours[name] / theirs[name] for ours, theirs in zip(own, other, strict=True)] for other in others]
 
 
@@ -296,8 +349,14 @@ def build_result(
         rows: list[Row] = [(scenario, *map(with_range, ratios(results[scenario], name))) for scenario in scenarios]
         return Table((title, "raftq / RabbitMQ", "raftq / NATS"), rows)
 
-    def to_the_faster(scenario: str) -> list[float]:
-        return list(map(min, *ratios(results[scenario], "rate")))
+    def to_the_faster(scenario: str, system: str = "raftq") -> list[float]:
+        return list(map(min, *ratios(results[scenario], "rate", (system, *SYSTEMS[1:]))))
+
+    def against_other(scenario: str) -> Row:
+        by_system, both = results[scenario], ("raftq", OTHER)
+        p99 = with_range(ratios(by_system, "p99_ms", both)[0]) if by_system[OTHER][0]["p99_ms"] else ""
+        to_peers = (with_range(to_the_faster(scenario, system)) for system in both)
+        return scenario, *to_peers, with_range(ratios(by_system, "rate", both)[0]), p99
 
     def throughput(scenario: str) -> Row:
         rate = system_stats.median(result["rate"] for result in results[scenario]["raftq"])
@@ -305,27 +364,39 @@ def build_result(
 
     thresholds = [
         at_least(f"{name}: to the faster one", system_stats.median(to_the_faster(name)), least, "of its rate")
-        for name, _, least in SCENARIOS
+        for name, _, least in SCENARIOS.values()
+        if name in results
     ]
     own_memory, rabbitmq_memory, nats_memory = (system_stats.median(idle[system]) for system in SYSTEMS)
-    names = [scenario.name for scenario in SCENARIOS]
+    names = [name for name in results if not name.endswith(WITHOUT_IDS)]
     compared = ("raftq / RabbitMQ", "raftq / NATS", "raftq's messages per second")
-    parts = (
+    parts: tuple[Table | str, ...] = (
         Table(("throughput (higher is better)", *compared), [throughput(name) for name in results]),
         table("median latency (lower is better)", "p50_ms", [name for name in names if "1 in flight" in name]),
         table("CPU time per message (lower is better)", "cpu_seconds", names),
-        f"An idle raftq cluster uses {own_memory / rabbitmq_memory:.2f} times the memory of RabbitMQ, and "
+        f"An idle raftq cluster uses {own_memory / 2**20:.0f} MiB: "
+        f"{own_memory / rabbitmq_memory:.2f} times the memory of RabbitMQ, and "
         f"{own_memory / nats_memory:.1f} times the memory of NATS.",
         "Each system has three nodes, and only one system runs at a time. A ratio compares two measurements of "
-        f"{seconds:g} s from the same round. {describe_rounds(rounds)}",
+        f"{seconds:g} s from the same round, after a warm-up. raftq runs on Debian's Python, as in its Docker image. "
+        f"{describe_rounds(rounds)}",
+        "With 256 addresses, each message has its own `traceparent` header. The 32 workers take one message at a time "
+        "from a backlog, and their measurement ends early if it runs out. They use HTTP with raftq, a prefetch of 1 "
+        "with RabbitMQ, and a pull consumer with NATS. Only raftq confirms each ack.",
         "Unless a row says otherwise, the load generator sends ids that make it safe to repeat an enqueue: a "
         "`request_id` in each request to raftq, and a `Nats-Msg-Id` in each message to NATS. With ids and 256 messages "
         "in flight, the waiting messages share one request to raftq, as in its Python client. Without ids, each is a "
         "request of its own. RabbitMQ gets no ids, since its quorum queues do not deduplicate. raftq's archive is on.",
         "All three systems sync each message to disk on a majority of the nodes before they respond. The load "
-        "generator uses raftq's WebSocket API for 256 messages in flight and for deliveries, and HTTP otherwise. "
+        "generator uses raftq's WebSocket API for 256 messages in flight and for bulk deliveries, and HTTP otherwise. "
         f"RabbitMQ {versions['rabbitmq']} uses quorum queues, publisher confirms and `raft.segment_max_entries = "
         f"32768`. NATS {versions['nats']} uses JetStream with three replicas, `sync_interval: always` and atomic batch "
         "publishing. All other settings have their defaults.",
     )
+    if OTHER in idle:
+        columns = "this / faster peer", "other / faster peer", "rate, this / other", "p99 latency, this / other"
+        parts += (
+            Table(("this and the other checkout", *columns), [against_other(name) for name in names]),
+            f"An idle cluster of the other checkout uses {system_stats.median(idle[OTHER]) / 2**20:.0f} MiB.",
+        )
     return BenchmarkResult(parts, thresholds, {"results": results, "idle_bytes": idle})

@@ -30,7 +30,7 @@ def run(
     """Compare raftq with RabbitMQ and NATS, with JSON bodies of 2 to 250 KiB."""
     results: Results = {name: {system: [] for system in SYSTEMS} for name in SCENARIOS}
 
-    def measure(system: str, _pids: list[int], command: list[str]) -> None:
+    def measure(system: str, command: list[str]) -> None:
         for at, (name, (kib, load)) in enumerate(SCENARIOS.items()):
             print_progress(f"  {name}")
             with tempfile.NamedTemporaryFile(buffering=0) as file:

@@ -176,13 +176,20 @@ class Cluster:
 
 @contextmanager
 def running(
-    parent: Path, nodes: int = 3, *, secure: bool = False, environment: Mapping[str, str] = MappingProxyType({})
+    parent: Path,
+    nodes: int = 3,
+    *,
+    secure: bool = False,
+    raftq: Sequence[str] = (),
+    environment: Mapping[str, str] = MappingProxyType({}),
 ) -> Iterator[Cluster]:
     """Start a new cluster in a new folder under `parent`, and remove it afterwards. A node that dies stays down.
-    secure: use certificates and tokens. environment: variables with settings of the nodes."""
+    secure: use certificates and tokens. environment: variables with settings of the nodes.
+    raftq: the command of another installation."""
     folder = Path(tempfile.mkdtemp(prefix="bench-", dir=parent.absolute()))
     size, port = str(nodes), str(free_port_range(nodes, PEER_PORT_OFFSET))
-    command = [find_command("raftq"), "up", "--no-restart", "--nodes", size, "--data", str(folder), "--port", port]
+    raftq = raftq or [find_command("raftq")]
+    command = [*raftq, "up", "--no-restart", "--nodes", size, "--data", str(folder), "--port", port]
     try:
         with running_process([*command, *["--secure"] * secure], folder, environment, stop=signal.SIGTERM) as up:
             cluster = Cluster(folder)

@@ -24,6 +24,7 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m raftq.bench.cost", description=__doc__)
     parser.add_argument("--only", default="", help="a regular expression that selects loads by name")
     parser.add_argument("--functions", action="store_true", help="count the bytecodes of each function instead")
+    parser.add_argument("--secure", action="store_true", help="use TLS, and a token for each connection")
     parser.add_argument("--save", action="store_true", help="write the counts into the baseline")
     parser.add_argument("--baseline", type=Path, help="the file to compare with, or to save into")
     parser.add_argument("--source", type=Path, help="another checkout of raftq, whose nodes are counted")
@@ -36,6 +37,8 @@ def parse_arguments() -> argparse.Namespace:
         options.loads = [load for load in LOADS if re.search(options.only, load.name)]
     except re.error as error:
         parser.error(f"--only is not a regular expression: {error}")
+    if options.secure:  # the SQS requests have no valid signature
+        options.loads = [load for load in options.loads if "SQS" not in load.name]
     if not options.loads:
         parser.error(f"no load matches {options.only!r}. The loads are: {'; '.join(load.name for load in LOADS)}")
     return options
@@ -62,10 +65,14 @@ def main() -> int:
     options = parse_arguments()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     path = options.baseline or (baseline.BYTECODES if options.functions else baseline.INSTRUCTIONS)
+    if options.secure and not options.baseline:
+        path = Path("build", f"secure-{path.name}")
     before = baseline.read(path)
     with (
         tempfile.TemporaryDirectory() as folder,
-        closing(CountedCluster(Path(folder), options.port, by_function=options.functions)) as cluster,
+        closing(
+            CountedCluster(Path(folder), options.port, by_function=options.functions, secure=options.secure)
+        ) as cluster,
     ):
         cluster.start(options.source, options.node_flags)
         results = count(cluster, options.loads)

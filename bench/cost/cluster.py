@@ -26,6 +26,8 @@ from typing import Any, Final
 
 from raftq.bench.connection import BenchmarkError
 from raftq.bench.cost.http_messages import decode_response, plain_request
+from raftq.node.local_credentials import LocalCredentials, ca_file_path
+from raftq.tls_trust import create_context
 
 #: Each count lasts this long on the nodes' clock: a short load, and a pause in which one checkpoint is written.
 COUNT_MS: Final = 520
@@ -39,15 +41,20 @@ _PHASE: Final = 3
 
 
 class CountedCluster:
-    """Counts machine instructions, or with `by_function` the bytecodes of each function."""
+    """Counts machine instructions, or with `by_function` the bytecodes of each function.
 
-    def __init__(self, folder: Path, first_port: int, *, by_function: bool) -> None:
+    A `secure` cluster has TLS on all connections, as after `raftq setup`, and a token for each client connection.
+    """
+
+    def __init__(self, folder: Path, first_port: int, *, by_function: bool, secure: bool = False) -> None:
         _build_clock(folder / "clock.so")
         self._folder, self._by_function = folder, by_function
         self._ports = range(first_port, first_port + 3)
         self._parent: subprocess.Popen[bytes] | None = None
         self._pids: list[int] = []
         self._sockets: list[socket.socket] = []
+        self._credentials = LocalCredentials(folder) if secure else None
+        self._tokens: list[str | None] = []
         self._leader_pid = self._now_ms = 0
         # The monotonic clock is a day ahead, so that no timed wait of a thread, such as that for the GIL, ever ends.
         monotonic, wall = int(time.monotonic()) + 86_400, (int(time.time()) // 3600 + 24) * 3600
@@ -60,6 +67,11 @@ class CountedCluster:
         for port in range(self._ports[0], self._ports[0] + 6):
             if _listens(port):
                 raise BenchmarkError(f"port {port} is in use: choose six other ports with PORT=")
+        if self._credentials:
+            self._credentials.prepare()
+            self._tokens = [self._credentials.first_token] * CONNECTIONS_MAX
+            for port in self._ports:
+                self._credentials.issue(f"n{port}")
         self._spawn(checkout, node_flags)
         for port in self._ports:
             while not _listens(port):
@@ -68,11 +80,28 @@ class CountedCluster:
         # Wait for the election, the switch to the newest machine version, its checkpoint, and the pause after that.
         # With less time, the random election timeout would decide into which count each later checkpoint falls.
         self._pause(2400)
-        self._sockets = [socket.create_connection(("127.0.0.1", self._ports[0]))]
+        self._sockets = [self._connect(self._ports[0])]
         port = int(self.send([plain_request("GET", "/v1/cluster")])[0]["leader"].removeprefix("n"))
         self._sockets.pop().close()
         self._leader_pid = self._pids[self._ports.index(port)]
-        self._sockets = [socket.create_connection(("127.0.0.1", port)) for _ in range(CONNECTIONS_MAX)]
+        self._sockets = [self._connect(port) for _ in range(CONNECTIONS_MAX)]
+        if self._credentials:
+            grants = [{"scope": scope, "names": "*"} for scope in ("produce", "consume", "admin")]
+            contents = [{"name": f"host-{at}", "namespace": "*", "grants": grants} for at in range(CONNECTIONS_MAX)]
+            created = self.send([plain_request("POST", "/v1/tokens", content) for content in contents])
+            self._tokens = [response["token"] for response in created]
+            self._pause(1200)  # for the checkpoint of the tokens
+
+    def _connect(self, port: int) -> socket.socket:
+        connection = socket.create_connection(("127.0.0.1", port))
+        if self._credentials:
+            self._pause(10)  # a node pauses between TLS handshakes
+            context = create_context(ca_file_path(self._folder))
+            connection = context.wrap_socket(connection, server_hostname="127.0.0.1")
+            # Read the session tickets along with a response, since `_receive` would mistake them for one.
+            connection.sendall(plain_request("GET", "/healthz"))
+            connection.recv(1 << 20)
+        return connection
 
     def close(self) -> None:
         for pid in self._pids:
@@ -111,6 +140,11 @@ class CountedCluster:
         """Advance the clock, send each request on a connection of its own, and return the decoded responses."""
         self._advance(after_ms)
         connections = self._sockets[: len(requests)]
+        if self._tokens:
+            requests = [
+                request.replace(b"\r\n", f"\r\nAuthorization: Bearer {token}\r\n".encode(), 1)
+                for request, token in zip(requests, self._tokens, strict=False)
+            ]
         if len(requests) > 1:
             os.kill(self._leader_pid, signal.SIGSTOP)
             while _state(Path(f"/proc/{self._leader_pid}")) != "T":
@@ -129,6 +163,7 @@ class CountedCluster:
                 *("raftq", "node", f"--node-id=n{port}", "--cluster-id=cost", f"--data=n{port}"),
                 *(f"--members={members}", f"--api-listen=127.0.0.1:{port}", f"--peer-listen=127.0.0.1:{port + 3}"),
                 *("--archive-seconds=1d", *node_flags),
+                *(self._credentials.flags(f"n{port}") if self._credentials else ()),
             ]
             for port in self._ports
         ]

@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"flag"
 	"log"
+	"net"
 	"os"
 	"sort"
 	"strconv"
@@ -21,8 +22,8 @@ import (
 const (
 	inFlight       = 256
 	unackedBatches = 40
-	warmUp         = 300 * time.Millisecond
-	coolDown       = 200 * time.Millisecond
+	warmUp         = 200 * time.Millisecond
+	coolDown       = 100 * time.Millisecond
 )
 
 // A broker is a cluster of three nodes. Nodes are numbers from 0 on.
@@ -36,6 +37,8 @@ type broker interface {
 	stream(node int, done func(int)) (func(messages int) error, error)
 	// consumer connects to a node. Each call takes some messages, acks them, and returns how many.
 	consumer(node int) (func() (int, error), error)
+	// worker connects to a node. Each call takes one message and acks it.
+	worker(node int) (func() error, error)
 }
 
 var (
@@ -46,7 +49,25 @@ var (
 	batchSize int
 	// withIDs makes it safe to repeat an enqueue: raftq gets an id for each request, and NATS for each message.
 	withIDs bool
+	// fleet gives each connection its own source address, and each message its own trace header.
+	fleet   bool
+	clients int
 )
+
+// newHost returns the dialer and the name of the next client host.
+func newHost() (*net.Dialer, string) {
+	clients++
+	dialer := &net.Dialer{}
+	if fleet {
+		dialer.LocalAddr = &net.TCPAddr{IP: net.IPv4(127, 0, byte(1+clients/200), byte(1+clients%200))}
+	}
+	return dialer, "web-" + strconv.Itoa(clients)
+}
+
+func newTraceparent() string {
+	id := newID()
+	return "00-" + id + "-" + id[:16] + "-01"
+}
 
 // newID returns an id of the same form as the request ids of raftq's Python client.
 func newID() string {
@@ -106,12 +127,12 @@ func cpuSeconds(pids []string) float64 {
 	return float64(ticks) / 100
 }
 
-// send repeats requests on some connections to a node.
-func send(b broker, m *meter, node, connections, messages int) {
+// repeat opens some connections, and repeats the request of each.
+func repeat(m *meter, connections, messages int, connect func() (func() error, error)) {
 	connected := make(chan struct{}) // connecting would take long under the load of the first connections
 	defer close(connected)
 	for at := 0; at < connections; at++ {
-		call, err := b.sender(node, messages)
+		call, err := connect()
 		m.check(err)
 		go func() {
 			<-connected
@@ -122,6 +143,37 @@ func send(b broker, m *meter, node, connections, messages int) {
 			}
 		}()
 	}
+}
+
+// drain enqueues a backlog, and starts workers. The returned channel is closed shortly before they run out of messages.
+func drain(b broker, m *meter, node, workers, backlog int) <-chan struct{} {
+	const producers = 8
+	requests := backlog / batchSize / producers
+	var filled sync.WaitGroup
+	for at := 0; at < producers; at++ {
+		call, err := b.sender(node, batchSize)
+		m.check(err)
+		filled.Add(1)
+		go func() {
+			defer filled.Done()
+			for sent := 0; sent < requests; sent++ {
+				m.check(call())
+			}
+		}()
+	}
+	filled.Wait()
+	var taken atomic.Int64
+	drained := make(chan struct{})
+	repeat(m, workers, 1, func() (func() error, error) {
+		work, err := b.worker(node)
+		return func() error {
+			if int(taken.Add(1)) == requests*batchSize*producers-workers {
+				close(drained)
+			}
+			return work()
+		}, err
+	})
+	return drained
 }
 
 // pour keeps many enqueues in flight on one connection.
@@ -185,8 +237,9 @@ func main() {
 	flag.StringVar(&queue, "queue", "jobs", "name of a new queue")
 	flag.BoolVar(&withIDs, "ids", false, "send request ids to raftq, and message ids to NATS")
 	hosts := flag.String("hosts", "", "HOST:PORT of each node, separated by commas")
-	kind := flag.String("kind", "single", "single, stream, batch or cycle")
-	connections := flag.Int("connections", 1, "of the kinds single and batch")
+	kind := flag.String("kind", "single", "single, stream, batch, cycle or workers")
+	connections := flag.Int("connections", 1, "of the kinds single, batch and workers")
+	flag.BoolVar(&fleet, "fleet", false, "vary the source addresses and headers")
 	processes := flag.String("pids", "", "of the system, separated by commas")
 	seconds := flag.Float64("seconds", 5, "of the measurement")
 	flag.IntVar(&batchSize, "bulk", 100, "messages per request, of the kinds batch and cycle")
@@ -207,11 +260,14 @@ func main() {
 	b, m := make(nodes), &meter{}
 	leader, err := b.create()
 	m.check(err)
+	var drained <-chan struct{}
 	switch *kind {
 	case "single":
-		send(b, m, leader, *connections, 1)
+		repeat(m, *connections, 1, func() (func() error, error) { return b.sender(leader, 1) })
 	case "batch":
-		send(b, m, leader, *connections, batchSize)
+		repeat(m, *connections, batchSize, func() (func() error, error) { return b.sender(leader, batchSize) })
+	case "workers":
+		drained = drain(b, m, leader, *connections, int(8000*(*seconds+1)))
 	case "stream":
 		pour(b, m, leader)
 	case "cycle":
@@ -221,7 +277,10 @@ func main() {
 	pids := strings.Split(*processes, ",")
 	worked, began := cpuSeconds(pids), time.Now()
 	m.running.Store(true)
-	time.Sleep(time.Duration(*seconds * float64(time.Second)))
+	select {
+	case <-time.After(time.Duration(*seconds * float64(time.Second))):
+	case <-drained:
+	}
 	m.running.Store(false)
 	took, worked := time.Since(began).Seconds(), cpuSeconds(pids)-worked
 	m.ended.Store(true)
@@ -236,7 +295,8 @@ func main() {
 	}
 	sort.Float64s(m.took)
 	messages := float64(m.messages.Load())
-	found := map[string]float64{"rate": messages / took, "p50_ms": m.percentile(0.5), "cpu_seconds": worked / messages * 10000}
+	found := map[string]float64{"rate": messages / took, "p50_ms": m.percentile(0.5), "p99_ms": m.percentile(0.99),
+		"cpu_seconds": worked / messages * 10000}
 	if err := json.NewEncoder(os.Stdout).Encode(found); err != nil {
 		log.Fatal(err)
 	}

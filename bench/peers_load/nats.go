@@ -20,7 +20,8 @@ type jetStream struct{ hosts []string }
 func newNats(hosts []string) broker { return &jetStream{hosts} }
 
 func (s *jetStream) connect(node int) (*nats.Conn, error) {
-	return nats.Connect("nats://" + s.hosts[node])
+	dialer, name := newHost()
+	return nats.Connect("nats://"+s.hosts[node], nats.SetCustomDialer(dialer), nats.Name(name))
 }
 
 type natsAnswer struct {
@@ -52,6 +53,9 @@ func newMessage() *nats.Msg {
 	message.Data = []byte(body)
 	if withIDs {
 		message.Header.Set(nats.MsgIdHdr, newID())
+	}
+	if fleet {
+		message.Header.Set("traceparent", newTraceparent())
 	}
 	return message
 }
@@ -142,6 +146,25 @@ func (s *jetStream) stream(node int, done func(int)) (func(int) error, error) {
 			}
 		}
 		return nil
+	}, err
+}
+
+// worker sends what Fetch(1) and Ack of a pull consumer send. The server does not confirm such an ack.
+func (s *jetStream) worker(node int) (func() error, error) {
+	conn, err := s.connect(node)
+	if err != nil {
+		return nil, err
+	}
+	messages, err := conn.SubscribeSync(nats.NewInbox())
+	return func() error {
+		if err := conn.PublishRequest("$JS.API.CONSUMER.MSG.NEXT."+queue+".all", messages.Subject, []byte(`{"batch":1}`)); err != nil {
+			return err
+		}
+		message, err := messages.NextMsg(natsSeconds)
+		if err != nil {
+			return err
+		}
+		return message.Respond([]byte("+ACK"))
 	}, err
 }
 

@@ -12,7 +12,8 @@ type rabbit struct{ hosts []string }
 func newRabbit(hosts []string) broker { return &rabbit{hosts} }
 
 func (r *rabbit) channel(node int) (*amqp.Channel, error) {
-	conn, err := amqp.Dial("amqp://guest:guest@" + r.hosts[node] + "/")
+	dialer, _ := newHost()
+	conn, err := amqp.DialConfig("amqp://guest:guest@"+r.hosts[node]+"/", amqp.Config{Dial: dialer.Dial, Locale: "en_US"})
 	if err != nil {
 		return nil, err
 	}
@@ -46,6 +47,9 @@ func (r *rabbit) publisher(node int) (func() error, <-chan amqp.Confirmation, er
 	confirmations := channel.NotifyPublish(make(chan amqp.Confirmation, inFlight))
 	message := amqp.Publishing{DeliveryMode: amqp.Persistent, Body: []byte(body)}
 	return func() error {
+		if fleet {
+			message.Headers = amqp.Table{"traceparent": newTraceparent()}
+		}
 		return channel.PublishWithContext(context.Background(), "", queue, false, false, message)
 	}, confirmations, channel.Confirm(false)
 }
@@ -89,15 +93,30 @@ func (r *rabbit) stream(node int, done func(int)) (func(int) error, error) {
 	}, nil
 }
 
-func (r *rabbit) consumer(node int) (func() (int, error), error) {
+func (r *rabbit) subscribe(node, prefetch int) (<-chan amqp.Delivery, error) {
 	channel, err := r.channel(node)
 	if err != nil {
 		return nil, err
 	}
-	if err = channel.Qos(1000, 0, false); err != nil {
+	if err = channel.Qos(prefetch, 0, false); err != nil {
 		return nil, err
 	}
-	deliveries, err := channel.Consume(queue, "", false, false, false, false, nil)
+	return channel.Consume(queue, "", false, false, false, false, nil)
+}
+
+func (r *rabbit) worker(node int) (func() error, error) {
+	deliveries, err := r.subscribe(node, 1)
+	return func() error {
+		delivery, open := <-deliveries
+		if !open {
+			return errors.New("rabbitmq closed the channel")
+		}
+		return delivery.Ack(false)
+	}, err
+}
+
+func (r *rabbit) consumer(node int) (func() (int, error), error) {
+	deliveries, err := r.subscribe(node, 1000)
 	return func() (int, error) {
 		for taken := 1; ; taken++ {
 			delivery, open := <-deliveries

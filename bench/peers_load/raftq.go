@@ -17,12 +17,28 @@ func newRaftq(hosts []string) broker { return &raftq{hosts} }
 
 func (r *raftq) url(node int, path string) string { return "http://" + r.hosts[node] + path }
 
-func ask(client *http.Client, method, url, data string) ([]byte, error) {
+// A client is one HTTP connection.
+type client struct {
+	http.Client
+	name string
+}
+
+func newClient() *client {
+	dialer, name := newHost()
+	transport := &http.Transport{DialContext: dialer.DialContext, MaxConnsPerHost: 1, DisableCompression: true}
+	return &client{http.Client{Transport: transport}, name}
+}
+
+func ask(client *client, method, url, data string) ([]byte, error) {
 	request, err := http.NewRequest(method, url, strings.NewReader(data))
 	if err != nil {
 		return nil, err
 	}
 	request.Header.Set("Content-Type", "application/json")
+	if fleet {
+		request.Header.Set("Raftq-Worker", client.name)
+		request.Header.Set("Traceparent", newTraceparent())
+	}
 	answer, err := client.Do(request)
 	if err != nil {
 		return nil, err
@@ -36,10 +52,10 @@ func ask(client *http.Client, method, url, data string) ([]byte, error) {
 }
 
 func (r *raftq) create() (int, error) {
-	if _, err := ask(http.DefaultClient, "PUT", r.url(0, "/v1/queues/"+queue), "{}"); err != nil {
+	if _, err := ask(newClient(), "PUT", r.url(0, "/v1/queues/"+queue), "{}"); err != nil {
 		return 0, err
 	}
-	content, err := ask(http.DefaultClient, "GET", r.url(0, "/v1/cluster"), "")
+	content, err := ask(newClient(), "GET", r.url(0, "/v1/cluster"), "")
 	if err != nil {
 		return 0, err
 	}
@@ -64,12 +80,12 @@ func (r *raftq) create() (int, error) {
 }
 
 func (r *raftq) remove() error {
-	_, err := ask(http.DefaultClient, "DELETE", r.url(0, "/v1/queues/"+queue), "")
+	_, err := ask(newClient(), "DELETE", r.url(0, "/v1/queues/"+queue), "")
 	return err
 }
 
 func (r *raftq) sender(node, messages int) (func() error, error) {
-	client := &http.Client{Transport: &http.Transport{MaxConnsPerHost: 1, DisableCompression: true}}
+	client := newClient()
 	fields := `"body":` + jsonBody
 	if messages > 1 {
 		fields = messagesField(messages)
@@ -77,6 +93,22 @@ func (r *raftq) sender(node, messages int) (func() error, error) {
 	url := r.url(node, "/v1/queues/"+queue+"/messages")
 	return func() error {
 		_, err := ask(client, "POST", url, "{"+fields+idField()+"}")
+		return err
+	}, nil
+}
+
+func (r *raftq) worker(node int) (func() error, error) {
+	client, url := newClient(), r.url(node, "/v1/queues/"+queue)
+	return func() error {
+		content, err := ask(client, "POST", url+"/lease", `{"max":1,"wait_seconds":10`+idField()+"}")
+		if err != nil {
+			return err
+		}
+		var lease struct{ Messages []struct{ Receipt string } }
+		if json.Unmarshal(content, &lease) != nil || len(lease.Messages) != 1 {
+			return fmt.Errorf("raftq leased no message: %s", content)
+		}
+		_, err = ask(client, "POST", url+"/ack", `{"receipts":["`+lease.Messages[0].Receipt+`"]`+idField()+"}")
 		return err
 	}, nil
 }

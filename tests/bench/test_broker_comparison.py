@@ -4,17 +4,19 @@ from raftq.bench import broker_comparison, broker_comparison_json
 
 
 def results(rate):
-    return [{"rate": times * rate, "p50_ms": 1000 / rate, "cpu_seconds": 1.0} for times in (1, 2)]
+    return [
+        {"rate": times * rate, "p50_ms": 1000 / rate, "p99_ms": 3000 / rate, "cpu_seconds": 1.0} for times in (1, 2)
+    ]
 
 
-def outcome():
-    rates = {"raftq": 300.0, "rabbitmq": 600.0, "nats": 200.0}
+def outcome(others=()):
+    rates = {"raftq": 300.0, "rabbitmq": 600.0, "nats": 200.0} | dict(others)
     found = {
         scenario.name + suffix: {system: results(own if system == "raftq" else rate) for system, rate in rates.items()}
-        for scenario in broker_comparison.SCENARIOS
+        for scenario in broker_comparison.SCENARIOS.values()
         for suffix, own in (("", rates["raftq"]), (broker_comparison.WITHOUT_IDS, 1200.0))
     }
-    idle = {system: [2.0**20] for system in broker_comparison.SYSTEMS}
+    idle = {system: [2.0**20] for system in rates}
     return broker_comparison.build_result(2, 3, found, idle, {"rabbitmq": "4.3.6", "nats": "2.15.1"})
 
 
@@ -33,6 +35,17 @@ def test_the_tables_show_the_ratios_of_rates_and_latencies():
     assert "1.00 times the memory of RabbitMQ" in body
     assert "RabbitMQ 4.3.6 uses quorum queues" in body
     assert "100 messages per request" not in body.partition("median latency")[2].partition("CPU time")[0]
+
+
+def test_another_checkout_is_compared_with_the_faster_peer_and_with_this_one():
+    body = outcome({broker_comparison.OTHER: 75.0}).body
+    assert "| 0.500 (0.500 to 0.500) | 0.125 (0.125 to 0.125) | 4.00 (4.00 to 4.00) | 0.250 (0.250 to 0.250) |" in body
+
+
+@pytest.mark.parametrize("options", [{"rows": "1,worker"}, {"rows": "no-ids"}, {"source": "nowhere"}])
+def test_a_wrong_option_is_refused_before_anything_starts(options, tmp_path):
+    with pytest.raises(SystemExit, match=r"choose from 1,32|not a checkout"):
+        broker_comparison.run(tmp_path, **options)
 
 
 def test_what_is_missing_is_named(monkeypatch, tmp_path):
