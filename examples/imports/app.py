@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import textwrap
 import uuid
@@ -19,6 +20,7 @@ from raftq import AsyncClient, Batch, BatchState, NotFound, OutcomeUnknown, Unav
 
 CHUNK_CHARACTERS = 200
 DOCUMENT_BYTES_MAX = 2_000_000
+WATCHED_MAX = 50
 
 
 @asynccontextmanager
@@ -89,11 +91,32 @@ async def start_import(
     return {"id": str(import_id)}
 
 
-@app.get("/imports/{import_id}/events")
-async def import_events(batch: Import) -> StreamingResponse:
-    await batch.wait(0)  # raises NotFound while the response can still have the status 404
-    events = (f"data: {json.dumps(progress(state))}\n\n" async for state in batch.watch())
-    return StreamingResponse(events, media_type="text/event-stream", headers={"Cache-Control": "no-store"})
+async def watch_all(batches: dict[uuid.UUID, Batch]) -> AsyncIterator[str]:
+    """Yield a server-sent event for each change of an import, until all have ended."""
+    watches = {import_id: batch.watch() for import_id, batch in batches.items()}
+    reads = {asyncio.ensure_future(anext(watch, None)): import_id for import_id, watch in watches.items()}
+    try:
+        while reads:
+            done, _ = await asyncio.wait(reads, return_when=asyncio.FIRST_COMPLETED)
+            for read in done:
+                import_id = reads.pop(read)
+                if (state := read.result()) is not None:
+                    yield f"event: {import_id}\ndata: {json.dumps(progress(state))}\n\n"
+                    reads[asyncio.ensure_future(anext(watches[import_id], None))] = import_id
+    finally:
+        for read in reads:
+            read.cancel()
+
+
+@app.get("/imports/events")
+async def import_events(
+    ids: Annotated[list[uuid.UUID], Query(alias="id", max_length=WATCHED_MAX)], request: Request
+) -> StreamingResponse:
+    """One stream serves all imports of a page, because a browser opens at most six HTTP/1.1 connections to a host."""
+    batches = {import_id: await find_import(import_id, request) for import_id in ids}
+    for batch in batches.values():
+        await batch.wait(0)  # raises NotFound while the response can still have the status 404
+    return StreamingResponse(watch_all(batches), media_type="text/event-stream", headers={"Cache-Control": "no-store"})
 
 
 @app.post("/imports/{import_id}/cancel")

@@ -48,7 +48,15 @@ def upload(web: TestClient, customer: str, chunks: int) -> str:
 
 def last_event(web: TestClient, import_id: str) -> Any:
     """Read the stream of events to its end."""
-    return json.loads(web.get(f"/imports/{import_id}/events").text.split("data: ")[-1])
+    return json.loads(web.get(f"/imports/events?id={import_id}").text.split("data: ")[-1])
+
+
+@pytest.mark.usefixtures("vectors")
+def test_one_stream_reports_all_imports_of_a_page(web: TestClient, raftq_recorder: Recorder) -> None:
+    ids = [upload(web, "acme", 1) for _ in range(7)]
+    raftq_recorder.work(worker)
+    stream = web.get("/imports/events", params={"id": ids}).text
+    assert all(f'event: {import_id}\ndata: {{"state": "done"' in stream for import_id in ids)
 
 
 def test_a_document_is_embedded_and_stored(web: TestClient, raftq_recorder: Recorder, vectors: Path) -> None:
@@ -102,7 +110,7 @@ def test_an_import_fails_if_a_chunk_does(
 
 def test_bad_requests_are_refused(web: TestClient) -> None:
     assert web.post("/imports?customer=acme", content=" ").status_code == 422
-    assert web.get(f"/imports/{uuid.uuid4()}/events").status_code == 404
+    assert web.get(f"/imports/events?id={uuid.uuid4()}").status_code == 404
     assert web.post(f"/imports/{uuid.uuid4()}/cancel").status_code == 404
 
 
