@@ -329,6 +329,29 @@ class StoryEvent(Model, kw_only=True):
     reason: str | None = None
 
 
+class MessageHold(Model, kw_only=True):
+    """A reason why a lease would not deliver a message now."""
+
+    #: quarantine, paused, paused-group, delay, group-rate-limit, group-limit, rate-limit or lease-limit.
+    type: str
+    #: The reason in words.
+    text: str
+    #: When a delay or a timed pause ends.
+    until_ms: int | None = None
+
+
+class NextStep(Model, kw_only=True):
+    """A follow-up message (`then`) that has not been sent yet."""
+
+    #: None if the token has no scope on the queue.
+    queue: str | None = None
+    when: Literal["succeeded", "failed", "always"] | str
+    #: 0 if the step follows the message or its batch. Otherwise it follows the last listed step of a lower depth.
+    depth: int = 0
+    #: The step in words.
+    text: str
+
+
 class MessageStory(Model, kw_only=True):
     """The history of a message: its current state and its events."""
 
@@ -343,6 +366,10 @@ class MessageStory(Model, kw_only=True):
     earlier_attempts: int = 0
     #: The message's events, oldest first.
     events: list[StoryEvent]
+    #: What keeps a lease from delivering the message. Empty for a ready message that needs only a worker.
+    holds: list[MessageHold] = []
+    #: The first 20 follow-ups that wait for the message or for its batch.
+    next_steps: list[NextStep] = []
 
 
 class Jobs(Model, kw_only=True):
@@ -437,6 +464,8 @@ class PendingPart(Model, kw_only=True):
     leased_at_ms: int | None = None
     #: When a delayed message becomes ready.
     due_ms: int | None = None
+    #: What keeps a lease from delivering the message. Empty for a ready message that needs only a worker.
+    holds: list[MessageHold] = []
 
 
 class PendingParts(Model, kw_only=True):
@@ -470,6 +499,8 @@ class QueueConsumer(Model, kw_only=True):
     #: Number of messages that the worker holds now, and when it leased the oldest of them.
     holds: int = 0
     holds_since_ms: int | None = None
+    #: The raftq version of a Python worker. None for other clients, and before 0.7.0.
+    version: str | None = None
 
 
 class QueueConsumers(Model, kw_only=True):

@@ -4,6 +4,7 @@ outcome.
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Any, Final, Literal
 
 from msgspec import UNSET, UnsetType
@@ -12,6 +13,7 @@ from raftq.api.http import identifiers, problems
 from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.monitoring.causes.cause_types import format_duration
+from raftq.api.monitoring.message_holds import MessageHold, describe_holds
 from raftq.api.request import auth, grants
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import requested_view
@@ -22,9 +24,13 @@ from raftq.queues.features.redrives import REDRIVEN
 from raftq.queues.message_format import DeadLetter
 from raftq.queues.records import MessagePosition
 from raftq.queues.views.view import MessageOutcome, PeekedMessage
+from raftq.requests import When
 
 #: Maximum number of lookups for a message that keeps moving between queues during the request.
 _LOOKUPS_MAX: Final = 10
+_NEXT_STEPS_MAX: Final = 20
+_STEP_SUBJECTS: Final = {"message": "it", "batch": "its batch", "step": "that job"}
+_STEP_CONDITIONS: Final = {"succeeded": "if {} succeeds", "failed": "if {} fails", "always": "when {} finishes"}
 
 # fmt: off
 _EventType = Literal[
@@ -62,6 +68,18 @@ class MessageEvent(ResponseStruct):
     reason: str | UnsetType = UNSET
 
 
+class NextStep(ResponseStruct):
+    """A follow-up message (`then`) that has not been sent yet."""
+
+    #: null if the token has no scope on the queue.
+    queue: str | None
+    when: When
+    #: 0 if the step follows the message or its batch. Otherwise it follows the last listed step of a lower depth.
+    depth: Count
+    #: The step, described in words.
+    text: str
+
+
 class MessageHistory(ResponseStruct):
     """The history of a message, oldest event first."""
 
@@ -75,6 +93,10 @@ class MessageHistory(ResponseStruct):
     #: Number of attempts that are no longer listed: only the last ten are kept.
     earlier_attempts: Count
     events: list[MessageEvent]
+    #: What keeps a lease from delivering the message. Empty for a ready message that needs only a worker.
+    holds: list[MessageHold]
+    #: The first 20 follow-ups that wait for the message or for its batch.
+    next_steps: list[NextStep]
 
 
 async def read_story(ctx: RequestContext) -> Response:
@@ -137,18 +159,33 @@ def _live_history(
     known = sum(isinstance(entry, Attempt) for entry in entries) + (live.state == "leased")
     deliveries = live.deliveries + sum(entry.origin.deliveries for entry in entries if isinstance(entry, Move))
     earlier = max(record.dropped_attempts, deliveries - known)
-    text = _state_text(queue, live, dead)
+    holds = describe_holds(ctx, key, live)
+    text = _state_text(queue, live, dead, holds)
     if (by := _cancelled_by(events)) is not None:
         text = f"{text[:-1]}, and was cancelled{_by_text(by)}."
-    return MessageHistory(requested_id, live.state, text, queue, now_id, earlier, events)
+    return MessageHistory(
+        requested_id, live.state, text, queue, now_id, earlier, events, holds, _next_steps(ctx, position)
+    )
 
 
-def _state_text(queue: str, live: PeekedMessage, dead: DeadLetter | None) -> str:
+def _next_steps(ctx: RequestContext, position: MessagePosition) -> list[NextStep]:
+    steps = []
+    for step in islice(ctx.node.replica.stale().next_steps(position), _NEXT_STEPS_MAX):
+        namespace, name = identifiers.split_key(step.queue)
+        queue = name if ctx.token is None or grants.allows(ctx.node, ctx.token, None, namespace, name) else None
+        condition = _STEP_CONDITIONS[step.when].format(_STEP_SUBJECTS[step.after])
+        steps.append(NextStep(queue, step.when, step.depth, f"{condition}: a job in {queue or 'another queue'}"))
+    return steps
+
+
+def _state_text(queue: str, live: PeekedMessage, dead: DeadLetter | None, holds: list[MessageHold]) -> str:
     if live.state == "leased":
         return f"It is leased{_by_text(live.worker)}."
     if dead is not None:
         return f"It is a dead letter in {queue}: {_dead_letter_text(dead, live.nack_reason)}."
-    return f"It waits in {queue} for {'its delay to end' if live.state == 'delayed' else 'a worker'}."
+    if holds:
+        return f"It waits in {queue}, because {', and '.join(hold.text for hold in holds)}."
+    return f"It waits in {queue} for a worker."
 
 
 def _dead_letter_text(dead: DeadLetter, nack_reason: str | None) -> str:
@@ -184,7 +221,7 @@ def _completed_history(
             events.append(MessageEvent(end.ended_ms, "removed", did, queue, now_id, reason=end.reason))
         text = f"It was {why}{_by_text(by)}."
     return MessageHistory(
-        requested_id, "acked" if end.state == "acked" else "dead", text, queue, now_id, earlier, events
+        requested_id, "acked" if end.state == "acked" else "dead", text, queue, now_id, earlier, events, [], []
     )
 
 

@@ -80,11 +80,12 @@ class _Hit(NamedTuple):
 
 
 async def peek(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}/messages?state=&text=&filter=&reason=&group=&batch=&limit=&cursor=&wait=&consistency=:
+    """GET /v1/queues/{queue}/messages?state=&text=&filter=&reason=&group=&batch=&worker=&limit=&cursor=&wait=&consistency=:
     Look at messages without leasing them. A page of up to 25 shows one point in time. With `text`, `filter`, `reason`,
-    `group` or `batch`, a page ends after a few thousand messages, and may be empty although there are more: continue
-    with its cursor. With `state=any`, `wait` delays the response until the queue has a message after the cursor.
-    """
+    `group`, `batch` or `worker`, a page ends after a few thousand messages, and may be empty although there are more:
+    continue with its cursor. `worker` needs `state=leased`. With `state=any`, `wait` delays the response until the
+    queue has a message after the cursor.
+    """  # noqa: E501 - the route cannot be wrapped
     queue, replica = ctx.queue, ctx.node.replica
     state = ctx.query.get("state", "ready")
     if state not in STATES:
@@ -92,6 +93,8 @@ async def peek(ctx: RequestContext) -> Response:
     wait_seconds = seconds_parameter(ctx, "wait", minimum=0, maximum=ctx.node.limits.wait_seconds)
     if wait_seconds and state != "any":
         raise problems.invalid("query.wait", "give it only with state=any")
+    if ctx.query.get("worker") and state != "leased":
+        raise problems.invalid("query.worker", "give it only with state=leased")
     limit = int_parameter(ctx, "limit", 10, minimum=1, maximum=PAGE_MAX)
     page, cursor = _Page(ctx, limit, _QUEUE_PAGE_RECORDS_MAX), ctx.query.get("cursor")
     # A small page without search conditions is read without yielding to the event loop, so it shows one point in time.
@@ -306,7 +309,7 @@ class _NamespacePage(_Page):
 
 
 class _Matcher:
-    """Matches messages against the query parameters `text`, `filter`, `reason`, `group` and `batch`.
+    """Matches messages against the query parameters `text`, `filter`, `reason`, `group`, `batch` and `worker`.
 
     The constructor raises Problem 422.
     """
@@ -330,8 +333,11 @@ class _Matcher:
             identifiers.checked_id(f"query.{name}", ctx.query[name]) if name in ctx.query else None
             for name in ("group", "batch")
         )
+        self._worker = ctx.query.get("worker")
         self.has_text = bool(text)
-        self.matches_all = self._filter.matches_all and not (text or reason or self._group or self._batch)
+        self.matches_all = self._filter.matches_all and not (
+            text or reason or self._group or self._batch or self._worker
+        )
 
     def _batch_of(self, queue_number: int, peeked: PeekedMessage) -> str:
         """Return the name of the batch that the message is a part of, or ""."""
@@ -342,6 +348,8 @@ class _Matcher:
 
         Yield the searched bytes as a number of records, so that `_scan` lets the event loop run within a large message.
         """
+        if self._worker and self._worker != peeked.worker:
+            return False
         if self._normalized_reason is not None and self._normalized_reason != failure_reasons.normalize(
             failure_reasons.failure_reason(peeked) or ""
         ):

@@ -9,6 +9,7 @@ from typing import Final, Literal
 from raftq.api.http import identifiers, problems
 from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
 from raftq.api.http.responses import Response
+from raftq.api.monitoring.message_holds import MessageHold, describe_holds
 from raftq.api.request import grants
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import requested_view
@@ -39,6 +40,8 @@ class PendingPart(ResponseStruct):
     leased_at_ms: Milliseconds | None
     #: When a delayed message becomes ready.
     due_ms: Milliseconds | None
+    #: What keeps a lease from delivering the message. Empty for a ready message that needs only a worker.
+    holds: list[MessageHold]
 
 
 class PendingParts(ResponseStruct):
@@ -120,4 +123,5 @@ async def _describe_part(ctx: RequestContext, part: part_reads.PendingPart) -> P
         worker=message.worker,
         leased_at_ms=message.leased_at_ms,
         due_ms=message.due_ms,
+        holds=describe_holds(ctx, part.queue, message),
     )

@@ -42,6 +42,8 @@ class Consumer(ResponseStruct):
     #: Number of messages that the worker holds now, and when it leased the oldest one (null if it holds none).
     holds: Count
     holds_since_ms: Milliseconds | None
+    #: The raftq version from the header `User-Agent: raftq/VERSION`, which the Python client sends. null if unknown.
+    version: str | None
 
 
 class ConsumerList(ResponseStruct):
@@ -116,7 +118,7 @@ async def consumers(ctx: RequestContext) -> Response:
 
 
 def _without_queue(row: QueueConsumer) -> Consumer:
-    return Consumer(row.worker, row.waiting, row.leased, row.asked_at_ms, row.holds, row.holds_since_ms)
+    return Consumer(row.worker, row.waiting, row.leased, row.asked_at_ms, row.holds, row.holds_since_ms, row.version)
 
 
 class _WorkerTable:
@@ -146,7 +148,7 @@ class _WorkerTable:
     def _row(self, queue: str, worker: str) -> QueueConsumer:
         row = self.rows.get((queue, worker))
         if row is None:
-            row = QueueConsumer(worker, False, 0, 0, 0, None, queue, False)
+            row = QueueConsumer(worker, False, 0, 0, 0, None, None, queue, False)
             self.rows[queue, worker] = row
         return row
 
@@ -160,7 +162,9 @@ class _WorkerTable:
                 row = self._row(queue, consumer.worker)
                 row.waiting = row.waiting or consumer.waiting > 0
                 row.leased += consumer.leased
-                row.asked_at_ms = max(row.asked_at_ms, round(consumer.asked_at * 1000))
+                if (asked_at_ms := round(consumer.asked_at * 1000)) >= row.asked_at_ms:
+                    product, _, version = consumer.user_agent.partition("/")
+                    row.asked_at_ms, row.version = asked_at_ms, version if product == "raftq" else None
 
     def add_leases(self, leases: Sequence[tuple[str, ActiveLease]], *, may_be_silent: bool) -> None:
         now_ms = self._ctx.node.replica.wall_ms()

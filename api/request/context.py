@@ -116,6 +116,10 @@ class RequestContext:
         return name.encode("utf-8", "replace").decode()  # a header may hold bytes that are not UTF-8
 
     @property
+    def user_agent(self) -> str:
+        return self.request.headers.get(hdrs.USER_AGENT, "")
+
+    @property
     def has_body(self) -> bool:
         """Whether the request has a body. The body may still be arriving."""
         return bool(self.body) if self.received else cast("BaseRequest", self.request).body_exists

@@ -21,6 +21,7 @@ _IDLE_SECONDS_MAX = 600.0
 #: If a queue has had no lease request for this long, the next request starts a new `ActivePeriod`.
 GAP_SECONDS = 300.0
 _PERIODS_MAX = 8
+_USER_AGENT_CHARACTERS_MAX = 40
 #: Number of queues that are read before yielding to the event loop.
 _QUEUES_PER_STEP = 500
 #: Interval at which the active periods are saved to disk.
@@ -35,6 +36,8 @@ class Consumer(msgspec.Struct, gc=False):
     waiting: int = 0
     #: Total number of messages that the consumer has leased.
     leased: int = 0
+    #: The start of the `User-Agent` header of the last lease request.
+    user_agent: str = ""
 
 
 class ActivePeriod(msgspec.Struct, array_like=True, gc=False):
@@ -102,7 +105,7 @@ class ConsumerTracker:
             await asyncio.gather(self._save_task, return_exceptions=True)
             await self._write(self._file)
 
-    def record_request(self, queue: str, worker: str, wall_ms: int) -> Consumer:
+    def record_request(self, queue: str, worker: str, wall_ms: int, user_agent: str = "") -> Consumer:
         """Record a lease request of this worker at `wall_ms`, and return its consumer record."""
         tracked = self._queues.get(queue)
         if tracked is None:
@@ -117,6 +120,7 @@ class ConsumerTracker:
                 self._evict()
         else:
             tracked.consumers.move_to_end(worker)
+        consumer.user_agent = user_agent[:_USER_AGENT_CHARACTERS_MAX] if user_agent.isascii() else ""
         now = consumer.asked_at = wall_ms / 1000
         periods = tracked.periods
         if periods and now - periods[-1].ended <= GAP_SECONDS:
@@ -135,9 +139,11 @@ class ConsumerTracker:
             del self._queues[queue]
             self._count -= len(oldest.consumers)
 
-    def record_lease(self, queue: str, worker: str, wall_ms: int, messages: list[Delivery | None]) -> None:
+    def record_lease(
+        self, queue: str, worker: str, wall_ms: int, messages: list[Delivery | None], user_agent: str = ""
+    ) -> None:
         """Record that the worker has leased these messages at `wall_ms`."""
-        self.record_request(queue, worker, wall_ms).leased += len(messages)
+        self.record_request(queue, worker, wall_ms, user_agent).leased += len(messages)
         period = self._queues[queue].periods[-1]
         if period.waited is None and messages and (first := messages[0]) is not None:
             period.waited = max(wall_ms - first.enqueued_at_ms, 0) / 1000

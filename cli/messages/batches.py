@@ -24,6 +24,7 @@ from raftq.cli.messages.chain_options import chain_options, next_messages
 from raftq.client.encoding.body_encoding import JsonText, encode_json
 from raftq.client.errors import NotFound
 from raftq.client.models import PendingParts
+from raftq.terminals import escape_unprintable
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
@@ -177,6 +178,10 @@ def _print_pending(batch: BatchState, pending: PendingParts) -> None:
     if pending.parts:
         echo()
         print_table([("waits for", "queue", "state", "failures", "worker"), *map(_part_row, pending.parts)], head=True)
+    for queue, text in dict.fromkeys(
+        (part.queue, hold.text) for part in pending.parts for hold in part.holds if hold.type != "delay"
+    ):
+        echo(f"A part waits in {queue}, because {escape_unprintable(text)}.")
     unlisted = batch.left - len(pending.parts)
     if unlisted > 0 and pending.complete:
         echo(f"\nparts that follow other messages, and were not sent yet: {unlisted:,}")
@@ -185,7 +190,7 @@ def _print_pending(batch: BatchState, pending: PendingParts) -> None:
 
 
 def _part_row(part: PendingPart) -> tuple[str, ...]:
-    state = part.state
+    state = "held back" if part.holds else part.state
     if part.leased_at_ms is not None:
         state = f"leased since {format_utc(part.leased_at_ms)}"
     elif part.due_ms is not None:

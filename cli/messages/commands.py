@@ -428,6 +428,10 @@ def _print_events(history: MessageStory | None) -> None:
     width = max(len(event.queue) for event in history.events)
     for event in history.events:
         echo(f"{format_utc(event.at_ms)}  {event.queue:{width}}  {escape_unprintable(event.text)}")
+    if history.next_steps:
+        echo("\nnext steps:")
+    for step in history.next_steps:
+        echo("  " * (step.depth + 1) + step.text)
 
 
 def _outcome_json(job: Job) -> dict[str, Any]:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Mapping
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -13,13 +13,18 @@ from raftq.cli.common.confirmation import confirm, yes_option
 from raftq.cli.common.connection import ErrorHints, call_cluster, print_if_json, print_result, queue_options
 from raftq.cli.common.name_arguments import queue_option, schedule_argument, topic_option
 from raftq.cli.common.option_types import Duration, Number
+from raftq.cli.common.output import echo
 from raftq.cli.common.paged_lists import Columns, print_list
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_utc, format_value, print_table
 from raftq.cli.messages.body_argument import BodyCommand
 from raftq.cli.messages.message_options import new_message, single_message_options
-from raftq.client.errors import NotFound
+from raftq.client.errors import NotFound, Refused
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.terminals import escape_unprintable
+
+if TYPE_CHECKING:
+    from raftq.client.client import AsyncClient
 
 _T = TypeVar("_T")
 _HINTS = ErrorHints(unknown="check with raftq schedules show")
@@ -44,7 +49,7 @@ def schedules() -> None:
 @queue_options
 def list_all(prefix: str) -> None:
     """List the schedules, with the time of their next tick."""
-    columns = Columns(("schedule", "when", "to", "next", "ticks", "skipped", "failed"), _row)
+    columns = Columns(("schedule", "when", "to", "next", "ticks", "skipped", "not sent"), _row)
     if_empty = "there are no schedules: to create one, raftq schedules set"
     print_list("schedules", prefix, columns, if_empty)
 
@@ -53,8 +58,25 @@ def list_all(prefix: str) -> None:
 @schedule_argument()
 @queue_options
 def show(schedule: str) -> None:
-    """Show a schedule and its last ticks."""
-    _print_schedule(call_cluster(lambda client: client.schedule(schedule)))
+    """Show a schedule, its ticks, and how the jobs of its queue have ended."""
+
+    async def read(client: AsyncClient) -> tuple[Mapping[str, Any], list[str]]:
+        found = await client.schedule(schedule)
+        return found, await _job_outcomes(client, found["queue"]) if found["queue"] else []
+
+    _print_schedule(*call_cluster(read))
+
+
+async def _job_outcomes(client: AsyncClient, queue: str) -> list[str]:
+    """Describe the jobs of a schedule's queue. The schedule itself knows only whether it could enqueue them."""
+    try:
+        totals, causes = (await client.stats(queue))["totals"], await client.causes(queue)
+    except Refused:  # the first tick has not created the queue yet, or the token has no scope on it
+        return []
+    counts = f"{totals['acked']:,} acked, {totals['dead_lettered']:,} dead-lettered, {totals['discarded']:,} discarded"
+    failures = totals["nacked"] + totals["expired"] + totals["rejected"]
+    summary = f"Jobs in {queue}, from all senders: {counts}. Failed attempts: {failures:,}."
+    return [summary, *(cause.text for cause in causes)]
 
 
 @schedules.command("set", cls=BodyCommand)
@@ -186,7 +208,7 @@ def _format_target(schedule: Mapping[str, Any]) -> str:
     return str(schedule.get("queue") or f"topic {schedule['topic']}")
 
 
-def _print_schedule(schedule: Mapping[str, Any]) -> None:
+def _print_schedule(schedule: Mapping[str, Any], outcomes: Sequence[str] = ()) -> None:
     if print_if_json(schedule):
         return
     rows = [
@@ -196,5 +218,8 @@ def _print_schedule(schedule: Mapping[str, Any]) -> None:
         ("missed", schedule["missed"]),
     ]
     rows += [("next", _format_next_tick(schedule)), ("last", format_utc(schedule["last_at_ms"]))]
-    rows += [(name, format_value(schedule[name])) for name in ("ticks", "skipped", "failed", "failure")]
+    rows += [(name, format_value(schedule[name])) for name in ("ticks", "skipped")]
+    rows += [("not sent", format_value(schedule["failed"])), ("failure", format_value(schedule["failure"]))]
     print_table([*rows, ("message", message_output.one_line(schedule["message"]["body"]))])
+    for line in outcomes:
+        echo(f"\n{escape_unprintable(line)}")

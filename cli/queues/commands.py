@@ -102,6 +102,7 @@ def consumers(queue: str) -> None:
     rows = [
         (
             item.worker,
+            item.version or "-",
             f"{item.leased:,}",
             "yes" if item.waiting else "no",
             format_utc(item.asked_at_ms),
@@ -110,7 +111,7 @@ def consumers(queue: str) -> None:
         )
         for item in workers
     ]
-    print_table([("worker", "leased", "waits now", "last request", "holds now", "since"), *rows])
+    print_table([("worker", "version", "leased", "waits now", "last request", "holds now", "since"), *rows])
 
 
 @queues.command()

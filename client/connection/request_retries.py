@@ -26,6 +26,7 @@ from typing import Any, NamedTuple, NoReturn
 import msgspec
 from msgspec import structs
 
+from raftq import __version__
 from raftq.client.connection.attempt_ids import ATTEMPT_HEADER, AttemptId, AttemptIds
 from raftq.client.connection.discovery import Discovery
 from raftq.client.connection.event_loop_binding import EventLoopBinding
@@ -294,6 +295,7 @@ class RequestSender:
         self._transport = transport
         # Nodes show the `Raftq-Worker` name in their list of a queue's consumers.
         self._headers = Headers({"Accept": MSGPACK, "Raftq-Worker": f"{socket.gethostname()}:{os.getpid()}"})
+        self._headers["User-Agent"] = f"raftq/{__version__}"
         self._headers["Prefer"] = PREFER_JSON_TEXT
         if namespace is not None:
             self._headers["Raftq-Namespace"] = namespace

@@ -14,13 +14,13 @@ from raftq.queues import keys, message_format, records
 from raftq.queues.features.groups.fair_subqueues import SUBQUEUE_ENTRY
 from raftq.queues.features.groups.group_limits import GroupLimits
 from raftq.queues.features.groups.group_pauses import paused_groups
-from raftq.queues.features.groups.rate_limits import RateLimits
-from raftq.queues.features.groups.tables import MEMBER, group_pause_key
+from raftq.queues.features.groups.tables import MEMBER
 from raftq.queues.features.lease_limits import LeaseLimits
-from raftq.queues.features.pauses import Pause, Pauses
+from raftq.queues.features.pauses import Pause
 from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.records import DelayedRange, LeaseRecord, MessageRange, QueueRecord, QueueSettings
 from raftq.queues.state import State
+from raftq.queues.views.holds import Hold, find_holds
 
 #: Maximum number of records that are read from each table. Each record may cover many messages.
 _RECORDS_MAX: Final = 50
@@ -38,15 +38,6 @@ class FailingMessage(NamedTuple):
     due_ms: int | None
     #: The reason given with the message's last nack, if any.
     reason: str | None
-
-
-class ExhaustedRateLimit(NamedTuple):
-    """A rate limit that is used up, so that no message can be leased now."""
-
-    limit: int
-    window_ms: int
-    #: True if the limit applies to each group, and false if it applies to the whole queue.
-    per_group: bool
 
 
 class PausedGroups(NamedTuple):
@@ -71,7 +62,7 @@ class QueueDiagnostics(NamedTuple):
     #: Number of ready messages that cannot be leased, because their group has reached its limit or is paused.
     blocked: int
     #: The rate limit that currently blocks the ready messages, if any.
-    rate: ExhaustedRateLimit | None
+    rate: Hold | None
     leased: int
     delayed: int
     bytes: int
@@ -101,7 +92,7 @@ def diagnose(
     `first` is its first ready message, packed. `oldest_ms` is when its oldest ready message was enqueued. A message is
     reported as `failing` only if it has failed at least `failures_min` times.
     """
-    lease_limits = state.component(LeaseLimits)
+    holds = find_holds(state, queue)
     failed = queue.nacked + queue.expired >= failures_min
     return QueueDiagnostics(
         queue.key,
@@ -109,9 +100,7 @@ def diagnose(
         queue.settings,
         queue.ready,
         queue.blocked,
-        _exhausted_rate_limit(state, queue)
-        if queue.ready and queue.key in state.component(QueueOptions).rate_limits
-        else None,
+        (holds.get("rate-limit") or _group_rate_limit(state, queue)) if queue.ready else None,
         queue.leased,
         queue.delayed,
         queue.bytes,
@@ -120,8 +109,8 @@ def diagnose(
         _most_failed(state, queue, failures_min) if failed else None,
         first is not None and message_format.extension_of(first).dead is not None,
         queue.created_index,
-        None if lease_limits.allowed(queue.key, 1) else lease_limits.limits[queue.key],
-        state.component(Pauses).find(queue.key) if queue.settings.paused else None,
+        holds["lease-limit"].limit if "lease-limit" in holds else None,
+        holds["paused"].pause if "paused" in holds else None,
         _limit_names(state, queue),
         _paused_groups(state, queue) if queue.blocked else None,
     )
@@ -149,23 +138,18 @@ def _limit_names(state: State, queue: QueueRecord) -> tuple[str, ...]:
     return tuple(name for name, limit in limits.items() if limit)
 
 
-def _exhausted_rate_limit(state: State, queue: QueueRecord) -> ExhaustedRateLimit | None:
-    """Return the rate limit that blocks the queue now, if any.
-
-    A per-group limit is considered only if no ready message can be leased, and only for the first message's group.
-    """
-    limits, rates = state.component(QueueOptions).rate_limits[queue.key], state.component(RateLimits)
-    if limits.per_queue is not None and not rates.allowed(queue, 1):
-        return ExhaustedRateLimit(limits.per_queue, limits.window_ms, per_group=False)
-    if limits.per_group is None or queue.leasable:
+def _group_rate_limit(state: State, queue: QueueRecord) -> Hold | None:
+    """If no ready message can be leased, return the rate limit that holds back one of the first groups, if any."""
+    if queue.leasable or queue.key not in state.component(QueueOptions).rate_limits:
         return None
-    first = next(iter(state.txn.scan(*_queue_bounds(MEMBER, queue))))[1]
-    group = state.component(GroupLimits).group_key_of(queue, records.decode_range(first))
-    return (
-        None
-        if rates.allowed(queue, 1, group) or state.txn.get(group_pause_key(queue.ids_number, group))
-        else ExhaustedRateLimit(limits.per_group, limits.window_ms, per_group=True)
-    )
+    group = None
+    for _ in range(_RECORDS_MAX):
+        if (found := state.component(GroupLimits).next_group(queue, group)) is None:
+            break
+        group, record = found
+        if record.blocked and (hold := find_holds(state, queue, group).get("group-rate-limit")):
+            return hold
+    return None
 
 
 def _next_due_ms(state: State, queue: QueueRecord) -> int | None:

@@ -8,7 +8,6 @@ from raftq.queues.features.attempts import AttemptReads
 from raftq.queues.features.batches.batch_reads import BatchReads
 from raftq.queues.features.batches.part_reads import PartReads
 from raftq.queues.features.groups.group_pauses import GroupPauseReads
-from raftq.queues.features.groups.group_reads import GroupReads
 from raftq.queues.features.ids_after_restore import IdSkipReads
 from raftq.queues.features.lease_limits import LeaseLimits
 from raftq.queues.features.message_history import HistoryReads
@@ -40,6 +39,7 @@ from raftq.queues.state import State
 from raftq.queues.views import diagnostics, next_lease_estimate
 from raftq.queues.views.diagnostics import QueueDiagnostics
 from raftq.queues.views.expiry_times import ExpiryReads
+from raftq.queues.views.holds import HoldReads
 from raftq.queues.views.job_timings import TimingReads
 from raftq.queues.views.next_lease_estimate import Lookahead
 
@@ -65,7 +65,7 @@ class View(
     CopyReads,
     GroupPauseReads,
     ExpiryReads,
-    GroupReads,
+    HoldReads,
     IdSkipReads,
     DurableSubscriptionReads,
     MetadataReads,

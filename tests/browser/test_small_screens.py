@@ -49,7 +49,7 @@ def test_messages_begin_on_the_first_screen(page: Any, url: str, client: Client,
     see(page, "lets consumers lease again")  # this notice loads last, and moves the table down
     row = page.locator(".messages tbody tr").first
     row.wait_for()
-    assert 0 <= row.evaluate("one => one.getBoundingClientRect().top") < height
+    assert is_in_window(row)
     overflowing = "cells => cells.filter(cell => cell.scrollWidth > cell.clientWidth + 1).map(cell => cell.innerText)"
     assert page.locator(".figures :is(dl, dl > div)").evaluate_all(overflowing) == []
     page.locator("summary", has_text="Charts").click()

@@ -9,6 +9,7 @@ from typing import Any, NoReturn
 
 import pytest
 
+from raftq import __version__
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound, Unavailable
 from raftq.node.exit_codes import Exit
@@ -125,7 +126,8 @@ async def test_leases_of_a_worker_that_hangs_are_ended(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "a", "b", "c")
     await raftq("lease", "jobs", "--max", "3")
     head, row = (await raftq("queues", "consumers", "jobs")).out.splitlines()
-    assert (re.split("  +", head)[4:], re.split("  +", row)[4]) == (["holds now", "since"], "3")
+    assert (re.split("  +", head)[5:], re.split("  +", row)[5]) == (["holds now", "since"], "3")
+    assert re.split("  +", row)[1] == __version__
     worker = re.split("  +", row)[0]
     assert ["leased by", worker] in [
         re.split("  +", line) for line in (await raftq("messages", "show", "jobs", "1-0-1")).out.splitlines()

@@ -23,6 +23,7 @@ from raftq.api.monitoring import (
     group_stats,
     history_routes,
     message_history,
+    message_holds,
     pending_batch_parts,
     workers,
 )
@@ -82,6 +83,8 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.Reasons, failure_reasons.ReasonList, set()),
     (models.GroupState, group_stats.Group, set()),
     (models.MessageStory, message_history.MessageHistory, set()),
+    (models.MessageHold, message_holds.MessageHold, set()),
+    (models.NextStep, message_history.NextStep, set()),
     (models.StoryEvent, message_history.MessageEvent, set()),
     (models.BatchState, shown.Batch, set()),
     (models.BatchCancellation, BatchCancellation, set()),

@@ -11,6 +11,7 @@ import tomli_w
 from raftq import DeadLetter, Grant, NewMessage, Refused
 from raftq.cli.check.scan import check_workers
 from raftq.client.worker.poison import record_lone_attempt
+from tests.pairs.program import NEVER_SECONDS
 from tests.pairs.services import wait_until
 
 if TYPE_CHECKING:
@@ -55,6 +56,23 @@ def redrive(scenario: Scenario, queue: str) -> None:
 def reject_and_redrive(scenario: Scenario, queue: str) -> None:
     reject(scenario, queue)
     redrive(scenario, queue)
+
+
+def compare_holds_with_lease(scenario: Scenario, queue: str) -> None:
+    """A lease delivers no message whose history names a hold, and leaves no other message behind."""
+    root, count = scenario.root, scenario.root.queue_settings(queue)["partitions"]
+    if scenario.rows["option"] not in ("delay", "eta"):  # a short delay could end between two requests
+        wait_until("no message is delayed", lambda: not root.stats(queue)["delayed"])
+    for name in [f"{queue}.{index}" for index in range(count or 0)] or [queue]:
+        ids = {message.id for message in root.peek(name, state="any", limit=100).messages}
+        free = {each for each in ids if not root.story(each).holds}
+        leased = root.lease(name, max=100, lease_seconds=NEVER_SECONDS)
+        delivered = {message.id for message in leased}
+        assert delivered <= free, f"delivered despite a hold: {delivered - free}"
+        for each in free - delivered:
+            assert [hold.type for hold in root.story(each).holds] == ["lease-limit"], f"{each} was not delivered"
+        if leased:
+            root.release(name, [message.receipt for message in leased])
 
 
 def run_alone_after_crash(scenario: Scenario, queue: str) -> None:
@@ -232,6 +250,7 @@ FAILURE = {
     "pause": Steps(second=lambda scenario, _: scenario.work("pause")),
     "pause of a group": Steps(second=lambda scenario, _: scenario.work("pause group")),
     "release with a reason": Steps(second=lambda scenario, _: scenario.work("release")),
+    "lease compared with holds": Steps(second=compare_holds_with_lease),
     "lone attempt": Steps(second=run_alone_after_crash),
     "redrive": Steps(second=reject_and_redrive),
     "event hits dead letters": Steps(reject, redrive),

@@ -4,7 +4,7 @@ import { h, render } from "./dom.js";
 import { endLeases } from "./end_leases.js";
 import { age, count, pluralize, rate } from "./format.js";
 import { get } from "./http.js";
-import { queueLink } from "./links.js";
+import { queueLink, runningJobsLink } from "./links.js";
 import { may } from "./permissions.js";
 import { storeFilter, urlOf } from "./routing.js";
 import { Table } from "./table.js";
@@ -57,10 +57,11 @@ export const allWorkers = ({ filter: initial }) => {
         name: "worker",
         label: "Worker",
         value: (worker) => `${worker.silent ? 0 : mayHang(worker, worker.queue) ? 1 : 2} ${worker.worker}`,
-        cell: (worker) => [h("strong", { title: worker.worker }, worker.worker), h("span", { class: "note narrow" }, state(worker))],
+        cell: (worker) => [h("strong", { title: worker.worker }, worker.worker), h("span", { class: "note narrow" }, worker.version && `${worker.version} · `, state(worker))],
       },
+      { name: "version", label: "Version", kind: "version", value: (worker) => worker.version ?? "", cell: (worker) => worker.version ?? "–" },
       { name: "queue", label: "Queue", kind: "lead", value: (worker) => worker.queue, cell: (worker) => queueLink(worker.queue) },
-      { name: "holds", label: "Leased", number: true, kind: "lead", unit: "leased", value: (worker) => worker.holds, cell: (worker) => count(worker.holds) },
+      { name: "holds", label: "Leased", number: true, kind: "lead", unit: "leased", value: (worker) => worker.holds, cell: (worker) => runningJobsLink(worker.queue, worker) },
       { name: "since", label: "Leased for", number: true, value: (worker) => -(worker.holds_since_ms ?? Infinity), cell: (worker) => age(worker.holds_since_ms) },
       { name: "speed", label: "Lease rate", number: true, value: (worker) => worker.speed, cell: (worker) => (worker.speed === null ? "–" : rate(worker.speed)) },
       { name: "asked", label: "Status", kind: "phrase", value: (worker) => -(worker.waiting ? Infinity : worker.asked_at_ms), cell: state },

@@ -5,7 +5,7 @@ import { batchStatus, causesOfParts, deadLetterLinks, isWaiting, pendingParts, p
 import { causeList } from "./cause_list.js";
 import { currentCauses } from "./diagnostics_cache.js";
 import { fact, h, simpleTable } from "./dom.js";
-import { age, count, time } from "./format.js";
+import { age, count, inLocalTime, time } from "./format.js";
 import { get, path } from "./http.js";
 import { queueLink } from "./links.js";
 import { polled, scrollRegion } from "./polling.js";
@@ -17,7 +17,8 @@ const COLUMNS = { Message: "", Queue: "", State: "", Failures: "number" };
 const partState = (part) => {
   if (part.dead_letter) return h("span", { class: "problem" }, "dead letter");
   if (part.worker) return `leased by ${part.worker} for ${age(part.leased_at_ms)}`;
-  return part.due_ms ? `delayed until ${time(part.due_ms)}` : part.state;
+  if (!part.holds) return part.state; // the leader has an older version
+  return inLocalTime(part.holds.map((hold) => hold.text).join(", and ")) || "waits for a worker";
 };
 
 const partRow = (part) =>
@@ -26,7 +27,7 @@ const partRow = (part) =>
     { "data-key": part.id },
     h("td", {}, h("a", { href: urlOf("messages", part.id) }, part.id)),
     h("td", {}, queueLink(part.queue)),
-    h("td", {}, partState(part)),
+    h("td", { class: "wraps" }, partState(part)),
     h("td", { class: part.failures ? "number" : "number zero" }, count(part.failures)),
   );
 

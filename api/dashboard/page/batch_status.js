@@ -9,9 +9,12 @@ import { urlOf, withFilter } from "./routing.js";
 
 /** The run time of a part is shown from this long on. Only the cluster can tell whether the part is too slow. */
 const LONG_LEASE_MS = 300000;
-/** Types of causes that hold up the messages of one worker, and types that hold up all waiting messages of a queue. */
+/** Types of causes that hold up the messages of one worker. */
 const WORKER_CAUSES = new Set(["silent-worker", "long-lease", "blocked-group"]);
-const QUEUE_CAUSES = new Set(["no-consumer", "paused", "timed-pause"]);
+/** Type of a hold that stops a part, however many workers run -> the batch's state in words. Limits and delays are normal progress. */
+const STOPPING_HOLDS = { quarantine: "quarantine", paused: "paused", "paused-group": "paused group" };
+
+const stoppingHold = (part) => part.holds?.find((hold) => hold.type in STOPPING_HOLDS);
 
 export const isWaiting = (batch) => batch.left > 0 && !batch.ended_at_ms;
 
@@ -44,7 +47,9 @@ export const progressBar = (batch) => {
 const holdsUp = (cause, part) => {
   if (cause.queue !== part.queue || part.dead_letter) return false;
   if (cause.message === part.id || cause.type === "failing-queue") return true;
-  return part.state === "leased" ? WORKER_CAUSES.has(cause.type) && cause.worker === part.worker : QUEUE_CAUSES.has(cause.type);
+  if (part.state === "leased") return WORKER_CAUSES.has(cause.type) && cause.worker === part.worker;
+  const hold = stoppingHold(part);
+  return hold ? hold.type === "paused" && ["paused", "timed-pause"].includes(cause.type) : cause.type === "no-consumer";
 };
 
 /** Return the current causes of stuck work that hold up one of these parts, worst first. */
@@ -62,6 +67,8 @@ export const batchStatus = (batch, pending) => {
   if (batch.dead_letters) return { text: `${batch.dead_letters === batch.left ? "stuck" : "will get stuck"}: dead letters`, level: batch.dead_letters === batch.left ? "stuck" : "look" };
   const [cause] = causesOfParts(pending);
   if (cause) return { text: `${cause.level === "stuck" ? "stuck" : "held up"}: ${causeTitle(cause).toLowerCase()}`, level: cause.level };
+  const hold = pending?.parts.map(stoppingHold).find(Boolean);
+  if (hold) return { text: `held up: ${STOPPING_HOLDS[hold.type]}`, level: "look" };
   const since = Math.min(...(pending?.parts ?? []).map((part) => part.leased_at_ms ?? Infinity));
   if (Date.now() - since > LONG_LEASE_MS) return { text: `a part has run for ${age(since)}` };
   return { text: `waits for ${pluralize(batch.left, "part")}` };

@@ -1,9 +1,11 @@
-// Bulk actions on messages: delete, redrive or make ready the selected messages, or all matches of a search.
+// Actions on messages: cancel one, or delete, redrive or make ready the selected messages, or all matches of a search.
 
 import { field, notice, requestDialog } from "./dialog.js";
+import { h } from "./dom.js";
 import { count, pluralize } from "./format.js";
 import { path, request } from "./http.js";
 import { describeSearch, findMessages } from "./message_search.js";
+import { may } from "./permissions.js";
 
 /** Number of message ids in one request. */
 const IDS_PER_REQUEST = 500;
@@ -63,4 +65,18 @@ export const runBulkAction = async (queue, action, { ids, cursor, by: search, se
   const all = pluralize(targets.length, "message was", "messages were");
   notice(`${changed === targets.length ? "" : `${count(changed)} of `}${all} ${done}.`);
   return true;
+};
+
+/** Return the button that cancels a live message, if the token may do so. `changed` is called after the cancellation. */
+export const cancelMessageButton = (queue, message, changed) => {
+  const cancel = async () => {
+    const response = await requestDialog({
+      title: `Cancel ${message.id}?`,
+      text: message.state === "leased" ? "Its worker is told to stop. If it does not, it may still finish the work." : "The message is removed from its queue, and no worker gets it.",
+      button: "Cancel the message",
+      buildRequest: () => ({ method: "POST", path: path`v1/queues/${queue}/messages/${message.id}/cancel`, body: {} }),
+    });
+    if (response) changed();
+  };
+  return !message.cancelled && (may("consume", queue) || may("cancel", queue)) && h("button", { type: "button", class: "cancel", click: cancel }, "Cancel the message");
 };

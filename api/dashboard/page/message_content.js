@@ -24,7 +24,7 @@ const body = (message) => {
 };
 
 /** Split a stored progress value into the reported progress and the names of the job checkpoints. See `client/consuming/progress_record.py`. */
-const progressFacts = (stored) => {
+export const progressFacts = (stored) => {
   const members = rawMembersOf(stored);
   const checkpoints = members.get("raftq_checkpoints");
   if (!checkpoints?.text.startsWith("{")) return { progress: compact(stored) };

@@ -1,10 +1,11 @@
 // The history of one message, oldest event first: as a section of the message panel, and as a page with a shareable URL.
 
 import { h, render } from "./dom.js";
-import { count, time } from "./format.js";
+import { count, inLocalTime, time } from "./format.js";
 import { get, path } from "./http.js";
 import { queueLink } from "./links.js";
-import { messageContent } from "./message_content.js";
+import { cancelMessageButton } from "./message_actions.js";
+import { messageContent, progressFacts } from "./message_content.js";
 import { readMessage } from "./message_search.js";
 import { urlOf, withFilter } from "./routing.js";
 
@@ -15,46 +16,66 @@ const LEVELS = { failed: "look", expired: "look", rejected: "look", "dead-letter
 const load = (id) => get(path`v1/messages/${id}/story`);
 const hasEnded = ({ state }) => state === "acked" || state === "dead";
 
-const events = (history) =>
-  h(
+const eventRow = (event) => h("li", { class: LEVELS[event.did] }, h("span", { class: "dot" }), h("time", {}, time(event.at_ms)), h("span", { title: `${event.queue} ${event.id}` }, event.text));
+const untimedRow = (label, text, kind) => h("li", { class: kind }, h("span", { class: "dot" }), h("span", { class: "quiet" }, label), h("span", {}, text));
+const isFuture = (event) => event.did === "expires" || event.did === "delayed";
+
+/** List the past, the present and the future of a message. Job checkpoints have no times, and only `message` contains them. */
+const events = (history, message) => {
+  const checkpoints = message?.progress && progressFacts(message.progress).checkpoints;
+  const holds = (history.holds ?? []).filter((hold) => hold.type !== "delay"); // a delay is an event
+  return h(
     "ol",
     { class: "plain story" },
     history.earlier_attempts > 0 && h("li", { class: "quiet" }, h("span"), h("span"), `${count(history.earlier_attempts)} earlier attempts are not kept`),
-    history.events.map((event) => h("li", { class: LEVELS[event.did] }, h("span", { class: "dot" }), h("time", {}, time(event.at_ms)), h("span", { title: `${event.queue} ${event.id}` }, event.text))),
+    history.events.filter((event) => !isFuture(event)).map(eventRow),
+    checkpoints && untimedRow("so far", `passed the checkpoints: ${checkpoints}`),
+    holds.map((hold) => untimedRow("now", inLocalTime(hold.text), "look")),
+    history.events.filter(isFuture).map(eventRow),
+    (history.next_steps ?? []).map((step) => untimedRow(step.depth ? "then" : "next", `${"\u2003".repeat(Math.min(step.depth, 4))}${step.text}`, "next")),
   );
+};
 
 /** Return an element that shows the message's history once it has loaded. */
-export const messageHistory = (id) => {
+export const messageHistory = (id, message) => {
   const element = h("div", { role: "status" });
   const showError = (error) => render(element, h("p", { class: "quiet" }, error.message));
-  load(id).then((history) => render(element, events(history)), showError);
+  load(id).then((history) => render(element, events(history, message)), showError);
   return element;
 };
 
 export const messageHistoryPage = (id) => {
   const headline = h("h1", {}, "Looking for the message …");
   const about = h("p", { class: "quiet" });
+  const actions = h("div");
   const eventsSection = h("section", { class: "card told" });
   const content = h("section", { class: "card told" });
   eventsSection.hidden = content.hidden = true;
-  /** The message's id and state when its content was last loaded. */
+  /** The message, a summary of the history when it was last loaded, and a summary of the content that is shown. */
+  let message = null;
   let seen = null;
+  let shown = null;
   let timer = null;
 
   const draw = async () => {
     try {
       const history = await load(id);
-      render(headline, history.text);
+      render(headline, history.holds?.length ? inLocalTime(history.text) : history.text);
       const isLive = !hasEnded(history);
       const url = withFilter(urlOf("queues", history.queue), { state: "any", message: history.now_id });
       const other = history.now_id !== id && [isLive ? ", now with the id " : ", last with the id ", history.now_id];
       render(about, `Message ${id}`, other, " in ", queueLink(history.queue), isLive && [". ", h("a", { href: url }, "Open it there")]);
-      render(eventsSection, events(history));
+      render(eventsSection, events(history, message));
       eventsSection.hidden = false;
-      const now = `${history.now_id} ${history.state}`;
-      if (now !== seen) {
-        const message = await readMessage(history.queue, isLive ? history.now_id : id).catch(() => null);
-        seen = now;
+      const now = `${history.now_id} ${history.state} ${history.events.length} ${history.earlier_attempts}`;
+      // A running job saves checkpoints, which add no event.
+      if (now !== seen || history.state === "leased") message = await readMessage(history.queue, isLive ? history.now_id : id).catch(() => null);
+      seen = now;
+      render(eventsSection, events(history, message));
+      const summary = `${now} ${message?.id} ${message?.progress?.text}`;
+      if (summary !== shown) {
+        shown = summary;
+        actions.replaceChildren((isLive && message && !message.dead_letter && cancelMessageButton(history.queue, message, draw)) || "");
         // A completed message has no body any more, at most a result.
         content.hidden = !message || (!isLive && message.body.text === "null");
         if (!content.hidden) content.replaceChildren(h("div", {}, messageContent(message)));
@@ -70,7 +91,7 @@ export const messageHistoryPage = (id) => {
   return {
     title: id,
     hasHeading: true,
-    element: h("div", {}, h("div", { class: "verdict" }, headline, about), eventsSection, content),
+    element: h("div", {}, h("div", { class: "verdict" }, headline, about, actions), eventsSection, content),
     close: () => clearInterval(timer),
   };
 };

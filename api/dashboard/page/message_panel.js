@@ -4,6 +4,7 @@ import { notice, requestDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import { endLease } from "./end_leases.js";
 import { path, request } from "./http.js";
+import { cancelMessageButton } from "./message_actions.js";
 import { messageContent } from "./message_content.js";
 import { messageFields, readMessage } from "./message_form.js";
 import { messageHistory } from "./message_history.js";
@@ -47,15 +48,6 @@ export const messagePanel = (queue, message, { move, close, changed }) => {
     };
     return h("button", { type: "button", class: action === "delete" ? "danger" : null, click: onClick }, text);
   };
-  const cancel = async () => {
-    const response = await requestDialog({
-      title: `Cancel ${message.id}?`,
-      text: "Its worker is told to stop. If it does not, it may still finish the work.",
-      button: "Cancel the message",
-      buildRequest: () => ({ method: "POST", path: path`v1/queues/${queue}/messages/${message.id}/cancel`, body: {} }),
-    });
-    if (response) changed();
-  };
   const isEditable = ["ready", "delayed"].includes(message.state) && may("admin", queue);
   const error = lastError(message);
   return h(
@@ -76,14 +68,14 @@ export const messagePanel = (queue, message, { move, close, changed }) => {
     error && h("section", {}, h("h2", {}, "Last error"), h("p", { class: "problem error" }, error)),
     messageContent(message),
     h("h2", {}, h("a", { href: urlOf("messages", message.id) }, "What happened to it")),
-    messageHistory(message.id),
+    messageHistory(message.id, message),
     h(
       "div",
       { class: "buttons" },
       message.state === "leased" &&
         may("admin", queue) &&
         h("button", { type: "button", click: async () => (await endLease(queue, message.id)) && changed() }, "End the lease"),
-      message.state === "leased" && !message.cancelled && (may("consume", queue) || may("cancel", queue)) && h("button", { type: "button", click: cancel }, "Cancel the message"),
+      message.state === "leased" && cancelMessageButton(queue, message, changed),
       isEditable && message.state === "delayed" && actionButton("ready", "Make ready now"),
       isEditable && message.dead_letter && actionButton("redrive", "Redrive"),
       isEditable && h("button", { type: "button", click: async () => (await sendAgain(queue, message)) && changed() }, "Edit and send again"),

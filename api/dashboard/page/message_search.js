@@ -1,4 +1,4 @@
-// Finds messages in one queue: by id, or by state, text, failure reason, group key and batch.
+// Finds messages in one queue: by id, or by state, text, failure reason, group key, batch and worker.
 
 import { get, path } from "./http.js";
 import { RawJson } from "./lossless_json.js";
@@ -23,14 +23,15 @@ export const readMessage = async (queue, id) => {
 export const CONDITIONS = {
   group: (group) => `in the group “${group}”`,
   batch: (batch) => `in the batch “${batch}”`,
+  worker: (worker) => `leased by “${worker}”`,
   reason: (reason) => `failed like “${reason}”`,
 };
 
 /** Describe a search in words, such as “All ready messages of mail with “4711””. */
-export const describeSearch = (queue, { state, text, reason, group, batch }) => {
+export const describeSearch = (queue, { state, text, reason, group, batch, worker }) => {
   if (isMessageId(text)) return `The message ${text} of ${queue}.`;
   const kind = state === "any" ? "" : `${state} `;
-  const conditions = [group && CONDITIONS.group(group), batch && CONDITIONS.batch(batch), text && `with “${text}”`, reason && `that ${CONDITIONS.reason(reason)}`];
+  const conditions = [group && CONDITIONS.group(group), batch && CONDITIONS.batch(batch), worker && CONDITIONS.worker(worker), text && `with “${text}”`, reason && `that ${CONDITIONS.reason(reason)}`];
   return `${[`All ${kind}messages of ${queue}`, ...conditions.filter(Boolean)].join(" ")}.`;
 };
 

@@ -43,13 +43,13 @@ export const groups = (queue) => {
     h(
       "tr",
       { "data-key": group.group },
-      h("td", { class: "body", title: group.group }, groupLink(group)),
+      h("td", { class: "body group-key", title: group.group }, groupLink(group)),
       (isLimited ? [group.ready, group.blocked, group.leased, group.delayed] : [group.ready, group.leased]).map((value) => h("td", { class: value ? "number" : "number zero" }, count(value))),
-      h("td", {}, group.pause && h("span", { class: "note look" }, pauseText(group.pause)), group.pause && " ", firstMessage(group)),
+      h("td", { class: "wraps" }, group.pause && h("div", { class: "level look" }, pauseText(group.pause)), firstMessage(group)),
       h("td", { class: "number" }, age(group.leased_at_ms)),
       h(
         "td",
-        {},
+        { class: "row-buttons" },
         group.message && may("admin", queue) && Date.now() - group.leased_at_ms > END_BUTTON_DELAY_MS && h("button", { click: end(group.message) }, "End lease"),
         group.pause && may("admin", queue) && h("button", { click: resume(group.group) }, "Resume"),
       ),

@@ -3,7 +3,7 @@
 import { currentCauses } from "./diagnostics_cache.js";
 import { causeTitle } from "./cause_types.js";
 import { h, render } from "./dom.js";
-import { age, count, inLocalTime, pluralize, rate } from "./format.js";
+import { age, bytes, count, inLocalTime, pluralize, rate } from "./format.js";
 import { queueLink } from "./links.js";
 import { live, rateOf } from "./live_state.js";
 import { may } from "./permissions.js";
@@ -40,6 +40,7 @@ export const queues = (params) => {
       { ...number("ready", "Ready"), kind: "lead", unit: "ready" },
       number("leased", "Leased"),
       number("delayed", "Delayed"),
+      { ...number("bytes", "Size"), kind: "size", cell: (queue) => bytes(queue.bytes) },
       { name: "oldest", label: "Oldest", number: true, kind: "lead", unit: "oldest", value: (queue) => -(queue.oldest_ready_ms ?? Infinity), cell: (queue) => age(queue.oldest_ready_ms) },
       speed("enqueued", "Enqueued"),
       speed("acked", "Acked"),

@@ -17,10 +17,10 @@ const STATES = ["ready", "leased", "delayed", "any"];
 const OPTIONAL_COLUMNS = { Group: (message) => message.group, "Last error": lastError, Failures: (message) => message.failures };
 const COLUMNS = { Selected: "check", Id: "id", Body: "", Group: "group", State: "state", "Last error": "error", Failures: "number", Age: "number" };
 
-/** Return the tab. `initial` is the filter from the URL: state, search text, reason, group, batch, and the `message` that is open. */
+/** Return the tab. `initial` is the filter from the URL: state, search text, reason, group, batch, worker, and the `message` that is open. */
 export const messages = (queue, initial) => {
   if (!may("read", queue)) return { element: h("p", { class: "quiet" }, "This token may not read messages of this queue.") };
-  const parseSearch = ({ state, text = "", reason = "", group = "", batch = "" }) => ({ state: STATES.includes(state) ? state : "ready", text: text.trim(), reason, group, batch });
+  const parseSearch = ({ state, text = "", reason = "", group = "", batch = "", worker = "" }) => ({ state: STATES.includes(state) ? state : "ready", text: text.trim(), reason, group, batch, worker });
   /** `wanted` is the search that the user has entered, and `shown` the search whose results are listed. They differ while a search runs. */
   let wanted = parseSearch(initial);
   let shown = null;
@@ -115,7 +115,7 @@ export const messages = (queue, initial) => {
   const drawStates = () => {
     const counts = live.queues.get(queue);
     const label = (state) => (state === "any" ? "all" : counts ? `${state} ${count(counts[state])}` : state);
-    const choose = (state) => () => setSearch({ ...wanted, state }, load);
+    const choose = (state) => () => setSearch({ ...wanted, state, worker: state === "leased" ? wanted.worker : "" }, load);
     const button = (state) => h("button", { "data-key": state, "aria-pressed": String(state === wanted.state), click: choose(state) }, label(state));
     render(states, STATES.map(button));
     const remove = (name) => () => setSearch({ ...wanted, [name]: "" }, load);

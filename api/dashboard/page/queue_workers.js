@@ -4,12 +4,13 @@ import { h, simpleTable } from "./dom.js";
 import { endLeases } from "./end_leases.js";
 import { age, count } from "./format.js";
 import { get, path } from "./http.js";
+import { runningJobsLink } from "./links.js";
 import { may } from "./permissions.js";
 import { polled, scrollRegion } from "./polling.js";
 import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 import { workerState } from "./worker_state.js";
 
-const COLUMNS = { Worker: "", Status: "", Leased: "number", "Leased for": "number", "Total deliveries": "number", Actions: "" };
+const COLUMNS = { Worker: "", Version: "", Status: "", Leased: "number", "Leased for": "number", "Total deliveries": "number", Actions: "" };
 const PRODUCER_COLUMNS = { Program: "", Token: "", Messages: "number" };
 
 const producers = async (queue) => {
@@ -29,8 +30,9 @@ export const workers = (queue) => {
       "tr",
       { "data-key": worker.worker },
       h("td", {}, worker.worker),
+      h("td", {}, worker.version ?? "–"),
       h("td", {}, workerState(worker, queue)),
-      [count(worker.holds), age(worker.holds_since_ms), count(worker.leased)].map((text) => h("td", { class: "number" }, text)),
+      [runningJobsLink(queue, worker), age(worker.holds_since_ms), count(worker.leased)].map((text) => h("td", { class: "number" }, text)),
       h("td", {}, worker.holds > 0 && may("admin", queue) && h("button", { click: end(worker.worker) }, "End leases")),
     );
   const tab = polled(async () => {

@@ -25,10 +25,10 @@ from raftq.api.monitoring.causes.cause_types import (
 from raftq.api.monitoring.causes.consumer_activity import ConsumerActivity
 from raftq.api.monitoring.causes.worker_rules import LeaseFacts, Workload
 from raftq.api.monitoring.failure_reasons import MESSAGES_MAX, ReasonCount
-from raftq.queues.features.groups.group_reads import LargestGroup
 from raftq.queues.features.pauses import Pause
 from raftq.queues.features.schedules.schedules import ScheduleRecord
-from raftq.queues.views.diagnostics import ExhaustedRateLimit, FailingMessage, PausedGroups, QueueDiagnostics
+from raftq.queues.views.diagnostics import FailingMessage, PausedGroups, QueueDiagnostics
+from raftq.queues.views.holds import Hold, LargestGroup
 
 #: A queue is stuck when its messages have waited for this time without a consumer.
 NO_CONSUMER_MS: Final = 300_000
@@ -194,6 +194,8 @@ def _throughput_advice(queue: QueueDiagnostics) -> str:
         return "Resume the queue. More workers do not help while it is paused."
     if queue.holds_dead_letters:
         return "Redrive or delete its dead letters."
+    if queue.ready and _paused_count(queue) == queue.ready:
+        return "Resume its paused groups. More workers do not help while they are paused."
     if queue.ready and (queue.reached_max_leased is not None or queue.rate is not None or queue.blocked == queue.ready):
         return f"More workers do not help, because the queue is limited by {limits}."
     if queue.delayed and not queue.ready:
@@ -203,6 +205,7 @@ def _throughput_advice(queue: QueueDiagnostics) -> str:
 
 
 def _large_group_cause(facts: QueueFacts, largest: LargestGroup) -> Finding:
+    noun = "unpaused group" if largest.has_paused_others else "group"
     return make_finding(
         "large-group",
         facts.queue.key,
@@ -211,7 +214,7 @@ def _large_group_cause(facts: QueueFacts, largest: LargestGroup) -> Finding:
         group=largest.group,
         has=f"{largest.ready:,}",
         ready=f"{facts.queue.ready:,}",
-        others="other group is" if largest.others == 1 else f"other {largest.others:,} groups are",
+        others=f"other {noun} is" if largest.others == 1 else f"other {largest.others:,} {noun}s are",
         advice="" if facts.queue.limits else " More workers would empty the queue sooner.",
     )
 
@@ -221,9 +224,9 @@ def has_old_backlog(queue: QueueDiagnostics, now_ms: int) -> bool:
     return queue.oldest_ready_ms is not None and now_ms - queue.oldest_ready_ms >= NO_CONSUMER_MS
 
 
-def _rate_limit_cause(facts: QueueFacts, rate: ExhaustedRateLimit) -> Finding:
+def _rate_limit_cause(facts: QueueFacts, rate: Hold) -> Finding:
     waiting, window_ms = facts.queue.ready, rate.window_ms
-    limit = format_count(rate.limit, "message", "messages") + (" of a group" if rate.per_group else "")
+    limit = format_count(rate.limit, "message", "messages") + (" of a group" if rate.type == "group-rate-limit" else "")
     return make_finding(
         "rate-limit",
         facts.queue.key,
@@ -270,7 +273,7 @@ def _no_consumer_cause(facts: QueueFacts) -> Finding | None:
         not facts.detailed or (consumers.last_request_ms is not None and now_ms - since_ms < _POLL_GAP_MS)
     ):
         return None
-    waiting = queue.ready - queue.blocked
+    waiting = queue.ready - _paused_count(queue)  # a consumer would also reach the later messages of each group
     since = f"{'since' if known else 'at least since'} {format_time(since_ms, now_ms)}"
     return make_finding(
         "no-consumer",

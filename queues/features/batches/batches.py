@@ -501,6 +501,14 @@ class Batches(Feature):
         record = None if value is None else decode_parts(value)
         return record if record and keys.position_of(position)[1] < keys.position_of(key)[1] + record.count else None
 
+    def batches_of(self, position: MessagePosition) -> Iterator[BatchRecord]:
+        """Yield the batches that wait for a live message: first the unnamed batch of its own follow-ups, if any."""
+        for _, parts in self._overlapping_parts(*position, 1):
+            record = self._read_or_none(parts.batch)
+            while record is not None and record.ended_ms is None:
+                yield record
+                record = None if record.parent is None else self._read_or_none(record.parent[0])
+
     def named_parts(self, queue: int, priority: int, first: int, count: int) -> Iterator[tuple[int, str]]:
         """Yield (offset from `first`, batch key) for each of these messages that belongs to a batch.
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice, takewhile
 from operator import gt
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from raftq.queues import dedup, keys, message_format
 from raftq.queues.enqueue import Enqueue, Enqueued, in_request_order
@@ -14,6 +14,7 @@ from raftq.queues.features import message_options, partition_routing
 from raftq.queues.features.batches import cancellations, queues_with_parts
 from raftq.queues.features.batches.batches import PARTS, Batches, decode_parts
 from raftq.queues.features.batches.commands import InBatch
+from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.queues.features.message_options import EnqueueWithOptions, FollowUp
 from raftq.queues.features.partitions import Partitions
 from raftq.queues.features.results import Results, queues_in
@@ -21,6 +22,7 @@ from raftq.queues.reads import Reads
 from raftq.queues.ready_messages import floor_key
 from raftq.queues.records import MessagePosition
 from raftq.replication.state_machine import Meta
+from raftq.requests import When
 
 #: `parts_to_cancel` stops after it has read blocks of this size.
 CANCEL_BYTES_MAX = 2 * 1024 * 1024
@@ -31,6 +33,17 @@ class PendingPart(NamedTuple):
     queue: str
     position: MessagePosition
     is_dead_letter: bool
+
+
+class NextStep(NamedTuple):
+    """A follow-up message that has not been sent yet."""
+
+    queue: str
+    when: When
+    #: What the follow-up waits for: the message itself, its batch, or another follow-up.
+    after: Literal["message", "batch", "step"]
+    #: Number of follow-ups that come before it in its chain.
+    depth: int
 
 
 class PartReads(Reads):
@@ -117,6 +130,11 @@ class PartReads(Reads):
         found = self._state.component(Batches).find(key)
         return [] if found is None else list(flatten_follow_ups(found[1].then))
 
+    def next_steps(self, position: MessagePosition) -> Iterator[NextStep]:
+        """Yield the follow-ups of a live message, and then the follow-ups of its batch, depth first."""
+        for record in self._state.component(Batches).batches_of(position):
+            yield from _steps(record.then, "batch" if record.key else "message", 0)
+
     def _names_cancelled_batch(self, command: Enqueue) -> bool:
         pending = [applied.option for applied in command.options] if isinstance(command, EnqueueWithOptions) else []
         while pending:
@@ -162,6 +180,17 @@ class PartReads(Reads):
         return Enqueued(
             0, None, [(*message[1:], True) for message in ordered], queue_numbers=[message[0] for message in ordered]
         )
+
+
+def _steps(then: Sequence[FollowUp], after: Literal["message", "batch", "step"], depth: int) -> Iterator[NextStep]:
+    default: When = "always" if after == "batch" else "succeeded"
+    for follow_up in then:
+        options = [message_options.decode(raw) for raw in follow_up.options]
+        when = next((option.when for option in options if isinstance(option, SendCondition)), default)
+        yield NextStep(follow_up.queue, when, after, depth)
+        for option in options:
+            if isinstance(option, InBatch):
+                yield from _steps(option.then, "step", depth + 1)
 
 
 def flatten_follow_ups(then: Sequence[FollowUp]) -> Iterator[FollowUp]:

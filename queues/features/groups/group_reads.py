@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import NamedTuple
 
 from raftq.queues.features.groups.fair_queues import FairQueues
 from raftq.queues.features.groups.fair_rotation import Rotation
@@ -13,23 +12,11 @@ from raftq.queues.features.groups.tables import GroupRecord
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueRecord
 
-#: `largest_group` reports nothing for a queue with more groups than this.
-_GROUPS_MAX = 500
-
 
 def sort_key(group: str) -> tuple[int, bytes]:
     """Return a sort key that orders group keys as the tables do: by length, then by bytes."""
     key = group.encode()
     return len(key), key
-
-
-class LargestGroup(NamedTuple):
-    """The group that has more than half of a queue's ready messages."""
-
-    group: str
-    ready: int
-    #: Number of other groups with ready messages.
-    others: int
 
 
 class GroupReads(Reads):
@@ -92,16 +79,3 @@ class GroupReads(Reads):
             yield from islice(
                 (block.enqueued_at_ms for block, offset in in_main_list if group in block.groups()[offset:]), 1
             )
-
-    def largest_group(self, key: str) -> LargestGroup | None:
-        """Return the group that has more than half of the ready messages of a fair queue, provided that other groups
-        are waiting too.
-        """
-        queue = self._state.queues.peek(key)
-        if queue is None or not self._state.component(Rotation).is_active(queue):
-            return None
-        found = [(record.eligible + record.blocked, group) for group, record in self.groups(key, _GROUPS_MAX + 1)]
-        count, group = max(found, default=(0, ""))
-        others = sum(ready > 0 for ready, _ in found) - 1
-        is_largest = group and others > 0 and count * 2 > queue.ready and len(found) <= _GROUPS_MAX
-        return LargestGroup(group, count, others) if is_largest else None

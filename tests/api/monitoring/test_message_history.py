@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from raftq.queues import message_format
+from raftq.queues.commands import VERSION_MAX
 from raftq.queues.features import message_history
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
@@ -158,3 +159,17 @@ async def test_a_signed_message_is_leased_like_any_other(client: Client, body: s
     reply = await client("POST", f"{JOBS}/lease", {"max": 3}, headers=bearer(client, "consume:*"))
     assert reply.data.count(b'"body":%b,' % body.encode()) == 2
     assert [one["group"] for one in reply.json["messages"]] == [None, None, "g"]
+
+
+async def test_holds_and_next_steps_name_only_what_the_token_may_see(client: Client) -> None:
+    client.replica.apply(SetVersion(VERSION_MAX))
+    ops = Someone(client)
+    await ops("PUT", JOBS, {"max_leased_per_group": 1})
+    await ops("PUT", "/v1/batches/import", {})
+    message = {"body": 1, "group": "acme", "batch": "import", "then": [{"queue": "payroll", "body": 2}]}
+    [sent] = (await ops("POST", f"{JOBS}/messages", message))["messages"]
+    await ops("POST", f"{JOBS}/pause", {"group": "acme"})
+    [part] = (await Someone(client, "produce:*")("GET", "/v1/batches/import/pending"))["parts"]
+    assert part["holds"] == [{"type": "paused-group", "text": "its group is paused", "until_ms": None}]
+    [step] = (await Someone(client, "consume:jobs").story(sent["id"]))["next_steps"]
+    assert (step["queue"], step["text"]) == (None, "if it succeeds: a job in another queue")

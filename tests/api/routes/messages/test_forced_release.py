@@ -146,6 +146,7 @@ async def test_a_worker_that_hangs_stays_in_the_list_of_consumers(eight: Client)
         "asked_at_ms": begun_ms + 5_000,
         "holds": 2,
         "holds_since_ms": begun_ms,
+        "version": None,
     }
     await end(eight, worker="hangs")
     assert (await eight("GET", f"{QUEUE}/consumers")).json["consumers"] == []
