@@ -183,7 +183,14 @@ ROUTES: tuple[Route, ...] = (
     ),
     get("queues", "/v1/queues", queues.list_all, LISTED, resp.QueuePage, query=f"{PAGE} prefix stats"),
     post("messages", MESSAGES, enqueue.enqueue, PRODUCE, req.ENQUEUE, {201: resp.EnqueueResponse}, large_body=True),
-    get("messages", MESSAGES, message_search.peek, READ, resp.MessagePage, query=f"{SEARCH} batch group state wait"),
+    get(
+        "messages",
+        MESSAGES,
+        message_search.peek,
+        READ,
+        resp.MessagePage,
+        query=f"{SEARCH} batch group worker state wait",
+    ),
     get("all_messages", "/v1/messages", message_search.find, TOKEN, message_search.SearchResponse, query=SEARCH),
     get(
         "stories",

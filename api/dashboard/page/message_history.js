@@ -17,7 +17,7 @@ const load = (id) => get(path`v1/messages/${id}/story`);
 const hasEnded = ({ state }) => state === "acked" || state === "dead";
 
 const eventRow = (event) => h("li", { class: LEVELS[event.did] }, h("span", { class: "dot" }), h("time", {}, time(event.at_ms)), h("span", { title: `${event.queue} ${event.id}` }, event.text));
-const untimedRow = (label, text, kind) => h("li", { class: kind }, h("span", { class: "dot" }), h("span", { class: "quiet" }, label), h("span", {}, text));
+const untimedRow = (label, text, kind) => h("li", { class: kind }, h("span", { class: "dot" }), h("small", { class: "quiet" }, label), h("span", {}, text));
 const isFuture = (event) => event.did === "expires" || event.did === "delayed";
 
 /** List the past, the present and the future of a message. Job checkpoints have no times, and only `message` contains them. */

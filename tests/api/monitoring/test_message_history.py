@@ -173,3 +173,13 @@ async def test_holds_and_next_steps_name_only_what_the_token_may_see(client: Cli
     assert part["holds"] == [{"type": "paused-group", "text": "its group is paused", "until_ms": None}]
     [step] = (await Someone(client, "consume:jobs").story(sent["id"]))["next_steps"]
     assert (step["queue"], step["text"]) == (None, "if it succeeds: a job in another queue")
+
+
+async def test_the_leased_messages_of_one_worker_can_be_listed(client: Client) -> None:
+    ada, bob = Someone(client, name="ada"), Someone(client, name="bob")
+    for body, worker in enumerate([ada, bob]):
+        await worker("POST", f"{JOBS}/messages", {"body": body})
+        await worker("POST", f"{JOBS}/lease", {})
+    [found] = (await ada("GET", f"{JOBS}/messages?state=leased&worker=bob"))["messages"]
+    assert found["body"] == 1
+    assert (await client("GET", f"{JOBS}/messages?worker=bob", headers=bearer(client, "consume:*"))).status == 422
