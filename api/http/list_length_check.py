@@ -6,7 +6,9 @@ item over the limit.
 
 from __future__ import annotations
 
+from functools import cache
 from itertools import takewhile
+from types import GenericAlias
 from typing import Any
 
 import msgspec
@@ -22,32 +24,25 @@ _ITEMS_MAX = 1000
 _TOO_LONG = "Expected `array` of at most length"
 
 
+@cache
 def _array(length_max: int) -> Any:
     """Return the type of an array that msgspec stops reading after `length_max` items."""
     fields = [(f"item_{number}", msgspec.Raw, msgspec.Raw()) for number in range(length_max)]
     return msgspec.defstruct("_Items", fields, array_like=True, forbid_unknown_fields=True, gc=False)
 
 
-_Items: Any = _array(_ITEMS_MAX)
-#: A transaction may have an operation for each of its messages, and one for each of its receipts.
-_Operations: Any = _array(2 * _ITEMS_MAX)
-
-
-class _Lists(msgspec.Struct, gc=False):
-    messages: _Items | None = None
-    receipts: _Items | None = None
-    results: _Items | None = None
-    operations: _Operations | None = None
-
-
-#: Two decoders for each format: one for a whole request, and one for an operation of a transaction.
-_json = msgspec.json.Decoder(_Lists), msgspec.json.Decoder(dict[str, _Lists])
-_msgpack = msgspec.msgpack.Decoder(_Lists), msgspec.msgpack.Decoder(dict[str, _Lists])
+@cache
+def _lists() -> Any:
+    """Return the type of the lists in a request. It takes 1 MiB, and most nodes never get so large a request."""
+    fields = [(name, _array(_ITEMS_MAX) | None, None) for name in ("messages", "receipts", "results")]
+    # A transaction may have an operation for each of its messages, and one for each of its receipts.
+    return msgspec.defstruct("_Lists", [*fields, ("operations", _array(2 * _ITEMS_MAX) | None, None)], gc=False)
 
 
 def check(data: bytes | msgspec.Raw, content_type: str) -> None:
     """Raises Problem 413 for a list that is too long. Other errors are left to the decoder of the request."""
-    request, operation = _json if content_type is JSON else _msgpack
+    decoder: Any = msgspec.json.Decoder if content_type is JSON else msgspec.msgpack.Decoder
+    request, operation = decoder(_lists()), decoder(GenericAlias(dict, (str, _lists())))
     items = 0
     try:
         for raw_operation in _present(request.decode(data).operations):
@@ -60,7 +55,7 @@ def check(data: bytes | msgspec.Raw, content_type: str) -> None:
             raise _too_long() from None
 
 
-def _present(items: _Items | None) -> list[msgspec.Raw]:
+def _present(items: msgspec.Struct | None) -> list[msgspec.Raw]:
     return [] if items is None else list(takewhile(len, astuple(items)))
 
 

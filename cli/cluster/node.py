@@ -72,6 +72,23 @@ def hide_packages(*packages: str) -> Iterator[None]:
             del sys.modules[name]
 
 
+@contextmanager
+def hide_system_certificates() -> Iterator[None]:
+    """Keep OpenSSL from loading the system's CA certificates within the `with` block.
+
+    When aiohttp is imported, it loads them twice for its HTTP client, which no node uses. That costs 2 MiB of memory.
+    """
+    before = os.environ.get("SSL_CERT_FILE")
+    os.environ["SSL_CERT_FILE"] = os.devnull
+    try:
+        yield
+    finally:
+        if before is None:
+            del os.environ["SSL_CERT_FILE"]
+        else:
+            os.environ["SSL_CERT_FILE"] = before
+
+
 @click.command()
 @setting_flags
 @click.option("--until-stdin-closes", is_flag=True, help="Stop when standard input closes, as when the parent ends.")
@@ -83,7 +100,7 @@ def node(config_file: Path | None, until_stdin_closes: bool, **flags: str | None
     """
     node_config = load_config(config_file, flags)
     gc.set_threshold(100_000)  # the imports create many objects and little garbage; a started node sets its own limit
-    with hide_packages("rich", "cryptography"):
+    with hide_packages("rich", "cryptography", "greenlet"), hide_system_certificates():
         from raftq.node import main  # slow to import, so invalid settings are reported first
 
     return main.run(node_config, until_stdin_closes=until_stdin_closes)

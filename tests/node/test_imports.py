@@ -9,13 +9,16 @@ import pytest
 UNNEEDED = {"aiohttp.web", "cryptography.fernet", "rich.console"}
 #: Import what `raftq node` does. Its settings are missing, so it ends there.
 PROGRAM = """
-import sys
+import os, sys
+before = dict(os.environ)
 from raftq.cli import main
 from raftq.cli.cluster import node
 node.load_config = lambda *_: None
 try:
     node.node.callback(None, False)
 except AttributeError:
+    assert not sys.modules["aiohttp.connector"]._SSL_CONTEXT_VERIFIED.get_ca_certs()
+    assert os.environ == before
     print(*sys.modules)
 """
 
