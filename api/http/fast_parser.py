@@ -21,7 +21,7 @@ from raftq.api.http.headers import FOR, FORWARD, FORWARDED, NAMESPACE, WAITED, W
 from raftq.api.interfaces import ClientConnection
 
 _REQUEST_LINE: Final = re.compile(r"(GET|HEAD|POST|PUT|DELETE) (/[!-~]*) HTTP/1\.1")
-_FIELD: Final = re.compile(r"([!#$%&'*+.^_`|~0-9A-Za-z-]+):([\t -~]*)")
+_NAME: Final = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 #: A request head (request line and headers) up to this size is cached as a whole, including the headers that vary
 #: between requests. Larger heads contain an AWS signature, which differs in every request, so caching them would not
 #: help.
@@ -126,14 +126,14 @@ def _parse_head(data: bytes, fields_max: int) -> Head | None:
 
     Each line is cached by itself, so a head costs little more than its new lines.
     """
-    request_line, *lines = data[:-4].decode("latin-1").split("\r\n")
-    if not 0 < len(lines) <= fields_max:
-        return None
     try:
-        fields, common_lines = zip(*map(_parse_field, lines), strict=True)
+        lines = data[:-4].decode("ascii").split("\r\n")
+        if len(lines) > 1 + fields_max:
+            return None
+        fields = list(map(_parse_field, lines[1:]))
     except ValueError:
         return None
-    repeated = _parse_common_head(request_line, *filter(None, common_lines))
+    repeated = _parse_common_head(lines[0], *[field for field in fields if field[0] in COMMON_HEADERS])
     headers = CIMultiDict(fields)
     length = ",".join(headers.getall(hdrs.CONTENT_LENGTH, ("0",)))
     if repeated is None or len(length) > _LENGTH_DIGITS_MAX or not length.isdecimal():
@@ -145,29 +145,30 @@ _parse_head_cached: Final = lru_cache(256)(_parse_head)
 
 
 @lru_cache(1024)
-def _parse_field(line: str) -> tuple[tuple[str, str], str]:
-    """Return (name, value) of a header, and its line if it is one of the `COMMON_HEADERS`, or else "".
-
-    Raises ValueError if aiohttp must parse the request instead.
-    """
-    match = _FIELD.fullmatch(line)
-    if match is None:
+def _parse_field(line: str) -> tuple[str, str]:
+    """Return (name in lower case, value) of a header. Raises ValueError if aiohttp must parse the request instead."""
+    name, value = line.split(":", 1)
+    if not value.isprintable():
         raise ValueError
-    name, value = match.groups()
-    plain = name.lower()
-    if plain[:5] == "raftq" and plain not in _KNOWN:
+    return _parse_name(name), value.strip()
+
+
+@lru_cache(128)
+def _parse_name(text: str) -> str:
+    name = text.lower()
+    if not _NAME.fullmatch(name) or (name.startswith("raftq") and name not in _KNOWN):
         raise ValueError
-    return (name, value.strip()), line if plain in COMMON_HEADERS else ""
+    return name
 
 
-@lru_cache(1024)
-def _parse_common_head(request_line: str, *lines: str) -> CommonHead | None:
-    """Parse the request line and the valid lines of the `COMMON_HEADERS`. Return None to fall back to aiohttp."""
+@lru_cache(512)
+def _parse_common_head(request_line: str, *fields: tuple[str, str]) -> CommonHead | None:
+    """Parse the request line and the `COMMON_HEADERS`. Return None to fall back to aiohttp."""
     match = _REQUEST_LINE.fullmatch(request_line)
     if match is None:
         return None
     method, target = match.groups()
-    headers = CIMultiDict([_parse_field(line)[0] for line in lines])
+    headers = CIMultiDict(fields)
     for name in _SLOW_PATH_HEADERS:
         if name in headers:
             return None

@@ -74,12 +74,8 @@ class Response(Struct):
     def _head(self, request: Request, body_bytes: int) -> bytes:
         self.keep_alive = request.keep_alive and not self.close
         plain = self.keep_alive and not self.headers and request.version != HttpVersion10
-        return b"%b%b%b%b\r\n" % (
-            common_header_lines(self.status, self.content_type, self.caching),
-            _date(int(time.time())),
-            b"" if plain else self._extra_headers(),
-            b"Content-Length: %d\r\n" % body_bytes if body_bytes or self.status not in _BODILESS else b"",
-        )
+        arguments = self.status, self.content_type, self.caching, int(time.time()), body_bytes
+        return _plain_head(*arguments) if plain else _encode_head(*arguments, self._extra_headers())
 
     def _extra_headers(self) -> bytes:
         text = ""
@@ -122,6 +118,15 @@ def common_header_lines(status: int, content_type: str, caching: str = NO_STORE)
     type_line = f"Content-Type: {content_type}\r\n" if content_type else ""
     phrase = _PHRASES.get(status, "")
     return f"HTTP/1.1 {status} {phrase}\r\nServer: raftq\r\nCache-Control: {caching}\r\n{type_line}".encode()
+
+
+def _encode_head(status: int, content_type: str, caching: str, second: int, size: int, extra: bytes = b"") -> bytes:
+    length = b"Content-Length: %d\r\n" % size if size or status not in _BODILESS else b""
+    return b"".join((common_header_lines(status, content_type, caching), _date(second), extra, length, b"\r\n"))
+
+
+#: The responses to enqueues and acks have only a few different sizes.
+_plain_head: Final = lru_cache(256)(_encode_head)
 
 
 @lru_cache(2)

@@ -13,6 +13,7 @@ from __future__ import annotations
 import hmac
 from collections.abc import Iterable
 from contextlib import nullcontext, suppress
+from functools import lru_cache
 
 from aiohttp import hdrs
 
@@ -33,6 +34,8 @@ PROTOCOL = "raftq.token."
 #: Digest to compare with when the token id is unknown, to keep the timing constant. No known secret has this digest.
 _DUMMY_DIGEST = bytes(32)
 
+#: Routes with these permissions may be served without a bearer token.
+_EXEMPT = (Permission.NOTHING, Permission.HEALTH, Permission.SIGNATURE)
 _SCOPES: dict[Permission, Required | None] = {
     Permission.PRODUCE: "produce",
     Permission.CONSUME: "consume",
@@ -50,17 +53,15 @@ def authenticate(ctx: RequestContext, route: Route) -> None:
     `ctx.token` stays None if the route needs no token, or if this node does not know the token's id. Raises Problem
     401, or 503 while a snapshot replaces the tables.
     """
-    if _needs_nothing(ctx, route) or route.needs is Permission.SIGNATURE:
+    if route.needs in _EXEMPT and _is_exempt(ctx, route):
         return
-    presented = _token_from_headers(ctx, route)
+    token_id, digest = _token_from_headers(ctx, route)
     try:
-        record = ctx.node.replica.stale().token(presented.id)
+        record = ctx.node.replica.stale().token(token_id)
     except NotLeader:
         raise problems.no_leader() from None
     # Always compare a digest, so that timing does not reveal whether the token id exists.
-    same = hmac.compare_digest(
-        token_format.digest(presented.secret), _DUMMY_DIGEST if record is None else record.digest
-    )
+    same = hmac.compare_digest(digest, _DUMMY_DIGEST if record is None else record.digest)
     if record is None:
         return
     if not same:
@@ -96,7 +97,7 @@ async def authorize(ctx: RequestContext, route: Route, *, needs_leader: bool) ->
 
     Raises Problem 401 or 403, or 503 before the cluster has created its first token.
     """
-    if _needs_nothing(ctx, route) or route.needs is Permission.SIGNATURE:
+    if route.needs in _EXEMPT and _is_exempt(ctx, route):
         return
     if ctx.token is None and (needs_leader or not ctx.node.leads() or ctx.shared.elected_term):
         # The token may be too new for this node's tables: catch up with a linearizable read, and look it up again.
@@ -161,19 +162,22 @@ def check_token_still_valid(ctx: RequestContext) -> None:
 
 def _missing_token_problem(ctx: RequestContext, route: Route) -> Problem:
     """Return 401, or 503 if the client should retry. A restored cluster has other tokens before its first token."""
-    token = _token_from_headers(ctx, route)
-    is_pending = ctx.shared.is_first_token_pending(token.id, token_format.digest(token.secret))
+    is_pending = ctx.shared.is_first_token_pending(*_token_from_headers(ctx, route))
     if is_pending or not ctx.node.replica.stale().had_tokens():
         return problems.not_formed()
     return problems.unknown_credentials()
+
+
+def _is_exempt(ctx: RequestContext, route: Route) -> bool:
+    return _needs_nothing(ctx, route) or route.needs is Permission.SIGNATURE
 
 
 def _needs_nothing(ctx: RequestContext, route: Route) -> bool:
     return route.needs is Permission.NOTHING or (route.needs is Permission.HEALTH and "?" not in ctx.target)
 
 
-def _token_from_headers(ctx: RequestContext, route: Route) -> token_format.Token:
-    """Return the token in the Authorization header. Raises Problem 401.
+def _token_from_headers(ctx: RequestContext, route: Route) -> tuple[str, bytes]:
+    """Return the id and the digest of the token in the Authorization header. Raises Problem 401.
 
     A browser cannot set that header for a WebSocket, so there the token may also be sent as a subprotocol.
     """
@@ -183,12 +187,18 @@ def _token_from_headers(ctx: RequestContext, route: Route) -> token_format.Token
         offered = [name.strip() for name in request_headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL, "").split(",")]
         text = next((name.removeprefix(PROTOCOL) for name in offered if name.startswith(PROTOCOL)), "")
         scheme = "bearer"
-    token = token_format.parse(text.strip()) if scheme.lower() == "bearer" else None
+    return _id_and_digest(text.strip() if scheme.lower() == "bearer" else "")
+
+
+@lru_cache(1024)
+def _id_and_digest(text: str) -> tuple[str, bytes]:
+    """Raises Problem 401. The result depends only on the text: rights, revocation and expiry are never cached."""
+    token = token_format.parse(text)
     if token is None:
         raise _unauthorized(
             "Send a token, as Authorization: Bearer rq_... A cluster token makes them: POST /v1/tokens."
         )
-    return token
+    return token.id, token_format.digest(token.secret)
 
 
 def enter_namespace(ctx: RequestContext, record: TokenRecord) -> None:
