@@ -44,44 +44,8 @@ REQUESTS_LIMIT = "requests_max"
 
 
 class RequestContext:
-    #: The client's token. None until it is verified, and on nodes that require no tokens.
-    token: TokenRecord | None = None
-    #: None until routing has found the route.
-    route: Route | None = None
-    #: Path pattern of the route, such as `/v1/queues/{queue}`. Empty until the route is found.
-    pattern = ""
-    #: True if the route is for clients that cannot follow a redirect, so a follower serves the request itself.
-    proxied = False
-    #: The formats of the request body (empty: unsupported) and of the response: JSON or MSGPACK.
-    content_type = JSON
-    response_type = JSON
-    #: True if this node is a follower that forwards the request's commands or reads to the leader.
-    via_leader = False
-    #: True if the client was redirected to the leader.
-    redirected = False
-    #: True once a command of this request was committed and has changed something.
-    changed = False
-    #: The header `Rq-Attempt` of a write, and whether the cluster has checked it, which revokes the earlier attempts.
-    attempt: Attempt | None = None
-    is_attempt_checked = False
-    #: What to record in the log of operator actions. If None, the route's default action is recorded, provided that
-    #: `changed` is true.
-    activity: RequestActivity | None = None
-    #: How long a command or read that failed with NotLeader waits for a leader before it is retried (see
-    #: `leader_retries.py`). 0 means retry once without waiting, and None means never retry.
-    leader_wait_seconds: float | None = 0.0
-    #: The request body. Valid once `received` is true.
-    body = b""
-    received = False
-    #: Bytes charged to the client's memory budget until the request completes, for a large body or response.
-    _held_bytes = 0
-    #: Size so far of a response that is built incrementally (see `hold_response_bytes`).
-    _response_bytes = 0
-    #: How many units of the limit on requests in flight this request occupies: more for a larger body, and 0 if it is
-    #: not admitted or has released its permit.
-    _permit_weight = 0
-
     def __init__(self, shared: SharedState, connection: ClientConnection, request: Request) -> None:
+        # No attribute has a default in the class, because Python would not specialize the access to it.
         #: Monotonic time at which the request arrived. Reset to 0 once `ApiCounters.parse_seconds` has recorded it.
         self.arrived_at = monotonic()
         self.shared = shared
@@ -97,6 +61,43 @@ class RequestContext:
         #: The decoded path parameters in order, and the query parameters.
         self.parameters: list[str] = []
         self.query: dict[str, str] = {}
+        #: The client's token. None until it is verified, and on nodes that require no tokens.
+        self.token: TokenRecord | None = None
+        #: None until routing has found the route.
+        self.route: Route | None = None
+        #: Path pattern of the route, such as `/v1/queues/{queue}`. Empty until the route is found.
+        self.pattern = ""
+        #: True if the route is for clients that cannot follow a redirect, so a follower serves the request itself.
+        self.proxied = False
+        #: The formats of the request body (empty: unsupported) and of the response: JSON or MSGPACK.
+        self.content_type = JSON
+        self.response_type = JSON
+        #: True if this node is a follower that forwards the request's commands or reads to the leader.
+        self.via_leader = False
+        #: True if the client was redirected to the leader.
+        self.redirected = False
+        #: True once a command of this request was committed and has changed something.
+        self.changed = False
+        #: The header `Rq-Attempt` of a write, and whether the cluster has checked it, which revokes the earlier
+        #: attempts.
+        self.attempt: Attempt | None = None
+        self.is_attempt_checked = False
+        #: What to record in the log of operator actions. If None, the route's default action is recorded, provided that
+        #: `changed` is true.
+        self.activity: RequestActivity | None = None
+        #: How long a command or read that failed with NotLeader waits for a leader before it is retried (see
+        #: `leader_retries.py`). 0 means retry once without waiting, and None means never retry.
+        self.leader_wait_seconds: float | None = 0.0
+        #: The request body. Valid once `received` is true.
+        self.body = b""
+        self.received = False
+        #: Bytes charged to the client's memory budget until the request completes, for a large body or response.
+        self._held_bytes = 0
+        #: Size so far of a response that is built incrementally (see `hold_response_bytes`).
+        self._response_bytes = 0
+        #: How many units of the limit on requests in flight this request occupies: more for a larger body, and 0 if it
+        #: is not admitted or has released its permit.
+        self._permit_weight = 0
         if isinstance(request, BufferedRequest):
             self.body, self.received, request.body = request.body, True, b""
         elif not self.target.startswith("/"):

@@ -75,7 +75,7 @@ async def propose(
         shared.attempt_epoch = reply.epoch
         raise problems.StaleAttempt(reply.epoch)
     ctx.is_attempt_checked = True
-    if isinstance(reply, replies.Refused):
+    if type(reply) is replies.Refused:
         raise problems.from_refusal(reply.reason, reply.detail, reply.queue or queue)
     assert isinstance(reply, kind), reply
     if isinstance(reply, replies.Enqueued):

@@ -199,6 +199,7 @@ def _call(body: bytes, content_type: str) -> RequestContext:
     call.request = SimpleNamespace(body_exists=True, headers={})
     call.content_type = call.response_type = content_type
     call.body, call.received = body, True
+    call.token = call.route = call.attempt = None
     call.parameters, call.query = ["q"], {}
     return call
 
