@@ -14,7 +14,7 @@ import { deleteQueue, enqueue, pauseText, purgeQueue, redriveAll, togglePause } 
 import { TABS } from "./queue_tabs.js";
 import { redriveProgress } from "./redrive_progress.js";
 import { undoOffer } from "./replays.js";
-import { urlOf } from "./routing.js";
+import { urlOf, withFilter } from "./routing.js";
 
 const POLL_MS = 3000;
 const largeScreen = matchMedia("(min-width: 720px) and (min-height: 900px)");
@@ -151,7 +151,9 @@ export const queue = (name, { parts, filter }) => {
       tab.update?.();
       if (!stats) {
         const partitions = Array.from({ length: settings?.partitions ?? 0 }, (_, index) => `${name}.${index}`);
-        const state = partitions.length ? fact("partitions", links(partitions)) : fact("state", "There is no such queue now.");
+        // Only partitions list messages, so a filter, such as the running jobs of a worker, is passed on to them.
+        const link = (partition, index) => [index > 0 && ", ", h("a", { class: "name", href: withFilter(urlOf("queues", partition), filter) }, partition)];
+        const state = partitions.length ? fact("partitions", partitions.map(link)) : fact("state", "There is no such queue now.");
         if (live.complete) render(numbers, state);
         if (live.complete && !partitions.length) render(timings);
         return;
