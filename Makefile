@@ -147,7 +147,7 @@ screenshots: $(INSTALLED)-browser ## Take the dashboard's pictures for the manua
 # $(call measure,COMMAND,VARIABLES). bench/DESIGN.md says what each benchmark measures and needs.
 measure = .venv/bin/python -m raftq.bench $(1) --data $(DATA) $(call flags,$(2))
 benchmark.load = $(call measure,load,SECONDS)
-benchmark.peers = $(call measure,peers,SECONDS ROUNDS) && $(call measure,peers-json,SECONDS ROUNDS)
+benchmark.peers = $(call measure,peers,SECONDS ROUNDS ROWS SOURCE) && $(call measure,peers-json,SECONDS ROUNDS)
 benchmark.failover = $(call measure,failover,FAULTS RUNS ROUNDS)
 benchmark.workers = $(PIP) 'celery[redis]' 'dramatiq[redis]>=2' && $(call measure,workers,ROUNDS)
 benchmark.fleet = $(call measure,fleet,SECONDS) && $(call measure,sizing,SECONDS)
@@ -170,9 +170,9 @@ bench: $(DEVELOP) $(needs.$(NAME)) ## Measure throughput and latency; NAME=peers
 	$(call chosen,benchmark,$(or $(NAME),load))
 
 # ONLY=REGEX selects loads, FUNCTIONS=1 counts bytecodes by function, SAVE=1 writes the baseline, BASELINE=FILE names
-# another baseline, SOURCE=FOLDER counts another checkout, and PORT=18950 is the first of six ports.
+# another baseline, SOURCE=FOLDER counts another checkout, SECURE=1 uses TLS and tokens, and PORT=18950 is the first of six ports.
 cost: $(DEVELOP) ## Count the instructions per message, and compare them with the baseline; needs valgrind and cc
-	@.venv/bin/python -m raftq.bench.cost $(call flags,BASELINE SOURCE PORT) $(if $(ONLY),--only '$(ONLY)') $(if $(FUNCTIONS),--functions) $(if $(SAVE),--save)
+	@.venv/bin/python -m raftq.bench.cost $(call flags,BASELINE SOURCE PORT) $(if $(ONLY),--only '$(ONLY)') $(if $(FUNCTIONS),--functions) $(if $(SECURE),--secure) $(if $(SAVE),--save)
 
 # One chaos run in a new folder.
 CHAOS = .venv/bin/raftq chaos run --out "$$(mktemp -d)/run" $(call flags,SEED)
