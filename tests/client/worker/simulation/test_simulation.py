@@ -21,7 +21,7 @@ import pytest
         "0 15 --features breaker,dependency",
         "0 15 --features bulk,cancel-batch",
         "0 10 --features bulk,wait,cancel,expires",
-        pytest.param("120 600", marks=pytest.mark.extended),
+        *(pytest.param(f"{first} {first + 120}", marks=pytest.mark.extended) for first in range(120, 600, 120)),
         "0 5 --twice --features batch,chain,checkpoints,flaky,bad,kill,silent-node",
     ],
 )
