@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import re
 import sys
+from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 
 from raftq.api.monitoring.causes.cause_types import TEMPLATES, CauseType
@@ -217,9 +219,41 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
 }
 
 
-def causes() -> str:
+#: The causes that are described in the runbook of an alert. problems.md describes all others.
+CAUSES_BY_ALERT: dict[str, tuple[CauseType, ...]] = {
+    "RaftqNoLeader": ("no-majority",),
+    "RaftqHalted": ("halted",),
+    "RaftqNodeDown": ("silent-node",),
+    "RaftqTwoClusters": ("other-cluster",),
+    "RaftqFewVoters": ("few-voters",),
+    "RaftqStandbyLags": ("lagging-standby",),
+    "RaftqDataDamaged": ("damaged-node", "differing-nodes"),
+    "RaftqDataNotVerified": ("unverified",),
+    "RaftqClockOff": ("clock",),
+    "RaftqRenewCertificates": ("certificate",),
+    "RaftqStuck": (
+        "no-consumer",
+        "silent-worker",
+        "blocked-group",
+        "failing-schedule",
+        "waiting-batch",
+        "held-messages",
+        "reseed",
+    ),
+    "RaftqQuarantine": ("quarantined",),
+    "RaftqAllJobsFail": ("failing-queue",),
+    "RaftqWorkerFails": ("failing-worker",),
+    "RaftqJobRunsLong": ("long-lease",),
+    "RaftqDiskAlmostFull": ("disk",),
+    "RaftqSlowDisk": ("slow-disk",),
+    "RaftqLogLinesDropped": ("dropped-log-lines",),
+}
+
+
+def causes(names: Iterable[CauseType]) -> str:
     sections = []
-    for name, row in TEMPLATES.items():
+    for name in names:
+        row = TEMPLATES[name]
         facts = _Facts(_DEFAULT_FACTS | _FACTS_BY_TYPE.get(name, {}))
         facts["whole_queue"] = facts["queue"]
         text, advice = row.text.format_map(facts), row.help.format_map(facts)
@@ -228,12 +262,21 @@ def causes() -> str:
     return "\n".join(sections)
 
 
+def all_causes() -> str:
+    """Link to the causes that have a runbook, and describe the others."""
+    alerts = {name: alert for alert, names in CAUSES_BY_ALERT.items() for name in names}
+    rows = [f"| [`{name}`](runbooks.md#{name}) | {alert} |" for name, alert in sorted(alerts.items())]
+    others = causes(name for name in TEMPLATES if name not in alerts)
+    return "\n".join(["| Cause | Alert |", "|---|---|", *rows, "", others])
+
+
 #: The function that generates each table, by (file in docs/, name in the marker comments).
-TABLES = {
+TABLES: dict[tuple[str, str], Callable[[], str]] = {
     ("api-cluster.md", "scopes"): scopes,
     ("configuration.md", "settings"): config_table.markdown,
     ("exit-codes.md", "exit codes"): exit_codes,
-    ("problems.md", "causes"): causes,
+    ("problems.md", "causes"): all_causes,
+    **{("runbooks.md", alert): partial(causes, names) for alert, names in CAUSES_BY_ALERT.items()},
     ("monitoring.md", "metrics"): metrics,
 }
 

@@ -11,6 +11,7 @@ import click
 import pytest
 import yaml
 
+from raftq.api.monitoring.causes.cause_types import TEMPLATES
 from raftq.cli.commands import raftq
 from tests.docs.blocks import PARSED, ROOT, of
 
@@ -31,12 +32,22 @@ def test_there_is_one_runbook_for_each_alert() -> None:
 
 
 @pytest.mark.parametrize("alert", ALERTS)
-def test_an_alert_links_to_a_runbook_with_meaning_check_and_fix(alert: str) -> None:
+def test_an_alert_links_to_a_runbook_with_severity_meaning_and_fix(alert: str) -> None:
     link = f"runbooks.md#{alert.lower()}"
     assert ALERTS[alert]["annotations"]["runbook_url"] == f"docs/{link}"
-    assert re.findall(r"^\*\*(\w+)\.?\*\*", RUNBOOKS[alert], re.MULTILINE) == ["Meaning", "Check", "Fix"]
-    assert "```sh" in RUNBOOKS[alert]
-    assert RUNBOOKS[alert].startswith(f"\nSeverity: {ALERTS[alert]['labels']['severity']}.\n")
+    assert re.match(rf"\nSeverity: {ALERTS[alert]['labels']['severity']}\. \w", RUNBOOKS[alert])
+    assert RUNBOOKS[alert].count("\n**Fix.**") == 1
+
+
+@pytest.mark.parametrize("alert", ALERTS)
+def test_a_runbook_describes_or_links_the_cause_that_fires_its_alert(alert: str) -> None:
+    for cause in re.findall(r'type="([a-z-]+)"', ALERTS[alert]["expr"]):
+        assert f"### `{cause}`" in RUNBOOKS[alert] or f"](#{cause})" in RUNBOOKS[alert]
+
+
+def test_every_cause_that_needs_an_operator_is_in_a_runbook() -> None:
+    described = re.findall(r"^### `(.+)`", "".join(RUNBOOKS.values()), re.MULTILINE)
+    assert {name for name, template in TEMPLATES.items() if template.level == "stuck"} <= set(described)
 
 
 def parse(call: str, *, is_complete: bool) -> None:
