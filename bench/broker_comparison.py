@@ -38,7 +38,7 @@ _TRIES: Final = 3
 #: Pause after the start of a system, before its memory is measured.
 _SETTLE_SECONDS: Final = 0.5
 #: The load that each system gets before it is measured.
-_WARM_UP: Final = ("-connections=32", "-ids", "-seconds=0.7")
+_WARM_UP: Final = ("-connections=32", "-ids", "-seconds=0.5")
 _CHECKOUT: Final = Path(__file__).resolve().parents[1]
 _VENV: Final = _CHECKOUT / "build" / "peers-python"
 _LOAD: Final = Path(__file__).parent / "peers_load"
@@ -128,7 +128,9 @@ def alternating_systems(
 
     Return the memory of each system in each round, before any load. `other` is another checkout of raftq.
     """
-    starters = _STARTERS if other is None else {OTHER: partial(_raftq, checkout=other), **_STARTERS}
+    starters = _STARTERS
+    if other is not None:
+        starters = {OTHER: partial(_raftq, checkout=other), **starters}
     idle: dict[str, list[float]] = {system: [] for system in starters}
     with tempfile.TemporaryDirectory(prefix="peers-", dir=folder) as name:
         data = Path(name).absolute()
