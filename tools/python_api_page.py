@@ -9,6 +9,7 @@ import inspect
 import pkgutil
 import re
 import sys
+import textwrap
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,7 @@ from tools.docs_tables import replace_table
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGE = "python-api.md"
+LINE_CHARACTERS = 100
 _struct_fields = cache(msgspec.structs.fields)
 
 
@@ -38,30 +40,34 @@ def entry(name: str) -> str:
 def _item(name: str, value: Any) -> str:
     source = Path(inspect.getfile(inspect.unwrap(value))).resolve().relative_to(ROOT).as_posix()
     link = f"[`{name}`](../{source})"
-    if not inspect.isclass(value):
-        prefix = "`async` " if inspect.iscoroutinefunction(value) else ""
-        return f"- {prefix}{link}`{_signature(value)}`: {_summary(value)}"
     if value.__module__ == "raftq.client.sync":
         return f"- {link}: The blocking form of `{value.__orig_bases__[0].__args__[0].__name__}`."
-    if issubclass(value, Exception) and value.__base__ is not Exception:
+    if inspect.isclass(value) and issubclass(value, Exception) and value.__base__ is not Exception:
         link += f" (a `{value.__bases__[0].__name__}`)"
-    elif "Args:" in (value.__doc__ or "") and not is_data(value):  # programs create the other classes only indirectly
-        link += f"`{_signature(value.__init__).removesuffix(' -> None')}`"
-    lines, fields = [], []
-    found = members(value)
+    stub = _class_stub(value) if inspect.isclass(value) else _definition(value.__name__, value)
+    return f"- {link}: {_summary(value)}" + (textwrap.indent(f"\n\n```pyi\n{stub}\n```", "  ") if stub else "")
+
+
+def _class_stub(owner: Any) -> str:
+    """Return the fields, the constructor and the methods of a class, laid out as in a stub file."""
+    fields, methods = [], []
+    if "Args:" in (owner.__doc__ or "") and not is_data(owner):  # programs create the other classes only indirectly
+        methods.append(_definition("__init__", owner.__init__))
+    found = members(owner)
     # The order of a struct's fields is the order of its positional arguments.
-    ordered = {name: found[name] for name in getattr(value, "__struct_fields__", ()) if name in found} | found
-    for member_name, member in ordered.items():
+    ordered = {name: found[name] for name in getattr(owner, "__struct_fields__", ()) if name in found} | found
+    for name, member in ordered.items():
         if inspect.isfunction(member):
-            prefix = "async " if inspect.iscoroutinefunction(member) else ""
-            lines.append(f"  - `{prefix}{member_name}{_signature(member)}`: {_summary(member)}")
+            methods.append(f"{_comment(member)}\n{_definition(name, member)}")
         elif isinstance(member, property):
-            lines.append(f"  - `{member_name}: {_type(member.fget.__annotations__['return'])}`: {_summary(member)}")
+            methods.append(f"{_comment(member)}\n{name}: {_type(member.fget.__annotations__['return'])}")
         else:
-            fields.append(f"`{_field(value, member_name)}`")
-    return "\n".join(
-        [f"- {link}: {_summary(value)}", *([f"  - Fields: {', '.join(fields)}"] if fields else []), *lines]
-    )
+            fields.append(_field(owner, name))
+    return "\n\n".join(filter(None, ["\n".join(fields), *methods]))
+
+
+def _comment(value: Any) -> str:
+    return textwrap.fill(_summary(value), LINE_CHARACTERS, initial_indent="# ", subsequent_indent="# ")
 
 
 def _summary(value: Any) -> str:
@@ -70,18 +76,24 @@ def _summary(value: Any) -> str:
     return re.split(r"(?<=\.) (?=[A-Z`\d])", paragraph)[0]
 
 
-def _signature(function: Any) -> str:
+def _definition(name: str, function: Any) -> str:
+    """Return the signature on one line if it fits, and otherwise with one line for each parameter."""
     signature = inspect.signature(function)
-    parameters = [
-        each.replace(annotation=_Text(_type(each.annotation))) if each.annotation is not each.empty else each
-        for each in signature.parameters.values()
-        if each.name not in ("self", "cls")
-    ]
+    parameters: list[str] = []
+    for each in signature.parameters.values():
+        if each.kind is each.KEYWORD_ONLY and not any(text.startswith("*") for text in parameters):
+            parameters.append("*")
+        if each.name not in ("self", "cls"):
+            typed = each if each.annotation is each.empty else each.replace(annotation=_Text(_type(each.annotation)))
+            parameters.append(re.sub(r"<\w+\.(\w+): \w+>", r"\1", str(typed)))  # the name of an enum's member
+            if each.kind is each.POSITIONAL_ONLY:
+                parameters = [*(text for text in parameters if text != "/"), "/"]
     returned = _type(signature.return_annotation)
     if inspect.unwrap(function) is not function and returned.startswith(("Iterator[", "AsyncIterator[")):
-        returned = returned.replace("Iterator", "ContextManager", 1)  # the annotation is that of the generator
-    text = re.sub(r"<\w+\.(\w+): \w+>", r"\1", str(inspect.Signature(parameters)))  # the name of an enum's member
-    return f"{text} -> {returned}"
+        returned = returned.replace("Iterator", "ContextManager", 1)  # the annotation describes the generator
+    start, end = f"{'async ' if inspect.iscoroutinefunction(function) else ''}def {name}(", f") -> {returned}"
+    line = start + ", ".join(parameters) + end
+    return line if len(line) <= LINE_CHARACTERS else "\n".join([start, *(f"    {text}," for text in parameters), end])
 
 
 def _field(owner: Any, name: str) -> str:

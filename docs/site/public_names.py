@@ -15,7 +15,7 @@ import msgspec
 from raftq import requests
 
 #: A list item of the page: the full name, and the link to its source.
-ENTRY = re.compile(r"^- (?:`async` )?\[`(raftq[\w.]+)`\]\(([^)]*)\).*(?:\n  .*)*", re.MULTILINE)
+ENTRY = re.compile(r"^- \[`(raftq[\w.]+)`\]\(([^)]*)\).*(?:\n+  .*)*", re.MULTILINE)
 #: Members without an underscore that only raftq itself uses.
 INTERNAL = {
     "AsyncClient": {"namespace", "arguments", "producer", "leases"},

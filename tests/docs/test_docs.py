@@ -68,7 +68,7 @@ def test_paths_exist(page: Path) -> None:
 
 def test_make_targets_exist() -> None:
     makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
-    code = "\n".join(text for texts in CODE.values() for text in texts)
+    code = "\n".join(text for texts in CODE.values() for text in texts if "```pyi" not in text)
     assert set(re.findall(r"\bmake ([a-z][a-z-]*)", code)) <= set(re.findall(r"^([a-z-]+):", makefile, re.MULTILINE))
     for command, kind in ("test SUITE", "suite"), ("bench NAME", "benchmark"), ("chaos NAME", "campaign"):
         assert set(re.findall(rf"\bmake {command}=([a-z-]+)", code)) <= set(re.findall(rf"\n{kind}\.(\S+) =", makefile))
@@ -91,7 +91,7 @@ def test_each_footnote_of_the_guarantees_names_tests_and_is_used_once() -> None:
 
 
 def test_every_block_is_run_or_listed_with_the_reason() -> None:
-    blocks = [block for page in PAGES for block in of(page) if block.language not in {"text", "mermaid"}]
+    blocks = [block for page in PAGES for block in of(page) if block.language not in {"text", "mermaid", "pyi"}]
     blocks = [block for block in blocks if block.page not in PARSED]
     assert {block.name for block in blocks if block.page not in RUN_BY or block.name in NOT_RUN} == set(NOT_RUN)
     assert [test for test in RUN_BY.values() if not (ROOT / test).exists()] == []

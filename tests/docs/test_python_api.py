@@ -40,8 +40,14 @@ def test_the_page_is_up_to_date() -> None:
 def test_a_listed_class_gets_its_source_its_signature_and_a_line_for_each_method() -> None:
     first, *methods = python_api_page.entry("raftq.Lifespan").splitlines()
     assert first.startswith("- [`raftq.Lifespan`](../client/worker/lifespan.py): A shared resource of a worker")
-    assert "  - `value: T`: What the function has yielded in this process." in methods
-    assert "`(seconds: PauseLength | None = None" in python_api_page.entry("raftq.PauseQueue")
+    assert "  # What the function has yielded in this process.\n  value: T\n" in "\n".join(methods)
+    assert "seconds: PauseLength | None = None" in python_api_page.entry("raftq.PauseQueue")
+
+
+def test_a_long_signature_has_a_line_for_each_parameter() -> None:
+    worker = python_api_page.entry("raftq.Worker")
+    assert "  def handler(\n      queue: str,\n      *,\n      concurrency: int | None = None,\n" in worker
+    assert "  def stop() -> None\n" in worker
 
 
 def test_every_public_name_has_a_docstring() -> None:
