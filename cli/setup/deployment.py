@@ -119,7 +119,8 @@ class Deployment:
         if not changed:
             return
         check = NetworkCheck(folder, options.ssh)
-        problems = check.problems([name for name in names if self._checks_ports[name]], changed)
+        running = [name for name, node in kept.items() if node.is_running]
+        problems = check.problems([name for name in names if self._checks_ports[name]], changed, running)
         for name in names:
             if not self._checks_ports[name]:
                 problems += check.problems_without_agent(name)

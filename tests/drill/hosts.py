@@ -1,146 +1,182 @@
-"""Hosts made of network, mount and PID namespaces, on a network of their own. They need root.
+"""Hosts that boot systemd with systemd-nspawn, on a network of their own. They need root.
 
-A host sees the programs of this machine. What it writes to /etc, /var, /home, /root, /run and /tmp goes to a
-folder of the test, so users and ssh keys exist only there.
+Each host is an overlay on a cached debootstrap root, and writes only to a folder of the test. It runs the raftq and the
+Python of this checkout, so the root has the same release of Debian or Ubuntu as this machine.
 """
 
 from __future__ import annotations
 
 import os
+import platform
 import shlex
 import subprocess
 import sys
+import tempfile
+import zlib
 from pathlib import Path
 
+from raftq.node.polling import wait_until
 from tests.docs.blocks import ROOT
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-PROGRAMS = ("sshd", "ssh", "ssh-keygen", "sudo", "ip", "unshare", "nsenter", "useradd", "curl")
-_PRIVATE = ("/var/lib", "/var/log", "/var/backups", "/home", "/root", "/tmp", "/usr/local/sbin")
-#: The user raftq must be able to run this Python, although it may be in a private home folder.
-_SHARED = sorted(
-    {path for path in map(os.path.realpath, (sys.base_prefix, sys.prefix, ROOT)) if path.startswith(_PRIVATE)}
-)
+PROGRAMS = ("debootstrap", "systemd-nspawn", "ip", "unshare", "nsenter", "findmnt")
+_PACKAGES = "systemd,systemd-sysv,dbus,openssh-server,sudo,iproute2,curl,python3,python3-venv,age"
+_CACHE = Path("/var/cache/raftq-drill")
+_SHARED = sorted(set(map(os.path.realpath, (sys.base_prefix, sys.prefix, ROOT))) - {"/usr"})
 
-_NAMESPACES = {"net": "net", "mount": "mnt", "pid": "pid_for_children"}
-
-_MOUNT = f"""
+#: Bash is the first process of a PID namespace around the host. When its input ends, the kernel kills all others.
+_BOOT = f"""
 umask 022
 mount -t tmpfs -o mode=755 none /run
-mkdir -p /run/disk /run/sshd /run/systemd/system
-mount --bind "$DISK" /run/disk
-cd /run/disk
-mkdir -p etc etc.work
-mount -t overlay -o lowerdir=/etc,upperdir=etc,workdir=etc.work none /etc
-shared=({shlex.join(_SHARED)})
-for n in "${{!shared[@]}}"; do mkdir /run/shared$n; mount --bind "${{shared[n]}}" /run/shared$n; done
-for folder in {shlex.join(_PRIVATE)}; do mkdir -p ".$folder"; mount --bind ".$folder" "$folder"; done
-chmod 1777 /tmp
-for n in "${{!shared[@]}}"; do mkdir -p "${{shared[n]}}"; mount --bind -o ro /run/shared$n "${{shared[n]}}"; done
-ln -sf {shlex.quote(str(Path(sys.executable).parent / "raftq"))} /usr/local/sbin/
-printf '#!/bin/sh\\nexec %q -IS %q "$@"\\n' {shlex.quote(sys.executable)} \
-  {shlex.quote(str(Path(__file__).resolve().with_name("systemctl.py")))} > /usr/local/sbin/systemctl
-chmod 755 /usr/local/sbin/systemctl
+mount -t tmpfs none /sys/fs/cgroup
+mount -t cgroup2 none /sys/fs/cgroup
+mkdir -p /run/root "$DISK" "$DISK.work"
+mount -t overlay -o "lowerdir=$IMAGE,upperdir=$DISK,workdir=$DISK.work" none /run/root
+ln -sf {shlex.quote(str(Path(sys.executable).parent / "raftq"))} /run/root/usr/local/bin/
+test -e /run/root/home/ann || chroot /run/root sh -ec "$PREPARE"
 ip link set lo up
+systemd-nspawn --boot --directory=/run/root --machine=host --register=no --keep-unit --console=read-only \
+  --link-journal=no --resolv-conf=off --timezone=off {shlex.join(f"--bind-ro={path}" for path in _SHARED)} &
+cat
+exit
 """
-_NEW_SERVER = """
-rm -rf /etc/raftq /etc/systemd/system/raftq*
-! id raftq 2>/dev/null || userdel --force raftq
-id ann 2>/dev/null || useradd --password '*' ann
-install -d -o ann /home/ann /home/ann/.ssh
-echo "$PUBLIC_KEY" > /home/ann/.ssh/authorized_keys
-printf 'Defaults !fqdn, secure_path=%s\\nann ALL=(ALL) NOPASSWD: ALL\\nroot ALL=(ALL) ALL\\n' "$PATH" > /etc/sudoers
-printf '127.0.0.1 localhost %s\\n' "$(uname -n)" > /etc/hosts
-ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/drill_key
-printf 'HostKey /etc/ssh/drill_key\\nPasswordAuthentication no\\n' > /etc/ssh/sshd_config
+_PREPARE = """
+chmod 755 /root  # this Python may be installed there
+echo host > /etc/hostname
+echo '127.0.0.1 localhost host' > /etc/hosts
+: > /etc/resolv.conf
+rm -f /etc/systemd/system/timers.target.wants/*
+echo 'KexAlgorithms curve25519-sha256' > /etc/ssh/ssh_config  # the default takes much more CPU time
+useradd --create-home --shell /bin/bash --password '*' ann
+install -d -m 700 -o ann /home/ann /home/ann/.ssh
+echo 'ann ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/ann
 """
 _NEW_COMPUTER = """
-mkdir -m 700 /root/.ssh
-ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519
-printf 'User ann\\nStrictHostKeyChecking accept-new\\nBatchMode yes\\n' > /root/.ssh/config
-echo 'KexAlgorithms curve25519-sha256' > /etc/ssh/ssh_config
-ip link add switch type bridge
-ip address add 10.0.0.100/8 dev switch
-ip link set switch up
+ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519
+printf 'StrictHostKeyChecking accept-new\\nBatchMode yes\\nLogLevel error\\n' > .ssh/config
+cat .ssh/id_ed25519.pub
 """
+
+
+def system_image() -> Path:
+    """Return the root of a minimal system. The first call downloads it."""
+    release = platform.freedesktop_os_release()["VERSION_CODENAME"]
+    image = _CACHE / f"{release}-{zlib.crc32(_PACKAGES.encode()):08x}"
+    if not image.exists():
+        _CACHE.mkdir(mode=0o700, exist_ok=True)
+        staged = Path(tempfile.mkdtemp(dir=_CACHE))
+        command = ["debootstrap", "--variant=minbase", f"--include={_PACKAGES}", release, staged]
+        subprocess.run(command, env=os.environ | {"PATH": PATH}, check=True)
+        staged.rename(image)
+    return image
+
+
+def _own_cgroup() -> Path:
+    mounts = subprocess.check_output(["findmnt", "--list", "-n", "-t", "cgroup2", "-o", "TARGET"], text=True)
+    [own] = (line for line in Path("/proc/self/cgroup").read_text().splitlines() if line.startswith("0::"))
+    return Path(mounts.split()[0], own.removeprefix("0::/"))
 
 
 class Host:
-    """A host that is on until `power_off`, or until the test's process ends."""
+    """A host that is on until `power_off`, or until the test's process ends. Commands run as the user ann."""
 
     def __init__(self, disk: Path) -> None:
+        #: Has the files that the host has written.
         self.disk = disk
-        disk.mkdir()
-        self._process: subprocess.Popen[str] | None = None
+        self._cgroup = _own_cgroup() / f"raftq-drill-{os.getpid()}-{disk.name}"
+        self._process: subprocess.Popen[bytes] | None = None
 
     def power_on(self) -> None:
-        # Bash is the first process, and reaps orphans while it waits for the end of its input.
-        namespaces = ("--net", "--mount", "--propagation=private", "--pid", "--fork", "--mount-proc", "--kill-child")
-        self._process = subprocess.Popen(
-            ["unshare", *namespaces, "bash", "-ec", f"{_MOUNT}\necho up\ncat\nexit"],
-            env={"PATH": PATH, "DISK": str(self.disk)},
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
+        env = {"PATH": PATH, "DISK": str(self.disk), "IMAGE": str(system_image()), "PREPARE": _PREPARE}
+        self._cgroup.mkdir()
+        in_cgroup = ("sh", "-ec", 'echo $$ > "$0"; exec "$@"', self._cgroup / "cgroup.procs")
+        unshare = ("unshare", "--cgroup", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child")
+        with Path(f"{self.disk}.console").open("a") as console:
+            self._process = subprocess.Popen(
+                [*in_cgroup, *unshare, "bash", "-ec", _BOOT],
+                env=env,
+                stdin=subprocess.PIPE,
+                stdout=console,
+                stderr=console,
+            )
+        wait_until(self._has_booted, 60, f"the boot in {console.name}")
+
+    def _has_booted(self) -> bool:
+        return (
+            bool(self.pid)
+            and Path(f"/proc/{self.pid}/root/run/sshd.pid").exists()
+            and (self.attempt("systemctl is-active multi-user.target").returncode == 0)
         )
-        assert self._process.stdout.readline() == "up\n", "the host did not start"
 
     def power_off(self) -> None:
-        """End the first process, after which the kernel kills all others."""
         if self._process is not None:
             self._process.communicate()
             self._process = None
+            for cgroup, _, _ in os.walk(self._cgroup, topdown=False):
+                Path(cgroup).rmdir()
 
     @property
-    def pid(self) -> int:
-        return self._process.pid
+    def pid(self) -> str:
+        """The process id of the host's systemd, or "" before it has started."""
+        file = self._cgroup / "payload/init.scope/cgroup.procs"
+        return file.read_text().partition("\n")[0] if file.exists() else ""
 
     def command(self, script: str) -> list[str]:
-        namespaces = [f"--{kind}=/proc/{self.pid}/ns/{name}" for kind, name in _NAMESPACES.items()]
-        return ["nsenter", *namespaces, "bash", "-euo", "pipefail", "-c", f"cd /root\n{script}"]
+        as_ann = ("setpriv", "--reuid=ann", "--regid=ann", "--init-groups", "--reset-env")
+        shell = ("bash", "-euo", "pipefail", "-c", f"cd\n{script}")
+        return ["nsenter", f"--target={self.pid}", "--mount", "--uts", "--ipc", "--net", "--pid", *as_ann, *shell]
 
-    def attempt(self, script: str, typed: str = "", **variables: str) -> subprocess.CompletedProcess[str]:
-        env = {"PATH": PATH, "HOME": "/root"} | variables
+    def attempt(self, script: str, typed: str = "") -> subprocess.CompletedProcess[str]:
         options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True, "timeout": 400}
-        return subprocess.run(self.command(script), env=env, input=typed, check=False, **options)
+        return subprocess.run(self.command(script), env={"PATH": PATH}, input=typed, check=False, **options)
 
-    def run(self, script: str, typed: str = "", **variables: str) -> str:
-        done = self.attempt(script, typed, **variables)
+    def run(self, script: str, typed: str = "") -> str:
+        done = self.attempt(script, typed)
         assert done.returncode == 0, f"{script}\n{done.stdout}"
         return done.stdout
+
+    def ip(self, *commands: str) -> None:
+        """Configure the host's network from outside, with commands of ip(8)."""
+        command = ["nsenter", f"--target={self.pid}", "--net", "ip", "-batch", "-"]
+        subprocess.run(command, env={"PATH": PATH}, input="\n".join(commands), text=True, check=True)
 
 
 class Network:
     """The operator's computer, which has the switch, and the servers by their addresses."""
 
     def __init__(self, folder: Path) -> None:
-        self._folder, self._cables = folder, 0
+        self._folder, self._cables, self._public_key = folder, 0, ""
         self.computer = Host(folder / "computer")
         self.servers: dict[str, Host] = {}
 
-    def start(self, *addresses: str) -> None:
+    def start(self) -> None:
         self.computer.power_on()
-        public_key = self.computer.run(f"{_NEW_COMPUTER}cat /root/.ssh/id_ed25519.pub").strip()
+        self.computer.ip(
+            "link add switch address 02:00:0a:00:00:64 type bridge",
+            "address add 10.0.0.100/8 dev switch",
+            "link set switch up",
+        )
+        self._public_key = self.computer.run(_NEW_COMPUTER)
+
+    def add(self, *addresses: str) -> None:
         for address in addresses:
             server = self.servers[address] = Host(self._folder / address)
-            server.power_on()
-            server.run(_NEW_SERVER, PUBLIC_KEY=public_key)
-            self._connect(address)
+            self.power_on(address)
+            server.run("cat > .ssh/authorized_keys", self._public_key)
 
     def power_on(self, address: str) -> None:
         self.servers[address].power_on()
-        self._connect(address)
+        self.connect(address)
+
+    def connect(self, address: str) -> None:
+        server, self._cables = self.servers[address], self._cables + 1
+        cable, mac = f"cable{self._cables}", "02:00:" + ":".join(f"{int(part):02x}" for part in address.split("."))
+        self.computer.ip(
+            f"link add {cable} type veth peer name eth0 address {mac} netns {server.pid}",
+            f"link set {cable} master switch up",
+        )
+        server.ip(f"address add {address}/8 dev eth0", "link set eth0 up")
 
     def close(self) -> None:
         for host in (*self.servers.values(), self.computer):
             host.power_off()
-
-    def _connect(self, address: str) -> None:
-        server, self._cables = self.servers[address], self._cables + 1
-        cable, mac = f"cable{self._cables}", "02:00:" + ":".join(f"{int(part):02x}" for part in address.split("."))
-        script = f"""
-            ip link add {cable} type veth peer name eth0 address {mac} netns {server.pid}
-            ip link set {cable} master switch up"""
-        in_network = ["nsenter", f"--net=/proc/{self.computer.pid}/ns/net", "sh", "-ec", script]
-        subprocess.run(in_network, env=os.environ | {"PATH": PATH}, check=True)
-        server.run(f'ip address add {address}/8 dev eth0; ip link set eth0 up; "$(command -v sshd)"; systemctl boot')

@@ -1,134 +1,28 @@
 """The life of a cluster under load, with the manual's commands as printed: `make drill`.
 
-The hosts have a real sshd, sudo, users, TLS and tokens. Only systemd has a stand-in.
+The hosts have real systemd, sshd, TLS and tokens, and the operator is an ordinary user with sudo.
 """
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
-import shutil
-import subprocess
 import sys
-import time
-from contextlib import contextmanager
 from datetime import UTC, datetime
-from pathlib import Path
-
-import pytest
 
 from raftq.node.polling import wait_until
-from tests.drill.hosts import PATH, PROGRAMS, Network
+from tests.drill.conftest import MAIN_SITE, MARKS, SECOND_SITE
 from tests.drill.steps import Step
 
-pytestmark = [
-    pytest.mark.skipif("DRILL_TESTS" not in os.environ, reason="takes minutes, and needs root: make drill"),
-    pytest.mark.timeout(1800),
-]
+pytestmark = MARKS
 
-MAIN_SITE, SECOND_SITE = ("10.0.0.1", "10.0.0.2", "10.0.0.3"), ("10.9.0.1", "10.9.0.2", "10.9.0.3")
 COMMANDS_MAX = 5
-IMPORT_ALL = """
-import importlib, pkgutil, raftq.cli, raftq.node
-for package in (raftq.cli, raftq.node):
-    for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
-        if not module.name.endswith("__main__"):
-            importlib.import_module(module.name)
-"""
 READ_ALL = """
 from raftq import Client
 with Client() as client:
     while messages := client.lease("orders.paid", max=1000, lease_seconds=600):
         print(*(message.body for message in messages))
 """
-
-
-class Drill:
-    def __init__(self, network):
-        self.network, self.computer = network, network.computer
-        self.folder = network.computer.disk / "root/orders"
-        #: Task, number of commands, and seconds.
-        self.tasks = []
-        #: The time at which each message was acknowledged.
-        self.acknowledged = {}
-        self._loads = 0
-
-    def run(self, script, typed=""):
-        """Run commands in the operator's shell."""
-        output = self.computer.run(f"test ! -e orders || source orders/client.env\n{script}", typed)
-        sys.stdout.write(f"{re.sub(r'(?m)^(?=.)', '$ ', script.strip())}\n{output}")
-        return output
-
-    def attempt(self, script):
-        done = self.computer.attempt(f"source orders/client.env\n{script}")
-        sys.stdout.write(f"$ {script}\n{done.stdout}")
-        return done.stdout
-
-    def task(self, name, script):
-        started = time.monotonic()
-        output = self.run(script)
-        self.tasks.append((name, len(script.strip().splitlines()), time.monotonic() - started))
-        return output
-
-    def members(self):
-        rows = re.findall(
-            r"^(\w+) +\S+ +(leader|follower|standby|learner|\S+) .* (?:safe|not now)$",
-            self.run("raftq cluster"),
-            re.MULTILINE,
-        )
-        return {node: "voter" if role in ("leader", "follower") else role for node, role in rows}
-
-    def starts(self):
-        logs = (server.disk / "var/log/raftq.service.log" for server in self.network.servers.values())
-        return sum(log.read_text().count('"event": "started"') for log in logs if log.exists())
-
-    def backup_on(self, address):
-        return self.run(
-            f"ssh {address} 'sudo systemctl start raftq-backup; tail -n 1 /var/log/raftq-backup.service.log'"
-        )
-
-    def fail_over(self, script):
-        return self.run(shlex.join(["ssh", SECOND_SITE[0], f"set -e; {script}"]), "dr1\n")
-
-    @contextmanager
-    def load(self, *, ends_with_outage=False):
-        """Run a producer. No enqueue may fail."""
-        self._loads += 1
-        log = self.computer.disk / f"load{self._loads}"
-        program = shlex.join([sys.executable, str(Path(__file__).with_name("load.py")), str(self._loads * 1_000_000)])
-        script = f"source orders/client.env; echo $$ > /run/load.pid; RAFTQ_TOKEN=$(cat shop.token) exec {program}"
-        with log.open("w") as out:
-            producer = subprocess.Popen(
-                self.computer.command(script), env={"PATH": PATH}, stdin=subprocess.PIPE, stdout=out
-            )
-        try:
-            wait_until(log.read_text, 120, "the first enqueue")
-            yield
-        finally:
-            if ends_with_outage:  # the last enqueue would wait for its timeout
-                self.computer.run("kill $(cat /run/load.pid)")
-            producer.stdin.close()
-            code = producer.wait()
-        assert code == 0 or ends_with_outage
-        results = [line.split() for line in log.read_text().splitlines()]
-        assert {outcome for _, _, outcome in results} == {"ok"}
-        self.acknowledged |= {number: float(at) for number, at, _ in results}
-
-
-@pytest.fixture
-def drill(tmp_path):
-    assert os.geteuid() == 0, "the drill creates namespaces, so it needs root"
-    missing = [program for program in PROGRAMS if shutil.which(program, path=PATH) is None]
-    assert not missing, "Debian: apt-get install openssh-server openssh-client sudo iproute2 curl"
-    # The hosts cannot write bytecode, and would compile raftq and its dependencies in each of their processes.
-    subprocess.run([sys.executable, "-c", IMPORT_ALL], env={}, check=True)
-    network = Network(tmp_path)
-    try:
-        network.start(*MAIN_SITE, *SECOND_SITE)
-        yield Drill(network)
-    finally:
-        network.close()
 
 
 def set_up(drill):
@@ -173,6 +67,7 @@ def rehearse(drill):
 
 def test_the_life_of_a_cluster(drill):
     network = drill.network
+    network.add(*MAIN_SITE, *SECOND_SITE)
     set_up(drill)
     with drill.load(ends_with_outage=True):
         maintain(drill)
