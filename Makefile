@@ -210,10 +210,10 @@ teeth: $(DEVELOP) ## Check that the simulator finds deliberate bugs; NAME=PART s
 fuzz: $(INSTALLED)-fuzz ## Fuzz each decoder of network input for SECONDS=30; HARNESS=NAME selects one
 	.venv/bin/python -m tests.fuzz $(call flags,SECONDS) $(HARNESS)
 
-# The life of a cluster with the manual's commands, from the set-up to a failback, on hosts made of namespaces. Needs root,
-# and Debian's openssh-server, sudo, iproute2 and curl.
-drill: $(DEVELOP) ## Run the manual's commands from the set-up to a failback; needs root
-	DRILL_TESTS=run .venv/bin/pytest --capture=no tests/drill
+# The life of a cluster, an operator's mistakes and a restore, on hosts that boot systemd. Needs Debian's debootstrap,
+# systemd-container and iproute2. The first run downloads a minimal system into /var/cache/raftq-drill.
+drill: $(DEVELOP) ## Run the manual's commands on hosts with systemd; uses sudo; ONLY=restore selects a test
+	$$(test "$$(id -u)" = 0 || echo sudo) env DRILL_TESTS=run .venv/bin/pytest -p no:cacheprovider --capture=no -k '$(ONLY)' tests/drill
 
 lock: $(DEVELOP) ## Write deploy/requirements.lock; UPGRADE=1 upgrades the locked versions
 	.venv/bin/python -m tests.release.lock $(if $(UPGRADE),--upgrade)

@@ -32,7 +32,7 @@ permanently lost: their disks are gone, not only their processes or the network.
   - Entries above {applied:,} may never have been acknowledged, or were answered as unknown. They are now committed.
   - All leases end, and their receipts return `gone`. Leased messages are delivered again.
   - The cluster gets a new id. It refuses the other nodes if they come back. Their data stays in their folders.
-Choose the folder with the longest log: raftq recover --look FOLDER ...
+Choose the folder with the longest log: sudo raftq recover --look FOLDER ...
 If there is room, copy the folder first.
 """
 _STANDBY_WARNING = """
@@ -41,7 +41,7 @@ This turns the standby {node} into a new cluster of one node. It cannot be undon
     messages. Make sure that no client can reach the old site. For a planned move, use raftq cluster promote instead.
   - All leases end, and their receipts return `gone`. Leased messages are delivered again.
   - The cluster gets a new id. It refuses the other nodes if they come back. Their data stays in their folders.
-If you have several standbys, choose the one with the latest time: raftq recover --look FOLDER
+If you have several standbys, choose the one with the latest time: sudo raftq recover --look FOLDER
 """
 _NEXT_STEPS = """Next steps:
   1. {start}

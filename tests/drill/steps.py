@@ -24,6 +24,7 @@ class Step(Enum):
     END_REHEARSAL = "standby.md", "--replace dr1"
     GROW_BACK = "machines.md", "--from dr1"
     FAIL_BACK = "standby.md", "n3=10.0.0.3 --standby"
+    RESTORE = "disaster-recovery.md", "raftq setup create orders-2"
 
     @property
     def script(self) -> str:

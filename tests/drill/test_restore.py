@@ -15,14 +15,6 @@ printf '[Timer]\\nOnCalendar=%s\\nRandomizedDelaySec=0\\nAccuracySec=1\\n' "$(da
   sudo tee /run/systemd/system/raftq-backup.timer.d/now.conf
 sudo systemctl daemon-reload
 """
-RESTORE = """
-raftq setup create orders-2 n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3
-raftq setup deploy orders-2 --no-start --move-aside
-for host in 10.0.0.1 10.0.0.2 10.0.0.3; do
-  ssh $host sudo -u raftq raftq restore - --config /etc/raftq/raftq.toml < backup.raftq
-done
-raftq setup deploy orders-2
-"""
 
 
 def test_a_nightly_backup_restores_the_cluster(drill):
@@ -37,5 +29,5 @@ def test_a_nightly_backup_restores_the_cluster(drill):
 
     for server in servers.values():
         server.run("sudo systemctl stop raftq")
-    assert drill.run(RESTORE).count("disable raftq.service") == 3
+    assert drill.run(Step.RESTORE.script).count("disable raftq.service") == 3
     assert "hello" in drill.run("source orders-2/client.env; raftq lease orders.paid --token-file shop.token")
