@@ -59,6 +59,7 @@ RUN_BY = {
     "docs/cli.md": "tests/cluster/test_cli.py",
     "docs/deploy.md": "tests/docs/test_deploy.py",
     "docs/django.md": "tests/django/test_documented.py",
+    "docs/erasure.md": "tests/docs/test_erasure.py",
     "docs/growth.md": "tests/docs/test_growth.py",
     "docs/kubernetes.md": "tests/release/test_kubernetes.py",
     "docs/machines.md": "tests/docker/test_machines.py",

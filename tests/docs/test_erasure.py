@@ -1,0 +1,56 @@
+"""The commands of docs/erasure.md remove what the page promises, and leave what it says that they cannot reach."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from raftq import Client
+from raftq.node.polling import wait_until
+from raftq.testing import Server
+from tests.docs.blocks import ROOT, of
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+QUEUE, DEAD, PERSON, ADDRESS = "bulletins", "bulletins.dead", "customer-42", "ada@example.org"
+
+
+def test_the_procedure_erases_one_persons_messages_and_keeps_other_waiting_messages(tmp_path):
+    def is_in_archive_files():
+        return any(
+            ADDRESS.encode() in file.read_bytes() for file in (tmp_path / "archive").rglob("*") if file.is_file()
+        )
+
+    with Server("--archive-seconds=1d", f"--data={tmp_path}") as server, Client(server.url) as client:
+        client.define_queue(QUEUE, {"result_seconds": 3600, "dedup_window_seconds": 3600})
+        queue = client.queue(QUEUE)
+        for number, delay in enumerate([0, 0, 0, 0, 3600]):
+            queue.enqueue(ADDRESS, group=PERSON, delay_seconds=delay, dedup_id=str(number))
+        queue.enqueue("bob@example.org", group="customer-7")
+        done, failed, dead = client.lease(QUEUE, max=3, lease_seconds=3600)
+        client.ack(QUEUE, [done.receipt], results=[ADDRESS])
+        client.reject(QUEUE, [failed.receipt], reason=f"{ADDRESS} has bounced")
+        client.change_queue(QUEUE, {"dead_letter_queue": DEAD})
+        client.reject(QUEUE, [dead.receipt])
+        assert ADDRESS in repr(client.archived(QUEUE))
+        wait_until(is_in_archive_files, 60, "the archive to be written")
+
+        [block] = of(ROOT / "docs/erasure.md")
+        variables = {"RAFTQ_URL": server.url, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
+        first_search, *_, last_search = [
+            subprocess.check_output(["/bin/sh", "-c", line], env=os.environ | variables, text=True)
+            for line in block.text.splitlines()
+        ]
+
+        assert DEAD in first_search
+        assert QUEUE not in last_search
+        assert [message.body for message in client.peek(QUEUE).messages] == ["bob@example.org"]
+        assert (client.stats(QUEUE)["delayed"], client.stats(DEAD)["ready"]) == (0, 0)
+        wait_until(lambda: not is_in_archive_files(), 60, "the archive to be overwritten")
+        assert client.job(QUEUE, done.id).result == ADDRESS
+        assert ADDRESS in client.job(QUEUE, failed.id).reason
+        assert queue.enqueue("again", dedup_id="0").duplicate
