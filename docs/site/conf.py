@@ -46,7 +46,7 @@ MENU = {
     ),
     "How do I deploy my program?": ("docs/deploy", "docs/apply"),
     "How do I move to it?": ("docs/celery", "docs/sqs", "docs/sns"),
-    "How do I run it?": ("docs/machines", "docs/docker", "docs/kubernetes", "docs/growth"),
+    "How do I run it?": ("docs/machines", "docs/docker", "docs/kubernetes", "docs/by-hand", "docs/growth"),
     "How do I keep it running?": (
         "docs/operations",
         "docs/upgrading",

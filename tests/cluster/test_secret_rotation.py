@@ -1,4 +1,4 @@
-"""Rotates the cluster secret under load, and recovers a lost admin token, with the commands of docs/security.md.
+"""Rotates the cluster secret under load, and recovers a lost admin token, with the commands of the manual.
 
 Folders named 10.0.0.1 to 10.0.0.3 stand for /etc/raftq of three machines.
 """
@@ -40,7 +40,8 @@ ssh() { local command="${*:2}"; eval "${command//\\/etc\\/raftq/$1}"; }
 
 
 def documented(beginning: str) -> str:
-    [text] = (block.text for block in of(ROOT / "docs" / "security.md") if block.text.startswith(beginning))
+    blocks = [*of(ROOT / "docs" / "security.md"), *of(ROOT / "docs" / "by-hand.md")]
+    [text] = (block.text for block in blocks if block.text.startswith(beginning))
     return text
 
 

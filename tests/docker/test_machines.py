@@ -108,7 +108,7 @@ def computer(cluster: object, tmp_path: Path) -> Iterator[Computer]:  # `cluster
 
 
 def test_the_manual_sets_up_a_secure_cluster_and_maintains_it(computer: Computer) -> None:
-    setup = block("raftq setup create").replace("raftq setup deploy orders\n", block("scp -r"))
+    setup = block("raftq setup create").replace("raftq setup deploy orders\n", block("scp -r", "by-hand.md"))
     output = computer.run(setup)
     assert (output.count("create the user raftq"), "warning" in output) == (3, False), output
     assert re.search(r"^cluster orders: .*\nnode .*(\nn\d +https://.*){3}", output, re.MULTILINE), output

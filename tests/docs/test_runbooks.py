@@ -89,7 +89,10 @@ def calls(page: str) -> Iterator[tuple[str, bool]]:
     yield from ((call, False) for call in re.findall(r"`raftq ([^`]+)`", (ROOT / page).read_text(encoding="utf-8")))
 
 
-@pytest.mark.parametrize("page", [*PARSED, "docs/kubernetes.md", "docs/monitoring.md", "docs/problems.md"])
+@pytest.mark.parametrize(
+    "page",
+    [*PARSED, "docs/by-hand.md", "docs/kubernetes.md", "docs/machines.md", "docs/monitoring.md", "docs/problems.md"],
+)
 def test_raftq_accepts_the_commands_of_the_page(page: str) -> None:
     found = list(calls(page))
     assert found

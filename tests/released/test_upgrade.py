@@ -152,15 +152,15 @@ def nodes(old: Installation, tmp_path: Path) -> Iterator[Nodes]:
         yield started
 
 
-def printed_commands() -> list[str]:
-    page = (ROOT / "docs" / "operations.md").read_text()
-    section = page.partition("## Rolling upgrade and restart")[2].partition("\n#")[0]
+def printed_commands(page: str, heading: str) -> list[str]:
+    section = (ROOT / "docs" / page).read_text().partition(f"## {heading}")[2].partition("\n#")[0]
     return re.findall(r"^ *((?:until )?raftq .+)", section, re.MULTILINE)
 
 
 def test_the_upgrade_of_the_manual_works_as_printed(old: Installation, nodes: Nodes, tmp_path: Path) -> None:
     new, everyone = Installation(ROOT, tmp_path / "new"), ",".join(nodes.urls.values())
-    backup, show, wait = printed_commands()
+    backup, show, _deploy = printed_commands("operations.md", "Rolling upgrade and restart")
+    [wait] = printed_commands("by-hand.md", "Restart the nodes one at a time")
     command = [sys.executable, "-P", "-c", LOAD, everyone]
     with subprocess.Popen(command, env=old.environ, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as load:
         assert re.search(r"n\d leads", new.run(f"{backup} && {show}", everyone))
