@@ -17,7 +17,7 @@ from raftq.api.interfaces import ArchiveUsage
 from raftq.api.request import auth, grants
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import propose
+from raftq.api.request.proposals import propose, read_before_change
 from raftq.api.request.reads import PAGE_MAX, int_parameter, requested_view, require_queue, try_to_catch_up
 from raftq.api.request.search_text import search_forms
 from raftq.api.routes.messages import large_json, message_content
@@ -259,8 +259,9 @@ async def change_settings(ctx: RequestContext) -> Response:
     A definition of the queue does not change the mode. Messages that are archived already stay.
     """
     mode = (await ctx.decode(schemas.ARCHIVE)).mode
+    previous = read_before_change(ctx, lambda view: {"archive": view.archive_mode(ctx.queue).mode})
     await propose(ctx, commands.SetArchiveMode(ctx.queue, mode), replies.ArchiveChanged, ctx.queue)
-    ctx.activity = RequestActivity("changed", {"archive": mode})
+    ctx.activity = RequestActivity("changed", {"archive": mode}, previous=previous or {})
     return _settings_response(ctx, mode)
 
 

@@ -243,7 +243,9 @@ async def mute(ctx: RequestContext) -> Response:
     )
     previous = read_before_change(ctx, lambda view: view.metadata(ctx.queue).get(_MUTED_KEY))
     await propose(ctx, command, replies.QueueDefinedWithMetadata, ctx.queue)
-    ctx.activity = RequestActivity("" if previous == metadata[_MUTED_KEY] else None, {"types": types})
+    ctx.activity = RequestActivity(
+        "" if previous == metadata[_MUTED_KEY] else None, {"types": types}, previous={"types": (previous or "").split()}
+    )
     return ctx.respond(MutedResponse(types))
 
 

@@ -1,9 +1,9 @@
 """The audit log: which token changed queues, topics, schedules, members and tokens, and which requests were refused.
 
 The log has one line for each operation, on the node that executed or refused that operation. A node that only
-redirected the request writes none. A line contains the method, the route and names, but never the secret of a token,
-even if a client put one into a path. Operations that succeeded and changed something are also added to the node's
-activity log, which `GET /v1/activity` returns.
+redirected the request writes none. A line contains the method, the route, names and changed values, but never the
+secret of a token, even if a client put one into a path. Operations that succeeded and changed something are also added
+to the node's activity log, which `GET /v1/activity` returns.
 
 Invariant: a client without a token cannot flood the log. For each status, at most LINES_PER_SECOND refusals in a second
 get their own line. The other refusals of that second share one summary line.
@@ -31,6 +31,8 @@ ADDRESSES_MAX = 5
 #: Maximum number of message ids in one entry of the activity log.
 ACTION_IDS_MAX = 5
 _TEXT_MAX = 128
+#: Enough for a grant on the longest name.
+_VALUE_MAX = 256
 _ADMIN_KINDS = ("task", "token", "node")
 
 _log = structlog.get_logger("raftq.audit")
@@ -62,6 +64,8 @@ class RequestActivity(NamedTuple):
     name: str | None = None
     #: Kind of the affected resource. None means the kind of the route.
     kind: Kind | None = None
+    #: The settings before the request. The audit log shows the ones that are in `changes`.
+    previous: Mapping[str, Any] = {}
 
 
 def activity_for_ids(ids: Sequence[str]) -> RequestActivity:
@@ -110,7 +114,7 @@ class AuditLog:
         """
         if status not in REFUSALS:
             if route_activity is None or not route_activity.is_routine:
-                _log.info("operation", **_log_fields(ctx, status, operation, name))
+                _log.info("operation", **_log_fields(ctx, status, operation, name), **_change_fields(ctx.activity))
             if route_activity is not None and status < 300 and (ctx.changed or ctx.activity is not None):
                 self._record_activity(ctx, route_activity, ctx.activity or RequestActivity())
         elif self._refused[status].allows_line(_remote(ctx)):
@@ -193,6 +197,23 @@ def _log_fields(ctx: AuditedRequest, status: int, operation: str | None, name: s
     return line
 
 
+def _change_fields(activity: RequestActivity | None) -> dict[str, Any]:
+    if activity is None or activity.action == "":
+        return {}
+    previous = {name: activity.previous[name] for name in activity.changes if name in activity.previous}
+    fields = {"name": activity.name, "changes": activity.changes, "previous": previous}
+    return {name: _loggable(value) for name, value in fields.items() if value}
+
+
+def _loggable(value: Any) -> Any:
+    """Sanitize every text in a setting's value."""
+    if isinstance(value, Mapping):
+        return {_sanitize(name): _loggable(each) for name, each in value.items()}
+    if isinstance(value, list):
+        return [_loggable(each) for each in value]
+    return _sanitize(value, _VALUE_MAX) if isinstance(value, str) else value
+
+
 def operator_name(ctx: AuditedRequest) -> str:
     """Return who sent a request: the name of its token, or the address of a client without a token."""
     return _remote(ctx) if ctx.token is None else ctx.token.name
@@ -206,6 +227,6 @@ def _truncate(value: Any) -> Any:
     return f"{value[:_TEXT_MAX]}…" if isinstance(value, str) and len(value) > _TEXT_MAX else value
 
 
-def _sanitize(text: str) -> str:
+def _sanitize(text: str, characters: int = _TEXT_MAX) -> str:
     """Make client-supplied text safe to log: truncated, on one line, in ASCII, and without token secrets."""
-    return token_format.redacted(text[:_TEXT_MAX]).encode("unicode_escape").decode("ascii")
+    return token_format.redacted(text[:characters]).encode("unicode_escape").decode("ascii")

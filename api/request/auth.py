@@ -33,6 +33,7 @@ OTHER_SITES = ("cross-site", "same-site")
 PROTOCOL = "raftq.token."
 #: Digest to compare with when the token id is unknown, to keep the timing constant. No known secret has this digest.
 _DUMMY_DIGEST = bytes(32)
+_EXPIRED = "This token has expired: use another."
 
 #: Routes with these permissions may be served without a bearer token.
 _EXEMPT = (Permission.NOTHING, Permission.HEALTH, Permission.SIGNATURE)
@@ -67,7 +68,7 @@ def authenticate(ctx: RequestContext, route: Route) -> None:
     if not same:
         raise problems.unknown_credentials()
     if grants.has_expired(ctx.node, record):
-        raise _unauthorized("This token has expired: use another.")
+        raise _unauthorized(_EXPIRED)
     ctx.token = record
 
 
@@ -157,7 +158,7 @@ def lacks_partition(ctx: RequestContext, scope: Scope, queues: Iterable[str]) ->
 def check_token_still_valid(ctx: RequestContext) -> None:
     """Raises Problem 401 if the token was revoked or has expired while the request was waiting."""
     if ctx.token is not None and not grants.is_valid(ctx.node, ctx.token):
-        raise problems.unknown_credentials()
+        raise _unauthorized(_EXPIRED) if grants.has_expired(ctx.node, ctx.token) else problems.unknown_credentials()
 
 
 def _missing_token_problem(ctx: RequestContext, route: Route) -> Problem:

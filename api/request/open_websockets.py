@@ -78,5 +78,6 @@ class OpenWebSockets:
             if websocket.token is not None:
                 self._schedule_token_check()
                 if not grants.is_valid(self._node, websocket.token):
-                    reason = "the token was revoked or has expired"
+                    has_expired = grants.has_expired(self._node, websocket.token)
+                    reason = "the token has expired" if has_expired else "the token was revoked"
                     self._throttle.call(partial(websocket.end, WSCloseCode.POLICY_VIOLATION, reason))

@@ -159,8 +159,8 @@ def settings_activity(
     if created:
         return RequestActivity("created", changes)
     if changes.keys() == {"paused"}:
-        return RequestActivity("paused" if after.paused else "resumed", changes)
-    return RequestActivity("changed" if changes else "", changes)
+        return RequestActivity("paused" if after.paused else "resumed", changes, previous=fields_before)
+    return RequestActivity("changed" if changes else "", changes, previous=fields_before)
 
 
 def _partitions(queue: str, payload: QueueRequest) -> int | None:

@@ -149,10 +149,11 @@ def _change_activity(previous: response_schemas.Schedule, updated: response_sche
     """
     if updated == previous:
         return RequestActivity("")
-    changes = {name: getattr(updated, name) for name in _SETTINGS if getattr(updated, name) != getattr(previous, name)}
+    before = {name: getattr(previous, name) for name in _SETTINGS}
+    changes = {name: getattr(updated, name) for name in _SETTINGS if getattr(updated, name) != before[name]}
     if changes.keys() == {"paused"} and updated.message == previous.message:
-        return RequestActivity("paused" if updated.paused else "resumed", changes)
-    return RequestActivity("changed", changes)
+        return RequestActivity("paused" if updated.paused else "resumed", changes, previous=before)
+    return RequestActivity("changed", changes, previous=before)
 
 
 def _checked_schedule(ctx: RequestContext, payload: ScheduleRequest, previous: Schedule | None) -> Schedule:

@@ -38,6 +38,10 @@ async def create(ctx: RequestContext) -> Response:
     expires_ms = None if lifetime is None else ctx.node.replica.wall_ms() + milliseconds(lifetime)
     token = token_format.new()
     command = commands.CreateToken(token.id, token_format.digest(token.secret), name, namespace, grants, expires_ms)
+    # Set before the proposal, because the audit log must also describe a token whose creation has an unknown outcome.
+    rights = {"namespace": namespace, "grants": [f"{grant.scope}:{grant.names}" for grant in grants]}
+    expiry = {} if lifetime is None else {"expires_seconds": lifetime}
+    ctx.activity = RequestActivity(name=name, changes={"id": token.id, **rights, **expiry})
     try:
         _, committed = await propose(ctx, command, replies.TokenCreated, "")
     except OutcomeUnknown as error:
@@ -45,7 +49,6 @@ async def create(ctx: RequestContext) -> Response:
             f"The token may exist, with the id {token.id}: if GET /v1/tokens lists it, revoke it. Then create another."
         )
         raise Problem("outcome-unknown", detail, applied="unknown", retry_after=1) from error
-    ctx.activity = RequestActivity(name=name, changes={"id": token.id})
     record = TokenRecord(
         token.id, command.digest, name, namespace, grants, committed.wall_ms, committed.index, expires_ms
     )

@@ -108,7 +108,9 @@ async def _define_queue(request: SqsRequest, command: DefineQueueWithMetadata) -
     differing = {name for name, _ in reply.metadata.items() ^ metadata.items() if is_known} - {CREATED, MODIFIED}
     metadata_changes = {name: reply.metadata.get(name) for name in sorted(differing)}
     ctx.activity = RequestActivity(
-        done.action or ("changed" if metadata_changes else ""), {**done.changes, **metadata_changes}
+        done.action or ("changed" if metadata_changes else ""),
+        {**done.changes, **metadata_changes},
+        previous={} if reply.created else {**done.previous, **{name: metadata.get(name) for name in differing}},
     )
     return reply
 

@@ -130,7 +130,7 @@ async def identify(ctx: RequestContext, signature: Signature | None) -> TokenRec
             signature.scope.key_id
         )  # the token may be so new that this follower had not applied it yet
     if token is None or grants.has_expired(ctx.node, token):
-        raise SqsError("InvalidClientTokenId", "The access key id is not that of a valid token.")
+        raise SqsError("InvalidClientTokenId", "The token of this access key is unknown, revoked or expired.")
     return token
 
 

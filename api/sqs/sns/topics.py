@@ -162,8 +162,9 @@ def _normalize(text: str) -> Any:
 async def set_topic_attributes(request: SqsRequest, params: SetTopicAttributesInput) -> None:
     key, attribute = resolve_topic(request, params.TopicArn, "admin"), params.AttributeName
     text = _validate_attribute(identifiers.queue_name(key), attribute, params.AttributeValue)
+    previous = {attribute: (await topic_metadata.read(request, key)).get(attribute)}
     await topic_metadata.change(request, key, {attribute: text or None})
-    request.ctx.activity = RequestActivity(changes={attribute: text or None})
+    request.ctx.activity = RequestActivity(changes={attribute: text or None}, previous=previous)
 
 
 async def delete_topic(request: SqsRequest, params: TopicInput) -> None:

@@ -142,7 +142,7 @@ async def test_topics_schedules_tokens_and_nodes_have_their_words(client: Client
         ("created", "schedule", "pulse", {}),
         ("changed", "schedule", "pulse", {"interval_seconds": 6.0}),
         ("paused", "schedule", "pulse", {"paused": True}),
-        ("created", "token", "t", {"id": token["id"]}),
+        ("created", "token", "t", {"id": token["id"], "namespace": "default", "grants": ["admin:*"]}),
         ("revoked", "token", "t", {"id": token["id"]}),
         ("added", "node", "n4", {}),
         ("removed", "node", "n4", {}),

@@ -15,6 +15,8 @@ from raftq.api.http import token_format
 from raftq.api.request import audit
 from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES
+from raftq.queues import commands
+from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 from tests.api.request.test_auth import BODIES, ask, name_of, open_stream
 from tests.api.streams.test_stream_handler import put
@@ -58,6 +60,47 @@ async def test_a_line_names_the_token_the_operation_and_its_status(client: Clien
     }
     assert (removed["resource"], removed["status"]) == ("none", 404)
     assert (subscribed["resource"], subscribed["status"]) == ("news/jobs", 404)
+
+
+async def test_the_line_of_a_new_token_has_its_rights_but_not_its_secret(client: Client, lines: Lines) -> None:
+    grants = [{"scope": "consume", "names": "mails"}, {"scope": "admin", "names": "shop*"}]
+    request = {"name": "mailer", "namespace": "team", "grants": grants, "expires_seconds": 60}
+    token = (await client("POST", "/v1/tokens", request, headers=bearer(client, *ALL, namespace="*"))).json
+    [line] = told(lines)
+    rights = {"namespace": "team", "grants": ["consume:mails", "admin:shop*"], "expires_seconds": 60}
+    assert (line["name"], line["changes"]) == ("mailer", {"id": token["id"], **rights})
+    assert token["token"][-20:] not in repr(lines)
+
+
+@pytest.mark.parametrize(
+    ("path", "old", "new", "rest"),
+    [
+        ("/v1/queues/jobs", {"rate_limit": 5}, {"rate_limit": 50}, {"lease_seconds": 7}),
+        ("/v1/queues/jobs", {"dead_letter_queue": "dead"}, {"dead_letter_queue": "failed"}, {}),
+        (
+            "/v1/schedules/daily",
+            {"cron": "0 9 * * *"},
+            {"cron": "0 8 * * *"},
+            {"queue": "jobs", "message": {"body": 1}},
+        ),
+    ],
+)
+async def test_a_line_has_the_old_and_the_new_value_of_each_changed_setting(serve, lines, path, old, new, rest):
+    client = await serve()
+    client.replica.apply(SetVersion(commands.VERSION_MAX))
+    for settings in old, new, new:
+        assert (await client("PUT", path, settings | rest)).status < 300
+    _, changed, unchanged = told(lines)
+    assert (changed["previous"], changed["changes"]) == (old, new)
+    assert not unchanged.keys() & {"previous", "changes"}
+
+
+async def test_a_changed_value_cannot_put_a_secret_or_a_line_break_into_the_log(serve: Serve, lines: Lines) -> None:
+    client, token = await serve(), token_format.new()
+    client.replica.apply(SetVersion(commands.VERSION_MAX))
+    await client("PUT", "/v1/queues/jobs", {"max_leased_per_group": 1})
+    await client("POST", "/v1/queues/jobs/pause", {"group": f"{token_format.text(token)}\u2028x"})
+    assert told(lines)[-1]["changes"] == {"group": f"rq_{token.id}_***\\u2028x"}
 
 
 async def test_operations_are_logged_on_nodes_without_tokens(serve: Serve, lines: Lines) -> None:

@@ -429,6 +429,16 @@ async def test_a_long_poll_gets_nothing_once_its_token_is_revoked(client: Client
     assert (await client("GET", "/v1/queues/jobs/stats", headers=every)).json["ready"] == 2
 
 
+async def test_a_token_that_expires_during_a_long_poll_is_called_expired(client: Client) -> None:
+    client.replica.apply(commands.DefineQueue("default/jobs", commands.QueueSettings()))
+    headers = bearer(client, "consume:jobs", expires_ms=client.replica.clock_ms + 1000)
+    poll = asyncio.ensure_future(client("POST", "/v1/queues/jobs/lease", {"wait_seconds": 30}, headers=headers))
+    await until(lambda: client.node.api.shared.waiters.waiting() == 1)
+    client.replica.clock_ms += 1000
+    await client("POST", "/v1/queues/jobs/messages", {"body": 1}, headers=bearer(client, *ALL))
+    assert (await poll).json["detail"] == "This token has expired: use another."
+
+
 # Streams and events
 
 
