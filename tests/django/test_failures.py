@@ -132,14 +132,20 @@ def test_a_task_that_has_crashed_its_workers_finishes(client, run, finished):
     check_failed(result, finished, JobCrashed, 3)
 
 
-def test_a_task_that_the_worker_cannot_import_fails_without_a_signal(run, finished, monkeypatch):
+def test_a_task_that_cannot_be_imported_finishes_under_its_own_name(run, finished, monkeypatch):
     result = tasks.raises.enqueue()
-    with monkeypatch.context() as patch:
-        patch.delattr(tasks, "raises")
-        run("default")
-    result.refresh()
-    assert (result.status, result.errors[0].exception_class, finished) == ("FAILED", ImportError, [])
+    monkeypatch.delattr(tasks, "raises")
+    run("default")
+    check_failed(result, finished, ImportError, 2)
+    assert finished[0].task.module_path == result.task.module_path
     assert result.started_at is not None
+
+
+def test_a_function_that_is_no_longer_a_task_finishes(run, finished, monkeypatch):
+    result = tasks.raises.enqueue()
+    monkeypatch.setattr(tasks, "raises", tasks.raises.func)
+    run("default")
+    check_failed(result, finished, Rejected, 1)
 
 
 @pytest.mark.parametrize("blocks", [False, pytest.param(True, marks=pytest.mark.long)])

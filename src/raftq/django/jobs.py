@@ -25,7 +25,7 @@ from raftq.client.errors import one_line
 from raftq.client.models import NewMessage
 from raftq.client.worker.delivery import Rejected
 from raftq.django.attempts import UNKNOWN_WORKER, Attempts
-from raftq.django.removed_task import removed_task
+from raftq.django.removed_task import removed_task, unimportable_task
 from raftq.django.tasks_api import (
     HAS_METADATA,
     SUCCESSFUL,
@@ -68,6 +68,17 @@ class Job(msgspec.Struct, omit_defaults=True, kw_only=True):
         if not isinstance(found, Task):
             raise Rejected(f"{self.task} is not a task: decorate it with @task")
         return found.using(priority=self.priority, queue_name=queue, run_after=self.run_after, backend=backend)
+
+    def task_or_placeholder(self, *, queue: str, backend: str) -> Task:
+        """Django has no result without a task, and a module may raise any error while it is imported."""
+        try:
+            return self.find_task(queue=queue, backend=backend)
+        except Exception:
+            task = unimportable_task(self.task, backend)
+        # `using` would validate these values, and may be what has just failed.
+        for name, value in ("priority", self.priority), ("queue_name", queue), ("run_after", self.run_after):
+            object.__setattr__(task, name, value)
+        return task
 
 
 class Done(msgspec.Struct, omit_defaults=True, kw_only=True):
@@ -126,7 +137,7 @@ def result_from_message(state: models.Job, *, result_id: str, queue: str, backen
     except msgspec.ValidationError as error:
         raise TaskResultDoesNotExist(result_id) from error
     value = fields.pop("_return_value", None)
-    task = job.find_task(queue=queue, backend=backend)
+    task = job.task_or_placeholder(queue=queue, backend=backend)
     result = new_result(task, job.args, job.kwargs, id=result_id, finished_at=to_datetime(state.ended_at_ms), **fields)
     update_result(result, _return_value=value)
     return result

@@ -1,4 +1,4 @@
-"""A placeholder for the task of a cancelled or deleted message, whose body the cluster no longer stores."""
+"""Placeholders for the task of a result, if its message was removed, or its function cannot be imported."""
 
 from __future__ import annotations
 
@@ -27,4 +27,17 @@ class _AnyFunction:
 def removed_task(backend: str) -> Task:
     placeholder = task(backend=backend, queue_name=min(task_backends[backend].queues, default="default"))(removed)
     object.__setattr__(placeholder, "func", update_wrapper(_AnyFunction(), removed))
+    return placeholder
+
+
+def unimportable_task(path: str, backend: str) -> Task:
+    """Return a task whose `module_path` is `path`."""
+
+    def function(*_args: object, **_kwargs: object) -> None:
+        raise ImportError(f"the task {path} cannot be imported")
+
+    function.__module__, _, function.__name__ = path.rpartition(".")
+    function.__qualname__ = function.__name__
+    placeholder = removed_task(backend)
+    object.__setattr__(placeholder, "func", function)
     return placeholder

@@ -29,6 +29,7 @@ from raftq.django.jobs import (
 from raftq.django.options import get_task_options
 from raftq.django.tasks_api import (
     SUCCESSFUL,
+    Task,
     TaskContext,
     TaskResult,
     TaskResultStatus,
@@ -50,7 +51,12 @@ def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Jo
     If the last attempt fails, raise Rejected with the text of `failure_reason`. An attempt that began while the task's
     circuit breaker was open is never the last.
     """
-    result = _running_result(backend, queue, delivery, job, delivery.failures + 1)
+    try:
+        task = job.find_task(queue=queue, backend=backend.alias)
+    except Rejected as error:  # the worker retries other errors, and reports the last one
+        send_failure(backend, delivery, job, error, delivery.failures + 1)
+        raise Rejected(failure_reason(error)) from error
+    result = _running_result(task, delivery, job, delivery.failures + 1)
     context = [TaskContext(task_result=result)] if result.task.takes_context else []
     try:
         task_started.send(type(backend), task_result=result)
@@ -78,10 +84,8 @@ def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Jo
 
 def send_failure(backend: RaftqBackend, delivery: Delivery, job: Job, error: BaseException, attempts: int) -> None:
     """Send `task_finished` for a failure that `run_task_once` could not report, such as a crash."""
-    try:
-        result = _running_result(backend, delivery.queue, delivery, job, attempts)
-    except Exception:  # the task cannot be imported, and Django has no result without a task
-        return
+    task = job.task_or_placeholder(queue=delivery.queue, backend=backend.alias)
+    result = _running_result(task, delivery, job, attempts)
     errors = [task_error(error)]
     try:
         raise error  # Django's own receiver logs the current exception
@@ -89,12 +93,12 @@ def send_failure(backend: RaftqBackend, delivery: Delivery, job: Job, error: Bas
         _finish(backend, result, status=TaskResultStatus.FAILED, errors=errors)
 
 
-def _running_result(backend: RaftqBackend, queue: str, delivery: Delivery, job: Job, attempts: int) -> TaskResult:
+def _running_result(task: Task, delivery: Delivery, job: Job, attempts: int) -> TaskResult:
     return new_result(
-        job.find_task(queue=queue, backend=backend.alias),
+        task,
         job.args,
         job.kwargs,
-        id=job.result_id or f"{queue}:{delivery.id}",
+        id=job.result_id or f"{task.queue_name}:{delivery.id}",
         status=TaskResultStatus.RUNNING,
         enqueued_at=to_datetime(delivery.enqueued_at_ms),
         **attempt_fields(Attempts.from_progress(delivery.progress), attempts),
