@@ -14,7 +14,7 @@ from kombu.exceptions import OperationalError
 
 from raftq import AsyncClient, Busy, OutcomeUnknown, Refused
 from raftq.bench.cluster import wait_until
-from raftq.celery import declare
+from raftq.celery import declare, routing
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
@@ -84,12 +84,33 @@ def test_priorities(site, reverse, order):
 
 def test_a_topic_exchange_routes_exactly_and_refuses_a_task_without_a_queue(site):
     declare(site.app(task_queues=ROUTED))
-    app = site.app("read:shop", "produce:one", "produce:many", task_queues=ROUTED, task_default_queue="one")
+    app = site.app(
+        "read:shop", "read:shop.key.*", "produce:one", "produce:many", task_queues=ROUTED, task_default_queue="one"
+    )
     for key in "a", "a.x", "a.x.y", "b":
         app.send_task(key, exchange="shop", routing_key=key)
     with pytest.raises(OperationalError, match="no queue is bound"):
         app.send_task("c", exchange="shop", routing_key="c")
     assert (site.tasks("one"), site.tasks("many")) == (["a.x"], ["a", "a.x", "a.x.y", "b"])
+
+
+@pytest.mark.parametrize("kind", ["direct", "topic"])
+def test_a_slow_bind_keeps_the_key_that_was_bound_meanwhile(site, monkeypatch, kind):
+    async def subscribe_late(client, *arguments):
+        monkeypatch.undo()
+        await routing.bind(client, "shop", kind, "one", "fast")
+        await client.subscribe(*arguments)
+
+    monkeypatch.setattr(AsyncClient, "subscribe", subscribe_late)
+    with site.app().connection() as connection:
+        (queue := Queue("one", Exchange("shop", kind), "slow")(connection)).declare()
+        for key in "fast", "slow":
+            connection.Producer().publish("", key, exchange="shop", headers={"task": key})
+        queue.unbind_from(queue.exchange, "slow")
+        with pytest.raises(OperationalError, match="no queue is bound"):
+            connection.Producer().publish("", "slow", exchange="shop")
+        connection.Producer().publish("", "fast", exchange="shop", headers={"task": "fast"})
+    assert site.tasks("one") == ["fast", "slow", "fast"]
 
 
 def test_every_listener_gets_a_broadcast(site):

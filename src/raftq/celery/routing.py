@@ -1,6 +1,7 @@
 """Declares queues and bindings, and sends tasks through exchanges.
 
-An exchange is a topic, and the bindings of a queue are the filter of its subscription: `{exchange type: [keys]}`.
+Each binding key of an exchange has a topic, and a binding is a subscription with the filter `{exchange type: [key]}`.
+So no binding overwrites another, as it could with a list of keys: subscriptions have no conditional write.
 Filters cannot express AMQP's patterns, so the producer reads the bindings, and chooses the queues itself.
 
 Each declaration reads first, and writes only what is missing. So it needs the scope `admin` only once.
@@ -8,17 +9,25 @@ Each declaration reads first, and writes only what is missing. So it needs the s
 
 from __future__ import annotations
 
+import asyncio
+import hashlib
 import re
 import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
 
 from kombu.exceptions import OperationalError
 
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Forbidden, NotFound
 from raftq.requests import NAME_CHARACTERS_MAX
+
+#: Topic -> the exchange type and the key whose hash is in its name. An entry can never become stale.
+_hashed_keys: dict[str, tuple[str, str]] = {}
+
+
+class NoRoute(OperationalError):
+    """No queue is bound for a task's routing key."""
 
 
 def valid_name(name: str) -> str:
@@ -61,39 +70,62 @@ async def declare_queue(client: AsyncClient, queue: str) -> int:
         return 0
 
 
-async def _bindings(client: AsyncClient, topic: str) -> dict[str, Any]:
+def _key_prefix(exchange: str) -> str:
+    return f"{exchange if len(exchange) <= 100 else _hash(exchange)}.key."
+
+
+def _hash(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:20]
+
+
+async def _topics(client: AsyncClient, exchange: str) -> list[str]:
+    return [exchange, *(each["name"] for each in await client.topics(prefix=_key_prefix(exchange)))]
+
+
+async def _bindings(client: AsyncClient, topic: str) -> list[tuple[str, str, str]]:
+    """Return the queue, the exchange type and the key of each binding."""
     try:
-        return {each["queue"]: each["filter"] for each in await client.subscriptions(topic)}
+        found = await client.subscriptions(topic)
     except NotFound:
-        return {}
+        return []
+    return [(each["queue"], kind, str(key)) for each in found for kind, keys in each["filter"].items() for key in keys]
 
 
-async def bind(client: AsyncClient, topic: str, exchange_type: str, queue: str, key: str) -> None:
-    # Read again after the write, because another process may have added its own key at the same time.
-    while key not in (keys := (await _bindings(client, topic)).get(queue, {}).get(exchange_type, [])):
-        with creating(f"the binding of the queue {queue} to the exchange {topic}"):
+async def bind(client: AsyncClient, exchange: str, exchange_type: str, queue: str, key: str) -> None:
+    key = "" if exchange_type == "fanout" else key
+    # Celery's default bindings use the name of the exchange, so that they need no further grant.
+    is_default = exchange_type == "fanout" or (exchange_type, valid_name(key)) == ("direct", exchange)
+    topic = exchange if is_default else _key_prefix(exchange) + _hash(f"{exchange_type}:{key}")
+    if (queue, exchange_type, key) not in await _bindings(client, topic):
+        with creating(f"the binding of the queue {queue} to the exchange {exchange}"):
             await client.define_topic(topic)
-            await client.subscribe(topic, queue, {exchange_type: [*keys, key]})
+            await client.subscribe(topic, queue, {exchange_type: [key]})
 
 
-async def unbind(client: AsyncClient, topic: str, queue: str, key: str) -> None:
-    for exchange_type, keys in (await _bindings(client, topic)).get(queue, {}).items():
-        if others := [each for each in keys if each != key]:
-            await client.subscribe(topic, queue, {exchange_type: others})
-        else:
-            await client.unsubscribe(topic, queue)
+async def unbind(client: AsyncClient, exchange: str, queue: str, key: str) -> None:
+    for topic in await _topics(client, exchange):
+        for bound_queue, kind, bound_key in await _bindings(client, topic):
+            if bound_queue == queue and (kind == "fanout" or bound_key == key):
+                await client.unsubscribe(topic, queue)
 
 
-async def route(client: AsyncClient, topic: str, routing_key: str) -> list[str]:
-    """Return the queues that get a message. Raises OperationalError if there is none."""
-    queues = [
-        queue
-        for queue, bindings in (await _bindings(client, topic)).items()
-        if any(matches(kind, str(key), routing_key) for kind, keys in bindings.items() for key in keys)
-    ]
+async def route(client: AsyncClient, exchange: str, routing_key: str) -> list[str]:
+    """Return the queues that get a message. Raises NoRoute if there is none."""
+    queues: set[str] = set()
+
+    async def add_queues(topic: str) -> None:
+        if topic not in _hashed_keys or matches(*_hashed_keys[topic], routing_key):
+            for queue, kind, key in await _bindings(client, topic):
+                if topic != exchange:
+                    _hashed_keys[topic] = kind, key
+                if matches(kind, key, routing_key):
+                    queues.add(queue)
+
+    await asyncio.gather(*map(add_queues, await _topics(client, exchange)))
     if not queues:
-        raise OperationalError(
-            f"the task was not sent: no queue is bound to the exchange {topic} for the routing key {routing_key!r}. "
-            "Correct the route, or start a worker that has the queue in task_queues"
+        raise NoRoute(
+            f"the task was not sent: no queue is bound to the exchange {exchange} for the routing key {routing_key!r}. "
+            "Correct the route, or start a worker that has the queue in task_queues. "
+            f"A token needs the grant read:{_key_prefix(exchange)}* to see the bindings"
         )
-    return queues
+    return sorted(queues)

@@ -19,6 +19,7 @@ from celery.exceptions import Reject
 from celery.signals import task_postrun
 from kombu.exceptions import OperationalError
 
+from raftq.celery.routing import NoRoute
 from raftq.client.errors import RaftqError, is_content_error
 
 _logger = logging.getLogger(__name__)
@@ -59,7 +60,7 @@ def _requeue_unsent_retry(retval: object = None, **_: object) -> None:
 
 def _may_succeed_later(error: object) -> bool:
     cause = error.__cause__ if isinstance(error, OperationalError) else None
-    return isinstance(cause, RaftqError) and not is_content_error(cause)
+    return isinstance(error, NoRoute) or (isinstance(cause, RaftqError) and not is_content_error(cause))
 
 
 def _has_unsent_successor(task: Any, error: Exception) -> bool:
