@@ -58,6 +58,7 @@ MENU = {
         "docs/archive",
         "docs/security",
         "docs/single-sign-on",
+        "docs/erasure",
         "docs/halts",
     ),
     "Why does my message not arrive?": ("docs/problems", "docs/dashboard"),
