@@ -68,10 +68,14 @@ def client_probe() -> bytes:
 
 
 def sqs_send(queue: str, body: str) -> bytes:
-    """Return the request of boto3's `send_message`. A cluster without tokens does not check the signature."""
+    return sqs_request("SendMessage", queue, MessageBody=body)
+
+
+def sqs_request(action: str, queue: str, **fields: object) -> bytes:
+    """Return a request of boto3. A cluster without tokens does not check the signature."""
     headers = {
         "Accept-Encoding": "identity",
-        "X-Amz-Target": "AmazonSQS.SendMessage",
+        "X-Amz-Target": f"AmazonSQS.{action}",
         "Content-Type": "application/x-amz-json-1.0",
         "x-amzn-query-mode": "true",
         "User-Agent": "Boto3/1.45.8 md/Botocore#1.45.8 ua/2.1 os/linux#6.1.0 md/arch#x86_64 lang/python#3.11.7 "
@@ -82,7 +86,7 @@ def sqs_send(queue: str, body: str) -> bytes:
         "amz-sdk-invocation-id": str(_next_id()),
         "amz-sdk-request": "attempt=1; max=3",
     }
-    content = {"QueueUrl": f"http://127.0.0.1:7701/000000000000/{queue}", "MessageBody": body}
+    content = {"QueueUrl": f"http://127.0.0.1:7701/000000000000/{queue}", **fields}
     return _encode("POST", "/", headers, json.dumps(content).encode())
 
 
@@ -94,7 +98,7 @@ def decode_response(data: bytes) -> Any:
         return None
     if head.split()[1] not in (b"200", b"201"):
         raise BenchmarkError(f"a request has failed: {data[:1000]!r}")
-    return msgspec.msgpack.decode(body) if b"application/msgpack" in head else json.loads(body)
+    return msgspec.msgpack.decode(body) if b"application/msgpack" in head else json.loads(body or b"{}")
 
 
 def _next_id() -> uuid.UUID:

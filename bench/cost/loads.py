@@ -16,10 +16,16 @@ from raftq.bench.cost.http_messages import (
     client_request,
     fleet_enqueue,
     plain_request,
+    sqs_request,
     sqs_send,
 )
+from raftq.client.consuming.settlements import REQUEST_SECONDS
 
 BODY: Final = "x" * 100
+#: What a consumer of the Python client adds to each lease and ack.
+_CONSUMER_FIELDS: Final = {"request_seconds": REQUEST_SECONDS}
+#: To a node, a Celery task is a JSON object of about 1 KiB with one attribute.
+_CELERY_TASK: Final = {"body": bodies.order(1024), "attributes": {"task": "shop.tasks.send_receipt"}}
 
 
 def plain_enqueue(queue: str, size: int = 1) -> bytes:
@@ -88,6 +94,46 @@ class Deliveries(Load):
         cluster.send([self.request("/v1/queues/work/ack", ack) for ack in acks], after_ms)
 
 
+@dataclass(frozen=True)
+class SingleJobs(Load):
+    """Each connection takes and finishes one job at a time, from a backlog of copies of `message`."""
+
+    queue: str
+    message: dict[str, Any]
+
+    def warm_up(self, cluster: CountedCluster) -> None:
+        rounds, content = 8, {"messages": [self.message] * self.connections}
+        cluster.send(
+            [client_request(f"/v1/queues/{self.queue}/messages", content) for _ in range(rounds + self.rounds)]
+        )
+        for _ in range(rounds):
+            self.run_round(cluster, 0)
+
+
+@dataclass(frozen=True)
+class WorkerJobs(SingleJobs):
+    """The requests of the client's consumer, which `raftq worker` and the Celery transport use."""
+
+    #: The record of an acked lease is removed at its deadline. Only with a short lease does the count include that.
+    lease_seconds: float = 30.0
+
+    def run_round(self, cluster: CountedCluster, after_ms: int) -> None:
+        def send(verb: str, contents: list[dict[str, Any]]) -> list[Any]:
+            path = f"/v1/queues/{self.queue}/{verb}"
+            return cluster.send([client_request(path, each | _CONSUMER_FIELDS) for each in contents], after_ms)
+
+        leases = send("lease", [{"max": 1, "wait_seconds": 10, "lease_seconds": self.lease_seconds}] * self.connections)
+        acks = send("ack", [{"receipts": [lease["messages"][0]["receipt"]]} for lease in leases])
+        assert all(ack["results"][0]["status"] == "done" for ack in acks)
+
+
+class SqsJobs(SingleJobs):
+    def run_round(self, cluster: CountedCluster, after_ms: int) -> None:
+        receives = [sqs_request("ReceiveMessage", self.queue, WaitTimeSeconds=20) for _ in range(self.connections)]
+        handles = [response["Messages"][0]["ReceiptHandle"] for response in cluster.send(receives, after_ms)]
+        cluster.send([sqs_request("DeleteMessage", self.queue, ReceiptHandle=handle) for handle in handles], after_ms)
+
+
 class ClientJobs(Load):
     """The Python client enqueues, leases and acks dicts of 2 KiB."""
 
@@ -147,5 +193,9 @@ LOADS: Final = (
     Reads("stats of all (per request)", 1, 1, 2, STEP_MS, "/v1/stats"),
     ClientJobs("client dict of 2 KiB to its ack, 8 x 10", 8, 10, 5, 5),
     Deliveries("client lease and ack, 32 connections", 32, 1, 10, 5, client_request),
+    WorkerJobs("worker job, 32 connections", 32, 1, 6, 5, "jobs", {"body": {"user": 7}}),
+    WorkerJobs("worker job and its cleanup", 32, 1, 6, 5, "short", {"body": {"user": 7}}, lease_seconds=0.1),
+    WorkerJobs("Celery task, 32 connections", 32, 1, 6, 5, "celery", _CELERY_TASK),
+    SqsJobs("SQS receive and delete, 32 connections", 32, 1, 6, 5, "sqs", {"body": BODY}),
     Probes("client probe, 32 connections", 32, 1, 10, STEP_MS),
 )
