@@ -55,6 +55,22 @@ class LeasedMessageInfo(NamedTuple):
     slot: int
 
 
+_BITS = [1 << bit for bit in range(256)]
+
+
+def _masks(leases: list[tuple[int, int]]) -> Iterator[tuple[tuple[int, int], int]]:
+    """Yield (bitmap id, bits) for each run of leases that share a bitmap."""
+    run_queue = first = mask = 0
+    for queue, lease_id in leases:
+        if queue != run_queue or not 0 <= lease_id - first < 256:
+            if mask:
+                yield (run_queue, first >> 8), mask
+            run_queue, first, mask = queue, lease_id & ~255, 0
+        mask |= _BITS[lease_id - first]
+    if mask:
+        yield (run_queue, first >> 8), mask
+
+
 class ActiveLeases:
     __slots__ = ("_blocks", "_cluster", "_txn", "begun", "ended")
 
@@ -78,16 +94,10 @@ class ActiveLeases:
         One bitmap record covers 256 leases. Writing once per log entry avoids rewriting that record for each lease.
         """
         changed: dict[tuple[int, int], int] = {}
-        for queue, lease_id in self.begun:
-            bitmap_id = queue, lease_id >> 8
-            changed[bitmap_id] = (changed[bitmap_id] if bitmap_id in changed else self._read(bitmap_id)) | 1 << (
-                lease_id & 255
-            )
-        for queue, lease_id in self.ended:
-            bitmap_id = queue, lease_id >> 8
-            changed[bitmap_id] = (changed[bitmap_id] if bitmap_id in changed else self._read(bitmap_id)) & ~(
-                1 << (lease_id & 255)
-            )
+        for leases in filter(None, (self.begun, self.ended)):
+            for bitmap_id, mask in _masks(leases):
+                bits = changed[bitmap_id] if bitmap_id in changed else self._read(bitmap_id)
+                changed[bitmap_id] = bits | mask if leases is self.begun else bits & ~mask
         for bitmap_id, bits in changed.items():
             if bits:
                 self._txn.put(keys.active_lease(*bitmap_id), records.encode_bits(bits))

@@ -379,7 +379,8 @@ class BlockStore:
         )
 
     def block_of(self, queue: int, message_range: MessageRange) -> Block:
-        block = self.find(self.key_of(queue, message_range))
+        key = self.key_of(queue, message_range)
+        block = self._cache.get(key) or self.find(key)
         if block is None:
             raise_invariant_broken(
                 f"queue {queue}: no block {message_range.priority}-{message_range.block} under {message_range}"

@@ -57,6 +57,7 @@ class QueueCommand(msgspec.Struct, array_like=True, forbid_unknown_fields=True, 
         return older
 
     @classmethod
+    @cache
     def request_tag(cls) -> int:
         """Return the tag under which replies to this command are stored in the reply cache."""
         return (cls.retry_of or cls).__struct_config__.tag  # type: ignore[return-value]
@@ -169,9 +170,10 @@ def _with_version_check(kind: type[Any], handler: Handler) -> Handler:
     # lookup too, so it must stay for the tables of all nodes to be identical.
     fields = kind.__struct_fields__
     needs_queue = "queue" in fields and not {"create", "auto_create"}.intersection(fields)
+    since = kind.since
 
     def checked(state: State, meta: Meta, command: Any) -> tuple[Any, list[Effect]]:
-        if state.cluster.version >= kind.since:
+        if state.cluster.version >= since:
             return handler(state, meta, command)
         if needs_queue and state.queues.get_flushed(command.queue) is None:
             return unknown_queue(command.queue), []

@@ -258,6 +258,11 @@ def _expire_lease(step: ExpiryStep, queue: QueueRecord, key: bytes, lease: Lease
     They are processed in their order in the lease, until the work budget of the `Expire` command is used up.
     """
     state, meta = step.state, step.meta
+    if not lease.ranges and lease.deadlines[-1][0] <= meta.lease_ms:  # nearly all leases are settled in time
+        step.budget -= 1
+        state.deadlines.remove(lease.deadlines[0][0], key)
+        state.txn.delete(key)
+        return
     groups = records.deadlines(lease)
     expired_slots = 0
     for ms, bits in groups:

@@ -179,6 +179,14 @@ class Feature:
         `slots` is a bitmap, in which bit i is set if the i-th message of the lease is among them.
         """
 
+    def on_worker_ack(
+        self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], worker: str | None, since_ms: int | None
+    ) -> None:
+        """Like `on_ack`, for observers. It has the lease's worker and start time, if the lease recorded them."""
+
+    def on_auto_ack(self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange]) -> None:
+        """Called instead of `on_worker_ack` for messages that are acked as they are leased."""
+
     def on_drop(
         self, meta: Meta, queue: QueueRecord, message_range: MessageRange, reason: str, is_dead_letter: bool
     ) -> None:
@@ -300,8 +308,8 @@ class Hooks:
         self.features: tuple[Feature, ...] = ()
         #: The features that override `on_move`.
         self.move_listeners: tuple[Feature, ...] = ()
-        #: Objects that only read the tables, and that may differ between nodes. For every queue, their `on_ack`,
-        #: `on_drop`, `before_purge` and `before_leftover_delete` are called, before the hooks of the features.
+        #: Objects that only read the tables, and that may differ between nodes. For every queue, their `on_worker_ack`,
+        #: `on_auto_ack`, `on_drop`, `before_purge` and `before_leftover_delete` are called, before the features' hooks.
         self.observers: tuple[Feature, ...] = ()
         #: Queue number -> the features that apply to the queue. Filled on demand.
         self.by_queue = _FeaturesByQueue(self, queue_of)

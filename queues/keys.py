@@ -138,7 +138,8 @@ queue_prefix: Callable[[bytes, int], bytes] = _QUEUE_PREFIX.pack
 
 def queue_of(key: bytes) -> int:
     """Return the queue number of a key in a per-queue table."""
-    return int(_U32.unpack_from(key, 1)[0])
+    number: int = _U32.unpack_from(key, 1)[0]
+    return number
 
 
 def has_queue(key: bytes) -> bool:
@@ -210,12 +211,13 @@ def timer_record(key: bytes) -> bytes:
 
 def parse_timer_key(key: bytes) -> tuple[int, bytes]:
     """Return (due time, record key) of a key made by `timer_key`."""
-    return int(_TIMER.unpack_from(key)[1]), key[_TIMER.size :]
+    return _TIMER.unpack_from(key)[1], key[_TIMER.size :]
 
 
 def after(now_ms: int, ms: int) -> int:
     """Return the time `ms` after `now_ms`, clamped so that it is not in the past and fits into a timer key."""
-    return min(now_ms + max(ms, 0), MS_MAX)
+    due_ms = now_ms + ms if ms > 0 else now_ms
+    return min(MS_MAX, due_ms)
 
 
 def earlier(first: bytes | None, second: bytes | None) -> bytes | None:

@@ -50,7 +50,8 @@ class LeaseSelection:
 
         If none fits, mark the selection as full.
         """
-        count = min(count, self.count_left)
+        if count > self.count_left:
+            count = self.count_left
         if block.bytes <= self.bytes_left:
             return count
         fitting = block.count_fitting(start, count, self.bytes_left)

@@ -262,9 +262,9 @@ def lease(state: State, meta: Meta, command: Lease) -> tuple[Leased | Refused, l
         return unknown_queue(command.queue), []
     if command.groups is not None and queue.settings.max_leased_per_group is None:
         return Refused("invalid", f"groups: {WITHOUT_GROUPS}"), []
-    if not leasable(state, queue, command.whole_groups) or command.max <= 0 or command.replay_only:
-        return Leased(queue.number, 0, [], 0), []
     maximum, features = command.max, state.hooks.by_queue[queue.number]
+    if not leasable(state, queue, command.whole_groups) or maximum <= 0 or command.replay_only:
+        return Leased(queue.number, 0, [], 0), []
     for feature in features:
         maximum = feature.leasable_count(queue, maximum)
     while True:
@@ -347,7 +347,7 @@ def _auto_ack(state: State, meta: Meta, queue: QueueRecord, selection: LeaseSele
     ]
     state.last_lease = LastLease(state.cluster.last_lease, ranges, blocks, reasons)
     for observer in state.hooks.observers:
-        observer.on_ack(meta, queue, ranges, state.cluster.last_lease, (1 << count) - 1)
+        observer.on_auto_ack(meta, queue, ranges)
     for feature in state.hooks.by_queue[queue.number]:
         feature.on_lease_end(queue, ranges)
         feature.on_ack(meta, queue, ranges, state.cluster.last_lease, (1 << count) - 1)
@@ -386,7 +386,7 @@ def merge_ranges(ranges: list[MessageRange]) -> list[LeasedRange]:
 
 # Ack, nack, release and reject
 
-#: A callback that does what is specific to ack, nack, release or reject. Called with (queue, messages whose lease
+#: A callback that does what is specific to nack, release or reject. Called with (queue, messages whose lease
 #: ended, lease id, bitmap of these messages' indexes in the lease).
 SettleAction = Callable[[QueueRecord, list[MessageRange], int, int], None]
 
@@ -406,15 +406,41 @@ def _count_slots(leases: Sequence[LeaseSlots]) -> int:
 
 @handles(Ack, weight=settle_weight)
 def ack(state: State, meta: Meta, command: Ack) -> tuple[Settled | Refused, list[Effect]]:
-    def action(queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:
-        for observer in state.hooks.observers:
-            observer.on_ack(meta, queue, ranges, lease_id, slots)
-        for feature in state.hooks.by_queue[queue.number]:
-            feature.on_ack(meta, queue, ranges, lease_id, slots)
-        state.waiting.free(queue, *ranges)
-        queue.acked += slots.bit_count()
+    queue = state.queues.get_flushed(command.queue)
+    if queue is None:
+        return unknown_queue(command.queue), []
+    # Only through a feature can an ack make other messages leasable.
+    ready = queue.leasable if state.hooks.by_queue[queue.number] or state.hooks.pending_flush else None
+    results = []
+    for receipts in command.leases:
+        lease = find(state, queue, command.queue_number, receipts)
+        results.append(
+            _GONE * len(receipts.slots) if lease is None else _ack_slots(state, meta, queue, receipts, lease)
+        )
+    state.queues.mark_changed(queue)
+    return Settled(results), [] if ready is None else ready_effects(state, queue, ready)
 
-    return _settle(state, command, action, acks=True)
+
+def _ack_slots(state: State, meta: Meta, queue: QueueRecord, receipts: LeaseSlots, lease: LeaseRecord) -> bytes:
+    """Like `_settle_slots`, but idempotent: a message that this lease has acked before gets DONE again."""
+    lease_id, hooks = receipts.lease_id, state.hooks
+    held = done = slots = bits_of(receipts.slots, lease.count)
+    if lease.settled or lease.acked:
+        held = slots & ~decode_bits(lease.settled)
+        done = held | decode_bits(lease.acked)
+    if held:
+        worker, since_ms = (lease.worker, lease.since_ms) if type(lease) is WorkerLeaseRecord else (None, None)
+        lease.acked = encode_bits(done)
+        ranges = end_slots(state, queue, lease_id, lease, held)
+        for observer in hooks.observers:
+            observer.on_worker_ack(meta, queue, ranges, worker, since_ms)
+        for feature in hooks.by_queue[queue.number]:
+            feature.on_ack(meta, queue, ranges, lease_id, held)
+        state.waiting.free(queue, *ranges)
+        queue.acked += held.bit_count()
+        if not state.open_leases:
+            state.txn.put(keys.lease(queue.number, lease_id), records.encode(lease))
+    return _results(receipts.slots, lease.count, slots, done)
 
 
 @handles(Nack, NackWithReason, NackWithTraceback, weight=settle_weight)
@@ -551,39 +577,33 @@ def dead_bytes(state: State, queue: QueueRecord, command: Nack | Reject) -> int:
     return size
 
 
-def _settle(
-    state: State, command: Settle, action: SettleAction, *, acks: bool = False
-) -> tuple[Settled | Refused, list[Effect]]:
+def _settle(state: State, command: Settle, action: SettleAction) -> tuple[Settled | Refused, list[Effect]]:
     queue = state.queues.get_flushed(command.queue)
     if queue is None:
         return unknown_queue(command.queue), []
     ready = queue.leasable
-    results = [_settle_slots(state, queue, command.queue_number, receipts, action, acks) for receipts in command.leases]
+    results = [_settle_slots(state, queue, command.queue_number, receipts, action) for receipts in command.leases]
     state.queues.mark_changed(queue)
     return Settled(results), ready_effects(state, queue, ready)
 
 
 def _settle_slots(
-    state: State, queue: QueueRecord, queue_number: int, receipts: LeaseSlots, action: SettleAction, acks: bool
+    state: State, queue: QueueRecord, queue_number: int, receipts: LeaseSlots, action: SettleAction
 ) -> bytes:
     """Settle the messages that `receipts` names in one lease, and return one byte for each: DONE or GONE.
 
-    A message that is named twice gets the same result twice. `acks` says that the command is an ack, which is
-    idempotent: a message that this lease has acked before gets DONE again.
+    A message that is named twice gets the same result twice.
     """
     lease = find(state, queue, queue_number, receipts)
     if lease is None:
         return _GONE * len(receipts.slots)
     slots = bits_of(receipts.slots, lease.count)
     held = slots & ~decode_bits(lease.settled)
-    done = held | decode_bits(lease.acked) if acks else held
     if held:
-        if acks:
-            lease.acked = encode_bits(done)
         action(queue, end_slots(state, queue, receipts.lease_id, lease, held), receipts.lease_id, held)
         if not state.open_leases:
             state.txn.put(keys.lease(queue.number, receipts.lease_id), records.encode(lease))
-    return _results(receipts.slots, lease.count, slots, done)
+    return _results(receipts.slots, lease.count, slots, held)
 
 
 def find(state: State, queue: QueueRecord, queue_number: int, receipts: LeaseSlots) -> LeaseRecord | None:
@@ -608,7 +628,7 @@ def find(state: State, queue: QueueRecord, queue_number: int, receipts: LeaseSlo
 
 def bits_of(slots: list[int], count: int) -> int:
     """Convert a list of message indexes in a lease to a bitmap. Indexes outside `range(count)` are ignored."""
-    if slots == _SLOTS[:count]:
+    if len(slots) > 1 and slots == _SLOTS[:count]:
         return (1 << count) - 1
     bits = 0
     for slot in slots:
@@ -659,7 +679,7 @@ def end_slots(state: State, queue: QueueRecord, lease_id: int, lease: LeaseRecor
     for feature in state.hooks.by_queue[queue.number]:
         feature.on_lease_end(queue, ranges)
     queue.leased -= slots.bit_count()
-    settled = decode_bits(lease.settled) | slots
+    settled = decode_bits(lease.settled) | slots if lease.settled else slots
     lease.settled = encode_bits(settled)
     if settled == all_slots:
         lease.ranges = []

@@ -192,7 +192,7 @@ class Machine:
         if leased.repeated or leased.lease_id != last.lease_id:
             return deliveries_still_leased(state, leased)
         found: list[Delivery | None] = []
-        for offset, (message_range, block) in enumerate(zip(last.ranges, last.blocks, strict=True)):
+        for offset, message_range in enumerate(last.ranges):
             stored_reasons: dict[int, str] = {}
             if message_range.failures:
                 stored_reasons = (
@@ -200,7 +200,7 @@ class Machine:
                     if last.auto_ack_reasons is None
                     else last.auto_ack_reasons[offset]
                 )
-            block = block or state.blocks.block_of(leased.queue_number, message_range)
+            block = last.blocks[offset] or state.blocks.block_of(leased.queue_number, message_range)
             found += deliveries_of_range(message_range, block, stored_reasons)
         return found
 

@@ -98,6 +98,10 @@ class ReadyMessages:
         for feature in features:
             feature.before_take(queue, selection)
         for head in queue.heads:
+            if not features and not head.returned and enqueued_ms_max is None:  # there are no sources to merge
+                while head.unread and not selection.full:
+                    self._take_from_main_list(queue, head, selection)
+                continue
             # Collects the taken messages that must be removed from the index by age. Never-delivered messages from the
             # table BLOCK are not in that index, so a lease of only such messages does not touch it.
             indexed: list[MessageRange] = []

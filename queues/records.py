@@ -7,8 +7,7 @@ read decodes a new object, so write a record back after changing it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from functools import partial
+from collections.abc import Iterator
 
 import msgspec
 
@@ -254,7 +253,8 @@ def decode_lease(data: bytes) -> LeaseRecord:
     return _decode_worker_lease(data) if data[0] == _WORKER_LEASE else _decode_lease(data)
 
 
-decode_bits: Callable[[bytes], int] = partial(int.from_bytes, byteorder="little")
+def decode_bits(data: bytes) -> int:
+    return int.from_bytes(data, "little") if data else 0
 
 
 def encode_bits(bits: int) -> bytes:

@@ -7,10 +7,12 @@ backpressure to large leases. Every node also reports jobs to `FailureStreaks` a
 from __future__ import annotations
 
 import sys
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+import msgspec
 
 from raftq.queues import commands, replies
 from raftq.queues.archive.recorder import Recorder, Sink
@@ -44,7 +46,7 @@ from raftq.replication.state_machine import (
 )
 
 #: Commands that can release messages with a delay.
-_MAY_DELAY: Final = (ReleaseLater, Transact)
+_MAY_DELAY: Final = frozenset(kind for kind in commands.COMMANDS if issubclass(kind, ReleaseLater | Transact))
 #: Every release that supports this machine version knows standbys.
 STANDBY_VERSION: Final = 14
 
@@ -94,7 +96,7 @@ class QueueMachine(Machine, StateMachine[View]):
                 self._streaks.before_command(meta, command)
             if weight := next(timings.ack_weights[command.queue_number]):
                 run_times = timings.before_ack(meta, command, weight)
-        elif isinstance(command, _MAY_DELAY):
+        elif type(command) in _MAY_DELAY and isinstance(command, QueueCommand):
             self._streaks.before_command(meta, command)
             if isinstance(command, Transact):
                 run_times = timings.before_transaction(meta, command)
@@ -110,9 +112,11 @@ class QueueMachine(Machine, StateMachine[View]):
         if asked:
             deliveries = self.deliveries(reply)
             self._view.add_expiry_times(reply, deliveries)
-            return DetailedReply(
-                reply, deliveries, sum([len(delivery.data) for delivery in deliveries if delivery is not None])
-            )
+            size = 0
+            for delivery in deliveries:
+                if delivery is not None:
+                    size += len(delivery.data)
+            return DetailedReply(reply, deliveries, size)
         return reply
 
     def control(self, meta: Meta, command: Control) -> Any:
@@ -247,8 +251,8 @@ def _is_past(due_ms: int | None, now_ms: int) -> bool:
 BYTES_MAX: Final = 4 * 1024 * 1024
 
 
-class _PendingLease(NamedTuple):
-    """A lease command that is in the log but not applied yet, with its estimated size."""
+class _PendingLeases(msgspec.Struct, gc=False):
+    """Consecutive leases of one queue in a log entry that is not applied yet, with their estimated size."""
 
     entry_index: int
     queue: str
@@ -260,10 +264,10 @@ class LeaseBackpressure:
     def __init__(self, view: Callable[[], View]) -> None:
         self._view = view
         #: The unapplied leases that this node put into the log during its latest term as leader.
-        self._pending: deque[_PendingLease] = deque()
+        self._pending: deque[_PendingLeases] = deque()
         self._term = 0
         #: Sums over the pending leases: the number of messages by queue, and the total bytes.
-        self._messages: Counter[str] = Counter()
+        self._messages: dict[str, int] = {}
         self._bytes = 0
 
     def may_enter(self, lease: Lease, entry: NextEntry) -> bool:
@@ -273,27 +277,36 @@ class LeaseBackpressure:
         Raises NothingReady if earlier leases took all messages: a log entry for an empty lease would only delay other
         commands.
         """
-        self._drop_applied(entry)
+        pending = self._pending
+        if entry.term != self._term or (pending and pending[0].entry_index <= entry.applied_index):
+            self._drop_applied(entry)
         if self._bytes >= BYTES_MAX:
             return False
         lookahead = self._view().lookahead(lease.queue)
         if lease.request is None and not lookahead.ready_for(lease):
             raise NothingReady
-        size = lookahead.size(self._messages[lease.queue], lease.max, lease.max_bytes)
+        earlier = self._messages.get(lease.queue, 0)
+        size = lookahead.size(earlier, lease.max, lease.max_bytes)
         # Assume at least the queue's average message size. The estimate above sees only messages that are ready now,
         # and commands that are not applied yet may requeue others.
-        size = min(max(size, lease.max * lookahead.average), lease.max_bytes)
-        self._pending.append(_PendingLease(entry.entry_index, lease.queue, lease.max, size))
-        self._messages[lease.queue] += lease.max
+        if size < lease.max * lookahead.average:
+            size = lease.max * lookahead.average
+        if size > lease.max_bytes:
+            size = lease.max_bytes
+        if pending and (last := pending[-1]).entry_index == entry.entry_index and last.queue == lease.queue:
+            last.messages += lease.max
+            last.bytes += size
+        else:
+            pending.append(_PendingLeases(entry.entry_index, lease.queue, lease.max, size))
+        self._messages[lease.queue] = earlier + lease.max
         self._bytes += size
         return True
 
     def _drop_applied(self, entry: NextEntry) -> None:
         """Stop counting the leases that were applied, and the leases of an earlier term."""
         while self._pending and (self._pending[0].entry_index <= entry.applied_index or entry.term != self._term):
-            lease = self._pending.popleft()
-            self._bytes -= lease.bytes
-            self._messages[lease.queue] -= lease.messages
-            if not self._messages[lease.queue]:
-                del self._messages[lease.queue]
+            leases = self._pending.popleft()
+            self._bytes -= leases.bytes
+            if left := self._messages.pop(leases.queue, 0) - leases.messages:
+                self._messages[leases.queue] = left
         self._term = entry.term

@@ -137,7 +137,7 @@ class FirstKeyCache:
 
     def get(self) -> bytes | None:
         if not self._exact:
-            self.low = next((key for key, _ in self._txn.scan(self.low, self._high)), self._high)
+            self.low = next(self._txn.keys(self.low, self._high), self._high)
             self._exact = True
         return None if self.low == self._high else self.low
 

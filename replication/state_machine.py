@@ -58,7 +58,7 @@ class Meta(msgspec.Struct, gc=False):
     wall_ms: int
 
 
-class DetailedReply(NamedTuple):
+class DetailedReply(msgspec.Struct, frozen=True, gc=False):
     """A reply with details that only the client that proposed the command gets, such as the bodies of
     leased messages.
     """

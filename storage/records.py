@@ -9,10 +9,11 @@ Invariant: a record and its parts change in the same transaction.
 from __future__ import annotations
 
 import struct
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
-from raftq.storage.checksums import CHECKSUM_BYTES, add_checksum
+from raftq.storage.checksums import CHECKSUM_BYTES, add_checksum, digest
 from raftq.storage.lmdb_page_check import HEADER_BYTES
 
 if TYPE_CHECKING:
@@ -57,12 +58,13 @@ class Records:
         large: list[tuple[bytes, bytes]] = []
 
         def records() -> Iterator[tuple[bytes, bytes]]:
+            bytes_max = self._part_bytes - CHECKSUM_BYTES
             for key, value in items:
-                if len(value) + CHECKSUM_BYTES > self._part_bytes and len(key) <= _KEY_BYTES_MAX:
+                if len(value) > bytes_max and len(key) <= _KEY_BYTES_MAX:
                     large.append((key, value))
                     yield key, b""
                 else:
-                    yield key, add_checksum(key, value)
+                    yield key, value + digest(key, value)
 
         txn.cursor(self._records).putmulti(records(), append=append)
         cursor = txn.cursor(self._parts)
@@ -71,13 +73,25 @@ class Records:
 
     def change(self, txn: Transaction, changes: Mapping[bytes, bytes | None]) -> None:
         """Write the changed records. None deletes the key."""
-        if txn.stat(self._parts)["entries"]:
-            for key in changes:
-                self._delete_parts(txn, key)
-        self.add(txn, sorted((key, value) for key, value in changes.items() if value is not None))
-        for key, value in changes.items():
-            if value is None:
-                txn.delete(key, db=self._records)
+        keys = sorted(changes)
+        self._delete_all_parts(txn, keys)
+        written = [(key, value) for key in keys if (value := changes[key]) is not None]
+        self.add(txn, written)
+        if len(written) < len(keys):
+            for key, value in changes.items():
+                if value is None:
+                    txn.delete(key, b"", self._records)
+
+    def _delete_all_parts(self, txn: Transaction, keys: list[bytes]) -> None:
+        """Delete the parts of these sorted keys. Few keys have any, so each seek skips the keys up to the next part."""
+        cursor, at = txn.cursor(self._parts), 0
+        while at < len(keys) and cursor.set_range(keys[at]):
+            part_key = cursor.key()
+            if part_key.startswith(keys[at]):
+                self._delete_parts(txn, keys[at])
+                at += 1
+            else:
+                at = bisect_left(keys, part_key, at + 1, key=lambda key: key + _NUMBER.pack(0))
 
     def _split(self, key: bytes, stored: bytes) -> Iterator[tuple[bytes, bytes]]:
         for number, start in enumerate(range(0, len(stored), self._part_bytes)):

@@ -127,8 +127,8 @@ class Overlay:
         return self._committed.get(key)
 
     def put(self, key: bytes, value: bytes) -> None:
-        assert 0 < len(key) <= KEY_BYTES_MAX
         if self._changes.get(key) is None:
+            assert 0 < len(key) <= KEY_BYTES_MAX
             self._current.unsorted[key] = None
         self._changes[key] = value
         self.pending_bytes += len(key) + len(value)

@@ -223,8 +223,8 @@ def _add_lease(queues: dict[int, list[LeaseSlots]], lease: str, version: int) ->
     Return the lease's empty list of message indexes (slots), for the caller to fill.
     """
     match = _LEASE(lease)
-    queue_number, lease_id = map(int, match.groups()) if match is not None else (_U63, _U63)
-    if max(queue_number, lease_id) >= _U63:
+    queue_number, lease_id = (int(match[1]), int(match[2])) if match is not None else (_U63, _U63)
+    if queue_number >= _U63 or lease_id >= _U63:
         raise ValueError(lease)
     slots: LeaseSlots
     if queue_number < _CHECK_FACTOR or version < receipt_checks.VERSION:

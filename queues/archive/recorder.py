@@ -48,7 +48,7 @@ from raftq.queues.features.replace_keys import REPLACE_KEY
 from raftq.queues.features.results import OUTCOME
 from raftq.queues.hooks import Feature
 from raftq.queues.invariants import OBSERVER_BUGS, InvariantBroken
-from raftq.queues.records import MessageRange, QueueRecord, WorkerLeaseRecord
+from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
 from raftq.queues.typing_compat import override
 from raftq.replication.entries import Clocks
@@ -132,8 +132,6 @@ class Recorder(Feature):
         self._finished_bytes = 0
         #: Cache: queue number -> (series of its finished messages, partition).
         self._series: dict[int, tuple[Series, int | None]] = {}
-        #: Cache: lease id -> (worker, start time, reason), so that a lease with many single acks is decoded once.
-        self._leases: dict[int, tuple[str | None, int | None, str]] = {}
         #: The queue key and the event of the latest purge, which the next partition may continue.
         self._last_purge: tuple[str, Cleared] | None = None
         self._has_logged_bug = False
@@ -170,25 +168,22 @@ class Recorder(Feature):
     # Finished messages
 
     @override
-    def on_ack(self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:
+    def on_worker_ack(
+        self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], worker: str | None, since_ms: int | None
+    ) -> None:
         try:
-            worker, leased_at_ms, reason = self._leases.get(lease_id) or self._read_lease(meta, queue, lease_id)
             for message_range in ranges:
-                self._add(meta, queue, message_range, "acked", reason, worker, leased_at_ms)
+                self._add(meta, queue, message_range, "acked", "", worker, since_ms)
         except _BUGS as error:
             self._on_bug(FINISHED, error)
 
-    def _read_lease(self, meta: Meta, queue: QueueRecord, lease_id: int) -> tuple[str | None, int | None, str]:
-        value = self._state.txn.get(keys.lease(queue.number, lease_id))
-        if value is None:
-            return None, meta.wall_ms, TAKEN
-        lease = records.decode_lease(value)
-        found = (lease.worker, lease.since_ms, "") if type(lease) is WorkerLeaseRecord else (None, None, "")
-        if lease.count > 1:
-            if len(self._leases) >= _CACHED_MAX:
-                self._leases.clear()
-            self._leases[lease_id] = found
-        return found
+    @override
+    def on_auto_ack(self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange]) -> None:
+        try:
+            for message_range in ranges:
+                self._add(meta, queue, message_range, "acked", TAKEN, None, meta.wall_ms)
+        except _BUGS as error:
+            self._on_bug(FINISHED, error)
 
     @override
     def on_drop(
@@ -239,23 +234,26 @@ class Recorder(Feature):
             leased_at_ms,
         )
         if messages.deliveries > (outcome == "acked"):
-            low, high = (
-                keys.position_key(HISTORY, queue.number, messages.priority, number)
-                for number in (messages.first, messages.first + messages.count)
-            )
-            record.histories = {keys.position_of(key)[1]: value for key, value in self._state.txn.scan(low, high)}
+            record.histories = self._histories(queue, messages)
         if queue.with_replace_key and messages.in_side_table:
             position = keys.position_key(REPLACE_KEY, queue.number, messages.priority, messages.first)
             if replace_key := self._state.txn.get(position):
                 record = KeyedMessage(*astuple(record))
                 record.replace_key = replace_key.decode()
-        if self._modes or self._options.deleted_modes:
-            hidden = {number for number, strict in self._withhold(record).items() if strict == "off"}
-            if len(hidden) == record.count:
-                return
-            if hidden and record.histories:
-                record.histories = {number: item for number, item in record.histories.items() if number not in hidden}
-        self._found.append((series, record))
+        if not (self._modes or self._options.deleted_modes) or self._withhold_finished(record):
+            self._found.append((series, record))
+
+    def _histories(self, queue: QueueRecord, messages: MessageRange) -> dict[int, bytes]:
+        low = keys.position_key(HISTORY, queue.number, messages.priority, messages.first)
+        high = keys.position_key(HISTORY, queue.number, messages.priority, messages.first + messages.count)
+        return {keys.position_of(key)[1]: value for key, value in self._state.txn.scan(low, high)}
+
+    def _withhold_finished(self, record: Messages) -> bool:
+        """Also withhold the histories of hidden dead letters. Return whether any message is left."""
+        hidden = {number for number, strict in self._withhold(record).items() if strict == "off"}
+        if hidden and record.histories:
+            record.histories = {number: item for number, item in record.histories.items() if number not in hidden}
+        return len(hidden) < record.count
 
     def _withhold(self, record: Messages) -> dict[int, ArchiveMode]:
         """Apply the modes of their original queues to the record's dead letters. Return sequence number -> mode."""

@@ -12,7 +12,6 @@ from raftq.queues import keys, records
 from raftq.queues.command_base import decode_reply
 from raftq.queues.features.groups.fair_queues import FairQueues
 from raftq.queues.features.groups.fair_rotation import Rotation
-from raftq.queues.features.groups.fifo_redelivery import LeaseGroups
 from raftq.queues.features.groups.group_limits import GroupLimits
 from raftq.queues.features.groups.rate_limits import RateLimits
 from raftq.queues.features.lease_limits import LeaseLimits
@@ -65,7 +64,7 @@ class Lookahead:
 
     def ready_for(self, lease: Lease) -> int:
         """Return how many messages are available to this lease command now, given the groups that it selects."""
-        whole_groups = isinstance(lease, LeaseGroups)
+        whole_groups = lease.whole_groups
         if lease.groups is None and not whole_groups:
             return self.leasable
         count = sum(
@@ -78,7 +77,8 @@ class Lookahead:
         messages.
         """
         if self._bytes <= _SMALL_BYTES:
-            return min(count * self.average, self._bytes)
+            size = count * self.average
+            return min(self._bytes, size)
         before = self._size_of_first(skipped)
         size = self._size_of_first(skipped + count, before + bytes_max) - before
         return size if size <= bytes_max else max(self._size_of_first(skipped + 1) - before, bytes_max)
@@ -86,7 +86,7 @@ class Lookahead:
     def count(self, skipped: int, size: int) -> int:
         """Estimate how many messages fit into `size` bytes, after earlier leases have taken `skipped` messages."""
         if self._bytes <= _SMALL_BYTES:
-            return size // max(self.average, 1)
+            return size // (self.average or 1)
         counts, sizes, end = self._counts, self._sizes, self._size_of_first(skipped) + size
         offset = bisect_right(sizes, end) - 1
         if offset == len(sizes) - 1:
@@ -100,8 +100,7 @@ class Lookahead:
             return 0
         state, scope = self._state, self._queues[0].ids_number if self._name is None else self._name.number
         cached = state.reply_cache.find(keys.request(scope, lease.request_tag(), lease.request.id))
-        reply = None if cached is None else decode_reply(cached.reply)
-        if not isinstance(reply, Leased):
+        if cached is None or not isinstance(reply := decode_reply(cached.reply), Leased):
             return 0
         value = state.txn.get(keys.lease(reply.queue_number, reply.lease_id))
         return 0 if value is None else sum(message_range.bytes for message_range in records.decode_lease(value).ranges)

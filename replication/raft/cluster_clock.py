@@ -211,7 +211,9 @@ class ClusterClock:
 
     def ahead_ms(self, last: Clocks) -> int:
         """Return by how much the wall time of entries is ahead of the nodes' clocks, after those were set back."""
-        return max(_half_speed(last, max(last.lease_ms, self._lease_ms())) - self.estimate_ms(), 0)
+        lease_ms = self._lease_ms()
+        ahead_ms = (_half_speed(last, lease_ms) if lease_ms > last.lease_ms else last.wall_ms) - self.estimate_ms()
+        return max(0, ahead_ms)
 
     def offset_of(self, node: str) -> float | None:
         """Leader: return the milliseconds by which the clock of `node` is ahead of the cluster's, or

@@ -102,8 +102,8 @@ def test_a_token_counts_until_it_expires() -> None:
 def test_only_the_client_who_asked_gets_the_bodies_of_a_lease() -> None:
     leader = Leader()
     leader.do(enqueue(b"1", b"22"))
-    reply, details, size = leader.do(Lease(QUEUE, 1), asked=True)
-    assert (reply.ranges[0].count, len(details), size) == (1, 1, len(details[0].data))
+    leased = leader.do(Lease(QUEUE, 1), asked=True)
+    assert (leased.reply.ranges[0].count, len(leased.details), leased.size) == (1, 1, len(leased.details[0].data))
     assert not isinstance(leader.do(Lease(QUEUE, 1)), DetailedReply)
 
 

@@ -103,7 +103,7 @@ def ack_factory(
 ) -> CommandFactory[commands.Ack]:
     """Return the factory of the ack command, with the job results if there are any. Raises Problem 413 or 422."""
     if payload.results is None:
-        return partial(commands.Ack, queue, request=request)
+        return lambda number, leases: commands.Ack(queue, number, leases, request)
     if len(payload.results) != len(payload.receipts):
         raise problems.invalid("results", "give one for each receipt, null for those without")
     result_by_receipt = {
@@ -211,7 +211,8 @@ FACTORY_BUILDERS: dict[str, Callable[[str, Any, str], CommandFactory[Any]]] = {
 
 async def _settle(ctx: RequestContext, schema: Schema[G], build_factory: FactoryBuilder[G]) -> Response:
     payload = await ctx.decode(schema)
-    return settle_response(ctx, payload.receipts, *await _statuses(ctx, payload, build_factory))
+    results, deadline_ms, cancelled = await _statuses(ctx, payload, build_factory)
+    return settle_response(ctx, payload.receipts, results, deadline_ms, cancelled)
 
 
 async def _settle_payload(ctx: RequestContext, payload: G, build_factory: FactoryBuilder[G]) -> Response:
@@ -236,7 +237,7 @@ async def _statuses(
         ctx.queue, payload, ctx.content_type, request_key(payload.request_id, payload.request_seconds)
     )
     _check_receipt_count(ctx, receipts := payload.receipts)
-    distinct = list(dict.fromkeys(receipts))
+    distinct = receipts if len(receipts) == 1 else list(dict.fromkeys(receipts))
     results, deadline_ms, cancelled = await settle(ctx, distinct, factory, retryable=payload.request_id is not None)
     if len(distinct) < len(receipts):
         status_by_receipt = dict(zip(distinct, results, strict=True))
@@ -292,7 +293,7 @@ async def _is_partitioned(ctx: RequestContext) -> bool:
 
 def _propose(ctx: RequestContext, command: Any) -> Awaitable[SettleOutcome]:
     """Propose a settlement command. Raises like `propose`."""
-    if isinstance(command, commands.AckWithResults):
+    if type(command) is commands.AckWithResults:
         return _propose_results(ctx, command)
     return propose(ctx, command, replies.Settled, command.queue)
 
@@ -321,7 +322,7 @@ def _raise_any_error(outcomes: Sequence[SettleOutcome | BaseException]) -> list[
 
 def _check_same_receipts(leases: list[LeaseSlots], reply: replies.Settled) -> None:
     """Raises Problem 409 if this is the cached reply to an earlier request with the same id but other receipts."""
-    if [len(lease.slots) for lease in leases] != [len(statuses) for statuses in reply.results]:
+    if [len(lease.slots) for lease in leases] != list(map(len, reply.results)):
         detail = "This request_id was used before, with other receipts: choose another."
         raise Problem("conflict", detail, applied="no")
 
@@ -341,7 +342,7 @@ def statuses_in_order(receipts: list[str], by_queue: dict[int, tuple[list[LeaseS
 
 def cancelled_receipts(number: int, leases: list[LeaseSlots], reply: replies.Settled) -> list[str]:
     """Return the receipts of messages that were cancelled."""
-    if not isinstance(reply, replies.Extended):
+    if type(reply) is not replies.Extended:
         return []
     return [
         receipt
@@ -369,7 +370,7 @@ def settle_response(
 
 
 def _settle_results(receipts: Sequence[str], results: Sequence[int]) -> list[SettleResult]:
-    return [SettleResult(receipt, _STATUS[result]) for receipt, result in zip(receipts, results, strict=True)]
+    return [SettleResult(receipt, _STATUS[results[at]]) for at, receipt in enumerate(receipts)]
 
 
 async def settle_one(ctx: RequestContext, receipt: str) -> None:

@@ -93,7 +93,7 @@ class Cluster:
         meta = Meta(replica.index + 1, 0, 1, replica.clock_ms + 1, replica.clock_ms + 1)
         self.log.append((meta, command))
         reply, *_ = [member.apply(meta, command) for member in self.members if not member.is_down]
-        reply, details = reply[:2] if isinstance(reply, DetailedReply) else (reply, None)
+        reply, details = (reply.reply, reply.details) if isinstance(reply, DetailedReply) else (reply, None)
         return Committed(meta.index, 0, reply, details, meta.wall_ms, 0)
 
     def expire(self, limit: int = 1000) -> None:
