@@ -34,7 +34,7 @@ import msgspec
 
 from raftq.queues import keys, message_format
 from raftq.queues.invariants import raise_invariant_broken
-from raftq.queues.records import Cluster, Head, MessageRange, decode_bits
+from raftq.queues.records import Cluster, Head, MessagePosition, MessageRange, decode_bits
 from raftq.queues.timer_index import TimerIndex
 from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Tables
@@ -267,8 +267,12 @@ class BlockStore:
         self._compaction_timers = compaction_timers
         #: Queue number -> the queue's block that is still buffered in memory.
         self.open: dict[int, _OpenBlock] = {}
-        #: Buffered bitmaps of removed messages: key -> (current bits, number of messages in the block, bits as stored).
-        self._dirty_bitmaps: dict[bytes, tuple[int, int, int]] = {}
+        #: Buffered bitmaps of removed messages: the block's position -> (current bits, number of messages in the block,
+        #: bits as stored).
+        self._dirty_bitmaps: dict[MessagePosition, tuple[int, int, int]] = {}
+        #: The arguments and the result of the latest `at`. Consecutive leases and acks mostly need the same block.
+        self._last_place: tuple[bool, int, int, int] | None = None
+        self._last_block: Block | None = None
         self._cache: dict[bytes, Block] = {}
         self._cache_bytes = 0
         #: The values of the `LargeBlock`s that were read last, the oldest first, and their total size.
@@ -329,7 +333,8 @@ class BlockStore:
         for queue in list(self.open):
             self.close(queue)
         compaction_enabled = self._cluster.version >= COMPACTION_VERSION
-        for key, (bits, count, before) in self._dirty_bitmaps.items():
+        for position, (bits, count, before) in self._dirty_bitmaps.items():
+            key = keys.position_key(keys.REMOVED, *position)
             self._txn.put(key, bits.to_bytes((count + 7) // 8, "little"))
             if compaction_enabled and bits.bit_count() * 4 > count * 3:
                 self._schedule_compaction(key, bits, count, before)
@@ -378,9 +383,16 @@ class BlockStore:
             priority, first, key[:1] == keys.SIDE_BLOCK, block.count, first, block.count, block.bytes, 0, 0
         )
 
+    def at(self, in_side_table: bool, queue: int, priority: int, first: int) -> Block | None:
+        """Return the block that begins with the sequence number `first`, or None."""
+        place = in_side_table, queue, priority, first
+        if self._last_block is None or place != self._last_place:
+            key = keys.position_key(keys.SIDE_BLOCK if in_side_table else keys.BLOCK, queue, priority, first)
+            self._last_place, self._last_block = place, self.find(key)
+        return self._last_block
+
     def block_of(self, queue: int, message_range: MessageRange) -> Block:
-        key = self.key_of(queue, message_range)
-        block = self._cache.get(key) or self.find(key)
+        block = self.at(message_range.in_side_table, queue, message_range.priority, message_range.block)
         if block is None:
             raise_invariant_broken(
                 f"queue {queue}: no block {message_range.priority}-{message_range.block} under {message_range}"
@@ -415,7 +427,7 @@ class BlockStore:
             self._cache_body(key, value)
         if self._cache_bytes > _CACHE_BYTES_MAX:
             self._cache.clear()
-            self._cache_bytes = 0
+            self._cache_bytes, self._last_block = 0, None
         block = Block(value) if outline is None else LargeBlock(outline, partial(self._read_large, key))
         self._cache[key] = block
         self._cache_bytes += block.memory_bytes()
@@ -503,7 +515,7 @@ class BlockStore:
     def _removed_bitmap(self, queue: int, priority: int, first: int) -> int:
         """Return the bitmap of the block's removed messages."""
         key = keys.position_key(keys.REMOVED, queue, priority, first)
-        dirty = self._dirty_bitmaps.get(key)
+        dirty = self._dirty_bitmaps.get((queue, priority, first))
         return decode_bits(self._txn.get(key) or b"") if dirty is None else dirty[0]
 
     def move_to_side_table(self, queue: int, priority: int, first: int) -> None:
@@ -558,10 +570,10 @@ class BlockStore:
         if message_range.count == count:
             self._delete(queue, message_range)
             return
-        key = keys.position_key(keys.REMOVED, queue, message_range.priority, message_range.block)
-        dirty = self._dirty_bitmaps.get(key)
+        position = queue, message_range.priority, message_range.block
+        dirty = self._dirty_bitmaps.get(position)
         if dirty is None:
-            gone = before = decode_bits(self._txn.get(key) or b"")
+            gone = before = self._removed_bitmap(*position)
         else:
             gone, _, before = dirty
         bits = ((1 << message_range.count) - 1) << (message_range.first - message_range.block)
@@ -569,11 +581,11 @@ class BlockStore:
             raise_invariant_broken(f"queue {queue}: {message_range} holds messages that are gone")
         gone |= bits
         if gone == (1 << count) - 1:
-            self._dirty_bitmaps.pop(key, None)
-            self._txn.delete(key)
+            self._dirty_bitmaps.pop(position, None)
+            self._txn.delete(keys.position_key(keys.REMOVED, *position))
             self._delete(queue, message_range)
         else:
-            self._dirty_bitmaps[key] = (gone, count, before)
+            self._dirty_bitmaps[position] = (gone, count, before)
 
     def _delete(self, queue: int, message_range: MessageRange) -> None:
         key = self.key_of(queue, message_range)
@@ -583,6 +595,7 @@ class BlockStore:
             self._txn.delete(outline_key(key))
 
     def _evict(self, key: bytes) -> None:
+        self._last_block = None
         self._stats_cache.pop(key, None)
         if key in self._bodies:
             self._bodies_bytes -= len(self._bodies.pop(key))

@@ -249,7 +249,7 @@ def leasable(state: State, queue: QueueRecord, whole_groups: bool = False) -> in
     """
     if queue.settings.paused:
         return 0
-    count = queue.leasable
+    count = queue.ready - queue.blocked
     for feature in state.hooks.by_queue[queue.number]:
         count = feature.leasable_count(queue, count, whole_groups)
     return count
@@ -424,8 +424,11 @@ def ack(state: State, meta: Meta, command: Ack) -> tuple[Settled | Refused, list
 def _ack_slots(state: State, meta: Meta, queue: QueueRecord, receipts: LeaseSlots, lease: LeaseRecord) -> bytes:
     """Like `_settle_slots`, but idempotent: a message that this lease has acked before gets DONE again."""
     lease_id, hooks = receipts.lease_id, state.hooks
-    held = done = slots = bits_of(receipts.slots, lease.count)
-    if lease.settled or lease.acked:
+    is_whole = not (lease.settled or lease.acked) and receipts.slots == _SLOTS[: lease.count]
+    if is_whole:
+        held = done = slots = (1 << lease.count) - 1
+    else:
+        slots = bits_of(receipts.slots, lease.count)
         held = slots & ~decode_bits(lease.settled)
         done = held | decode_bits(lease.acked)
     if held:
@@ -440,7 +443,7 @@ def _ack_slots(state: State, meta: Meta, queue: QueueRecord, receipts: LeaseSlot
         queue.acked += held.bit_count()
         if not state.open_leases:
             state.txn.put(keys.lease(queue.number, lease_id), records.encode(lease))
-    return _results(receipts.slots, lease.count, slots, done)
+    return _DONE * len(receipts.slots) if is_whole else _results(receipts.slots, lease.count, slots, done)
 
 
 @handles(Nack, NackWithReason, NackWithTraceback, weight=settle_weight)
@@ -615,7 +618,7 @@ def find(state: State, queue: QueueRecord, queue_number: int, receipts: LeaseSlo
     if queue_number != queue.number or not 0 < lease_id <= state.cluster.last_lease:
         return None
     key = keys.lease(queue.number, lease_id)
-    lease = state.open_leases.get(key)
+    lease = state.open_leases.get(key) if state.open_leases else None
     if lease is None:
         value = state.txn.get(key)
         if value is None:

@@ -216,7 +216,7 @@ class ReadyMessages:
         `head` is the priority's read cursor. If it points into a gap between blocks, it is first advanced to the next
         block.
         """
-        block = self._blocks.find(keys.position_key(keys.BLOCK, queue.number, head.priority, head.block))
+        block = self._blocks.at(False, queue.number, head.priority, head.block)
         if block is None:
             # All priorities share one counter of sequence numbers, so there are gaps between the blocks of one
             # priority.

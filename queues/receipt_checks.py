@@ -43,7 +43,12 @@ class CheckedSlots:
         """Return whether the lease holds the messages that the worker received. True if it holds none any more."""
         if isinstance(self.check, int):
             return not lease.ranges or self.check == check_of(lease.ranges)
-        received = dict(zip(self.slots, self.check, strict=False))
+        if lease.count == 1 and lease.ranges and not lease.settled and self.slots == [0]:
+            return self.check[:1] == [lease.ranges[0].first]
+        return self._has_numbers(lease, self.check)
+
+    def _has_numbers(self, lease: LeaseRecord, numbers: list[int]) -> bool:
+        received = dict(zip(self.slots, numbers, strict=False))
         named = sum([1 << slot for slot in set(self.slots) if 0 <= slot < lease.count])
         return all(received.get(slot) == number for slot, _, number in records.unsettled_slots(lease, named))
 

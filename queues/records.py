@@ -258,6 +258,8 @@ def decode_bits(data: bytes) -> int:
 
 
 def encode_bits(bits: int) -> bytes:
+    if bits == 1:  # a lease of one message
+        return b"\1"
     return bits.to_bytes((bits.bit_length() + 7) // 8, "little")
 
 

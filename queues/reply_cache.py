@@ -122,7 +122,7 @@ class ReplyCache:
             record_key = self._next[expires_ms] = keys.shared_replies(cluster.index, len(self.open))
             self.open[record_key] = SharedReplies(expires_ms, {})
         self.open[record_key].replies[key] = msgspec.Raw(records.encode(reply))
-        self._bucket(expires_ms)[key] = record_key
+        (self._buckets.get(expires_ms >> _BUCKET_BITS) or self._bucket(expires_ms))[key] = record_key
 
     def put_all(self, request_keys: list[bytes], keep_ms: int, replies: Iterable[msgspec.Struct]) -> None:
         """Write the same records as a `put` of each reply, but faster. The keys must be distinct."""

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import count
+from itertools import count, groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -211,11 +212,9 @@ def _to_erase(segment: Segment, forgotten: Mapping[str, Forgotten]) -> dict[str,
 def _chunks(batch: Batch, stream: int, forgotten: Mapping[str, Forgotten]) -> Iterator[tuple[Series, Chunk, bytes]]:
     """Group the records of one stream into chunks, without the records of forgotten queues."""
     by_series: dict[Series, list[Record]] = {}
-    for series, record in batch.records:
-        if series in by_series:
-            by_series[series].append(record)
-        elif stream_of(series.kind) == stream:
-            by_series[series] = [record]
+    for series, run in groupby(batch.records, itemgetter(0)):
+        if stream_of(series.kind) == stream:
+            by_series.setdefault(series, []).extend(map(itemgetter(1), run))
     for series, found in by_series.items():
         kept = found
         if (limit := forgotten.get(series.queue)) is not None:
