@@ -68,15 +68,14 @@ class QueueCommand(msgspec.Struct, array_like=True, forbid_unknown_fields=True, 
         Return None if the command's target does not exist. Only for commands with a `request` field.
         """
         request, key = self.request, self.queue  # type: ignore[attr-defined]
-        name = state.partitioned.get(key)
-        if name is None:
+        if key not in state.partitioned:
             queue = state.queues.get(key)
             return None if queue is None else (queue.ids_number, request.id)
         # On a partitioned queue, one ack or nack request can become several commands, one for each partition. Prefix
         # the request id with the partition's queue number, so that these commands do not count as retries of each
         # other.
         number = getattr(self, "queue_number", None)
-        return name.number, request.id if number is None else f"{number}\0{request.id}"
+        return state.partitioned[key].number, request.id if number is None else f"{number}\0{request.id}"
 
 
 class RequestKey(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):

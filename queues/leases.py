@@ -263,12 +263,13 @@ def lease(state: State, meta: Meta, command: Lease) -> tuple[Leased | Refused, l
     if command.groups is not None and queue.settings.max_leased_per_group is None:
         return Refused("invalid", f"groups: {WITHOUT_GROUPS}"), []
     maximum, features = command.max, state.hooks.by_queue[queue.number]
-    if not leasable(state, queue, command.whole_groups) or maximum <= 0 or command.replay_only:
+    whole_groups = command.whole_groups
+    if not leasable(state, queue, whole_groups) or maximum <= 0 or command.replay_only:
         return Leased(queue.number, 0, [], 0), []
     for feature in features:
         maximum = feature.leasable_count(queue, maximum)
     while True:
-        selection = LeaseSelection(maximum, command.max_bytes, command.whole_groups)
+        selection = LeaseSelection(maximum, command.max_bytes, whole_groups)
         if command.groups is None:
             state.waiting.ready.take(queue, selection)
         else:

@@ -209,7 +209,7 @@ class Machine:
         if type(command) is Guarded:
             command = command.command
         weight = HANDLER_SPECS[type(command)].weight
-        return weight if isinstance(weight, int) else weight(self._state, command)
+        return weight(self._state, command) if callable(weight) else weight
 
     def view(self) -> View:
         """Return a read-only view of the applied state.

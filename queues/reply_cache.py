@@ -78,6 +78,11 @@ class ReplyCache:
         self.open: dict[bytes, SharedReplies] = {}
         #: Expiry time -> key of the record in `open` to which the next reply with that expiry time is added.
         self._next: dict[int, bytes] = {}
+        #: The `keep_ms` of the current entry's latest shared reply or None, its record, and its bucket of the index.
+        self._last_keep_ms: int | None = None
+        self._last_record_key = b""
+        self._last_replies: dict[bytes, msgspec.Raw] = {}
+        self._last_bucket: dict[bytes, bytes] = {}
         #: False if no reply is stored in a record of its own, so that lookups can skip the table. True if there may be
         #: such a record, and None if the table must be checked to find out.
         self._has_unshared: bool | None = None
@@ -89,9 +94,7 @@ class ReplyCache:
     def find(self, key: bytes) -> CachedReply | None:
         """Return the cached reply to a request, or None. The reply may have expired."""
         for record_keys in self._buckets.values():
-            if (record_key := record_keys.get(key)) is not None and (
-                shared := self._read_shared(record_key)
-            ) is not None:
+            if key in record_keys and (shared := self._read_shared(record_keys[key])) is not None:
                 return CachedReply(shared.expires_ms, shared.replies[key])
         if self._has_unshared is False or (value := self._read_unshared(key)) is None:
             return None
@@ -107,6 +110,14 @@ class ReplyCache:
 
     def put(self, key: bytes, keep_ms: int, reply: msgspec.Struct) -> None:
         """Cache the reply to a request for which `find` returned nothing, or an expired reply."""
+        if keep_ms != self._last_keep_ms or self._has_unshared is not False or len(self._last_replies) == _SHARED_MAX:
+            self._put_anywhere(key, keep_ms, reply)
+        else:
+            self._last_replies[key] = msgspec.Raw(records.encode(reply))
+            self._last_bucket[key] = self._last_record_key
+
+    def _put_anywhere(self, key: bytes, keep_ms: int, reply: msgspec.Struct) -> None:
+        """Like `put`, for a reply that may not belong into the record of the previous reply."""
         txn, cluster = self._txn, self._cluster
         if self._has_unshared is not False and (value := self._read_unshared(key)) is not None:
             self._wall_timers.remove(decode_cached_reply(value).expires_ms, key)
@@ -121,21 +132,21 @@ class ReplyCache:
         if record_key is None or len(self.open[record_key].replies) == _SHARED_MAX:
             record_key = self._next[expires_ms] = keys.shared_replies(cluster.index, len(self.open))
             self.open[record_key] = SharedReplies(expires_ms, {})
-        self.open[record_key].replies[key] = msgspec.Raw(records.encode(reply))
-        (self._buckets.get(expires_ms >> _BUCKET_BITS) or self._bucket(expires_ms))[key] = record_key
+        self._last_keep_ms, self._last_record_key = keep_ms, record_key
+        self._last_replies, self._last_bucket = self.open[record_key].replies, self._bucket(expires_ms)
+        self._last_replies[key] = msgspec.Raw(records.encode(reply))
+        self._last_bucket[key] = record_key
 
     def put_all(self, request_keys: list[bytes], keep_ms: int, replies: Iterable[msgspec.Struct]) -> None:
         """Write the same records as a `put` of each reply, but faster. The keys must be distinct."""
-        pending, expires_ms = zip(request_keys, replies, strict=True), keys.after(self._cluster.wall_ms, keep_ms)
+        pending = zip(request_keys, replies, strict=True)
         for key, reply in pending:
             self.put(key, keep_ms, reply)
             if self._has_unshared is False:  # `put` has used a shared record, and has no other records to replace
-                record_key = self._next[expires_ms]
-                shared = self.open[record_key].replies
-                room = _SHARED_MAX - len(shared)
+                room = _SHARED_MAX - len(self._last_replies)
                 more = {key: msgspec.Raw(records.encode(reply)) for key, reply in islice(pending, room)}
-                shared.update(more)
-                self._bucket(expires_ms).update(dict.fromkeys(more, record_key))
+                self._last_replies.update(more)
+                self._last_bucket.update(dict.fromkeys(more, self._last_record_key))
 
     def flush(self) -> None:
         """Write the cached replies that the current log entry has buffered in `open`, and set timers to delete them."""
@@ -144,6 +155,7 @@ class ReplyCache:
             self._cleanup_timers.add(cleanup_ms(shared.expires_ms), record_key)
         self.open.clear()
         self._next.clear()
+        self._last_keep_ms = None
 
     def on_records_removed(self) -> None:
         """Called after `Expire` may have removed records.

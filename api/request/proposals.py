@@ -101,7 +101,7 @@ def record_producer(ctx: RequestContext, queue: str, reply: replies.Enqueued, wa
 
 def _has_changed(reply: object) -> bool:
     """Return whether the command of this reply may have changed something."""
-    if isinstance(reply, replies.Leased):
+    if type(reply) is replies.Leased:
         return bool(reply.ranges)
     if isinstance(reply, replies.Settled):
         return replies.DONE in b"".join(reply.results)

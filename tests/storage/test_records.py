@@ -12,6 +12,7 @@ from raftq.storage.checksums import add_checksum
 from raftq.storage.database import Database, u64
 from raftq.storage.digest import digest
 from raftq.storage.errors import EnvironmentDamaged
+from raftq.storage.records import Records
 from tests.storage.data_folders import content, save
 
 #: Sizes at which a value gets one more page or part.
@@ -87,3 +88,12 @@ def test_a_missing_part_is_damage(database: Database) -> None:
     with pytest.raises(EnvironmentDamaged, match=f"key {b'key'.hex()} does not match its checksum"):
         reader.get(b"key")
     reader.close()
+
+
+def test_a_checkpoint_looks_for_the_parts_of_split_values_only(database: Database, monkeypatch) -> None:
+    keys = [b"k" + u64(number) for number in range(100)]
+    save(database, [(key, bytes(10_000 if key in keys[40:42] else 10)) for key in keys])
+    searched, delete_parts = [], Records._delete_parts
+    monkeypatch.setattr(Records, "_delete_parts", lambda *given: searched.append(given[2]) or delete_parts(*given))
+    save(database, [(key, b"small") for key in keys])
+    assert (searched, parts(database)) == (keys[40:42], 0)
