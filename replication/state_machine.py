@@ -40,7 +40,7 @@ class Tables(Protocol):
     def keys(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[bytes]:
         """Yield the keys that `scan` would, without reading the values.
 
-        Corrupt values then go unnoticed, so use this only where values are large.
+        Corrupt values then go unnoticed, so use this only where values are large or not needed.
         """
 
 

@@ -246,7 +246,7 @@ async def _statuses(
 
 
 async def settle(
-    ctx: RequestContext, receipts: list[str], factory: SettleFactory, *, retryable: bool = False
+    ctx: RequestContext, receipts: Sequence[str], factory: SettleFactory, *, retryable: bool = False
 ) -> tuple[Sequence[int], int, list[str]]:
     """Propose the ack, nack, release, reject or extend that `factory` builds for these distinct receipts.
 
@@ -327,7 +327,9 @@ def _check_same_receipts(leases: list[LeaseSlots], reply: replies.Settled) -> No
         raise Problem("conflict", detail, applied="no")
 
 
-def statuses_in_order(receipts: list[str], by_queue: dict[int, tuple[list[LeaseSlots], replies.Settled]]) -> list[int]:
+def statuses_in_order(
+    receipts: Sequence[str], by_queue: dict[int, tuple[list[LeaseSlots], replies.Settled]]
+) -> list[int]:
     """Return the status of each receipt, in the order of `receipts`.
 
     `by_queue` maps each queue number to the leases that were settled and the reply.
