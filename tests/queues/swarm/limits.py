@@ -46,7 +46,7 @@ STEP_LIMITS: dict[str, tuple[int, ...]] = {
     "expiry.READ_BYTES_PER_UNIT": _SIZES,
     "groups.fair_queues.MAIN_LIST_BYTES": _SIZES,
     "groups.fair_queues.MAIN_LIST_MAX": _COUNTS,
-    "groups.group_reads._GROUPS_MAX": _COUNTS,
+    "views.holds._GROUPS_MAX": _COUNTS,
     "groups.group_limits.REGROUPED_MAX": _COUNTS,
     "groups.rate_limits.BUCKETS": _COUNTS,
     "groups.fair_schedule.GROUPS_MAX": _COUNTS,
