@@ -121,29 +121,37 @@ class Committed(msgspec.Struct, gc=False):
 class PeerStatus(msgspec.Struct):
     """The status of one member, as seen by this node or its leader."""
 
+    #: The name of the member.
     id: str
+    #: The URL at which clients reach the member.
     api_url: str
+    #: The `host:port` at which other nodes reach the member.
     peer_address: str
+    #: `leader`, `follower`, `candidate`, `learner`, `standby` or `unknown`.
     role: Literal["leader", "follower", "candidate", "learner", "standby", "unknown"]
+    #: Whether the member votes.
     voter: bool
     #: True if this node is connected to the member, and the member was heard from within the last 3 seconds.
     reachable: bool
+    #: How far the member has stored the log. Only the leader knows this for other nodes.
     match_index: int | None
+    #: How far the member has applied the log. Only the leader knows this for other nodes.
     applied_index: int | None
+    #: The member's release of raftq.
     version: str | None
-    #: For how long the member has been silent. A lower bound, because this node may have started later. None if the
+    #: For how long the member has been silent. A lower bound, because this node may have started later. null if the
     #: member responds.
     silent_seconds: float | None = None
     #: True if the member announced a shutdown and has not restarted. None if it runs an older version, which may not
     #: announce one.
     stopping: bool | None = False
-    #: How many times the member has started with its data folder. None if it has not connected yet.
+    #: How many times the member has started with its data folder. null if it has not connected yet.
     starts: int | None = None
     #: True for a standby: it stores the whole log, and neither votes nor leads.
     standby: bool = False
-    #: For a standby: the seconds of acknowledged work that it lacks. None if that is unknown, or it has no data yet.
+    #: For a standby: the seconds of acknowledged work that it lacks. null if that is unknown, or it has no data yet.
     lag_seconds: float | None = None
-    #: For a standby: the cluster time up to which it has everything that was acknowledged. None if unknown.
+    #: For a standby: the cluster time up to which it has everything that was acknowledged. null if unknown.
     recovery_point_ms: int | None = None
     #: For a standby: True if its free disk space is below its reserve. When the disk is full, it gets no more entries.
     disk_low: bool = False

@@ -1,4 +1,4 @@
-"""Generates the reference tables in docs/ from the code: scopes, settings, exit codes, causes and metrics.
+"""Generates the reference tables in docs/ from the code: HTTP API, scopes, settings, exit codes, causes and metrics.
 
 `make docs` writes each table between its marker comments, and a test checks that the tables are up to date.
 """
@@ -18,6 +18,7 @@ from raftq.api.route_table import ROUTES
 from raftq.node import config_table
 from raftq.node.exit_codes import Exit, needs_operator
 from raftq.node.metrics import METRICS
+from tools import api_tables
 
 #: Text of the column "Run it again?" for exit codes that need neither a restart nor an operator.
 _NORMAL_EXITS = {Exit.STOPPED: "", Exit.NOT_ALL: "this is the normal end of a `raftq lease` loop"}
@@ -272,6 +273,7 @@ def all_causes() -> str:
 
 #: The function that generates each table, by (file in docs/, name in the marker comments).
 TABLES: dict[tuple[str, str], Callable[[], str]] = {
+    **api_tables.TABLES,
     ("api-cluster.md", "scopes"): scopes,
     ("configuration.md", "settings"): config_table.markdown,
     ("exit-codes.md", "exit codes"): exit_codes,

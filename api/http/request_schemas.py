@@ -83,11 +83,12 @@ class MessageRequest(MessageFields, forbid_unknown_fields=True, gc=False):
     #: JSON Schema rules that the field types cannot express. They are merged into this struct's OpenAPI schema.
     BEYOND_TYPES: ClassVar[dict[str, Any]] = _BASE64 | {"required": ["body"]}
 
-    #: Any JSON value. In msgpack, it may also be raw bytes.
+    #: Required. Any JSON value, which is stored byte for byte. In msgpack, it may also be raw bytes.
     body: msgspec.Raw = msgspec.field(default_factory=msgspec.Raw)
     #: base64: the body is text that encodes bytes. json: the body is the text of a JSON value, for a value that msgpack
     #: cannot hold.
     encoding: Literal["base64", "json"] | None = None
+    #: Up to 64 named strings, numbers or booleans, by which filters select messages.
     attributes: RawAttributes | UnsetType = UNSET
     #: Name of the batch (a set of jobs that complete together) to add the message to. The batch must exist, and must
     #: not have completed.
@@ -117,10 +118,12 @@ class FollowUpRequest(MessageRequest, forbid_unknown_fields=True, gc=False, kw_o
 
     #: The queue that the message is sent to. It is created if it does not exist.
     queue: Name
-    #: If true, the body is the result that the worker of the preceding message sent with its ack, or null if it sent
-    #: none. Not allowed in the `then` of a batch.
+    #: If true, the message has no `body` of its own. Its body is the result of the preceding step, or null if that step
+    #: failed or sent no result. Not allowed in the `then` of a batch.
     takes_result: bool = False
-    #: The outcome that triggers this message. The default is `succeeded` after a message, and `always` after a batch.
+    #: The outcome that triggers this message: `succeeded` (the default after a message), `failed`, or `always` (the
+    #: default after a batch). A batch succeeds if all its parts are acked and it is not cancelled. A chain fails if any
+    #: earlier step fails.
     when: When | None = None
 
 
@@ -162,8 +165,12 @@ class EnqueueRequest(PublishRequest, forbid_unknown_fields=True, gc=False):
 class LeaseRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """How many messages to lease, and for how long."""
 
+    #: Maximum number of messages to return. The default is 1.
     max: Annotated[int, Meta(extra_json_schema={"minimum": 1, "maximum": "limits.lease_messages"})] = 1
+    #: Length of the lease (the visibility timeout in SQS). The default is the queue's `lease_seconds`.
     lease_seconds: LeaseSeconds | None = None
+    #: How long to wait if no message is ready (long polling). The default is 0. The timeout of your HTTP client must be
+    #: longer.
     wait_seconds: Annotated[float, Meta(extra_json_schema={"minimum": 0, "maximum": "limits.wait_seconds"})] = 0.0
     request_id: Id | None = None
     request_seconds: Period | None = None
@@ -295,7 +302,8 @@ class SubscriptionRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class RedriveRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    #: The target queue, which must exist. null: each dead letter goes back to the queue that it came from.
+    #: The target queue, which must exist. With a target, messages that are not dead letters move too. By default, each
+    #: dead letter goes back to the queue that it came from.
     to: Name | None = None
     #: Move only messages that match this filter, which has the syntax of a subscription's filter.
     filter: Filter = {}
@@ -439,15 +447,15 @@ class BatchRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     #: Follow-up messages, sent when the batch is done. At most 10, and at most 16 KiB including their own follow-ups.
     then: list[FollowUpRequest] = []
     #: The batch fails unless it is closed (told that all its jobs were added) within this time. The default is an hour.
+    #: A failed batch sends no follow-up messages, whatever their `when`.
     open_seconds: Annotated[float, Meta(gt=0, le=OPEN_MS_MAX / 1000)] = 3600
     #: How long the results of the parts are stored after the batch completes. The default is a day, the maximum.
     result_seconds: Annotated[float, Meta(ge=0, le=RESULTS_MS_MAX / 1000)] = RESULTS_MS_MAX / 1000
-    #: What happens when a job of the batch is dead-lettered. wait: the batch does not complete until the dead letter is
-    #: redriven or removed. count: the batch does not wait, and counts the job in `lost`, the number of jobs that
-    #: finished without success.
+    #: What happens when a part is dead-lettered. With `wait` (the default), the batch waits until the dead letter is
+    #: redriven or removed. With `count`, it counts the part as `lost`.
     dead: Literal["wait", "count"] = "wait"
-    #: Tracing context, added to the attributes of all messages in `then` if they have room. A retry of the request may
-    #: have a different trace.
+    #: Tracing context (`traceparent`, `tracestate` and `baggage`), added to the attributes of all messages in `then` if
+    #: they have room. A retry of the request may have a different trace.
     trace: TraceContext | None = None
 
 
@@ -496,8 +504,9 @@ class GrantRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 class CreateTokenRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     #: A human-readable name.
     name: Name
+    #: 1 to 32 grants, such as `{"scope": "produce", "names": "orders.*"}`.
     grants: Annotated[list[GrantRequest], Meta(extra_json_schema={"minItems": 1, "maxItems": GRANTS_MAX})]
-    #: The namespace in which the token is valid. `*` means every namespace.
+    #: The namespace in which the token is valid. `*` means every namespace. The default is `default`.
     namespace: Annotated[str, Meta(extra_json_schema={"pattern": identifiers.NAMESPACES_PATTERN})] = (
         identifiers.NAMESPACE
     )

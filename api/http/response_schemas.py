@@ -54,7 +54,7 @@ class Pause(ResponseStruct):
     #: The worker's name, or the name of the operator's token, or the operator's address if there are no tokens. null if
     #: it is unknown, and for a token without the scope `read`.
     by: str | None
-    #: null if it is unknown.
+    #: When the pause began. null if that is unknown.
     since_ms: Milliseconds | None
     #: When the pause ends by itself. null: it lasts until an operator lifts it.
     until_ms: Milliseconds | None
@@ -146,17 +146,24 @@ class Counts(ResponseStruct):
 
     #: Ready messages, including those that wait behind earlier messages of their group.
     ready: Count
+    #: Messages that workers hold.
     leased: Count
+    #: Messages that wait for a later time.
     delayed: Count
+    #: Total size of the messages.
     bytes: Count
-    #: Age of the oldest ready message. null when no message is ready.
+    #: Age of the oldest ready message, from its enqueue or the end of its initial delay. null when no message is ready.
     oldest_ready_seconds: float | None
-    #: Time from the enqueue of a message, or the end of its initial delay, to its first lease. null without recent
-    #: leases.
+    #: `p50` and `p99` of the time from the enqueue of a message, or the end of its initial delay, to its first lease.
+    #: null without recent leases.
     wait_seconds: Percentiles | None
-    #: Time from a lease to its ack. null without recent acks.
+    #: `p50` and `p99` of the time from a lease to its ack. null without recent acks.
     run_seconds: Percentiles | None
+    #: Counters since the queue was created: `enqueued`, `delivered`, `acked`, `nacked`, `released`, `expired`,
+    #: `duplicates`, `rejected`, `dead_lettered`, `discarded`, `removed` and `redriven`.
     totals: Totals
+    #: Growth of each counter per second, in `last_10_seconds` and `last_60_seconds`. Each period has its exact length
+    #: in `seconds`.
     rates: Rates
 
 
@@ -204,7 +211,7 @@ class PurgeResponse(ResponseStruct):
 class Redrive(ResponseStruct):
     """A redrive: its parameters and its progress."""
 
-    #: `failed` means that the target queue `to` was deleted.
+    #: `running`, `done`, `cancelled`, or `failed` if the target queue `to` was deleted.
     state: Literal["running", "done", "cancelled", "failed"]
     #: Target queue. null: each dead letter goes back to the queue that it came from.
     to: str | None
@@ -219,15 +226,18 @@ class Redrive(ResponseStruct):
     skipped: Count
     #: Estimated number of messages still to check.
     left: Count
+    #: When the redrive began.
     begun_at_ms: Milliseconds
+    #: When the redrive ended. null while it runs.
     ended_at_ms: Milliseconds | None
 
 
 class MoveStep(ResponseStruct):
     """One step of moving all messages of a queue to another queue."""
 
-    #: Number of messages that this step has moved, and that are not moved yet.
+    #: Number of messages that this step has moved.
     moved: Count
+    #: Number of messages that remain.
     left: Count
     #: False if another step has work to do.
     done: bool
@@ -369,7 +379,9 @@ class MessageContent(ResponseStruct, kw_only=True):
     body: msgspec.Raw
     #: base64: the body is text that encodes bytes. json: the body is JSON text whose value msgpack cannot hold.
     encoding: Literal["base64", "json"] | UnsetType = UNSET
+    #: The attributes that the producer gave.
     attributes: dict[str, AttributeValue]
+    #: The group key, or null.
     group: str | None
 
 
@@ -387,13 +399,15 @@ class ScheduledMessage(MessageContent, kw_only=True):
 class StoredMessage(MessageContent, kw_only=True):
     """A stored message."""
 
-    #: null unless the message came from another queue as a dead letter.
+    #: Where a dead letter came from, and why. null for other messages.
     dead_letter: DeadLetter | None
+    #: From 0 to 9.
     priority: Priority
     #: How often the message was leased.
     deliveries: Count
     #: How many leases of the message ended with a nack or expired.
     failures: Count
+    #: When the message was enqueued.
     enqueued_at_ms: Milliseconds
 
 
@@ -420,6 +434,7 @@ class _LeasedFields(_LiveMessage, kw_only=True):
 class LeasedMessage(_LeasedFields):
     """A message that is leased to you until its deadline."""
 
+    #: The id of the message in this queue.
     id: str
     #: Pass the receipt to ack, nack, release, extend or reject the message.
     receipt: str
@@ -489,14 +504,21 @@ class JobState(ResponseStruct, kw_only=True):
     """The state of a message, or its final outcome. Fields that do not apply to the state are omitted."""
 
     id: str
-    #: `unknown` means that there is no such message, or that its outcome is no longer stored.
+    #: `delayed`, `ready` or `leased` until the job finishes, and then `acked` or `dead`. In a list of jobs, `unknown`
+    #: means that the queue has neither the message nor its outcome.
     state: Literal["ready", "delayed", "leased", "acked", "dead", "unknown"]
-    #: This field and the following ones mean the same as in `MessageStatus`.
+    #: The result that the worker sent with the ack. null if there is none.
     result: Any = UNSET
+    #: Why the job is dead: `max_failures`, `retention`, `rejected: ...`, `cancelled`, `deleted` or `replaced`. An acked
+    #: job has a reason only if its result was dropped.
     reason: str | UnsetType = UNSET
+    #: When the job finished.
     ended_at_ms: Milliseconds | UnsetType = UNSET
+    #: The reason of the last nack.
     nack_reason: str | None | UnsetType = UNSET
+    #: The last progress that the worker reported.
     progress: Any = UNSET
+    #: Whether the message was cancelled while it is leased.
     cancelled: bool | UnsetType = UNSET
 
 
@@ -515,9 +537,11 @@ class CancelResponse(ResponseStruct):
 class LeaseResponse(ResponseStruct):
     """The leased messages. Empty when no message was ready."""
 
+    #: Empty if no message became ready in time. A response has at most about 8 MiB, and less if the node is short of
+    #: memory.
     messages: list[LeasedMessage]
     #: Present only if the queue has a rate limit or `max_leased`: lease no more messages than you can start to process
-    #: immediately.
+    #: immediately. Limit the credit of a stream likewise.
     rate_limited: bool | UnsetType = UNSET
     #: The queue's `max_leased`, if it has one. Release messages that you cannot start: they keep other workers idle.
     max_leased: Count | UnsetType = UNSET
@@ -585,8 +609,9 @@ class Schedule(ResponseStruct):
     failed: Count
     #: Why the last tick failed. null when it succeeded.
     failure: str | None
-    #: Number of ticks after which the schedule ends, and how many of these ticks are left. null: it runs forever.
+    #: Number of ticks after which the schedule ends. null: it runs forever.
     repeat: int | None = None
+    #: With `repeat`, the number of remaining ticks.
     left: Count | None = None
 
 
@@ -611,14 +636,18 @@ class Batch(ResponseStruct):
     left: Count
     #: How many of the unfinished jobs in `left` are dead letters.
     dead_letters: Count
+    #: Number of parts that were acked.
     acked: Count
+    #: Number of parts that were cancelled.
     cancelled: Count
     #: Number of the batch's jobs that finished without success: they were deleted, purged, discarded, replaced, or
     #: acked as dead letters.
     lost: Count
+    #: When the batch was created.
     created_at_ms: Milliseconds
     #: When the batch fails if it is still open. null once it is closed.
     fails_at_ms: Milliseconds | None
+    #: When the batch was done or failed.
     ended_at_ms: Milliseconds | None
     #: Name of the token that cancelled the batch, or "" if no token was required. null if it was not cancelled.
     cancelled_by: str | None
@@ -719,7 +748,9 @@ class Verification(ResponseStruct):
 
     #: The log index at which the data was compared.
     index: Count
+    #: The time of the verification.
     at_ms: Milliseconds
+    #: Time since `at_ms`.
     age_seconds: float
     #: passed: all nodes have intact and equal data. unfinished: nothing wrong was found, but not all nodes took part.
     result: verification_results.Result
@@ -765,7 +796,7 @@ class Cluster(ResponseStruct):
     damaged: list[str] = []
     #: null unless a node has halted.
     halt: Halt | None = None
-    #: The recoveries from which this cluster descends, the oldest first.
+    #: The recoveries from which this cluster descends, the oldest first. Each has its recovery point in `point_ms`.
     recoveries: list[Recovery] = []
     #: False if the responding node cannot serve now, for example because its disk hangs. `leader` may then be outdated.
     ready: bool = True
@@ -890,6 +921,7 @@ class ProblemResponse(msgspec.Struct):
     type: str
     title: str
     status: int
+    #: What is wrong, and what to do about it.
     detail: str
     #: no: the request changed nothing. unknown: it may have taken effect, so retry it with the same request_id or
     #: dedup_id.

@@ -42,27 +42,28 @@ class _Leases(NamedTuple):
 
 
 class Group(ResponseStruct):
-    """The messages of one group key.
+    """The messages of one group key."""
 
-    In a fair queue, "" stands for the messages without a key. `ready` counts all waiting messages, and `blocked` the
-    part that cannot be leased before other messages of the group are done, or while the group is paused.
-    """
-
+    #: The group key. In a fair queue, "" stands for the messages without a key.
     group: str
+    #: Number of ready messages.
     ready: Count
+    #: How many of the ready messages wait for earlier messages of the group, or for the end of its pause.
     blocked: Count
-    #: Without `max_leased_per_group`, only the queue's first 10,000 leased messages are counted.
+    #: Number of leased messages. Without `max_leased_per_group`, only the queue's first 10,000 are counted.
     leased: Count
     #: Number of messages that were returned with a delay, and wait for their next attempt. They are counted only in a
     #: queue with `max_leased_per_group`.
     delayed: Count
-    #: When the group's next ready message was enqueued. null if none is ready.
+    #: When the group's next ready message was enqueued, or its initial delay ended. null if none is ready.
     oldest_ready_ms: Milliseconds | None
-    #: The group's oldest lease: message id, worker, start and deadline. null if no message is leased, or the worker is
-    #: unknown.
+    #: Id of the group's message with the oldest lease. null if no message is leased.
     message: str | None
+    #: The worker that has the oldest lease, if it is known.
     worker: str | None
+    #: When the oldest lease began.
     leased_at_ms: Milliseconds | None
+    #: When the oldest lease expires.
     deadline_ms: Milliseconds | None
     #: Omitted unless the group is paused. A paused group is listed even without messages.
     pause: response_schemas.Pause | UnsetType = UNSET

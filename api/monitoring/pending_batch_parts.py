@@ -56,7 +56,8 @@ class PendingParts(ResponseStruct):
 
 async def pending(ctx: RequestContext) -> Response:
     """GET /v1/batches/{batch}/pending?consistency=: List up to 10 parts that a batch waits for, with their queues and
-    workers. Only queues that the token has a scope on are searched."""
+    workers. Only queues that the token has a scope on are searched, and only 20,000 records. If parts may be missing,
+    `complete` is false."""
     key, view = identifiers.queue_key(ctx.parameters[0], "batch"), await requested_view(ctx)
     batch = view.batch(key)
     if batch is None:

@@ -31,12 +31,15 @@ class NodeSecrets(ResponseStruct, forbid_unknown_fields=False):
     """The cluster secrets that a node has loaded. Nodes send it to each other, so later versions may add fields."""
 
     node: str
-    #: `none` without a secret, `single` with one secret, and `added` or `switched` during a rotation.
+    #: `none` without a secret, and `single` with one. During a rotation, the node accepts two secrets: its stage is
+    #: `added` while it uses the old secret itself, and `switched` once it uses the new one.
     stage: str
     #: Fingerprints of the secrets that the node accepts. It uses the first.
     fingerprints: list[str]
     #: Why the node has not loaded the current content of its secret file. Empty if it has.
     problem: str
+    #: The tokens whose clients have still used their old AWS keys during the rotation, each with `token`, `name` and
+    #: `seconds_ago`.
     old_aws_keys: list[OldAwsKey]
 
 

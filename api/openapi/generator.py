@@ -26,7 +26,7 @@ from raftq.api.http.response_schemas import MediaBody, ProblemResponse
 from raftq.api.http.responses import JSON, MSGPACK, Response
 from raftq.api.interfaces import Limits
 from raftq.api.openapi.published_names import REF_PREFIX, with_published_names
-from raftq.api.openapi.route_metadata import LINKS, NAME, PATH, PROBLEMS, QUERY
+from raftq.api.openapi.route_metadata import LINKS, NAME, PATH, PROBLEM_NOTES, PROBLEMS, QUERY
 from raftq.api.request.context import RequestContext
 from raftq.api.request.routing import Handler, Permission, Route
 
@@ -241,9 +241,13 @@ def _failures(route: Route, responses: dict[str, Any]) -> dict[str, Any]:
     return result
 
 
+def problem_description(kind: str) -> str:
+    return f"{problems.KINDS[kind][1]}. {PROBLEM_NOTES.get(kind, '')}".strip()
+
+
 def _failure(status: int, types: list[str]) -> dict[str, Any]:
     only = {"properties": {"type": {"enum": [problems.TYPES + kind for kind in types]}, "status": {"const": status}}}
-    about = "; ".join(f"`{kind}`: {problems.KINDS[kind][1]}" for kind in types)
+    about = " ".join(f"`{kind}`: {problem_description(kind)}" for kind in types)
     schema = {"allOf": [{"$ref": _REF.format(name=ProblemResponse.__name__)}, only]}
     headers = {
         307: "Location",
@@ -353,10 +357,17 @@ def _as_tuple(value: Any) -> tuple[Any, ...]:
 
 def _add_field_descriptions(struct: type, component: dict[str, Any]) -> None:
     """Copy the `#:` comments of the struct's fields into its schema, as descriptions."""
+    for name, text in field_descriptions(struct).items():
+        if name in component["properties"]:
+            component["properties"][name] = {**component["properties"][name], "description": text}
+
+
+def field_descriptions(struct: type) -> dict[str, str]:
+    """Return the `#:` comments of the struct's fields, including inherited fields."""
+    descriptions: dict[str, str] = {}
     for base in reversed(struct.__mro__):
-        for name, text in _comments(base.__module__).get(base.__name__, {}).items():
-            if name in component["properties"]:
-                component["properties"][name] = {**component["properties"][name], "description": text}
+        descriptions |= _comments(base.__module__).get(base.__name__, {})
+    return descriptions
 
 
 @cache

@@ -1,6 +1,7 @@
 """Hand-written parts of the OpenAPI document that cannot be derived from routes or structs.
 
-These are the path and query parameters, the links between operations, and the problem types of individual routes.
+These are the path and query parameters, the links between operations, the problem types of individual routes, and
+notes on problem types.
 """
 
 from __future__ import annotations
@@ -107,7 +108,8 @@ QUERY: dict[str, Any] = {
         "type": "string",
         "maxLength": TEXT_CHARACTERS_MAX,
         "description": "Only messages with this text in the body, the attributes, the group key, the name of their "
-        "batch or the reason of their failure. Letters from A to Z match in upper and lower case.",
+        "batch or the reason of their failure. Letters from A to Z match in upper and lower case. JSON escapes and "
+        "spaces next to JSON punctuation are ignored, so the producer's encoder does not matter.",
     },
     "undone": {"type": "boolean", "default": False, "description": "Only batches that run or have failed."},
     "attributes": {
@@ -234,6 +236,29 @@ LINKS: dict[str, dict[int, dict[str, tuple[str, dict[str, str], Any]]]] = {
     "curl_take_one": {
         200: {"ack": ("curl_ack", _QUEUE | {"receipt": "$response.header.Raftq-Receipt"}, None)},
     },
+}
+
+#: Problem type -> what a client needs to know beyond the type's title.
+PROBLEM_NOTES: Final = {
+    "not-leader": "Repeat the request at the URL in `Location`.",
+    "malformed": "It is not valid HTTP/1.1, JSON, msgpack or UTF-8.",
+    "unauthorized": "The token may have expired or been revoked.",
+    "forbidden": "It lacks a scope, or belongs to another namespace. In a cluster without tokens, the request came "
+    "from a web page of another origin.",
+    "method-not-allowed": "The header `Allow` lists the supported methods.",
+    "unsupported-media-type": "A request with a `Content-Encoding` is refused too.",
+    "target-too-long": "The target consists of the path and the query.",
+    "expectation-failed": "The header `Expect` must be `100-continue`.",
+    "overloaded": "This client already uses its share of the node's capacity.",
+    "queue-full": "It has reached `max_messages` or `max_bytes`.",
+    "internal": "The cause is a bug in raftq, or a lack of memory.",
+    "not-formed": "A new or restored cluster has not created its first token, or the node's data folder is empty.",
+    "catching-up": "Only `/readyz` returns this error.",
+    "standby": "Send the request to a voter.",
+    "replaced": "Send the request to the new cluster.",
+    "outcome-unknown": "The leader accepted it, but then the leader or the connection to it was lost.",
+    "too-many-connections": "It has reached its limit in total, or for this client.",
+    "disk-reserve": "Requests that add data are refused, but leases and acks work. A standby's disk does not count.",
 }
 
 #: Route -> the problem types that it can return beyond those that `generator.problem_types` derives from the route

@@ -97,15 +97,18 @@ class MessageFields(msgspec.Struct, kw_only=True):
     Subclasses add the body, the attributes, and fields that only one side has.
     """
 
-    #: The group key, for queues with `max_leased_per_group`.
+    #: The group key, for ordering (`max_leased_per_group`) and fairness (`fair`).
     group: Id | None = None
+    #: From 0 (the default) to 9. Higher priorities are delivered first.
     priority: Priority = 0
+    #: Time until the message becomes ready. The default is the queue's `delay_seconds`.
     delay_seconds: Delay | None = None
+    #: The queue accepts only one message with this id within its `dedup_window_seconds`.
     dedup_id: Id | None = None
     #: Replaces the queue's earlier message with the same key. If the earlier message is leased, it is not delivered
     #: again.
     replace_key: Id | None = None
-    #: Keeps the `dedup_id` until the message is done, or until it is leased, instead of for the queue's dedup window.
+    #: Keeps the `dedup_id` until the message is `"done"` or `"leased"`, instead of for the queue's dedup window.
     dedup_until: DedupUntil | None = None
     #: If the message is ready after this time, it is dead-lettered or discarded, as after the queue's
     #: `retention_seconds`.
@@ -145,34 +148,40 @@ class ReceiptsRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class NackRequest(ReceiptsRequest):
+    #: Time until the retry. Without it, the queue's `backoff` applies. Without either, the message is ready at once.
     delay_seconds: Delay | None = None
-    #: Why the work failed. The message shows this reason until it fails again. Its length is in bytes.
+    #: Why the work failed, in up to 1,024 bytes. The message shows it as `nack_reason` until it fails again, even in
+    #: another queue.
     reason: Reason | None = None
-    #: Where the job failed, for `dead_letter.traceback` if this nack dead-letters the message. Its length is in bytes.
+    #: Where the job failed, in up to 1,024 bytes. It is stored only if this nack dead-letters the message, as
+    #: `dead_letter.traceback`.
     traceback: Traceback | None = None
 
 
 class ReleaseRequest(ReceiptsRequest):
-    #: Time until the messages are ready again.
+    #: Time until the messages are ready again. The default is 0.
     delay_seconds: Delay | None = None
-    #: Also pause the queue for this time, if a receipt still holds its message. More than an hour counts as an hour.
+    #: Also pause the queue for this time, if a receipt still holds its message. More than an hour counts as an hour. 0
+    #: does not pause the queue.
     pause_seconds: PauseSeconds | None = None
     #: With `pause_seconds`: pause only the group with this key, in the partitions of the receipts. If the queue has no
-    #: `max_leased_per_group`, the messages are delayed for that time instead.
+    #: `max_leased_per_group`, the messages are delayed instead, and `group_not_paused` in the response says why. Not
+    #: allowed in a transaction.
     pause_group: Id | None = None
-    #: Why the job failed, if it did. The release uses no retry, but statistics count it as a nack, and `raftq why`
-    #: quotes the reason. Ignored with `pause_seconds`. Its length is in bytes.
+    #: Why the job failed, if it did, in up to 1,024 bytes. The release uses no retry, but statistics count it as a
+    #: nack, and `raftq why` quotes the reason. Ignored with `pause_seconds`.
     reason: Reason | None = None
 
 
 class RejectRequest(ReceiptsRequest):
-    #: Why the message is rejected; shown with the dead letter. Its length is in bytes.
+    #: Why the message is rejected, in up to 1,024 bytes. The dead letter shows this reason.
     reason: Reason | None = None
-    #: Where the job failed, for `dead_letter.traceback`. Its length is in bytes.
+    #: Where the job failed, in up to 1,024 bytes, for `dead_letter.traceback`.
     traceback: Traceback | None = None
 
 
 class ExtendRequest(ReceiptsRequest):
+    #: Time from now until the new deadline.
     lease_seconds: LeaseSeconds | None = None
 
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from raftq.api.route_table import ROUTES
 from raftq.testing import Server
 from tests.docs.blocks import API_PAGES, ROOT, of
 
@@ -18,6 +19,14 @@ BLOCKS = [block for page in API_PAGES for block in of(ROOT / page)]
 def test_the_json_examples_are_valid_json() -> None:
     examples = [json.loads(block.text) for block in BLOCKS if block.language == "json"]
     assert len(examples) > 10
+
+
+def test_every_route_is_described_outside_the_table_of_scopes() -> None:
+    text = "".join(page.read_text(encoding="utf-8") for page in (ROOT / "docs").glob("api*.md"))
+    text = re.sub(r"<!-- scopes.*end of scopes -->", "", text, flags=re.DOTALL)
+    # archive.md describes the routes of the archive.
+    routes = [route for route in ROUTES if route.pattern.startswith(("/v1/", "/q/")) and route.tag != "archive"]
+    assert {f"{route.method} {route.pattern}" for route in routes} <= set(re.findall(r"`([A-Z]+ /[^`?]*)", text))
 
 
 @pytest.mark.cluster

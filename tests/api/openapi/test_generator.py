@@ -115,7 +115,8 @@ def test_links_name_existing_operations() -> None:
 
 def test_schemas_are_made_of_the_structs_that_decode_requests() -> None:
     given = component("LeaseGiven")["properties"]
-    assert given["max"] == {"type": "integer", "default": 1, "minimum": 1, "maximum": 1000}
+    about = "Maximum number of messages to return. The default is 1."
+    assert given["max"] == {"type": "integer", "default": 1, "minimum": 1, "maximum": 1000, "description": about}
     assert component("MessageGiven")["required"] == ["body"]
     assert component("MessageGiven")["additionalProperties"] is False
     assert component("MessageGiven")["properties"]["encoding"]["description"].startswith("base64: the body is text")
