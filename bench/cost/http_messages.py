@@ -10,7 +10,6 @@ from typing import Any, Final
 
 import msgspec
 
-from raftq.api.http.headers import FOR
 from raftq.bench.connection import BenchmarkError
 from raftq.client.connection.attempt_ids import ATTEMPT_HEADER
 from raftq.client.encoding.text_bodies import with_text_bodies
@@ -46,7 +45,7 @@ def fleet_enqueue(queue: str, body: str, *, varied: bool) -> bytes:
     `varied` requests also differ in their size, process and trace header, and some have a priority or a delay.
     """
     number = next(_fleet_numbers)
-    headers, fields = {FOR: f"10.0.0.{number % 32}"}, {}
+    headers, fields = {"Raftq-For": f"10.0.0.{number % 32}"}, {}
     if varied:
         headers |= {"Raftq-Worker": f"web:{number % 500}", "traceparent": f"00-{_next_id().hex}-{number:016x}-01"}
         body += "x" * (number % 50)
