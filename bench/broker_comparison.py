@@ -36,7 +36,7 @@ WITHOUT_IDS: Final = ", without ids"
 _NODES: Final = 3
 _TRIES: Final = 3
 #: Pause after the start of a system, before its memory is measured.
-_SETTLE_SECONDS: Final = 0.5
+_SETTLE_SECONDS: Final = 2.0
 #: The load that each system gets before it is measured.
 _WARM_UP: Final = ("-connections=32", "-ids", "-seconds=0.5")
 _CHECKOUT: Final = Path(__file__).resolve().parents[1]
@@ -383,8 +383,9 @@ def build_result(
         f"{seconds:g} s from the same round, after a warm-up. raftq runs on Debian's Python, as in its Docker image. "
         f"{describe_rounds(rounds)}",
         "With 256 addresses, each message has its own `traceparent` header. The 32 workers take one message at a time "
-        "from a backlog, and their measurement ends early if it runs out. They use HTTP with raftq, a prefetch of 1 "
-        "with RabbitMQ, and a pull consumer with NATS. Only raftq confirms each ack.",
+        "from a backlog that was enqueued in bulk, and their measurement ends early if it runs out. They use HTTP with "
+        "raftq, a prefetch of 1 with RabbitMQ, and a pull consumer with NATS. Only raftq confirms each ack. Each row "
+        "uses one queue, without TLS or tokens. With many queues, fewer of raftq's enqueues can share a command.",
         "Unless a row says otherwise, the load generator sends ids that make it safe to repeat an enqueue: a "
         "`request_id` in each request to raftq, and a `Nats-Msg-Id` in each message to NATS. With ids and 256 messages "
         "in flight, the waiting messages share one request to raftq, as in its Python client. Without ids, each is a "
