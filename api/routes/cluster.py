@@ -125,7 +125,7 @@ async def add(ctx: RequestContext) -> Response:
     is_standby = payload.standby or any(peer.standby for peer in replica.status().peers if peer.id == replaces)
     add_node = replica.add_standby if payload.standby else replica.add
     index = await _change_cluster(ctx, lambda: add_node(node, address, replaces=replaces, token=ctx.token))
-    changes = {"replaces": replaces, "standby": is_standby}
+    changes = {"peer_address": address, "replaces": replaces, "standby": is_standby}
     ctx.activity = RequestActivity(name=node, changes={name: value for name, value in changes.items() if value})
     added = response_schemas.Learner(node, address, "standby" if is_standby else "learner", False, replaces)
     return ctx.respond(response_schemas.AddNodeResponse(index, added), 202)

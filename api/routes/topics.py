@@ -47,7 +47,10 @@ async def define(ctx: RequestContext) -> Response:
     previous_partitions = read_before_change(ctx, lambda view: (stored := view.topic(topic)) and stored.partitions)
     reply, _ = await propose(ctx, commands.DefineTopic(topic, payload.partitions), replies.TopicDefined, topic)
     changes = {} if reply.partitions == previous_partitions else {"partitions": reply.partitions}
-    ctx.activity = RequestActivity("created" if reply.created else "changed" if changes else "", changes)
+    action = "created" if reply.created else "changed" if changes else ""
+    ctx.activity = RequestActivity(
+        action, changes, previous={} if reply.created else {"partitions": previous_partitions}
+    )
     return ctx.respond(_to_response(topic, reply), 201 if reply.created else 200)
 
 

@@ -144,7 +144,7 @@ async def test_topics_schedules_tokens_and_nodes_have_their_words(client: Client
         ("paused", "schedule", "pulse", {"paused": True}),
         ("created", "token", "t", {"id": token["id"], "namespace": "default", "grants": ["admin:*"]}),
         ("revoked", "token", "t", {"id": token["id"]}),
-        ("added", "node", "n4", {}),
+        ("added", "node", "n4", {"peer_address": "10.0.0.4:1"}),
         ("removed", "node", "n4", {}),
     ]
 
