@@ -136,6 +136,10 @@ def _may_read(ctx: RequestContext, key: str) -> bool:
     return ctx.token is None or grants.allows(ctx.node, ctx.token, "read", namespace, name)
 
 
+def _has_any_scope(ctx: RequestContext, key: str) -> bool:
+    return ctx.token is None or grants.allows(ctx.node, ctx.token, None, *identifiers.split_key(key))
+
+
 def _live_history(
     ctx: RequestContext, requested_id: str, key: str, position: MessagePosition, live: PeekedMessage
 ) -> MessageHistory:
@@ -159,30 +163,32 @@ def _live_history(
     known = sum(isinstance(entry, Attempt) for entry in entries) + (live.state == "leased")
     deliveries = live.deliveries + sum(entry.origin.deliveries for entry in entries if isinstance(entry, Move))
     earlier = max(record.dropped_attempts, deliveries - known)
-    holds = describe_holds(ctx, key, live)
+    holds = describe_holds(ctx, key, live) if _has_any_scope(ctx, key) else None
     text = _state_text(queue, live, dead, holds)
     if (by := _cancelled_by(events)) is not None:
         text = f"{text[:-1]}, and was cancelled{_by_text(by)}."
     return MessageHistory(
-        requested_id, live.state, text, queue, now_id, earlier, events, holds, _next_steps(ctx, position)
+        requested_id, live.state, text, queue, now_id, earlier, events, holds or [], _next_steps(ctx, position)
     )
 
 
 def _next_steps(ctx: RequestContext, position: MessagePosition) -> list[NextStep]:
     steps = []
     for step in islice(ctx.node.replica.stale().next_steps(position), _NEXT_STEPS_MAX):
-        namespace, name = identifiers.split_key(step.queue)
-        queue = name if ctx.token is None or grants.allows(ctx.node, ctx.token, None, namespace, name) else None
+        queue = identifiers.queue_name(step.queue) if _has_any_scope(ctx, step.queue) else None
         condition = _STEP_CONDITIONS[step.when].format(_STEP_SUBJECTS[step.after])
         steps.append(NextStep(queue, step.when, step.depth, f"{condition}: a job in {queue or 'another queue'}"))
     return steps
 
 
-def _state_text(queue: str, live: PeekedMessage, dead: DeadLetter | None, holds: list[MessageHold]) -> str:
+def _state_text(queue: str, live: PeekedMessage, dead: DeadLetter | None, holds: list[MessageHold] | None) -> str:
+    """`holds` is None if the message has moved to a queue on which the token has no scope."""
     if live.state == "leased":
         return f"It is leased{_by_text(live.worker)}."
     if dead is not None:
         return f"It is a dead letter in {queue}: {_dead_letter_text(dead, live.nack_reason)}."
+    if holds is None:
+        return f"It waits in {queue}."
     if holds:
         return f"It waits in {queue}, because {', and '.join(hold.text for hold in holds)}."
     return f"It waits in {queue} for a worker."

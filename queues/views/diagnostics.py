@@ -139,12 +139,18 @@ def _limit_names(state: State, queue: QueueRecord) -> tuple[str, ...]:
 
 
 def _group_rate_limit(state: State, queue: QueueRecord) -> Hold | None:
-    """If no ready message can be leased, return the rate limit that holds back one of the first groups, if any."""
-    if queue.leasable or queue.key not in state.component(QueueOptions).rate_limits:
+    """If no ready message can be leased, return the rate limit that holds back the first message's group, or one of
+    the first groups.
+    """
+    limits, groups = state.component(QueueOptions).rate_limits.get(queue.key), state.component(GroupLimits)
+    if queue.leasable or limits is None or limits.per_group is None:
         return None
+    first = records.decode_range(next(iter(state.txn.scan(*_queue_bounds(MEMBER, queue))))[1])
+    if hold := find_holds(state, queue, groups.group_key_of(queue, first).decode()).get("group-rate-limit"):
+        return hold
     group = None
     for _ in range(_RECORDS_MAX):
-        if (found := state.component(GroupLimits).next_group(queue, group)) is None:
+        if (found := groups.next_group(queue, group)) is None:
             break
         group, record = found
         if record.blocked and (hold := find_holds(state, queue, group).get("group-rate-limit")):

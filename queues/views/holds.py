@@ -2,6 +2,7 @@
 
 Invariant: a lease never delivers a message that has a hold. A large enough lease delivers every other waiting message,
 unless that lease itself uses up a limit of the queue. Only a lease of whole groups (SQS FIFO) may pass a "group-limit".
+While such a lease holds part of a group, the group's first message is judged for another lease of that kind.
 """
 
 from __future__ import annotations
@@ -95,8 +96,13 @@ def _group_limits(state: State, queue: QueueRecord, group: str, message: PeekedM
     if rates.allowed(queue, leasable + 1, group.encode()) <= leasable:
         rate = rates.limits[queue.key]
         yield Hold("group-rate-limit", limit=rate.per_group or 0, window_ms=rate.window_ms)
-    else:
+    elif message is None or not _is_returned_head(state, queue, message):
         yield Hold("group-limit", limit=queue.settings.max_leased_per_group or 0)
+
+
+def _is_returned_head(state: State, queue: QueueRecord, message: PeekedMessage) -> bool:
+    key = keys.position_key(tables.RETURNED_HEAD, queue.number, message.priority, message.number)
+    return state.txn.get(key) is not None
 
 
 def _is_among_first(state: State, queue: QueueRecord, group: str, message: PeekedMessage, count: int) -> bool:

@@ -546,3 +546,13 @@ async def test_a_message_that_was_acked_at_last_is_not_reported_as_failing(clien
     assert await types(client, CAUSES) == ["failing-message look"]
     await client("POST", "/v1/queues/jobs/ack", {"receipts": [flaky]})
     assert await types(client, CAUSES) == []
+
+
+async def test_a_rate_limited_group_is_found_among_many_running_groups(client: Client) -> None:
+    client.replica.apply(SetVersion(VERSION_MAX))
+    settings, options = QueueSettings(max_leased_per_group=9), {"group_rate": 1, "rate_ms": 60_000}
+    client.replica.apply(DefineQueueWithOptions("default/jobs", settings, options=options))
+    groups = [*map(str, range(60)), "zoe", "zoe"]
+    await client("POST", "/v1/queues/jobs/messages", {"messages": [{"body": 1, "group": group} for group in groups]})
+    await client.lease(max=100)
+    assert [cause["type"] for cause in (await client("GET", CAUSES)).json["causes"]] == ["rate-limit"]

@@ -183,3 +183,14 @@ async def test_the_leased_messages_of_one_worker_can_be_listed(client: Client) -
     [found] = (await ada("GET", f"{JOBS}/messages?state=leased&worker=bob"))["messages"]
     assert found["body"] == 1
     assert (await client("GET", f"{JOBS}/messages?worker=bob", headers=bearer(client, "consume:*"))).status == 422
+
+
+async def test_the_holds_in_a_dead_letter_queue_need_a_scope_on_that_queue(client: Client) -> None:
+    client.replica.apply(SetVersion(VERSION_MAX))
+    ops = Someone(client)
+    await ops("PUT", JOBS, {"dead_letter_queue": "dead", "result_seconds": 60})
+    [sent] = (await ops("POST", f"{JOBS}/messages", {"body": 1}))["messages"]
+    await ops.work("reject")
+    await ops("POST", f"{DEAD}/pause", {})
+    assert [hold["type"] for hold in (await ops.story(sent["id"]))["holds"]] == ["paused"]
+    assert (await Someone(client, "consume:jobs").story(sent["id"]))["holds"] == []

@@ -121,3 +121,15 @@ def test_the_cost_does_not_grow_with_the_backlog(monkeypatch):
         return len(reads)
 
     assert 0 < count_reads(10) == count_reads(1_000) < 20
+
+
+def test_a_fifo_message_that_returns_ahead_of_its_leased_group_is_not_held():
+    driver = Driver()
+    driver.do(SetVersion(c.VERSION_MAX))
+    driver.do(c.DefineQueue(QUEUE, c.QueueSettings(max_leased_per_group=1)))
+    driver.do(c.Enqueue(QUEUE, small(b"x", 3, b"a")))
+    driver.settle(driver.do(c.LeaseGroups(QUEUE, 3)), 0, 2, kind=c.Release)
+    view = driver.machine.view()
+    holds = [[hold.type for hold in view.holds(QUEUE, message)] for message in view.peek(QUEUE, "ready", 9)[0]]
+    assert len(driver.bodies(driver.do(c.LeaseGroups(QUEUE, 3)))) == 1
+    assert holds == [[], ["group-limit"]]
