@@ -16,6 +16,7 @@ from raftq.api.dashboard import dashboard_page
 from raftq.api.http import request_schemas as req
 from raftq.api.http import response_schemas as resp
 from raftq.api.monitoring import (
+    backup_status,
     diagnosis_routes,
     event_stream,
     failure_reasons,
@@ -101,7 +102,7 @@ ADMIN, ANY, LISTED, HEALTH, SUMS = (
     Permission.HEALTH,
     Permission.SUMS,
 )
-CLUSTER, EACH = Permission.CLUSTER, Permission.EACH
+CLUSTER, BACKUP, EACH = Permission.CLUSTER, Permission.BACKUP, Permission.EACH
 CANCEL_MESSAGE, CANCEL_BATCH = Permission.CANCEL_MESSAGE, Permission.CANCEL_BATCH
 
 
@@ -432,7 +433,18 @@ ROUTES: tuple[Route, ...] = (
     ),
     get("cluster", "/v1/cluster/digest", cluster.digest, CLUSTER, resp.Digests, leader=True),
     post("cluster", "/v1/cluster/verify", cluster.verify, CLUSTER, None, {202: resp.VerificationStarted}, "verified"),
-    get("cluster", "/v1/cluster/snapshot", cluster.snapshot, CLUSTER, resp.SNAPSHOT),
+    get("cluster", "/v1/cluster/snapshot", cluster.snapshot, BACKUP, resp.SNAPSHOT),
+    get("cluster", "/v1/cluster/backups", backup_status.read_backups, TOKEN, backup_status.BackupStatus),
+    post("cluster", "/v1/cluster/backups", backup_status.record_backup, BACKUP, req.BACKUP, {204: None}, "backed up"),
+    put(
+        "cluster",
+        "/v1/cluster/backups",
+        backup_status.expect_backups,
+        CLUSTER,
+        req.BACKUP_SETTINGS,
+        {204: None},
+        "configured backups of",
+    ),
     get("quarantines", "/v1/quarantines", quarantines.list_all, TOKEN, quarantines.QuarantineList, query=CONSISTENCY),
     delete(
         "quarantines",

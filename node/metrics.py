@@ -14,6 +14,7 @@ from raftq.node.reseed.upkeep import ReseedUpkeep
 from raftq.node.security import Security
 from raftq.queues.archive.records import FINISHED, PURGED
 from raftq.replication.raft_replica import RaftReplica
+from raftq.replication.replica import NotLeader
 from raftq.storage.environment import Environment
 
 
@@ -77,12 +78,22 @@ def _metrics() -> Iterator[Metric]:
     yield Metric("raftq_dropped_audit_lines_total", "counter", text, lambda _node: dropped_total().audit_lines)
     text = "Earliest expiry of this node's certificates and CA certificates, as Unix time. +Inf if there are none."
     yield Metric("raftq_certificate_expires_timestamp_seconds", "gauge", text, _first_expiry)
+    text = "Time since the cluster's last backup was verified and on disk. +Inf if none is recorded."
+    yield Metric("raftq_backup_age_seconds", "gauge", text, _backup_age)
     text = "Time since the last data verification, regardless of its result. +Inf if there was none."
     yield Metric("raftq_verification_age_seconds", "gauge", text, _verification_age)
     text = "1 if the last verification found intact and equal data on all nodes."
     yield Metric("raftq_verification_passed", "gauge", text, lambda node: _has_result(node, "passed"))
     text = "1 if the last verification found damage or a difference. 0 if it passed or did not finish."
     yield Metric("raftq_verification_failed", "gauge", text, lambda node: _has_result(node, "failed"))
+
+
+def _backup_age(node: MetricsSource) -> float:
+    try:
+        completed_ms = node.replica.stale().backups().completed_ms
+    except NotLeader:  # the tables cannot be read, for example while a snapshot replaces them
+        return math.nan
+    return math.inf if completed_ms is None else max(node.replica.wall_ms() - completed_ms, 0) / 1000
 
 
 def _verification_age(node: MetricsSource) -> float:

@@ -25,6 +25,7 @@ from raftq.queues.expiry import Expire
 from raftq.queues.features import partition_routing
 from raftq.queues.features.archive_options import ForgetArchive, SetArchiveMode
 from raftq.queues.features.attempts import Attempt, CheckAttempts
+from raftq.queues.features.backups import ExpectNightlyBackups, RecordBackup
 from raftq.queues.features.batches.batches import BATCH_ATTRIBUTES
 from raftq.queues.features.batches.cancelled_parts import CancelMessages
 from raftq.queues.features.batches.commands import PARTS_MAX, CancelBatch, CloseBatch, CreateBatch, InBatch

@@ -10,6 +10,7 @@ from raftq.queues.enqueue import Enqueued
 from raftq.queues.expiry import Expired
 from raftq.queues.features.archive_options import ArchiveChanged
 from raftq.queues.features.attempts import AttemptsInvalid, AttemptsValid
+from raftq.queues.features.backups import BackupsUpdated
 from raftq.queues.features.batches.batch_reads import BatchState
 from raftq.queues.features.bulk_actions import LEASED, NO_TARGET, Managed
 from raftq.queues.features.coalesced_enqueues import SinglesEnqueued

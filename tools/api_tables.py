@@ -163,7 +163,7 @@ _TABLES_BY_PAGE: dict[str, dict[str, Callable[[], str]]] = {
         "new node fields": partial(fields, "a new node", req.AddNodeRequest, ["id"]),
         "secret routes": partial(routes, "/secrets$"),
         "secret fields": partial(fields, "a node", NodeSecrets, ["node"]),
-        "backup routes": partial(routes, "/(snapshot|verify|digest)$"),
+        "backup routes": partial(routes, "/(snapshot|backups|verify|digest)$"),
         "verification fields": partial(fields, "`verification`", resp.Verification),
         "activity routes": partial(routes, "/activity$"),
         "quarantine routes": partial(routes, "^/v1/quarantines|/void$"),

@@ -200,6 +200,7 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "effect": "It leads, so every request waits for it",
         "advice": "",
     },
+    "missed-backup": {"last_backup": "The cluster's last complete backup was 3 h ago"},
     "dropped-log-lines": {"lines": "1,200 lines"},
     "lagging-node": {"entries": "4,000 entries", "did": "reduced its lag", "length": "2 min"},
     "lagging-standby": {
@@ -231,6 +232,7 @@ CAUSES_BY_ALERT: dict[str, tuple[CauseType, ...]] = {
     "RaftqDataDamaged": ("damaged-node", "differing-nodes"),
     "RaftqDataNotVerified": ("unverified",),
     "RaftqClockOff": ("clock",),
+    "RaftqBackupMissed": ("missed-backup",),
     "RaftqRenewCertificates": ("certificate",),
     "RaftqStuck": (
         "no-consumer",

@@ -486,6 +486,20 @@ class AddNodeRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     standby: bool = False
 
 
+class RecordBackupRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """A backup that is verified and stored durably."""
+
+    #: For a nightly backup, the node on whose machine the file is. Nightly backups are expected from then on.
+    nightly_node: str | None = None
+
+
+class BackupSettingsRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """Which backups the cluster expects."""
+
+    #: Whether each voter is expected to report a backup every night.
+    nightly: bool
+
+
 class RoleChangeRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     #: Ids of the nodes. Those that already have the role are skipped.
     nodes: Annotated[list[Name], msgspec.Meta(min_length=1, max_length=100)]
@@ -551,6 +565,8 @@ TRANSACT = Schema(TransactionRequest)
 VOID = Schema(VoidRequest)
 TRANSFER = Schema(TransferRequest)
 NODE = Schema(AddNodeRequest)
+BACKUP = Schema(RecordBackupRequest)
+BACKUP_SETTINGS = Schema(BackupSettingsRequest)
 ROLES = Schema(RoleChangeRequest)
 TOKEN = Schema(CreateTokenRequest)
 

@@ -125,6 +125,9 @@ async def authorize(ctx: RequestContext, route: Route, *, needs_leader: bool) ->
     elif needs is Permission.SUMS:
         if record.namespace != ALL or not grants.covers_all(record, None):
             raise _forbidden("a grant on * in the namespace *: the sums are over all namespaces")
+    elif needs is Permission.BACKUP:
+        if record.namespace != ALL or not grants.covers_all(record, "backup"):
+            raise _forbidden("backup or admin on * in the namespace *")
     elif needs is Permission.CLUSTER:
         if record.namespace != ALL or not grants.covers_all(record, "admin"):
             raise _forbidden("admin on * in the namespace *")

@@ -17,10 +17,11 @@ ALL = "*"
 #: What an operation requires: one scope, or either of two scopes.
 Required = Scope | Literal["consume or cancel", "admin or cancel"]
 #: The scopes that satisfy a requirement, where these are more than the required scope itself. None stands for "any
-#: scope", which lets a token read definitions and counts. `cancel` permits nothing but cancelling, so it is not listed.
+#: scope", which lets a token read definitions and counts. `cancel` and `backup` do not permit that.
 _SATISFIED_BY: dict[Required | None, tuple[Scope, ...]] = {
     None: ("produce", "consume", "admin", "read"),
     "read": ("read", "consume"),
+    "backup": ("backup", "admin"),
     "consume or cancel": ("consume", "cancel"),
     "admin or cancel": ("admin", "cancel"),
 }

@@ -47,6 +47,7 @@ class Permission(Enum):
     HEALTH = "no token; with query parameters, the same scope as a list of queues"
     SUMS = "any scope on `*` in the namespace `*`"
     CLUSTER = "a cluster token: `admin` on `*` in the namespace `*`"
+    BACKUP = "`backup` or `admin` on `*` in the namespace `*`"
     EACH = "any token; the scopes are checked for each operation or event"
     SIGNATURE = "an AWS signature, made with the keys of a token"
 
@@ -101,7 +102,9 @@ class Route:
         self.leader = self.leader or (self.method not in ("GET", "HEAD") and self.needs is not Permission.NOTHING)
         self.catches_up = self.catches_up or (self.needs is Permission.ADMIN and self.method in ("PUT", "PATCH"))
         self.skips_admission = self.skips_admission or self.always_served
-        self.audited = self.needs in (Permission.ADMIN, Permission.CLUSTER) or self.activity is not None
+        self.audited = (
+            self.needs in (Permission.ADMIN, Permission.CLUSTER, Permission.BACKUP) or self.activity is not None
+        )
         self.takes_attempt = self.leader and self.method != "GET" and self.needs is not Permission.SIGNATURE
 
     @property

@@ -34,6 +34,8 @@ async def create(ctx: RequestContext) -> Response:
     namespace = (
         payload.namespace if payload.namespace == ALL else identifiers.checked_name("namespace", payload.namespace)
     )
+    if any(grant.scope == "backup" and (grant.names, namespace) != (ALL, ALL) for grant in grants):
+        raise problems.invalid("grants", "a backup contains all queues, so grant backup on * in the namespace *")
     lifetime = payload.expires_seconds
     expires_ms = None if lifetime is None else ctx.node.replica.wall_ms() + milliseconds(lifetime)
     token = token_format.new()

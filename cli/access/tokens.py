@@ -31,7 +31,7 @@ class AwsKeys(msgspec.Struct):
     secret_access_key: str
 
 
-_SCOPES = ("produce", "consume", "read", "cancel", "admin")
+_SCOPES = ("produce", "consume", "read", "cancel", "backup", "admin")
 _HINTS = ErrorHints(unknown="if raftq tokens list shows the token, revoke it and create another one")
 
 
@@ -84,8 +84,8 @@ def create(name: str, grants: list[Grant], namespace: str, expires: float | None
 
     A grant allows a scope on one queue, topic or schedule, or on all names with a prefix. For example: --grant
     consume:invoices --grant 'produce:orders.*'. The scopes are produce, consume, read (show counts and messages without
-    leasing them), cancel (only cancel messages and batches) and admin. To manage the cluster and its tokens, a token
-    needs --grant 'admin:*' and --namespace '*'. NAME is only a label.
+    leasing them), cancel (only cancel messages and batches), backup (only make backups) and admin. To manage the
+    cluster and its tokens, a token needs --grant 'admin:*' and --namespace '*'. NAME is only a label.
     """
     created = call_cluster(
         lambda client: client.create_token(name, grants, namespace=namespace, expires_seconds=expires),

@@ -19,6 +19,7 @@ from click.core import ParameterSource
 
 from raftq import disk_errors, text_files
 from raftq.cli.backups.backup_age import backup_warning
+from raftq.cli.backups.completion_report import report_completion
 from raftq.cli.cluster.node import load_config, setting_flags
 from raftq.cli.common.connection import (
     ErrorHints,
@@ -79,12 +80,19 @@ def backup(file: Path, folders: tuple[Path, ...], stop_at_memory_error: bool) ->
         return
     if stop_at_memory_error:
         raise click.UsageError("--stop-at-memory-error is for the folders of stopped nodes: name them with --data")
+    backup_online(file)
+
+
+def backup_online(file: Path, nightly_node: str | None = None) -> None:
+    """Back up the running cluster, in the context of the command `backup`. Raises Fatal."""
     is_stream = file == _STREAM
     cluster_id, saved = (None, _backup_to_stdout()) if is_stream else _backup_to_file(file)
     state = http_probe.cluster_status(saved.url, credentials=resolve_credentials())
     if state is not None and state["leader"] is None:
         line = "has no contact with a leader, so the backup may lack the newest changes: name another node in --url"
         echo(f"raftq: {saved.url} {line}", err=True)
+    elif not is_stream:  # a stream is not verified, and may never reach a disk
+        report_completion(saved.url, resolve_credentials(), nightly_node)
     if cluster_id is None and state is not None:
         cluster_id = state["cluster_id"]
     if wants_json():

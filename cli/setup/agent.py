@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 
 from raftq import text_files
-from raftq.cli.setup import credentials, node_folder
+from raftq.cli.setup import credentials, nightly_backup, node_folder
 from raftq.cli.setup.file_errors import file_errors
 from raftq.cli.setup.installation import MOVED_PREFIX, Installation, Step
 from raftq.cli.setup.machine import Machine
@@ -43,6 +43,10 @@ class Request(msgspec.Struct, kw_only=True):
     listen: bool = False
     #: Addresses to which the machine tries to connect.
     connect: list[str] = []
+    #: Disable the nightly backup, and delete its token.
+    remove_backup: bool = False
+    #: Try the installed backup token on the machine's node.
+    check_backup_token: bool = False
 
 
 class InstalledNode(msgspec.Struct, kw_only=True):
@@ -63,6 +67,8 @@ class InstalledNode(msgspec.Struct, kw_only=True):
     #: The content of the installed settings file, and the URLs in it.
     settings: bytes = b""
     api_urls: list[str] = []
+    #: After `check_backup_token`, the id of that token if the node accepts it.
+    working_backup_token: str | None = None
 
 
 class Response(msgspec.Struct, kw_only=True):
@@ -92,6 +98,8 @@ def serve(request: Request, machine: Machine, sockets: ExitStack) -> Response:
                     for line in _install(request, source, machine):
                         response.lines.append(line.replace(temporary, request.label))
                 response.node = _inspect(source, machine)
+                if request.check_backup_token and response.node is not None:
+                    response.node.working_backup_token = nightly_backup.working_token_id(machine.path(ETC))
                 if request.listen:
                     is_running = response.node is not None and response.node.is_running
                     running = node_folder.load_settings(machine.path(ETC)) if is_running else None
@@ -148,6 +156,7 @@ def _install(request: Request, source: Path, machine: Machine) -> Iterator[str]:
         is_deployed=True,
         restart=request.restart,
         replace_settings=request.replace_settings,
+        remove_backup=request.remove_backup,
     )
     yield from installation.notes
     yield from run(installation.steps)

@@ -85,6 +85,11 @@ def _locked(path: Path) -> Iterator[ClusterFolder]:
 )
 @click.option("--remove-names", is_flag=True, help="Install certificates that lack a host name of the installed ones.")
 @click.option("--no-start", is_flag=True, help="Do not start nodes. Use this if you want to run `raftq restore` first.")
+@click.option(
+    "--nightly-backups/--no-nightly-backups",
+    default=None,
+    help="Turn the nightly backups of all machines on or off. Later deployments keep the choice.",
+)
 @_ssh_option
 def deploy(
     folder: Path,
@@ -95,6 +100,7 @@ def deploy(
     move_aside: bool,
     remove_names: bool,
     no_start: bool,
+    nightly_backups: bool | None,
     ssh: list[str],
 ) -> None:
     """Install the files of the set-up FOLDER on all machines with ssh, and add new nodes to the cluster.
@@ -109,6 +115,8 @@ def deploy(
 
     if no_start and (restart or replace_settings):
         raise click.UsageError("--restart and --replace-settings start nodes: leave out --no-start")
+    if no_start and nightly_backups is not None:
+        raise click.UsageError("only a running cluster can turn nightly backups on or off: leave out --no-start")
     options = Options(
         ssh=ssh,
         skip=[name for names in skip for name in names.split(",")],
@@ -119,6 +127,7 @@ def deploy(
         replace_settings=replace_settings,
         move_aside=move_aside,
         remove_names=remove_names,
+        nightly_backups=nightly_backups,
     )
     with _locked(folder) as cluster_folder:
         Deployment(cluster_folder, options).run()
@@ -165,6 +174,8 @@ def status(folder: Path, ssh: list[str]) -> None:
 
     The exit code is 0 if they have, so that the next step of a change of the CA is safe. It is 33 if they have
     not, or if a certificate has expired. CAs are shown as fingerprints. The command uses ssh, and changes nothing.
+
+    It also shows the age of the last backups. A missed backup is a warning, and does not change the exit code.
     """
     from raftq.cli.setup.cluster_folder import ClusterFolder
     from raftq.cli.setup.deployment import Deployment, Options
@@ -271,7 +282,7 @@ def agent() -> None:
 @click.argument("folder", type=FOLDER)
 def nightly_backup(folder: Path) -> None:
     """Save a backup as FOLDER/1 on Mondays, and so on, if the node of this machine votes."""
-    from raftq.cli.backups.commands import backup
+    from raftq.cli.backups.commands import backup, backup_online
     from raftq.cli.setup.nightly_backup import voter_url
 
     etc = Machine().path(ETC)
@@ -282,8 +293,9 @@ def nightly_backup(folder: Path) -> None:
         echo(f"{config.node_id} does not vote, so it makes no backup")
         return
     options = ["--url", url, "--ca", str(etc / CA), "--token-file", str(etc / BACKUP_TOKEN)]
-    with backup.make_context("backup", [str(folder / time.strftime("%u")), *options]) as context:
-        backup.invoke(context)
+    file = folder / time.strftime("%u")
+    with backup.make_context("backup", [str(file), *options]):
+        backup_online(file, config.node_id)
 
 
 COMMANDS = (deploy, sync, status, rotate_secret, retire_secret, agent, nightly_backup)

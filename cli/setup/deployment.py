@@ -18,6 +18,7 @@ import msgspec
 from raftq.cli.common.output import echo
 from raftq.cli.setup import client_env, credentials, folder_sync, live_cluster, ssh
 from raftq.cli.setup.agent import InstalledNode, Request
+from raftq.cli.setup.backup_deployment import BackupDeployment
 from raftq.cli.setup.cluster_folder import ClusterFolder
 from raftq.cli.setup.installation import Step
 from raftq.cli.setup.live_cluster import LiveCluster, find_member, wait_while
@@ -44,6 +45,8 @@ class Options:
     replace_settings: bool = False
     move_aside: bool = False
     remove_names: bool = False
+    #: None keeps nightly backups on or off.
+    nightly_backups: bool | None = None
 
 
 class Deployment:
@@ -80,6 +83,10 @@ class Deployment:
             with self._errors_of(name):
                 self._deploy(name, kept.get(name), before, move_aside=name in replaced)
         if options.dry_run:
+            if before is not None and options.start:
+                self._deploy_backups(list(installed))
+            elif options.nightly_backups is not None:
+                echo(f"would turn nightly backups {'on' if options.nightly_backups else 'off'}")
             echo("nothing was changed (--dry-run)")
         elif options.start:
             self._finish(list(installed))
@@ -255,6 +262,7 @@ class Deployment:
                 wait_while(partial(self._membership_obstacle, name))
         cluster = self.cluster.wait_for_leader()
         self._run_steps(folder_sync.plan(self._folder, cluster))
+        self._deploy_backups([name for name in names if name in self._folder.nodes])
         voters = [member for member in cluster.nodes if member.voter]
         urls = [self._folder.nodes[member.id].public_url for member in voters if member.id in self._folder.nodes]
         echo(f"the cluster {cluster.cluster_id} runs at {','.join(url.partition(',')[0] for url in urls)}")
@@ -262,6 +270,14 @@ class Deployment:
             echo("warning: a cluster of fewer than three voters stops when one of them fails")
         if left_out := [name for name in self._folder.nodes if name not in names]:
             echo(f"warning: not deployed: {', '.join(left_out)}")
+
+    def _deploy_backups(self, names: list[str]) -> None:
+        def call_agent(name: str, request: Request) -> InstalledNode | None:
+            with self._errors_of(name):
+                return self._call(name, request)
+
+        options, backups = self._options, BackupDeployment(self._folder, self.cluster, names, call_agent)
+        backups.run(options.nightly_backups, dry_run=options.dry_run, has_restarted=options.restart)
 
     def _run_steps(self, steps: list[Step]) -> None:
         for step in steps:

@@ -49,6 +49,7 @@ class Installation:
         is_deployed: bool = False,
         restart: bool = False,
         replace_settings: bool = False,
+        remove_backup: bool = False,
     ) -> None:
         """With `is_deployed`, `source` is a temporary copy that `raftq setup deploy` has sent."""
         self._source, self._machine, self._etc = source, machine, machine.path(ETC)
@@ -80,7 +81,10 @@ class Installation:
         self._plan_restart(copied)
         if machine.has_systemd():
             self._plan_service(start)
-        self._plan_backup(start)
+        if remove_backup:
+            self._plan_backup_removal()
+        else:
+            self._plan_backup(start)
         if not is_deployed:
             self._plan_cleanup()
 
@@ -251,7 +255,7 @@ class Installation:
             self.steps.append(Step(f"write {unit}", partial(self._write_unit, unit, text)))
             return
         installed = text_files.read(unit)
-        upgraded = node_folder.upgrade_unit(installed) if name == UNIT else installed
+        upgraded = node_folder.upgrade_unit(installed) if name == UNIT else nightly_backup.upgrade_unit(installed)
         if upgraded != installed:
             self.steps.append(Step(f"update {unit}", partial(self._write_unit, unit, upgraded)))
         if upgraded != installed or self._machine.has_outdated_unit(name):
@@ -274,7 +278,15 @@ class Installation:
         if not (folder := machine.path(nightly_backup.FOLDER)).exists():
             self.steps.append(Step(f"create {folder}", partial(self._create_service_folder, folder)))
         if not machine.has_systemd():
-            command = shlex.join([*machine.program(), "setup", "nightly-backup", str(nightly_backup.FOLDER)])
+            command = shlex.join(
+                [
+                    *nightly_backup.TIMEOUT_COMMAND,
+                    *machine.program(),
+                    "setup",
+                    "nightly-backup",
+                    str(nightly_backup.FOLDER),
+                ]
+            )
             self.notes.append(f"this machine has no systemd, so let the user {USER} run this every night: {command}")
             return
         for name, text in nightly_backup.UNIT_TEXTS.items():
@@ -282,6 +294,14 @@ class Installation:
         if start and not machine.service_is("enabled", nightly_backup.TIMER):
             enable = partial(machine.must_run, "systemctl", "enable", "--now", nightly_backup.TIMER)
             self.steps.append(Step("enable the nightly backup", enable))
+
+    def _plan_backup_removal(self) -> None:
+        machine, token = self._machine, self._etc / BACKUP_TOKEN
+        if machine.has_systemd() and machine.service_is("enabled", nightly_backup.TIMER):
+            disable = partial(machine.must_run, "systemctl", "disable", "--now", nightly_backup.TIMER)
+            self.steps.append(Step("disable the nightly backup", disable))
+        if token.exists():
+            self.steps.append(Step(f"delete {token}", token.unlink))
 
     def _plan_cleanup(self) -> None:
         """Delete the secrets from the copy, which usually lies in a home folder. The set-up folder keeps its own."""

@@ -42,6 +42,12 @@ _WAITS = (
 )
 
 
+class ErrorResponse(Fatal):
+    def __init__(self, status: int, line: str) -> None:
+        super().__init__(Exit.REFUSED if 400 <= status < 500 else Exit.UNAVAILABLE, line)
+        self.status = status
+
+
 class LiveCluster:
     """The methods raise Fatal."""
 
@@ -123,9 +129,10 @@ class LiveCluster:
         line = f"found no leader of the cluster {cluster_id}{reasons}. Check the nodes with sudo journalctl -u raftq"
         return self.refusal() or Fatal(Exit.NOT_READY, line)
 
-    def call_leader(self, method: str, path: str, result_type: type[T], body: Any = None) -> T:
+    def call_leader(self, method: str, path: str, result_type: type[T], body: Any = None, *, token: str = "") -> T:
+        """`token` is sent instead of the operator's token."""
         self.wait_for_leader()
-        return self._call(method, self._leader_url + path, result_type, body, _REQUEST_SECONDS)
+        return self._call(method, self._leader_url + path, result_type, body, _REQUEST_SECONDS, token)
 
     def _replaced_error(self, cluster_id: str) -> Fatal:
         """A node that `raftq recover --stop-old-site` has stopped lists no URL of any member."""
@@ -157,10 +164,10 @@ class LiveCluster:
     def _view(self, url: str) -> Cluster:
         return self._call("GET", f"{url}/v1/cluster", Cluster, None, _PROBE_SECONDS)
 
-    def _call(self, method: str, url: str, result_type: type[T], body: Any, seconds: float) -> T:
+    def _call(self, method: str, url: str, result_type: type[T], body: Any, seconds: float, only_token: str = "") -> T:
         text = None if body is None else msgspec.json.encode(body).decode()
         try:
-            for token in self._tokens or [None]:
+            for token in [only_token] if only_token else self._tokens or [None]:
                 credentials = Credentials(token, self._folder.path / CA)
                 response = http_probe.request(method, url, text, seconds=seconds, credentials=credentials)
                 if response.status not in (401, 403):
@@ -169,7 +176,7 @@ class LiveCluster:
                 response = ProbeResponse(200, None, '{"cluster_id": ""}')  # without data, a node cannot check tokens
             if response.status >= 300:
                 raise self._error(response)
-            return msgspec.json.decode(response.text, type=result_type)
+            return msgspec.json.decode(response.text or "null", type=result_type)
         except (OSError, ValueError) as error:
             raise Fatal(Exit.UNAVAILABLE, f"no response from {url} ({error})") from error
 
@@ -179,8 +186,8 @@ class LiveCluster:
             detail = response.json()["detail"].rstrip(".")
         if response.status in (401, 403):
             advice = f"set {TOKEN_VARIABLE} to a token with admin:* in all namespaces, or put one into {self._env_file}"
-            return Fatal(Exit.REFUSED, f"the cluster refuses the token ({detail}): {advice}")
-        return Fatal(Exit.REFUSED if 400 <= response.status < 500 else Exit.UNAVAILABLE, detail)
+            return ErrorResponse(response.status, f"the cluster refuses the token ({detail}): {advice}")
+        return ErrorResponse(response.status, detail)
 
 
 def _served_certificate(url: SplitResult) -> x509.Certificate:

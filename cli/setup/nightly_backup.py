@@ -1,4 +1,4 @@
-"""The nightly backup of an installed node: its systemd units, and the choice of the node's URL.
+"""The nightly backup of an installed node: its systemd units, its token, and the choice of the node's URL.
 
 Every node has the timer, and a node makes a backup only while it votes. So the backups follow a failover or a
 switchover without any change on the machines.
@@ -6,9 +6,11 @@ switchover without any change on the machines.
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
-from raftq.cli.setup.node_folder import PROGRAM, USER
+from raftq import text_files
+from raftq.cli.setup.node_folder import BACKUP_TOKEN, CA, PROGRAM, USER, load_settings
 from raftq.node import addresses, http_probe
 from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
@@ -16,6 +18,11 @@ from raftq.node.http_probe import Credentials
 
 FOLDER = Path("/var/backups/raftq")
 TIMER = "raftq-backup.timer"
+#: A oneshot service has no timeout by default, and a hanging backup would keep the timer from starting the next one.
+#: After SIGINT, the command deletes its incomplete file.
+_TIMEOUT_DIRECTIVES = "TimeoutStartSec=6h\nKillSignal=SIGINT\n"
+#: The same timeout for a machine without systemd.
+TIMEOUT_COMMAND = ("timeout", "-s", "INT", "-k", "90", "6h")
 UNIT_TEXTS = {
     "raftq-backup.service": f"""\
 [Unit]
@@ -23,7 +30,7 @@ Description=raftq backup
 After=raftq.service
 
 [Service]
-Type=oneshot
+{_TIMEOUT_DIRECTIVES}Type=oneshot
 User={USER}
 ExecStart={PROGRAM} setup nightly-backup {FOLDER}
 """,
@@ -43,6 +50,27 @@ WantedBy=timers.target
 }
 
 
+def upgrade_unit(text: str) -> str:
+    """Add the timeout to the service of an earlier release, unless the operator has set one."""
+    if re.search(r"(?m)^\s*Timeout(Start)?Sec\s*=", text):
+        return text
+    return re.sub(r"(?m)^\[Service\]\s*?\n", f"[Service]\n{_TIMEOUT_DIRECTIVES}", text, count=1)
+
+
+def token_id(file: Path) -> str:
+    """Return the public id of the token in a file. A token has the form `rq_<id>_<secret>`."""
+    return text_files.read(file).partition("_")[2].partition("_")[0]
+
+
+def working_token_id(etc: Path) -> str | None:
+    """Return the id of the installed backup token, or None if the node on this machine does not accept it."""
+    try:
+        voter_url(load_settings(etc), Credentials(text_files.read(etc / BACKUP_TOKEN).strip(), etc / CA))
+    except Fatal:
+        return None
+    return token_id(etc / BACKUP_TOKEN)
+
+
 def voter_url(config: Config, credentials: Credentials) -> str | None:
     """Return a URL of the node on this machine, or None if the node does not vote. Raises Fatal."""
     # Behind NAT, a machine may not reach its own public address.
@@ -51,5 +79,5 @@ def voter_url(config: Config, credentials: Credentials) -> str | None:
         status = http_probe.cluster_status(url, seconds=10, credentials=credentials)
         if status is not None and status["nodes"]:
             return url if any(node["id"] == config.node_id and node["voter"] for node in status["nodes"]) else None
-    line = f"{config.node_id} does not respond at {urls[0]}, or refuses the backup token: see journalctl -u raftq"
-    raise Fatal(Exit.UNAVAILABLE, line)
+    line = f"{config.node_id} does not respond at {urls[0]}, or refuses the backup token"
+    raise Fatal(Exit.UNAVAILABLE, f"{line}: see sudo journalctl -u raftq. raftq setup deploy replaces a revoked token")

@@ -1,4 +1,7 @@
-"""Compares the certificates, the trusted CAs and the secret on each machine with the set-up folder."""
+"""Compares the certificates, the trusted CAs and the secret on each machine with the set-up folder.
+
+Also shows the age of the last backups.
+"""
 
 from __future__ import annotations
 
@@ -8,14 +11,16 @@ from datetime import UTC, datetime
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 
+from raftq.api.monitoring.causes.cause_types import format_duration
 from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import print_table
-from raftq.cli.setup import credentials
+from raftq.cli.setup import backup_deployment, credentials
 from raftq.cli.setup.agent import InstalledNode
 from raftq.cli.setup.cluster_folder import CHANGE_CA, ClusterFolder
 from raftq.cli.setup.credentials import parse_certificates
 from raftq.cli.setup.deployment import Deployment
-from raftq.cli.setup.node_folder import CA, SECRET
+from raftq.cli.setup.live_cluster import LiveCluster
+from raftq.cli.setup.node_folder import BACKUP_TOKEN, CA, SECRET
 from raftq.node.exit_codes import Exit, Fatal
 
 
@@ -66,6 +71,7 @@ def show(folder: ClusterFolder, deployment: Deployment) -> None:
         elif problem := _process_problem(name, node, chain[0], deployment):
             problems.append(problem)
     print_table(rows, head=True)
+    _show_backups(folder, deployment.cluster)
     if problems:
         raise Fatal(Exit.REFUSED, f"{'; '.join(problems)}. Next: {next_step}")
     echo(f"all nodes have the certificates and the secret of {folder.path}")
@@ -73,6 +79,29 @@ def show(folder: ClusterFolder, deployment: Deployment) -> None:
         echo(f"all certificates are from the new CA. Next: remove the old CA from {folder.path / CA}, and deploy")
     elif len(cas) > 1:
         echo(f"all nodes trust the new CA. Next: give {folder.path / CA} to the clients, then renew with that CA")
+
+
+def _show_backups(folder: ClusterFolder, cluster: LiveCluster) -> None:
+    try:
+        if cluster.leader_view(folder.cluster_id(), cluster.survey(folder.nodes)) is None:  # do not wait for a leader
+            raise cluster.refusal() or Fatal(Exit.NOT_READY, "no leader responds")
+        status = backup_deployment.read_status(cluster)
+    except Fatal as error:
+        echo(f"last complete backup: unknown ({error})")
+        return
+    if status is None:
+        echo("last complete backup: unknown until all nodes are upgraded")
+        return
+    echo(f"last complete backup: {_age(status.age_seconds)}")
+    ages = ", ".join(f"{item.node} {_age(item.age_seconds)}" for item in status.nightly)
+    has_token = (folder.path / BACKUP_TOKEN).exists()
+    echo(f"nightly backups: {ages or ('not monitored until you deploy' if has_token else 'off')}")
+    if missed := ", ".join(item.node for item in status.nightly if item.missed):
+        echo(f"warning: the nightly backup was missed on {missed}: see sudo journalctl -u raftq-backup there")
+
+
+def _age(seconds: float | None) -> str:
+    return "none yet" if seconds is None else f"{format_duration(round(seconds * 1000))} ago"
 
 
 def _process_problem(name: str, node: InstalledNode, certificate: x509.Certificate, deployment: Deployment) -> str:

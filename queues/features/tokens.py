@@ -40,6 +40,8 @@ GRANTS_MAX = 32
 READ_VERSION = 4
 #: From this machine version on, grants can have the scope `cancel`.
 CANCEL_VERSION = 15
+#: From this machine version on, grants can have the scope `backup`.
+BACKUP_VERSION = 16
 DIGEST_BYTES = 32
 
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,128}")
@@ -47,10 +49,10 @@ _NAMES = re.compile(r"[A-Za-z0-9._-]{1,128}|[A-Za-z0-9._-]{0,128}\*")
 
 
 #: What a grant permits. produce: enqueue and publish. consume: lease, settle and read messages. admin: define and
-#: delete. read: only read messages. cancel: only cancel messages and batches.
-Scope = Literal["produce", "consume", "admin", "read", "cancel"]
+#: delete. read: only read messages. cancel: only cancel messages and batches. backup: only download and report backups.
+Scope = Literal["produce", "consume", "admin", "read", "cancel", "backup"]
 #: The scopes that are newer than tokens, with their first machine versions.
-_SCOPE_VERSIONS = {"read": READ_VERSION, "cancel": CANCEL_VERSION}
+_SCOPE_VERSIONS = {"read": READ_VERSION, "cancel": CANCEL_VERSION, "backup": BACKUP_VERSION}
 
 
 class Grant(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False, frozen=True):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from raftq.queues import keys
 from raftq.queues.features.archive_options import ArchiveReads
 from raftq.queues.features.attempts import AttemptReads
+from raftq.queues.features.backups import BackupReads
 from raftq.queues.features.batches.batch_reads import BatchReads
 from raftq.queues.features.batches.part_reads import PartReads
 from raftq.queues.features.groups.group_pauses import GroupPauseReads
@@ -67,6 +68,7 @@ class View(
     ExpiryReads,
     HoldReads,
     IdSkipReads,
+    BackupReads,
     DurableSubscriptionReads,
     MetadataReads,
     OptionReads,

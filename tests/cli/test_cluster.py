@@ -18,6 +18,7 @@ from raftq.node.cluster_file import ClusterFile
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
 from raftq.node.local_cluster import new_state
+from raftq.replication.commands import SetVersion
 from raftq.replication.replica import ChangeRefused, PeerStatus, Status
 from tests.api.monitoring.causes.test_node_rules import peer
 from tests.api.test_standby import standby
@@ -178,6 +179,15 @@ async def test_a_backup(raftq: Raftq, node: Node) -> None:
     assert (ended.code, ended.error.count("\n")) == (Exit.FILE_REFUSED, 1)
     assert "is damaged" in ended.error
     assert {path.name: path.read_bytes() for path in raftq.folder.glob("b*")} == {"b": b"the last one"}
+
+
+async def test_only_a_verified_backup_is_recorded(raftq: Raftq, request: pytest.FixtureRequest) -> None:
+    raftq.node.replica.apply(SetVersion(16))
+    assert (await raftq("backup", "b")).code != 0
+    assert raftq.node.replica.stale().backups().completed_ms is None
+    request.getfixturevalue("valid_backups")
+    assert (await raftq("backup", "b")).code == 0
+    assert raftq.node.replica.stale().backups().completed_ms is not None
 
 
 @pytest.fixture

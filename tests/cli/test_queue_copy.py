@@ -72,7 +72,7 @@ TABLES = {
     "subscription": [*b"0"],
     "batch": [*b"VH\x98"],
     "cancelled": [*b"\xc1\xce"],
-    INTERNAL: [*b"anzgrKIxdws\xb8\xb9\xba\xbb\xd5\xbd\xc8", *b"mejE123457\xca\xcb\xcc", *b"CAUyY8TtM\x84\x88\x93"],
+    INTERNAL: [*b"anzgrKIxdws\xb8\xb9\xba\xbb\xd5\xbd\xc8", *b"mejE123457\xca\xcb\xcc", *b"CAUyY8TtM\x84\x88\x93\xda"],
 }
 FIELDS: dict[Any, dict[str, str]] = {
     QueueSettings: {

@@ -26,6 +26,7 @@ from raftq.node.folder_lock import FolderLock
 from raftq.node.http_probe import ProbeResponse
 from raftq.node.old_site import records
 from raftq.restart_safety import why_needed
+from tests.cli.fake_backup_routes import FakeBackupRoutes
 from tests.cli.fake_machine import FakeMachine
 from tests.node.test_old_site import RECOVERY
 
@@ -47,6 +48,7 @@ class Sites:
         self.computer = FakeMachine(root / "computer")
         #: The names of the files that each host was sent.
         self.received = {}
+        self.backups = FakeBackupRoutes()
 
     def __getitem__(self, host):
         if host not in self.machines:
@@ -105,6 +107,8 @@ class Sites:
             return ProbeResponse(503, None, '{"type": "not-formed"}')
         if self.token not in (None, credentials.token):
             return ProbeResponse(401, None, '{"detail": "The token was revoked."}')
+        if response := self.backups.respond(method, path, body, credentials.token):
+            return response
         if method == "POST":
             change = json.loads(body)
             self.changes.append(change)

@@ -129,7 +129,7 @@ def test_the_manual_sets_up_a_secure_cluster_and_maintains_it(computer: Computer
     secrets = computer.run_as_client("raftq secret status orders/secret --wait 1m")
     assert re.search(r"dr1 +single", secrets), "a rotation of the secret must wait for the standby"
 
-    output = computer.run_without_deploy(block("tokens create backup") + block("raftq setup renew"))
+    output = computer.run_without_deploy(block("tokens create backup", "by-hand.md") + block("raftq setup renew"))
     assert "n1 of the cluster orders keeps running" in output
     backup = re.findall(r"run this every night: (.*)", output)[0]
     assert "saved cluster orders" in computer.run(f"remote 10.0.0.2 runuser -u raftq -- {backup}")

@@ -15,6 +15,13 @@ printf '[Timer]\\nOnCalendar=%s\\nRandomizedDelaySec=0\\nAccuracySec=1\\n' "$(da
   sudo tee /run/systemd/system/raftq-backup.timer.d/now.conf
 sudo systemctl daemon-reload
 """
+#: Opening a pipe that has no reader blocks, as a write to a hanging disk does.
+HANG_BACKUP = """
+for day in 1 2 3 4 5 6 7; do sudo -u raftq mkfifo /var/backups/raftq/$day.raftq-lock; done
+sudo sed -i s/TimeoutStartSec=6h/TimeoutStartSec=5s/ /etc/systemd/system/raftq-backup.service
+sudo systemctl daemon-reload
+sudo systemctl start raftq-backup || systemctl show -P Result raftq-backup
+"""
 
 
 def test_a_nightly_backup_restores_the_cluster(drill):
@@ -24,10 +31,21 @@ def test_a_nightly_backup_restores_the_cluster(drill):
         drill.run(step.script)
     servers["10.0.0.1"].run(ADVANCE_TIMER)
     drill.wait_for_log("10.0.0.1", "saved cluster orders", "-u raftq-backup")
-    [file] = (servers["10.0.0.1"].disk / "var/backups/raftq").glob("[1-7]")
-    drill.run(f"umask 077; ssh 10.0.0.1 sudo cat /var/backups/raftq/{file.name} > backup.raftq")
+    assert "ago, n2 none yet, n3 none yet" in drill.run("raftq setup status orders")
+    for step in (Step.CREATE_BACKUP_KEY, Step.COPY_BACKUP, Step.DECRYPT_BACKUP):
+        drill.run(step.script)
 
     for server in servers.values():
         server.run("sudo systemctl stop raftq")
-    assert drill.run(Step.RESTORE.script).count("disable raftq.service") == 3
+    output = drill.run(Step.RESTORE.script)
+    assert (output.count("disable raftq.service"), output.count("revoke the old backup token")) == (3, 1)
     assert "hello" in drill.run("source orders-2/client.env; raftq lease orders.paid --token-file shop.token")
+    for address in MAIN_SITE:
+        servers[address].run("systemctl is-active raftq-backup.timer")
+        assert "saved cluster orders-2" in drill.backup_on(address)
+    assert drill.run("raftq setup status orders-2").count(" ago") == 4
+
+    assert "timeout" in servers["10.0.0.1"].run(HANG_BACKUP)
+    drill.run("raftq setup deploy orders-2 --no-nightly-backups")
+    assert "inactive" in servers["10.0.0.2"].run("systemctl show -P ActiveState raftq-backup.timer")
+    assert "nightly backups: off" in drill.run("raftq setup status orders-2")

@@ -51,6 +51,7 @@ from raftq.queues.commands import (
     Enqueue,
     EnqueuePart,
     EnqueueWithOptions,
+    ExpectNightlyBackups,
     Expire,
     Extend,
     ExtendAndReport,
@@ -70,6 +71,7 @@ from raftq.queues.commands import (
     PurgeQueue,
     PurgeQueueAndIds,
     QueueSettings,
+    RecordBackup,
     Redrive,
     Reject,
     Release,
@@ -896,7 +898,7 @@ class MachineModel(
     @rule(
         token=st.sampled_from(["000000000001", "00000000000a", "f00000000000"]),
         what=st.sampled_from(["create", "create", "create again", "revoke"]),
-        scope=st.sampled_from(["produce", "read"]),
+        scope=st.sampled_from(["produce", "read", "backup"]),
         digest=st.sampled_from([b"d" * 32, b"d" * 32, b"e" * 32]),
         expires=st.sampled_from([None, None, 0, 1, 500, 2_000]),
         first=st.booleans(),
@@ -912,6 +914,10 @@ class MachineModel(
         else:
             expires_ms = None if expires is None else self.clocks.wall_ms + expires
             self.do(CreateToken(token, digest, "ci", "*", [Grant(scope, "a*")], expires_ms, first))
+
+    @rule(nodes=st.lists(st.sampled_from(["n1", "n2"]), max_size=2), is_report=st.booleans())
+    def record_or_expect_backups(self, nodes: list[str], is_report: bool) -> None:
+        self.do(RecordBackup(*nodes[:1]) if is_report else ExpectNightlyBackups(nodes))
 
     @rule(what=st.sampled_from([*map(SetVersion, (1, 2, 3, 4, 6, 7, 8, 9, 10)), Incarnate()]))
     def switch_or_incarnate(self, what: SetVersion | Incarnate) -> None:
@@ -1038,6 +1044,7 @@ class MachineModel(
             assert view.metadata(key) == self.model.metadata.get(key, {})
             assert view.archive_mode(key).mode == self.model.archive_modes.get(key, "on")
             assert view.forgotten(key).index == self.model.archive_forgotten.get(key, 0)
+        assert view.backups() == self.model.backups
         assert view.tokens() == ([token_record(*self.model.tokens[token]) for token in sorted(self.model.tokens)], None)
         for token in ("000000000001", "f00000000000"):
             known = self.model.tokens.get(token)

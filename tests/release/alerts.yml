@@ -307,6 +307,17 @@ tests:
           - {labels: '{alertname="RaftqNodeCutOff", cluster="c"}', value: 1}
           - {labels: '{alertname="RaftqRenewCertificates", cluster="d"}', value: 1}
 
+  - name: One cluster has missed a nightly backup
+    interval: 1m
+    input_series:
+      - {series: 'raftq_causes{job="raftq", cluster="a", type="missed-backup", level="look"}', values: "1x20"}
+      - {series: 'raftq_causes{job="raftq", cluster="b", type="missed-backup", level="look"}', values: "0x20"}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing", alertname="RaftqBackupMissed"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="RaftqBackupMissed", cluster="a"}', value: 1}
+
   - name: One node has a full disk, a slow disk, or no reader for its log
     interval: 30s
     input_series:

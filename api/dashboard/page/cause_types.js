@@ -60,6 +60,7 @@ const CAUSE_TYPES = {
   "lagging-standby": { title: "The standby is behind" },
   "outdated-standby": { title: "An upgrade waits for the standby" },
   clock: { title: "A clock is wrong" },
+  "missed-backup": { title: "A nightly backup was missed" },
   certificate: { title: "A certificate expires" },
   "other-cluster": { title: "Another cluster runs" },
   "few-voters": { title: "Too few voters" },

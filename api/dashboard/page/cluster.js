@@ -21,10 +21,19 @@ const describeVerification = ({ verification, verifying }) => {
   return verification.result === "passed" ? text : h("span", { class: "problem" }, text);
 };
 
+/** Describe the last complete backup, and name the machines that have missed their nightly one. */
+const describeBackups = ({ age_seconds, nightly }) => {
+  const last = age_seconds === null ? "No complete backup is recorded." : `The last complete backup was ${duration(age_seconds)} ago.`;
+  const missed = nightly.filter((item) => item.missed).map((item) => item.node);
+  if (missed.length) return h("span", { class: "problem" }, `${last} The nightly backup was missed on ${missed.join(", ")}.`);
+  return nightly.length ? `${last} Nightly backups are on.` : last;
+};
+
 export const cluster = () => {
   const list = h("div", { class: "scroll", tabindex: "0", role: "region", "aria-label": "Nodes" });
   const summary = h("p", { class: "quiet" });
   const verified = h("p", { class: "quiet" });
+  const backedUp = h("p", { class: "quiet" });
   const row = (node, info, maxApplied, restart) => {
     const actions = [
       node.id !== live.leader && node.voter && h("button", { class: "link", click: () => transfer(node.id) }, "Make leader"),
@@ -53,13 +62,15 @@ export const cluster = () => {
     return standbyInfos.get(node.id);
   };
   const load = async () => {
-    const [status, restarts] = await Promise.all([get("v1/cluster"), get("v1/cluster/restarts").catch(() => null)]);
+    const optional = (route) => get(route).catch(() => null);
+    const [status, restarts, backups] = await Promise.all([get("v1/cluster"), optional("v1/cluster/restarts"), optional("v1/cluster/backups")]);
     const infos = await Promise.all(status.nodes.map(infoOf));
     const maxApplied = Math.max(...infos.map((info) => info?.applied_index ?? 0));
     const columns = { Node: "", Role: "", "Entries behind": "number", Version: "", Restart: "", "Free disk": "number", Data: "number", "Peer address": "" };
     if (mayManageCluster()) columns.Actions = "";
     render(summary, `Cluster ${status.cluster_id}, term ${status.term}`);
     render(verified, describeVerification(status));
+    render(backedUp, backups?.supported ? describeBackups(backups) : "");
     render(list, simpleTable(columns, status.nodes.map((node, index) => row(node, infos[index], maxApplied, restarts?.nodes.find((entry) => entry.node === node.id)))));
   };
   const transfer = async (node) => {
@@ -105,7 +116,7 @@ export const cluster = () => {
   return {
     title: "Cluster",
     actions: [mayManageCluster() && h("button", { class: "main", click: add }, "Add a node")],
-    element: h("div", {}, summary, list, verified),
+    element: h("div", {}, summary, list, verified, backedUp),
     close: () => clearInterval(timer),
   };
 };

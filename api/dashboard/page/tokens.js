@@ -43,7 +43,7 @@ export const tokens = () => {
       button: "Create",
       fields: [
         field("Name", "name", { required: true }),
-        field("Scope", "scope", { options: ["read", "produce", "consume", "cancel", "admin"].map((name) => [name, name]) }),
+        field("Scope", "scope", { options: ["read", "produce", "consume", "cancel", "backup", "admin"].map((name) => [name, name]) }),
         field("Names", "names", { value: "*", required: true }, "A queue, topic, schedule or batch, or a prefix that ends with *"),
         field("Namespace", "namespace", { value: "default", required: true }, "* for all"),
       ],

@@ -18,6 +18,7 @@ from raftq.api.http import identifiers
 from raftq.api.interfaces import Node
 from raftq.api.monitoring.activity_log import ActivityLog, query_last_pauses
 from raftq.api.monitoring.causes import (
+    backup_rules,
     batch_rules,
     certificate_rules,
     failure_rules,
@@ -132,7 +133,7 @@ class CauseFinder:
                     *await self._scan_pages(self._schedule_page),
                     *self._batch_findings,
                 ]
-                self._findings += self._find_for_nodes()
+                self._findings += [*self._find_for_nodes(), *self._find_missed_backups()]
                 self._findings_at = monotonic()
             quarantines = quarantine_rules.find_all(self._node.replica.stale())  # cheap, so never cached
             return [*quarantines, *self._findings] if quarantines else self._findings
@@ -160,6 +161,11 @@ class CauseFinder:
             *certificate_rules.find(reports, now_ms),
             *node_rules.find_dropped_log_lines({node: report.dropped_log_lines for node, report in reports.items()}),
         ]
+
+    def _find_missed_backups(self) -> list[Finding]:
+        replica = self._node.replica
+        voters = [peer.id for peer in replica.status().peers if peer.voter]
+        return list(backup_rules.find(replica.stale().backups(), voters, replica.wall_ms()))
 
     async def _find_failures(self, keys: Sequence[str]) -> list[Finding]:
         """Return the causes about failing jobs. These also apply to queues that are empty, because every message has

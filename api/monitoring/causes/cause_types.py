@@ -52,6 +52,7 @@ CauseType = Literal[
     "disk",
     "slow-disk",
     "dropped-log-lines",
+    "missed-backup",
     "lagging-node",
     "lagging-standby",
     "outdated-standby",
@@ -471,6 +472,14 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "CA as in docs/security.md.",
         "A certificate that a member depends on expires within 30 days: its own, an intermediate CA's, or the root "
         "CA's. Standbys are included. The level becomes `stuck` when the certificate has expired.",
+    ),
+    "missed-backup": CauseTemplate(
+        "look",
+        "`{node}` has missed its nightly backup. {last_backup}.",
+        "",
+        "On its machine, `sudo journalctl -u raftq-backup` shows why, and `sudo systemctl start raftq-backup` makes a "
+        "backup now. `raftq setup deploy` replaces a revoked token, and installs a missing timer.",
+        "Nightly backups are set up, and a voter has not reported a complete one for 27 hours.",
     ),
     "other-cluster": CauseTemplate(
         "stuck",

@@ -24,6 +24,7 @@ ALL_TYPES: Final = "-0.7"
 TYPES_AFTER_0_6: Final[Translation] = {
     "slow-disk": "lagging-node",
     "dropped-log-lines": "lagging-node",
+    "missed-backup": "disk",
 }
 #: Each type that was added after 0.5.0 -> the closest type of 0.4.0.
 TYPES_AFTER_0_5: Final[Translation] = {

@@ -32,7 +32,7 @@ from raftq.queues.blocks import COMPACTION_VERSION, Block, sparseness
 from raftq.queues.counters import COUNTS, TOTALS
 from raftq.queues.dedup import decode_dedup
 from raftq.queues.expiry import EXCUSED_LEASES
-from raftq.queues.features import archive_options, attempts, tokens
+from raftq.queues.features import archive_options, attempts, backups, tokens
 from raftq.queues.features.archive_options import ARCHIVE_MODE
 from raftq.queues.features.expiry_reasons import EXPIRY_REASON
 from raftq.queues.features.groups import tables
@@ -147,6 +147,7 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
         raise_invariant_broken("a lease that has not begun is excused from failing")
     _check_deleted_modes(txn, cluster)
     _check_tokens(txn)
+    _check_backups(txn)
     _check_revocations(txn)
     _expect_equal("deadlines", _read_timers(txn, keys.DEADLINE), _expected_lease_timers(txn))
     _expect_equal("timers by wall time", _read_timers(txn, keys.WALL_TIMER), _expected_wall_timers(txn))
@@ -251,6 +252,13 @@ def _check_revocations(txn: Tables) -> None:
     found = [int.from_bytes(key[1:], "big") for key, _ in _table(txn, attempts.REVOCATION)]
     latest = range(max(found, default=-1) + 1)[-2 * attempts.EPOCH_REVOCATIONS_MAX :]
     _expect_equal("sequence numbers of revocations", found, list(latest))
+
+
+def _check_backups(txn: Tables) -> None:
+    for key, value in _table(txn, backups.BACKUPS):
+        record = backups.decode_backups(value)
+        _expect_equal("key of the backup record", key, backups.BACKUPS)
+        _expect_equal("nightly backups are expected", record.nightly_since_ms is not None, bool(record.nightly))
 
 
 def _check_tokens(txn: Tables) -> None:

@@ -115,7 +115,7 @@ async def test_what_operators_do_is_logged_and_nothing_else(client: Client, line
     for route in ROUTES:
         before = len(told(lines))
         await ask(client, route, headers)
-        logged = route.needs in (Permission.ADMIN, Permission.CLUSTER) or (
+        logged = route.needs in (Permission.ADMIN, Permission.CLUSTER, Permission.BACKUP) or (
             route.activity is not None and not route.activity.is_routine
         )
         assert len(told(lines)) - before == logged, name_of(route)

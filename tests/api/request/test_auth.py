@@ -58,6 +58,7 @@ ENOUGH: dict[Permission, tuple[tuple[str, ...], str]] = {
     Permission.LISTED: (("produce:*",), "default"),
     Permission.HEALTH: (("produce:*",), "default"),
     Permission.SUMS: (("read:*",), "*"),
+    Permission.BACKUP: (("backup:*",), "*"),
     Permission.CLUSTER: (("admin:*",), "*"),
     Permission.EACH: (("produce:other",), "default"),
 }
@@ -79,7 +80,8 @@ LACKING: dict[Permission, list[tuple[tuple[str, ...], str]]] = {
     Permission.LISTED: [(("produce:jobs", "consume:j*"), "default")],
     Permission.HEALTH: [(("produce:jobs", "consume:j*"), "default")],
     Permission.SUMS: [(("consume:*", "admin:*"), "default"), (("consume:jobs*",), "*")],
-    Permission.CLUSTER: [(ALL, "default"), (("admin:a*", "produce:*", "consume:*"), "*")],
+    Permission.BACKUP: [((*ALL, "backup:*"), "default"), (("admin:a*", "backup:a*", "consume:*"), "*")],
+    Permission.CLUSTER: [(("backup:*",), "*"), (ALL, "default"), (("admin:a*", "produce:*", "consume:*"), "*")],
 }
 
 
@@ -156,6 +158,7 @@ async def test_each_route_refuses_a_request_without_a_valid_token(client: Client
 async def test_each_route_refuses_a_token_without_the_right_grant(client: Client, route: Route) -> None:
     if route.needs is Permission.NOTHING:
         return
+    client.replica.apply(SetVersion(commands.VERSION_MAX))
     grants, namespace = ENOUGH[route.needs]
     lacking = [bearer(client, *lacks, namespace=of) for lacks, of in LACKING.get(route.needs, [])]
     lacking.append(bearer(client, *ALL) | {"Raftq-Namespace": "other"})
@@ -181,6 +184,7 @@ async def test_each_route_refuses_a_token_without_the_right_grant(client: Client
 
 @each_route
 async def test_each_route_accepts_a_token_with_just_the_right_grant(client: Client, route: Route) -> None:
+    client.replica.apply(SetVersion(commands.VERSION_MAX))
     grants, namespace = ENOUGH.get(route.needs, ((), ""))
     grants += tuple(BESIDE.get(name_of(route), ()))
     tokens = [{}] if route.needs is Permission.NOTHING else [bearer(client, *grants, namespace=namespace)]

@@ -62,6 +62,8 @@ BODIES: dict[str, Any] = {
     f"POST {QUEUE}/copies": {"messages": [{"body": 1}]},
     f"PUT {QUEUE}/notes": {"notes": {"tag.team": "red"}},
     f"PUT {QUEUE}/muted": {"types": ["paused"]},
+    "POST /v1/cluster/backups": {},
+    "PUT /v1/cluster/backups": {"nightly": True},
     "POST /v1/tokens": {"name": "t", "grants": [{"scope": "admin", "names": "*"}]},
     "DELETE /v1/tokens/{id}": None,
     "POST /q/{queue}": 1,

@@ -95,7 +95,7 @@ def _token_id(load: Workload) -> str:
 def create_token(load: Workload, kind: Any) -> Any:
     expires_ms, grant = (
         load.pick(None, load.replicas.wall_ms + 1_000),
-        c.Grant(load.pick("admin", "read", "cancel"), "*"),
+        c.Grant(load.pick("admin", "read", "cancel", "backup"), "*"),
     )
     return kind(_token_id(load), bytes(32), "ci", "default", [grant], expires_ms, load.pick(True, False))
 
@@ -103,6 +103,16 @@ def create_token(load: Workload, kind: Any) -> Any:
 @generates(c.RevokeToken, weight=0.3)
 def revoke_token(load: Workload, kind: Any) -> Any:
     return kind(_token_id(load))
+
+
+@generates(c.RecordBackup, weight=0.1)
+def record_backup(load: Workload, kind: Any) -> Any:
+    return kind(load.pick(None, "n1", "n2"))
+
+
+@generates(c.ExpectNightlyBackups, weight=0.1)
+def expect_nightly_backups(load: Workload, kind: Any) -> Any:
+    return kind(load.pick([], ["n1"], ["n2", "n1"]))
 
 
 @generates(Void, weight=0.3)

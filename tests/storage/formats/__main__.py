@@ -58,6 +58,7 @@ from raftq.queues.commands import (
     EnqueuePart,
     EnqueueSingles,
     EnqueueWithOptions,
+    ExpectNightlyBackups,
     Expire,
     Extend,
     ExtendAndReport,
@@ -90,6 +91,7 @@ from raftq.queues.commands import (
     PurgeQueue,
     PurgeQueueAndIds,
     QueueSettings,
+    RecordBackup,
     Redrive,
     Reject,
     RejectWithTraceback,
@@ -200,6 +202,7 @@ class Story:
         await self._expiry_reason()
         await self._paused_groups()
         await self._revoked_attempts()
+        await self._backups()
         await self._large()
         await self._do(SkipIds())
         await self._do(TakeDigest())
@@ -664,6 +667,11 @@ class Story:
         for attempt in (Attempt(0, 7, 0), Attempt(0, 8, 1), Attempt(0, 8, 0)):
             await self._do(Guarded([attempt], Enqueue("default/attempts", [_part("a")])))
         await self._do(CheckAttempts([Attempt(0, 9, 2)]))
+
+    async def _backups(self) -> None:
+        await self._do(CreateToken("0000000000ba", b"\xba" * 32, "nightly", "*", [Grant("backup", "*")]))
+        await self._do(ExpectNightlyBackups(["n1", "n2"]))
+        await self._do(RecordBackup("n1"))
 
     async def _large(self) -> None:
         """A message that is large enough to have an outline."""

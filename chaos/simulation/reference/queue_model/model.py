@@ -14,6 +14,7 @@ from raftq.chaos.simulation.reference import queue_state
 from raftq.chaos.simulation.reference.batch_model import Batches
 from raftq.chaos.simulation.reference.queue_model.archive_options import change_archive
 from raftq.chaos.simulation.reference.queue_model.attempts import check_attempts
+from raftq.chaos.simulation.reference.queue_model.backups import update_backups
 from raftq.chaos.simulation.reference.queue_model.bulk_actions import manage_messages, remove_message
 from raftq.chaos.simulation.reference.queue_model.control_commands import incarnate, skip_ids
 from raftq.chaos.simulation.reference.queue_model.enqueue import (
@@ -191,6 +192,8 @@ class Model(ModelState):
                 return pause_or_resume_schedule(self, command)
             case commands.CreateToken() | commands.RevokeToken():
                 return apply_to_token(self, meta, command)
+            case commands.RecordBackup() | commands.ExpectNightlyBackups():
+                return update_backups(self, meta, command)
             case commands.CreateBatch():
                 return TOO_EARLY if self.version < command.since else self.batches.create(meta, command)
             case commands.MoveMessages():

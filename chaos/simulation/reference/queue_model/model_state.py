@@ -10,6 +10,7 @@ from raftq.chaos.simulation.reference.batch_model import Batches
 from raftq.chaos.simulation.reference.message_options import MessageOptions
 from raftq.chaos.simulation.reference.queue_state import Message, Partitioned, Queue, Topic
 from raftq.queues import commands, replies
+from raftq.queues.features.backups import BackupRecord
 from raftq.queues.features.quarantine.quarantines import Quarantine, holding_queue
 from raftq.queues.replies import Reply
 from raftq.replication.state_machine import Meta
@@ -43,6 +44,7 @@ class ModelState(ABC):
         #: Token id -> (the command that created the token, wall time and log index of its creation).
         self.tokens: dict[str, tuple[commands.CreateToken, int, int]] = {}
         self.first_tokens: set[str] = set()
+        self.backups = BackupRecord()
         #: The reply cache for transactions, which belong to no single queue.
         self.requests: queue_state.ReplyCache = {}
         #: Every attempt that has revoked earlier attempts, in order.
