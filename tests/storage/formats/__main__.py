@@ -722,7 +722,8 @@ class Story:
         added = await self._do(EnqueueWithOptions("default/chunks", named, options=in_batch))
         await self._do(CancelBatch("default/stopped", "web"))
         await self._do(CancelMessages("default/chunks", *added.messages()[0][:3], "web", 2))
-        await self._do(Lease("default/chunks", 1))
+        # With a request id, the lease enters the log even if the leader has already removed the other parts.
+        await self._do(Lease("default/chunks", 1, request=RequestKey("chunks-1", 60 * MINUTE_MS)))
 
     async def _extended_late(self) -> None:
         """A lease that has expired and continues, for one of its messages."""
