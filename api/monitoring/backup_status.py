@@ -57,7 +57,8 @@ async def read_backups(ctx: RequestContext) -> Response:
 async def record_backup(ctx: RequestContext) -> Response:
     """POST /v1/cluster/backups: Report that a backup is verified and stored durably."""
     node = (await ctx.decode(request_schemas.BACKUP)).nightly_node
-    if node is not None and node not in (members := _member_ids(ctx)):
+    members = [peer.id for peer in ctx.node.replica.status().peers]
+    if node is not None and node not in members:
         raise problems.invalid("nightly_node", f"is one of {', '.join(members)}")
     await propose(ctx, commands.RecordBackup(node), replies.BackupsUpdated, "")
     ctx.activity = RequestActivity(name=node or "all")
@@ -67,10 +68,8 @@ async def record_backup(ctx: RequestContext) -> Response:
 async def expect_backups(ctx: RequestContext) -> Response:
     """PUT /v1/cluster/backups: Set whether each voter is expected to report a nightly backup."""
     nightly = (await ctx.decode(request_schemas.BACKUP_SETTINGS)).nightly
-    await propose(ctx, commands.ExpectNightlyBackups(_member_ids(ctx) if nightly else []), replies.BackupsUpdated, "")
+    # A standby makes no backups, so its wait must not begin yet.
+    nodes = [peer.id for peer in ctx.node.replica.status().peers if not peer.standby]
+    await propose(ctx, commands.ExpectNightlyBackups(nodes if nightly else []), replies.BackupsUpdated, "")
     ctx.activity = RequestActivity(name="all", changes={"nightly": nightly})
     return Response(status=204, content_type="")
-
-
-def _member_ids(ctx: RequestContext) -> list[str]:
-    return [peer.id for peer in ctx.node.replica.status().peers]

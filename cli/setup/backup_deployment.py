@@ -32,19 +32,23 @@ from raftq.storage.fsync import sync_folder
 _PATH = "/v1/cluster/backups"
 _NAME = "raftq-setup-nightly-backup"
 _GRANTS = [{"scope": "backup", "names": "*"}]
-#: How long the leader may take to raise the machine version after the last node's upgrade.
+#: How long the leader may take to raise the machine version after a first start, a restore or an upgrade.
 _VERSION_WAIT_SECONDS = 10.0
 
 
-def read_status(cluster: LiveCluster) -> BackupStatus | None:
+def read_status(cluster: LiveCluster, wait_seconds: float = 0) -> BackupStatus | None:
     """Return None if not all nodes run a release that records backups. Raises Fatal."""
+    deadline = time.monotonic() + wait_seconds
     try:
-        status = cluster.call_leader("GET", _PATH, BackupStatus)
+        while not (status := cluster.call_leader("GET", _PATH, BackupStatus)).supported:
+            if time.monotonic() >= deadline:
+                return None
+            time.sleep(live_cluster.POLL_SECONDS)
     except ErrorResponse as error:
         if error.status != 404:
             raise
         return None
-    return status if status.supported else None
+    return status
 
 
 class BackupDeployment:
@@ -60,12 +64,9 @@ class BackupDeployment:
         self._folder, self._cluster, self._nodes, self._call_agent = folder, cluster, nodes, call_agent
         self._file = folder.path / BACKUP_TOKEN
 
-    def run(self, wanted: bool | None, *, dry_run: bool, has_restarted: bool) -> None:
+    def run(self, wanted: bool | None, *, dry_run: bool) -> None:
         """If `wanted` is None, nightly backups stay on or off."""
-        may_upgrade = has_restarted and not dry_run and (wanted is not None or self._file.exists())
-        deadline = time.monotonic() + (_VERSION_WAIT_SECONDS if may_upgrade else 0)
-        while (status := read_status(self._cluster)) is None and time.monotonic() < deadline:
-            time.sleep(live_cluster.POLL_SECONDS)
+        status = read_status(self._cluster, _VERSION_WAIT_SECONDS)
         if status is None:
             advice = "upgrade and start all nodes, and deploy again"
             if wanted is not None:
@@ -77,9 +78,7 @@ class BackupDeployment:
         elif wanted or status.nightly or self._file.exists():
             self._turn_on(dry_run)
         else:
-            echo(
-                f"nightly backups are off. Turn them on: raftq setup deploy {self._folder.argument} --nightly-backups"
-            )
+            echo(f"nightly backups are off. Turn them on: raftq setup deploy {self._folder.argument} --nightly-backups")
 
     def _turn_on(self, dry_run: bool) -> None:
         if not dry_run:  # first, so that the cluster notices if the other steps never happen

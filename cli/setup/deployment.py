@@ -277,7 +277,7 @@ class Deployment:
                 return self._call(name, request)
 
         options, backups = self._options, BackupDeployment(self._folder, self.cluster, names, call_agent)
-        backups.run(options.nightly_backups, dry_run=options.dry_run, has_restarted=options.restart)
+        backups.run(options.nightly_backups, dry_run=options.dry_run)
 
     def _run_steps(self, steps: list[Step]) -> None:
         for step in steps:

@@ -11,6 +11,8 @@ from raftq.node.http_probe import ProbeResponse
 class FakeBackupRoutes:
     def __init__(self):
         self.supported, self.nightly, self.tokens = True, False, {}
+        #: How many more requests find the cluster at an older machine version.
+        self.version_delay = 0
 
     def create(self, name, scope):
         token = token_format.new()
@@ -23,7 +25,8 @@ class FakeBackupRoutes:
         match method, *path.split("/")[2:]:
             case "GET", "cluster", "backups":
                 nightly = [{"node": "n1", "age_seconds": None, "missed": not self.tokens}] * self.nightly
-                status = {"supported": True, "age_seconds": None, "nightly": nightly}
+                self.version_delay -= 1
+                status = {"supported": self.version_delay < 0, "age_seconds": None, "nightly": nightly}
                 return _response(200, status) if self.supported else _response(404, {})
             case "PUT", "cluster", "backups":
                 self.nightly = json.loads(body)["nightly"]

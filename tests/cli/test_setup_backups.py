@@ -31,6 +31,12 @@ def use_admin_token(sites):
     return token
 
 
+def test_a_first_deployment_waits_for_the_machine_version(new):
+    new.backups.version_delay = 1
+    new.setup("deploy orders --nightly-backups")
+    assert installed(new) == set(new.backups.tokens)
+
+
 def test_the_operators_token_is_replaced_but_not_revoked(sites):
     old, before = use_admin_token(sites), test_setup_deploy.contents(Path())
     assert "would install the nightly backup" in sites.setup("deploy orders --dry-run")
