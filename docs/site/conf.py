@@ -22,7 +22,6 @@ MENU = {
     "How do I write a program?": (
         "docs/install",
         "docs/tutorial",
-        "docs/guide",
         "docs/workers",
         "docs/bodies",
         "docs/retries",
@@ -42,6 +41,7 @@ MENU = {
         "docs/django",
         "docs/client",
         "docs/webhooks",
+        "examples/recipes",
         "examples/README",
     ),
     "How do I deploy my program?": ("docs/deploy", "docs/apply"),

@@ -7,7 +7,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
-PAGES = sorted({*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("[!.]*/[A-Z]*.md")})
+PAGES = sorted(
+    {*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("examples/*.md"), *ROOT.glob("[!.]*/[A-Z]*.md")}
+)
 
 _BLOCK = re.compile(r"^ *```(\w+)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 
@@ -47,6 +49,7 @@ PROGRAM_PAGES = (
     "docs/worker-monitoring.md",
     "docs/workers.md",
     "docs/workflows.md",
+    "examples/recipes.md",
 )
 API_PAGES = ("docs/api.md", "docs/api-queues.md")
 #: Page -> the test that runs its blocks, except those in NOT_RUN.

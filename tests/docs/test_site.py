@@ -35,7 +35,7 @@ def built(folder: Path, text: str) -> subprocess.CompletedProcess[str]:
     """Build a site of two pages in `folder`, one with this text."""
     if find_spec("sphinx") is None:
         pytest.skip("needs Sphinx: make test SUITE=site")
-    for name, content in {"README.md": "# One\n", "docs/guide.md": f"# Two\n\n{text}\n"}.items():
+    for name, content in {"README.md": "# One\n", "docs/workers.md": f"# Two\n\n{text}\n"}.items():
         (folder / name).parent.mkdir(exist_ok=True)
         (folder / name).write_text(content)
     shutil.copytree(SETTINGS.parent, folder / "docs" / "site")
@@ -82,14 +82,14 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_warnings_stand_out_and_code_has_a_copy_button(site: Path) -> None:
-    page = (site / "docs" / "guide.html").read_text()
+    page = (site / "docs" / "workers.html").read_text()
     assert re.findall(r'<div class="(?:admonition (\w+)|(\w+) admonition)">', page) == [("warning", ""), ("note", "")]
     assert "[!" not in page
     assert "_static/copybutton.js" in page
 
 
 def test_install_commands_contain_the_url_of_the_repository(site: Path) -> None:
-    page = (site / "docs" / "guide.html").read_text()
+    page = (site / "docs" / "workers.html").read_text()
     assert "git+https://example.org/raftq.git" in page
     assert "Replace" not in page
 
