@@ -91,7 +91,7 @@ def fields(subject: str, struct: type[msgspec.Struct], omitted: Iterable[str] = 
 
 
 def settlement_fields() -> str:
-    structs = {
+    structs: dict[str, type[msgspec.Struct]] = {
         "ack": req.AckRequest,
         "nack": requests.NackRequest,
         "release": requests.ReleaseRequest,
