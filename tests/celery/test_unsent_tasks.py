@@ -1,5 +1,7 @@
 """If the task after this one cannot be sent, this one is kept, or the workflow fails visibly."""
 
+import pickle
+
 import pytest
 from celery import chord
 from celery.app.trace import build_tracer
@@ -54,6 +56,12 @@ def test_a_task_is_kept_while_its_next_step_has_no_route(app, errors):
     result = (text.s(1) | text.s().set(**NO_ROUTE)).apply_async(link_error=app.signature("on_error"))
     assert run_next_task(app).exception.exc.requeue
     assert (result.state, errors) == ("PENDING", [])
+
+
+def test_a_rejection_fits_into_one_write_so_that_a_shutdown_cannot_split_it(app):
+    text = app.tasks["text"]
+    (text.s(1) | text.s().set(**NO_ROUTE)).delay()
+    assert len(pickle.dumps(run_next_task(app))) < 4096
 
 
 def test_an_unsent_body_fails_its_chord(app, errors, caplog):

@@ -72,4 +72,10 @@ def _has_unsent_successor(task: Any, error: Exception) -> bool:
 
 
 def _rejection(error: Exception) -> Any:
-    return trace.ExceptionInfo((Reject, Reject(str(error), requeue=True), error.__traceback__), internal=True)
+    """Leave out the error's traceback. A prefork process writes a result of over 16 KiB in two parts, and Celery hangs
+    if it begins to shut down between them.
+    """
+    try:
+        raise Reject(str(error), requeue=True) from None
+    except Reject:
+        return trace.ExceptionInfo(internal=True)
