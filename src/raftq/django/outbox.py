@@ -98,4 +98,4 @@ def result(row: OutboxTask) -> TaskResult:
     if row.refusal:
         error = TaskError(exception_class_path="raftq.Refused", traceback=row.refusal)
         fields |= {"status": TaskResultStatus.FAILED, "errors": [error]}
-    return new_result(job.find_task(queue=row.queue, backend=backend), job.args, job.kwargs, **fields)
+    return new_result(job.task_or_placeholder(queue=row.queue, backend=backend), job.args, job.kwargs, **fields)
