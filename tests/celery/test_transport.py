@@ -113,6 +113,19 @@ def test_a_slow_bind_keeps_the_key_that_was_bound_meanwhile(site, monkeypatch, k
     assert site.tasks("one") == ["fast", "slow", "fast"]
 
 
+def test_exchanges_with_similar_names_share_no_bindings(site):
+    names = "auth", "auth.key", "auth.key.rotation"
+    declare(app := site.app(task_queues=[Queue(name, Exchange(name, "topic"), "#") for name in names]))
+    app.send_task("job", queue="auth")
+    assert [site.tasks(name) for name in names] == [["job"], [], []]
+
+
+def test_the_default_exchange_needs_no_further_grant(site):
+    declare(site.app())
+    site.app("produce:celery").send_task("job", exchange="celery", routing_key="celery")
+    assert site.tasks() == ["job"]
+
+
 def test_every_listener_gets_a_broadcast(site):
     app = site.app(task_queues=[queue := Broadcast("all")])
     with app.connection() as first, app.connection() as second:

@@ -79,7 +79,13 @@ def _hash(text: str) -> str:
 
 
 async def _topics(client: AsyncClient, exchange: str) -> list[str]:
-    return [exchange, *(each["name"] for each in await client.topics(prefix=_key_prefix(exchange)))]
+    """The prefix alone would also match other exchanges, such as `auth.key.rotation` for `auth`."""
+    prefix = _key_prefix(exchange)
+    try:
+        names = [each["name"] for each in await client.topics(prefix=prefix)]
+    except Forbidden:  # a default binding needs no other topic, and any other key raises NoRoute
+        names = []
+    return [exchange, *(name for name in names if re.fullmatch("[0-9a-f]{20}", name.removeprefix(prefix)))]
 
 
 async def _bindings(client: AsyncClient, topic: str) -> list[tuple[str, str, str]]:
