@@ -25,6 +25,7 @@ from raftq.cli.setup.agent import InstalledNode, Request
 from raftq.cli.setup.cluster_folder import ClusterFolder
 from raftq.cli.setup.live_cluster import ErrorResponse, LiveCluster, wait_while
 from raftq.cli.setup.node_folder import BACKUP_TOKEN
+from raftq.client.validation import checked_token
 from raftq.node import secret_file
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.storage.fsync import sync_folder
@@ -64,6 +65,10 @@ class BackupDeployment:
         self._folder, self._cluster, self._nodes, self._call_agent = folder, cluster, nodes, call_agent
         self._file = folder.path / BACKUP_TOKEN
 
+    def will_replace_token(self) -> bool:
+        """Return whether `run` will discard the folder's token. It must not overwrite a working one until then."""
+        return self._file.exists() and read_status(self._cluster) is not None and _is_unfit(self._rights(self._file))
+
     def run(self, wanted: bool | None, *, dry_run: bool) -> None:
         """If `wanted` is None, nightly backups stay on or off."""
         status = read_status(self._cluster, _VERSION_WAIT_SECONDS)
@@ -85,11 +90,13 @@ class BackupDeployment:
             self._cluster.call_leader("PUT", _PATH, type(None), {"nightly": True})
         rights = self._rights(self._file)
         token = None if rights is None else rights.token
-        if rights is None or (token is not None and not _allows_only_backups(token)):
+        if _is_unfit(rights):
             echo(f"{'would ' * dry_run}install the nightly backup with a new token that allows only backups")
             if dry_run:
                 if token is not None:
                     echo(f"would keep the old token {token.id} valid, because you created it")
+                if not self._missing_members():
+                    self._retire(list(self._created_ids()), dry_run)
                 return
             self._keep_copy(token)
             body = {"name": _NAME, "namespace": "*", "grants": _GRANTS}
@@ -164,11 +171,13 @@ class BackupDeployment:
         sync_folder(self._folder.path)
 
     def _rights(self, file: Path) -> Rights | None:
-        """Return None if the file is missing, or if the cluster refuses its token."""
-        if not file.exists():
+        """Return None if the file is missing or has no token, or if the cluster refuses its token."""
+        try:
+            token = checked_token(text_files.read(file))
+        except (FileNotFoundError, ValueError):
             return None
         try:
-            return self._cluster.call_leader("GET", "/v1/token", Rights, token=text_files.read(file).strip())
+            return self._cluster.call_leader("GET", "/v1/token", Rights, token=token)
         except ErrorResponse as error:
             if error.status != 401:
                 raise
@@ -185,6 +194,10 @@ class BackupDeployment:
 
     def _missing_members(self) -> str:
         return ", ".join(member.id for member in self._cluster.wait_for_leader().nodes if member.id not in self._nodes)
+
+
+def _is_unfit(rights: Rights | None) -> bool:
+    return rights is None or (rights.token is not None and not _allows_only_backups(rights.token))
 
 
 def _allows_only_backups(token: TokenInfo) -> bool:

@@ -24,7 +24,7 @@ from raftq.cli.setup.installation import Step
 from raftq.cli.setup.live_cluster import LiveCluster, find_member, wait_while
 from raftq.cli.setup.machine_checks import MachineChecks
 from raftq.cli.setup.network_check import NetworkCheck
-from raftq.cli.setup.node_folder import SETTINGS
+from raftq.cli.setup.node_folder import BACKUP_TOKEN, SETTINGS
 from raftq.client.models import Cluster, Restarts
 from raftq.node.exit_codes import Exit, Fatal
 
@@ -57,6 +57,7 @@ class Deployment:
         self.cluster = LiveCluster(folder)
         #: Whether the agent of each inspected machine can check ports.
         self._checks_ports: dict[str, bool] = {}
+        self._withholds_backup_token = False
         if unknown := [name for name in options.skip if name not in folder.nodes]:
             raise Fatal(Exit.USAGE, f"{folder.path} has no node {unknown[0]}: its nodes are {', '.join(folder.nodes)}")
 
@@ -66,7 +67,7 @@ class Deployment:
         if before is None and any(node and "api_url" in node.different_settings for node in installed.values()):
             views, before, installed = self._survey()  # now also at the URLs that the machines have reported
         checks = MachineChecks(folder, self.cluster, before, views, move_aside=options.move_aside)
-        checks.check_hosts([name for name, node in installed.items() if node is None])
+        checks.check_hosts(installed)
         replaced = {name for name, node in installed.items() if node and checks.must_move(name, node)}
         kept = {name: node for name, node in installed.items() if node and name not in replaced}
         folder_sync.require_one_cluster(folder, {name: node.cluster_id for name, node in kept.items()})
@@ -78,6 +79,7 @@ class Deployment:
             folder_sync.warn_of_unknown_members(folder, before)
             for member in folder_sync.members_to_adopt(folder, before):  # only a dry run has not written their folders
                 echo(f"{member.id} ({member.peer_address}):\n  would install its files, including the cluster secret")
+        self._withholds_backup_token = before is not None and options.start and self._backups([]).will_replace_token()
         for name in installed:
             echo(f"{name} ({self._folder.host(name)}):")
             with self._errors_of(name):
@@ -147,9 +149,12 @@ class Deployment:
             self._wait_for_safe_restart(name)
         if not options.dry_run:
             folder.copy_shared_files(name)
+        files = folder.files_of(name)
+        if self._withholds_backup_token:
+            del files[BACKUP_TOKEN]
         request = Request(
             label=str(folder.path / name),
-            files=folder.files_of(name),
+            files=files,
             install=True,
             dry_run=options.dry_run,
             start=options.start,
@@ -272,12 +277,14 @@ class Deployment:
             echo(f"warning: not deployed: {', '.join(left_out)}")
 
     def _deploy_backups(self, names: list[str]) -> None:
+        self._backups(names).run(self._options.nightly_backups, dry_run=self._options.dry_run)
+
+    def _backups(self, names: list[str]) -> BackupDeployment:
         def call_agent(name: str, request: Request) -> InstalledNode | None:
             with self._errors_of(name):
                 return self._call(name, request)
 
-        options, backups = self._options, BackupDeployment(self._folder, self.cluster, names, call_agent)
-        backups.run(options.nightly_backups, dry_run=options.dry_run)
+        return BackupDeployment(self._folder, self.cluster, names, call_agent)
 
     def _run_steps(self, steps: list[Step]) -> None:
         for step in steps:

@@ -291,7 +291,7 @@ class Installation:
             return
         for name, text in nightly_backup.UNIT_TEXTS.items():
             self._plan_unit(name, text, "it was edited. Delete it to get the unit of raftq setup")
-        if start and not machine.service_is("enabled", nightly_backup.TIMER):
+        if start and not all(machine.service_is(state, nightly_backup.TIMER) for state in ("enabled", "active")):
             enable = partial(machine.must_run, "systemctl", "enable", "--now", nightly_backup.TIMER)
             self.steps.append(Step("enable the nightly backup", enable))
 

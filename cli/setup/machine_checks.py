@@ -30,14 +30,16 @@ class MachineChecks:
         self._folder, self._live, self._cluster, self._views = folder, live, cluster, views
         self._move_aside = move_aside
 
-    def check_hosts(self, uninstalled: list[str]) -> None:
-        """Refuse an empty machine that may be known only from a mistyped `raftq cluster add`.
+    def check_hosts(self, installed: dict[str, InstalledNode | None]) -> None:
+        """Refuse a machine that lacks its node, and that may be known only from a mistyped `raftq cluster add`.
 
         Earlier releases wrote a folder for every member, even if it had never responded.
         """
         folder = self._folder
         voters = {member.id for view in self._views.values() for member in view.nodes if member.voter}
-        for name in uninstalled:
+        for name, node in installed.items():
+            if node is not None and not self._is_of_another_folder(node):
+                continue
             if folder.nodes[name].join and name not in folder.joining and name not in voters:
                 raise Fatal(
                     Exit.CONFIG,

@@ -63,6 +63,8 @@ class FakeMachine(Machine):
         states = self.timer_states if command[-1].endswith(".timer") else self.states
         if command[1] == "enable" or (command[1] == "start" and not self.node_exits):
             states.add({"enable": "enabled", "start": "active"}[command[1]])
+            if "--now" in command:
+                states.add("active")
         elif command[1] == "stop":
             states.discard("active")
         elif command[1] == "disable":

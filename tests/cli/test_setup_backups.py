@@ -114,3 +114,27 @@ def test_an_installed_unit_gets_the_timeout_unless_it_has_one(sites):
     edited.write_text(text.replace("=6h", "=9h"))
     assert f"update {old}" in sites.setup("deploy orders")
     assert (old.read_text(), edited.read_text()) == (text, text.replace("=6h", "=9h"))
+
+
+@pytest.mark.parametrize("kind", ["admin", "revoked", "empty"])
+def test_an_old_copy_of_the_folder_does_not_overwrite_a_working_token(sites, kind):
+    sites.setup("deploy orders --nightly-backups")
+    working = installed(sites)
+    FILE.write_text("" if kind == "empty" else sites.backups.create("backup", "admin"))
+    if kind == "revoked":
+        del sites.backups.tokens[FILE.read_text()]
+    sites["10.0.0.3"].failures["--version"] = "broken"
+    with pytest.raises(Fatal, match="broken"):
+        sites.setup("deploy orders")
+    assert installed(sites) == working
+    sites["10.0.0.3"].failures.clear()
+    assert "would revoke the old backup token" in sites.setup("deploy orders --dry-run")
+    sites.setup("deploy orders")
+    assert [sites.backups.tokens[token]["grants"][0]["scope"] for token in installed(sites)] == ["backup"]
+
+
+def test_a_stopped_timer_is_started_again(sites):
+    sites.setup("deploy orders --nightly-backups")
+    sites["10.0.0.2"].timer_states.remove("active")
+    assert sites.setup("deploy orders").count("enable the nightly backup") == 1
+    assert "active" in sites["10.0.0.2"].timer_states

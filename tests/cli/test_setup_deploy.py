@@ -516,10 +516,10 @@ def test_no_step_of_a_change_of_the_ca_can_be_skipped(sites):
 
 def test_every_machine_gets_the_backup_timer_but_only_voters_make_backups(sites, standby):
     Path("orders/backup.token").touch()  # as after a failed raftq tokens create
-    sites.refuses("deploy orders", "backup.token in the set-up folder has no token")
+    sites.refuses("deploy orders --no-start", "backup.token in the set-up folder has no token")
     Path("orders/backup.token").write_text(client_env.token(ENV))
     sites.setup("deploy orders")
-    assert all(machine.timer_states == {"enabled"} for machine in sites.machines.values())
+    assert all(machine.timer_states == {"enabled", "active"} for machine in sites.machines.values())
     assert (standby.root / "var/backups/raftq").is_dir()
     credentials = http_probe.Credentials()
     assert nightly_backup.voter_url(sites.config("10.9.0.1"), credentials) is None
@@ -609,6 +609,16 @@ def test_a_folder_that_an_earlier_release_wrote_for_a_mistyped_member_is_not_dep
     Path("orders/dr1/joining.json").unlink()
     sites.refuses("deploy orders", "that host gets no secrets")
     assert sites.received["10.9.0.11"] == {"raftq.toml"}
+
+
+def test_a_mistyped_member_gets_no_secrets_in_place_of_a_node_of_another_cluster(sites):
+    sites.setup("create other x1=10.9.0.11 x2=10.9.0.12 x3=10.9.0.13")
+    sites.setup("deploy other --no-start")
+    sites.members["orders"]["dr1"] = ("10.9.0.11", True)
+    sites.setup("add orders dr1=10.9.0.11 --standby")
+    Path("orders/dr1/joining.json").unlink()
+    for options in ("--move-aside", ""):
+        sites.refuses(f"deploy orders {options}", "that host gets no secrets")
 
 
 @pytest.mark.usefixtures("standby")
