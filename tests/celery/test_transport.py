@@ -226,3 +226,9 @@ def test_a_purge_is_archived_and_control_messages_are_not(site):
     wait_until(lambda: site.client.archived_purges("celery").purges, "the purge is archived")
     modes = {queue["name"]: site.client.archive_settings(queue["name"]).mode for queue in site.client.queues()}
     assert modes == {"celery": "on", "celery.pidbox": "off", "reply.celery.pidbox": "off", "celeryev": "off"}
+
+
+def test_a_token_that_cannot_see_a_binding_gets_an_error_from_unbind(site):
+    declare(site.app(task_queues=[queue := ROUTED[0]]))
+    with site.app("admin:shop").connection() as connection, pytest.raises(OperationalError, match=r"shop\.key\.\*"):
+        queue(connection).unbind_from(queue.exchange, "a.*")

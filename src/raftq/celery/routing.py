@@ -81,10 +81,7 @@ def _hash(text: str) -> str:
 async def _topics(client: AsyncClient, exchange: str) -> list[str]:
     """The prefix alone would also match other exchanges, such as `auth.key.rotation` for `auth`."""
     prefix = _key_prefix(exchange)
-    try:
-        names = [each["name"] for each in await client.topics(prefix=prefix)]
-    except Forbidden:  # a default binding needs no other topic, and any other key raises NoRoute
-        names = []
+    names = [each["name"] for each in await client.topics(prefix=prefix)]
     return [exchange, *(name for name in names if re.fullmatch("[0-9a-f]{20}", name.removeprefix(prefix)))]
 
 
@@ -127,7 +124,11 @@ async def route(client: AsyncClient, exchange: str, routing_key: str) -> list[st
                 if matches(kind, key, routing_key):
                     queues.add(queue)
 
-    await asyncio.gather(*map(add_queues, await _topics(client, exchange)))
+    try:
+        topics = await _topics(client, exchange)
+    except Forbidden:  # a default binding needs no other topic, and any other key raises NoRoute
+        topics = [exchange]
+    await asyncio.gather(*map(add_queues, topics))
     if not queues:
         raise NoRoute(
             f"the task was not sent: no queue is bound to the exchange {exchange} for the routing key {routing_key!r}. "
