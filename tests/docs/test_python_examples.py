@@ -52,7 +52,10 @@ def examples_of(page: Path) -> list[Example]:
     ]
 
 
-EXAMPLES = {page: examples_of(page) for page in (ROOT / "README.md", *sorted(ROOT.glob("docs/*.md")))}
+EXAMPLES = {
+    page: examples_of(page)
+    for page in (ROOT / "README.md", ROOT / "examples/recipes.md", *sorted(ROOT.glob("docs/*.md")))
+}
 
 
 def write_package(examples: list[Example], folder: Path) -> None:
