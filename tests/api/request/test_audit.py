@@ -75,6 +75,7 @@ async def test_the_line_of_a_new_token_has_its_rights_but_not_its_secret(client:
 @pytest.mark.parametrize(
     ("path", "old", "new", "rest"),
     [
+        ("/v1/topics/news", {"partitions": 2}, {"partitions": 4}, {}),
         ("/v1/queues/jobs", {"rate_limit": 5}, {"rate_limit": 50}, {"lease_seconds": 7}),
         ("/v1/queues/jobs", {"dead_letter_queue": "dead"}, {"dead_letter_queue": "failed"}, {}),
         (
