@@ -282,6 +282,8 @@ def body_of(route: Route, held: Held) -> dict[str, Any]:
             return {"at_ms": held.now_ms, "partial": True}
         case _, "/cluster/promote" | "/cluster/demote":
             return {"nodes": ["n1"]}
+        case "PUT", "/cluster/backups":
+            return {"nightly": True}
         case _, "/cluster/void":
             return {"index": 1}
         case _, "/lease":

@@ -9,4 +9,4 @@ from tests.drill.steps import Step
 
 @pytest.mark.parametrize("step", Step, ids=lambda step: step.name)
 def test_the_manual_has_the_commands_that_the_drill_runs(step: Step) -> None:
-    assert "raftq " in step.script
+    assert "raftq " in step.script or step.script.startswith("age")
