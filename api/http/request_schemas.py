@@ -85,8 +85,8 @@ class MessageRequest(MessageFields, forbid_unknown_fields=True, gc=False):
 
     #: Required. Any JSON value, which is stored byte for byte. In msgpack, it may also be raw bytes.
     body: msgspec.Raw = msgspec.field(default_factory=msgspec.Raw)
-    #: base64: the body is text that encodes bytes. json: the body is the text of a JSON value, for a value that msgpack
-    #: cannot hold.
+    #: With `base64`, the body is a string that encodes bytes. With `json`, it is the text of a JSON value, such as one
+    #: that msgpack cannot hold.
     encoding: Literal["base64", "json"] | None = None
     #: Up to 64 named strings, numbers or booleans, by which filters select messages.
     attributes: RawAttributes | UnsetType = UNSET
@@ -137,7 +137,7 @@ MESSAGE_DEFAULTS = {
 
 
 class PublishRequest(MessageRequest, forbid_unknown_fields=True, gc=False):
-    """Publish one message given by the top-level fields, or several given in `messages`."""
+    """The fields of one message to publish, or a list of `messages`."""
 
     BEYOND_TYPES: ClassVar[dict[str, Any]] = {
         "allOf": [_BASE64],
@@ -307,7 +307,7 @@ class RedriveRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     to: Name | None = None
     #: Move only messages that match this filter, which has the syntax of a subscription's filter.
     filter: Filter = {}
-    #: Maximum rate at which messages are moved. null: no limit.
+    #: Maximum rate at which messages are moved. By default, there is no limit.
     messages_per_second: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
     #: Messages that were already redriven this many times are not moved.
     max_redrives: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
@@ -482,7 +482,8 @@ class AddNodeRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     peer_address: str
     #: Id of a node to remove once the new node votes. Give the node's own id if it returns with an empty data folder.
     replaces: str | None = None
-    #: Add the node as a standby, which never votes unless you promote it. A node that replaces a standby is one anyway.
+    #: Add the node as a standby, which never votes unless you promote it. A node that replaces a standby is always a
+    #: standby.
     standby: bool = False
 
 

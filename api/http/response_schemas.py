@@ -48,15 +48,14 @@ class Backoff(ResponseStruct):
 class Pause(ResponseStruct):
     """The origin and the end time of the pause of a queue or a group."""
 
-    #: Who made the pause. operator: someone called the pause route. worker: a worker released a message with
-    #: `pause_seconds`.
+    #: `operator` if someone called the pause route, or `worker` if a worker released a message with `pause_seconds`.
     source: Literal["operator", "worker"]
     #: The worker's name, or the name of the operator's token, or the operator's address if there are no tokens. null if
     #: it is unknown, and for a token without the scope `read`.
     by: str | None
     #: When the pause began. null if that is unknown.
     since_ms: Milliseconds | None
-    #: When the pause ends by itself. null: it lasts until an operator lifts it.
+    #: When the pause ends by itself. null if it lasts until an operator lifts it.
     until_ms: Milliseconds | None
 
 
@@ -239,7 +238,7 @@ class MoveStep(ResponseStruct):
     moved: Count
     #: Number of messages that remain.
     left: Count
-    #: False if another step has work to do.
+    #: True if the move is complete. Otherwise, repeat the request.
     done: bool
     #: Whether the moved queue is quarantined.
     quarantined: bool
@@ -377,9 +376,10 @@ class MessageContent(ResponseStruct, kw_only=True):
 
     #: Any JSON value. A binary body is base64 text in JSON, and raw bytes in msgpack.
     body: msgspec.Raw
-    #: base64: the body is text that encodes bytes. json: the body is JSON text whose value msgpack cannot hold.
+    #: With `base64`, the body is a string that encodes bytes. With `json`, it is the text of a JSON value, because
+    #: msgpack cannot hold the value, or because you sent `Prefer: json-text`.
     encoding: Literal["base64", "json"] | UnsetType = UNSET
-    #: The attributes that the producer gave.
+    #: The attributes with which the message was enqueued.
     attributes: dict[str, AttributeValue]
     #: The group key, or null.
     group: str | None
@@ -560,8 +560,9 @@ class BulkActionResult(ResponseStruct):
     """The result for one message."""
 
     id: str
-    #: done: the action was applied. gone: there is no such message. leased: the message is leased, so it was not
-    #: changed. stays: it was not redriven, because it is not a dead letter or its original queue does not exist.
+    #: `done` if the action was applied, and `gone` if there is no such message. A `leased` message was not changed.
+    #: `stays` means that the message was not redriven, because it is not a dead letter or its original queue does not
+    #: exist.
     status: Literal["done", "gone", "leased", "stays"]
 
 
@@ -627,8 +628,8 @@ class Batch(ResponseStruct):
     """A batch of jobs (its parts), and how many of the parts have completed."""
 
     name: str
-    #: open: more jobs may be added. closed: the batch waits for its jobs to complete. done: its follow-up messages were
-    #: sent. failed: it was not closed in time, so nothing was sent.
+    #: A batch is `open` until you close it, `closed` while it waits for its jobs, and `done` once its follow-up
+    #: messages are sent. It has `failed` if it was not closed in time, and then sends nothing.
     state: Literal["open", "closed", "done", "failed"]
     #: Number of jobs added to the batch so far.
     parts: Count
@@ -752,10 +753,12 @@ class Verification(ResponseStruct):
     at_ms: Milliseconds
     #: Time since `at_ms`.
     age_seconds: float
-    #: passed: all nodes have intact and equal data. unfinished: nothing wrong was found, but not all nodes took part.
+    #: `passed` if all nodes have intact and equal data, and `failed` if a node is damaged or differs. `unfinished`
+    #: means that nothing wrong was found, but not all nodes could be compared.
     result: verification_results.Result
-    #: Node id -> outcome. differs: from a majority. damaged: the node has exited because of damage. undecided: nodes
-    #: disagree, and none has a majority. incomparable: the node differs only from nodes of other releases.
+    #: The outcome for each node id. `equal` and `differs` compare the node with a majority. `damaged` means that it has
+    #: reported damage, and `unfinished` that it has sent no result. `undecided` means that the nodes disagree without a
+    #: majority, and `incomparable` that the node differs only from nodes of other releases.
     nodes: dict[str, verification_results.Outcome]
 
 
@@ -792,7 +795,7 @@ class Cluster(ResponseStruct):
     verification: Verification | None = None
     #: True while a verification runs.
     verifying: bool = False
-    #: Ids of the members that have exited because their data is damaged.
+    #: Ids of the members that have stopped serving because their data is damaged.
     damaged: list[str] = []
     #: null unless a node has halted.
     halt: Halt | None = None
@@ -923,8 +926,8 @@ class ProblemResponse(msgspec.Struct):
     status: int
     #: What is wrong, and what to do about it.
     detail: str
-    #: no: the request changed nothing. unknown: it may have taken effect, so retry it with the same request_id or
-    #: dedup_id.
+    #: `no` means that the request changed nothing. `unknown` means that it may have taken effect, so retry it with the
+    #: same `request_id` or `dedup_id`.
     applied: Literal["no", "unknown"]
     #: The invalid field of the request, such as `messages[3].priority`.
     field: str | UnsetType = UNSET

@@ -93,9 +93,9 @@ MUTED: Final = Schema(MuteRequest)
 
 
 async def of_all(ctx: RequestContext) -> Response:
-    """GET /v1/causes: Say why work is stuck, in all queues of the namespace and on the nodes.
+    """GET /v1/causes: List the causes of stuck work, in all queues of the namespace and on the nodes.
 
-    The response has the 10,000 worst causes.
+    The response has at most 10,000 causes, the most severe first.
     """
     client = identifiers.namespace(), ctx.token
     data = await _query_leader_for_client(ctx, "worst-causes", client)
@@ -108,7 +108,7 @@ async def of_all(ctx: RequestContext) -> Response:
 
 
 async def of_queue(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}/causes: Say why the messages of a queue wait."""
+    """GET /v1/queues/{queue}/causes: Explain why the messages of a queue wait."""
     info = require_queue(await local_view(ctx), ctx.queue)
     keys = (
         [ctx.queue] if info.partitions is None else [f"{ctx.queue}.{partition}" for partition in range(info.partitions)]
@@ -232,9 +232,7 @@ async def current_causes_locally(shared: MonitoringState) -> list[PastCause]:
 
 
 async def mute(ctx: RequestContext) -> Response:
-    """PUT /v1/queues/{queue}/muted: Name the types of causes that are intended in this queue, so that they are not
-    listed.
-    """
+    """PUT /v1/queues/{queue}/muted: Mute these types of causes for this queue, so that they are no longer listed."""
     types = sorted(set((await ctx.decode(MUTED)).types))
     check_version(ctx, commands.DefineQueueWithMetadata.since, "Muted causes")
     metadata = {_MUTED_KEY: " ".join(types) or None}

@@ -67,8 +67,8 @@ class ReasonList(ResponseStruct):
 
 
 async def of_queue(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}/reasons: Count why the first 10,000 messages of a queue have failed: usually dead letters.
-    Reasons that differ only in numbers and ids count as one."""
+    """GET /v1/queues/{queue}/reasons: Group the first 10,000 messages of a queue, usually a dead-letter queue, by the
+    reason for their failure. Reasons that differ only in numbers and ids count as one."""
     queue, replica, scanner = ctx.queue, ctx.node.replica, ctx.shared.scanner
 
     def view() -> View:

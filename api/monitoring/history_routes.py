@@ -66,7 +66,8 @@ class ActivityResponse(ResponseStruct):
 
 
 async def history_of_queue(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}/history: Read the last hour of a queue, minute by minute, or another `range`."""
+    """GET /v1/queues/{queue}/history: Read a queue's stats for each minute of the last hour. `range` selects another
+    period."""
     info, range_ms = require_unpartitioned_queue(await local_view(ctx), ctx.queue), _range_ms(ctx)
     shared = monitoring_state(ctx)
     if range_ms is None:
@@ -78,7 +79,8 @@ async def history_of_queue(ctx: RequestContext) -> Response:
 
 
 async def history_of_all(ctx: RequestContext) -> Response:
-    """GET /v1/history: Read the last hour of all queues together, minute by minute, or another `range`."""
+    """GET /v1/history: Read the sums over all queues for each minute of the last hour. `range` selects another
+    period."""
     history, range_ms = monitoring_state(ctx).history, _range_ms(ctx)
     if range_ms is None:
         return _respond(ctx, history.cluster_samples(HOUR_MS, MINUTE_MS))
@@ -111,8 +113,8 @@ def _pause_mark(action: Action) -> HistoryMark | None:
 async def activity(ctx: RequestContext) -> Response:
     """GET /v1/activity?limit=&queue=&since_ms=&until_ms=&nodes=&causes=: List what operators did, in all namespaces,
     the newest first. Each node remembers its last 1,000 actions. With `queue`, list only what was done to that queue.
-    With `nodes=true`, also list new leaders and restarts of nodes, and with `causes=true` why work was stuck, both as
-    this node saw them."""
+    `nodes=true` adds the leader changes and restarts that this node saw, and `causes=true` adds the causes of stuck
+    work that it saw."""
     limit, queue = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX), ctx.query.get("queue")
     key = None if queue is None else identifiers.queue_key(queue, "query.queue")
     since_ms, until_ms = _time_parameter_ms(ctx, "since_ms", 0), _time_parameter_ms(ctx, "until_ms", _MS_MAX)

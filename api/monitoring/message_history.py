@@ -100,9 +100,9 @@ class MessageHistory(ResponseStruct):
 
 
 async def read_story(ctx: RequestContext) -> Response:
-    """GET /v1/messages/{id}/story?consistency=: Tell what has happened to a message: which token sent it, each attempt
-    with its worker and error, its dead letters and redrives, and who cancelled it. Any id that the message has had
-    finds it. After a message has ended, its queue keeps this history for `result_seconds`.
+    """GET /v1/messages/{id}/story?consistency=: Read the history of a message. It shows which token sent the message,
+    each attempt with its worker and error, when it was dead-lettered or redriven, and who cancelled it. You can pass
+    any id that the message has had. After a message has finished, its queue keeps this history for `result_seconds`.
     """
     view, position = await requested_view(ctx), identifiers.parse_message_id(ctx.parameters[0])
     key = None if position is None else view.key_of(position[0])

@@ -30,7 +30,7 @@ class Restarts(ResponseStruct):
 
 
 async def read(ctx: RequestContext) -> Response:
-    """GET /v1/cluster/restarts: Say which nodes can be restarted now, without a pause of the cluster."""
+    """GET /v1/cluster/restarts: Check which nodes can be restarted now without interrupting the cluster."""
     data = await query_leader(ctx.node, "restarts", b"")
     if data is not None:
         return ctx.respond(Restarts(msgspec.msgpack.decode(data, type=list[Restart])))

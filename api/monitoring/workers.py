@@ -73,8 +73,8 @@ class AllConsumers(ResponseStruct):
 
 
 async def of_all(ctx: RequestContext) -> Response:
-    """GET /v1/consumers: List the workers of all queues of the namespace that the token has a scope on, the silent ones
-    first."""
+    """GET /v1/consumers: List the workers of all queues in the namespace on which the token has a scope. Silent workers
+    come first."""
     namespace, workers = identifiers.namespace(), _WorkerTable(ctx)
     with ctx.shared.scanner.permit(ctx):
         responses = await query_peers(ctx.node, "all-consumers", msgspec.msgpack.encode(namespace))

@@ -96,7 +96,7 @@ QUERY: dict[str, Any] = {
         "pattern": f"^{_OUTCOME}(,{_OUTCOME})*$",
         "description": f"Only messages with one of these outcomes, separated by commas: {', '.join(OUTCOMES)}.",
     },
-    "worker": {"type": "string", "description": "Only messages whose last lease this worker had."},
+    "worker": {"type": "string", "description": "Only messages that were last leased by this worker."},
     "state": {
         "enum": ["ready", "delayed", "leased", "any"],
         "default": "ready",
@@ -108,7 +108,7 @@ QUERY: dict[str, Any] = {
         "type": "string",
         "maxLength": TEXT_CHARACTERS_MAX,
         "description": "Only messages with this text in the body, the attributes, the group key, the name of their "
-        "batch or the reason of their failure. Letters from A to Z match in upper and lower case. JSON escapes and "
+        "batch or the reason of their failure. The search is not case-sensitive. JSON escapes and "
         "spaces next to JSON punctuation are ignored, so the producer's encoder does not matter.",
     },
     "undone": {"type": "boolean", "default": False, "description": "Only batches that run or have failed."},
@@ -119,7 +119,7 @@ QUERY: dict[str, Any] = {
     },
     "filter": {
         "type": "string",
-        "description": "Only messages whose attributes match this filter, a JSON object like that of a subscription.",
+        "description": "Only messages whose attributes match this filter, given as JSON as in a subscription.",
         "example": '{"color":["red"]}',
     },
     "group": {

@@ -117,9 +117,9 @@ def _encoded_body(later: commands.FollowUp) -> str | None:
 
 
 async def close(ctx: RequestContext) -> Response:
-    """POST /v1/batches/{batch}/close: Let the batch complete as soon as all of its parts have completed.
+    """POST /v1/batches/{batch}/close: Close a batch, so that it completes when all of its parts have completed.
 
-    Until then, more parts can be added.
+    You can still add parts until the batch completes.
     """
     key = _key(ctx)
     await ctx.decode(request_schemas.EMPTY)

@@ -58,7 +58,7 @@ async def describe(ctx: RequestContext) -> Response:
     """GET /v1/cluster: Describe the cluster as this node sees it. Any node responds.
 
     A standby is listed with an empty `api_url`, so that clients send it no requests. A node that has stopped serving,
-    because a recovery has replaced its cluster, lists all nodes like that.
+    because a recovery has replaced its cluster, lists every node with an empty `api_url`.
 
     With `Cache-Control: max-stale=1`, the response is cheaper, and may be 50 ms old unless the leader has changed.
     """
@@ -103,7 +103,7 @@ def _description(ctx: RequestContext, host: str | None) -> response_schemas.Clus
 
 
 async def transfer(ctx: RequestContext) -> Response:
-    """POST /v1/cluster/leader: Hand leadership over to another node."""
+    """POST /v1/cluster/leader: Transfer leadership to another node."""
     payload = await ctx.decode(request_schemas.TRANSFER)
     node_ids = [peer.id for peer in ctx.node.replica.status().peers]
     if payload.node is not None and payload.node not in node_ids:
@@ -167,7 +167,7 @@ async def _nodes_to_change(ctx: RequestContext) -> list[str]:
 
 
 async def remove(ctx: RequestContext) -> Response:
-    """DELETE /v1/cluster/nodes/{node}: Remove a node. A leader that is removed hands leadership over, and
+    """DELETE /v1/cluster/nodes/{node}: Remove a node. If the node is the leader, it first transfers leadership, and
     redirects the request."""
     replica, node = ctx.node.replica, identifiers.checked_name("node", ctx.parameters[0])
     node_ids = [peer.id for peer in replica.status().peers]
@@ -225,7 +225,8 @@ async def _change_cluster(ctx: RequestContext, change: Callable[[], Awaitable[T]
 async def snapshot(ctx: RequestContext) -> Response:
     """GET /v1/cluster/snapshot: Download a backup.
 
-    Any node responds, once it has applied all acknowledged changes. A node without a leader sends what it has applied.
+    Any node except a standby responds, once it has applied all acknowledged changes. A node without a leader sends what
+    it has applied. `Raftq-Index` is the last log index in the backup.
     """
     await _catch_up(ctx)
     try:
@@ -272,7 +273,8 @@ async def _catch_up(ctx: RequestContext) -> None:
 
 
 async def digest(ctx: RequestContext) -> Response:
-    """GET /v1/cluster/digest: Compute a digest of each node's tables at one index of the log."""
+    """GET /v1/cluster/digest: Compute a digest of each node's data at one log index. Nodes with equal digests have
+    identical data."""
     index, digests = await leader_retries.run_with_retry(ctx, lambda: ctx.node.replica.digest(token=ctx.token))
     return ctx.respond(response_schemas.Digests(index, digests))
 
@@ -280,8 +282,8 @@ async def digest(ctx: RequestContext) -> Response:
 async def verify(ctx: RequestContext) -> Response:
     """POST /v1/cluster/verify: Start a verification of the data of all nodes. GET /v1/cluster has the result.
 
-    Each node verifies its checksums and computes a digest, throttled. A node that is damaged, or that differs from a
-    majority, stops serving.
+    Each node verifies its checksums and computes a digest in a throttled scan. A node that differs from a majority
+    stops serving. A voter with a wrong checksum normally keeps serving until it can be repaired.
     """
     index = await _change_cluster(ctx, lambda: ctx.node.replica.verify(token=ctx.token))
     ctx.activity = RequestActivity(name="all")

@@ -217,7 +217,7 @@ def describe_pause(ctx: RequestContext, key: str, pause: Pause | None) -> respon
 
 
 async def resume(ctx: RequestContext) -> Response:
-    """POST /v1/queues/{queue}/resume: Lease messages again. With `group`, lift only the pause of that group."""
+    """POST /v1/queues/{queue}/resume: Resume a paused queue. With `group`, lift only the pause of that group."""
     if (group := (await ctx.decode(request_schemas.RESUME)).group) is not None:
         await group_pauses.resume(ctx, group)
         return _settings_response(ctx, ctx.node.replica.stale())
@@ -335,7 +335,7 @@ def _backoff_response(backoff: Backoff) -> response_schemas.Backoff:
 
 
 async def read(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}: Read the settings."""
+    """GET /v1/queues/{queue}: Read the settings of a queue."""
     return _settings_response(ctx, await requested_view(ctx))
 
 

@@ -25,8 +25,8 @@ from raftq.queues import commands, replies
 
 
 async def begin(ctx: RequestContext) -> Response:
-    """POST /v1/queues/{queue}/redrive: Begin to move dead letters back to the queues that they come from, or to
-    another queue."""
+    """POST /v1/queues/{queue}/redrive: Start moving dead letters back to the queues that they came from, or to another
+    queue."""
     queue = ctx.queue
     payload = await ctx.decode(request_schemas.REDRIVE)
     if payload.to is not None:

@@ -103,7 +103,7 @@ async def pause(ctx: RequestContext) -> Response:
 
 
 async def resume(ctx: RequestContext) -> Response:
-    """POST /v1/schedules/{schedule}/resume: Tick again from now on.
+    """POST /v1/schedules/{schedule}/resume: Resume a paused schedule.
 
     Ticks that fell into the pause are skipped. This needs `produce` on the queue or topic, too.
     """

@@ -85,7 +85,7 @@ async def list_all(ctx: RequestContext) -> Response:
 
 
 async def read_own(ctx: RequestContext) -> Response:
-    """GET /v1/token: Read what the token of this request may do."""
+    """GET /v1/token: Read the details of the token that this request uses."""
     return ctx.respond(Rights(None if ctx.token is None else _to_response(ctx.token)))
 
 

@@ -36,9 +36,9 @@ NOTES: Final = Schema(QueueNotes)
 
 
 async def initialize(ctx: RequestContext) -> Response:
-    """PUT /v1/queues/{queue}/notes: Give a queue the notes that a backup has.
+    """PUT /v1/queues/{queue}/notes: Restore the notes of a queue from a backup.
 
-    A queue that has notes keeps its own. The response has the notes of the queue.
+    If the queue already has notes, nothing changes. The response contains the queue's current notes.
     """
     queue, notes = ctx.queue, (await ctx.decode(NOTES)).notes
     if len(notes) > _ENTRIES_MAX:

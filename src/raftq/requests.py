@@ -110,7 +110,7 @@ class MessageFields(msgspec.Struct, kw_only=True):
     replace_key: Id | None = None
     #: Keeps the `dedup_id` until the message is `"done"` or `"leased"`, instead of for the queue's dedup window.
     dedup_until: DedupUntil | None = None
-    #: If the message is ready after this time, it is dead-lettered or discarded, as after the queue's
+    #: If the message is still waiting after this time, it is dead-lettered or discarded, as after the queue's
     #: `retention_seconds`.
     expires_seconds: ExpirySeconds | None = None
 
@@ -161,8 +161,8 @@ class NackRequest(ReceiptsRequest):
 class ReleaseRequest(ReceiptsRequest):
     #: Time until the messages are ready again. The default is 0.
     delay_seconds: Delay | None = None
-    #: Also pause the queue for this time, if a receipt still holds its message. More than an hour counts as an hour. 0
-    #: does not pause the queue.
+    #: Also pause the queue for this time, if at least one receipt is still valid. More than an hour counts as an hour.
+    #: 0 does not pause the queue.
     pause_seconds: PauseSeconds | None = None
     #: With `pause_seconds`: pause only the group with this key, in the partitions of the receipts. If the queue has no
     #: `max_leased_per_group`, the messages are delayed instead, and `group_not_paused` in the response says why. Not

@@ -71,7 +71,7 @@ async def make_ready(ctx: RequestContext) -> Response:
 
 
 async def redrive(ctx: RequestContext) -> Response:
-    """POST /v1/queues/{queue}/messages/redrive: Move the messages with these ids back to the queues that they come
+    """POST /v1/queues/{queue}/messages/redrive: Move the messages with these ids back to the queues that they came
     from, or to another queue."""
     payload = await ctx.decode(request_schemas.REDRIVE_MESSAGES)
     if payload.to is not None:
@@ -173,8 +173,9 @@ def parse_message_ids(ctx: RequestContext, ids: list[str]) -> dict[str, tuple[in
 
 
 async def end(ctx: RequestContext) -> Response:
-    """POST /v1/queues/{queue}/leases/end: Return leased messages to the queue without counting a failure: those with
-    these `ids`, or of this `group`, or of this `worker`. The worker may still be running, so work may be done twice."""
+    """POST /v1/queues/{queue}/leases/end: Return leased messages to the queue without counting a failure. Select them
+    by `ids`, `group` or `worker`. Their receipts become `gone`, and the response lists the first 1,000 ids. The worker
+    may still be running, so work may be done twice."""
     predicate = _lease_predicate(ctx, await ctx.decode(request_schemas.END_LEASES))
     view = await linearizable_view(ctx)
     partitions = require_queue(view, ctx.queue).partitions

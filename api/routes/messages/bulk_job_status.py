@@ -23,7 +23,8 @@ _RESULTS_BYTES: Final = 1024 * 1024
 
 
 async def read_many(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}/jobs?ids=&wait=&consistency=: Look at many messages by their ids, separated by commas.
+    """GET /v1/queues/{queue}/jobs?ids=&wait=&consistency=: Read the status of several jobs. Separate their ids with
+    commas.
 
     With `wait`, the response is sent when all have completed, or after that time. If the results have more than 1 MiB,
     the last ids are omitted: request them again.

@@ -67,7 +67,7 @@ def _locate(ctx: RequestContext, view: View) -> tuple[str, MessagePosition]:
 
 
 async def read_one(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}/messages/{id}?wait=&body=&consistency=: Look at one message in its queue.
+    """GET /v1/queues/{queue}/messages/{id}?wait=&body=&consistency=: Read one message without leasing it.
 
     With `wait`, which may be 0, the response is sent when the message completes, or after that time, and reports its
     outcome. A queue stores outcomes for its `result_seconds`; the original id also finds a message that was
@@ -188,7 +188,8 @@ async def _completed_status(
 
 async def cancel(ctx: RequestContext) -> Response:
     """POST /v1/queues/{queue}/messages/{id}/cancel: Remove a waiting message, even if it is a dead letter, or tell the
-    worker of a leased message to stop. It is never delivered again. The scope is needed on the queue where it is.
+    worker of a leased message to stop. The message is never delivered again. The token also needs the scope on the
+    queue that holds the message now.
     """
     await ctx.decode(request_schemas.EMPTY)
     view = await linearizable_view(ctx)

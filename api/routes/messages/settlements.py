@@ -66,7 +66,8 @@ def ack(ctx: RequestContext) -> Awaitable[Response]:
 
 
 def nack(ctx: RequestContext) -> Awaitable[Response]:
-    """POST /v1/queues/{queue}/nack: Return messages as failed. They are ready again after the delay."""
+    """POST /v1/queues/{queue}/nack: Return messages to the queue, and count a failure. They are ready again after the
+    delay."""
     return _settle(ctx, request_schemas.NACK, nack_factory)
 
 

@@ -119,7 +119,7 @@ def test_schemas_are_made_of_the_structs_that_decode_requests() -> None:
     assert given["max"] == {"type": "integer", "default": 1, "minimum": 1, "maximum": 1000, "description": about}
     assert component("MessageGiven")["required"] == ["body"]
     assert component("MessageGiven")["additionalProperties"] is False
-    assert component("MessageGiven")["properties"]["encoding"]["description"].startswith("base64: the body is text")
+    assert component("MessageGiven")["properties"]["encoding"]["description"].startswith("With `base64`, the body")
     assert "additionalProperties" not in component("MessageLeased"), "an answer may gain fields"
     assert "limits." not in msgspec.json.encode(DOCUMENT).decode()
 
