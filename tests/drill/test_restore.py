@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from raftq.node.polling import wait_until
 from tests.drill.conftest import MAIN_SITE, MARKS
 from tests.drill.steps import Step
 
@@ -22,6 +23,35 @@ sudo sed -i s/TimeoutStartSec=6h/TimeoutStartSec=5s/ /etc/systemd/system/raftq-b
 sudo systemctl daemon-reload
 sudo systemctl start raftq-backup || systemctl show -P Result raftq-backup
 """
+#: Only the node's process sees the later time.
+ADVANCE_NODE_CLOCK = """
+sudo mkdir -p /opt/later /run/systemd/system/raftq.service.d
+echo 'import time; now = time.time; time.time = lambda: now() + 28 * 3600' | sudo tee /opt/later/sitecustomize.py
+printf '[Service]\\nEnvironment=PYTHONPATH=/opt/later\\n' | sudo tee /run/systemd/system/raftq.service.d/later.conf
+sudo systemctl daemon-reload
+sudo systemctl restart raftq
+"""
+
+
+def wait_for_missed_backups(drill, count):
+    def reported():
+        output = drill.attempt("source orders-2/client.env; raftq why")
+        return output.count("(missed-backup)") == count
+
+    wait_until(reported, 120, f"{count} missed backups")
+
+
+def revoke_and_replace_the_backup_token(drill):
+    drill.run("source orders-2/client.env; raftq tokens revoke $(cut -d_ -f2 orders-2/backup.token)")
+    for server in drill.network.servers.values():
+        server.run(ADVANCE_NODE_CLOCK)
+    wait_for_missed_backups(drill, 3)
+    drill.network.servers["10.0.0.3"].run(ADVANCE_TIMER)
+    drill.wait_for_log("10.0.0.3", "revoked", "-u raftq-backup")
+
+    drill.run("raftq setup deploy orders-2")
+    assert "saved cluster orders-2" in drill.backup_on("10.0.0.3")
+    wait_for_missed_backups(drill, 2)  # only a backup ends the report, and a deployment does not
 
 
 def test_a_nightly_backup_restores_the_cluster(drill):
@@ -40,10 +70,14 @@ def test_a_nightly_backup_restores_the_cluster(drill):
     output = drill.run(Step.RESTORE.script)
     assert (output.count("disable raftq.service"), output.count("revoke the old backup token")) == (3, 1)
     assert "hello" in drill.run("source orders-2/client.env; raftq lease orders.paid --token-file shop.token")
+    servers["10.0.0.2"].run(ADVANCE_TIMER)
+    drill.wait_for_log("10.0.0.2", "saved cluster orders-2", "-u raftq-backup")
     for address in MAIN_SITE:
         servers[address].run("systemctl is-active raftq-backup.timer")
         assert "saved cluster orders-2" in drill.backup_on(address)
     assert drill.run("raftq setup status orders-2").count(" ago") == 4
+
+    revoke_and_replace_the_backup_token(drill)
 
     assert "timeout" in servers["10.0.0.1"].run(HANG_BACKUP)
     drill.run("raftq setup deploy orders-2 --no-nightly-backups")
