@@ -52,7 +52,7 @@ def build_result(rounds: int, results: Results) -> BenchmarkResult:
         costs.append(
             (name, *map(with_range, cpu_ratios), median(one["cpu_seconds"] for one in own) * 1e3 / measured_mb)
         )
-        thresholds.append(at_most(f"{name}: CPU time", median(cpu_ratios[1]), 1.0, "times that of NATS"))
+        thresholds.append(at_most(f"{name}: CPU time", median(cpu_ratios[1]), 1.0, "relative to NATS"))
     compared = "raftq / RabbitMQ", "raftq / NATS"
     parts = (
         Table(("throughput (higher is better)", *compared, "raftq's messages per second"), rates),

@@ -43,7 +43,7 @@ class BufferedHandler(logging.Handler):
         #: (line, whether it is an audit line). A line stays here until it is written.
         self._lines: deque[tuple[bytes, bool]] = deque()
         self._bytes = 0
-        #: The lines that were dropped since the start, and those of the gap that is not logged yet.
+        #: The lines that were dropped since the start, and the lines of the gap that is not logged yet.
         self.total = self.gap = Dropped()
         self._gap_since = self._gap_until = datetime.now(UTC)
         threading.Thread(target=self._run, name="raftq-logs", daemon=True).start()

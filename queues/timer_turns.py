@@ -2,7 +2,7 @@
 
 Timers normally run in the order of their due times. After an `Expire` step that leaves due timers behind, the next step
 first divides half of its budget among the queues with due timers. Each queue's timers still run in their order. The
-timers that are not stored under a queue's number, such as those of batches, take their turn together as queue 0.
+timers that are not stored under a queue's number, such as a batch's timer, take their turn together as queue 0.
 
 The table TIMER_BY_QUEUE finds the timers of a queue. It lists the timers whose keys are below
 `TimerIndex.listed_below`, and a scan in bounded steps raises that bound:

@@ -95,7 +95,7 @@ class Route:
     catches_up: bool = False
     #: True if every request to this route is passed to the audit log, not only the refused ones.
     audited: bool = field(init=False)
-    #: True for the writes that honour the header `Rq-Attempt`, which are all except those of SQS.
+    #: True for the writes that honour the header `Rq-Attempt`: all writes except SQS requests.
     takes_attempt: bool = field(init=False)
 
     def __post_init__(self) -> None:

@@ -23,7 +23,7 @@ from raftq.client.worker.run_loop import QueueBinding
 from raftq.client.worker.worker import Worker
 
 _CONTAINERS = (dict, Mapping, list, Sequence, tuple)
-#: Errors of pydantic's types that are written in Python. They look like those of a program's validators, but depend
+#: Errors of pydantic's types that are written in Python. They look like a program's validation errors, but depend
 #: only on the body. The errors about files, imports and time zones depend on the machine, and are not listed.
 _PYDANTIC_ERRORS = re.compile(
     "base64_decode|byte_size(_unit)?|color_error|fraction_parsing|sequence_str|(bytes|path)_type"

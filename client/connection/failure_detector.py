@@ -1,6 +1,6 @@
 """Notices a node that has gone silent, before the requests to it time out.
 
-A frozen or unplugged machine closes no connections, and its silence looks like that of a long poll. So if the client
+A frozen or unplugged machine closes no connections, and its silence looks like a long poll. So if the client
 waits for a node that has served it nothing for one interval, the detector probes that node. If the probe does not
 promptly show a node that can serve, the detector asks the other nodes, the *witnesses*, one in each round.
 

@@ -1,7 +1,7 @@
 """Compresses the payloads of chunks.
 
 A plain payload is a msgpack array, and no array begins with the first byte of a zlib stream. So one file can have both
-kinds, and files without compression need no migration. A chunk's size and checksum are those of the stored bytes.
+kinds, and files without compression need no migration. A chunk's size and checksum refer to the stored bytes.
 """
 
 from __future__ import annotations
