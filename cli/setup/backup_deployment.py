@@ -52,6 +52,20 @@ def read_status(cluster: LiveCluster, wait_seconds: float = 0) -> BackupStatus |
     return status
 
 
+def read_rights(cluster: LiveCluster, file: Path) -> Rights | None:
+    """Return None if the file is missing or has no token, or if the cluster refuses its token."""
+    try:
+        token = checked_token(text_files.read(file))
+    except (FileNotFoundError, ValueError):
+        return None
+    try:
+        return cluster.call_leader("GET", "/v1/token", Rights, token=token)
+    except ErrorResponse as error:
+        if error.status != 401:
+            raise
+        return None
+
+
 class BackupDeployment:
     """The methods raise Fatal, UnusableFile and OSError."""
 
@@ -67,7 +81,11 @@ class BackupDeployment:
 
     def will_replace_token(self) -> bool:
         """Return whether `run` will discard the folder's token. It must not overwrite a working one until then."""
-        return self._file.exists() and read_status(self._cluster) is not None and _is_unfit(self._rights(self._file))
+        return (
+            self._file.exists()
+            and read_status(self._cluster) is not None
+            and _is_unfit(read_rights(self._cluster, self._file))
+        )
 
     def run(self, wanted: bool | None, *, dry_run: bool) -> None:
         """If `wanted` is None, nightly backups stay on or off."""
@@ -88,7 +106,7 @@ class BackupDeployment:
     def _turn_on(self, dry_run: bool) -> None:
         if not dry_run:  # first, so that the cluster notices if the other steps never happen
             self._cluster.call_leader("PUT", _PATH, type(None), {"nightly": True})
-        rights = self._rights(self._file)
+        rights = read_rights(self._cluster, self._file)
         token = None if rights is None else rights.token
         if _is_unfit(rights):
             echo(f"{'would ' * dry_run}install the nightly backup with a new token that allows only backups")
@@ -119,7 +137,7 @@ class BackupDeployment:
             raise Fatal(Exit.NOT_READY, f"nightly backups stay on: to turn them off, deploy to {missing} too")
         echo(f"{'would ' * dry_run}turn nightly backups off, and keep their files")
         if not dry_run:
-            if (rights := self._rights(self._file)) is not None:
+            if (rights := read_rights(self._cluster, self._file)) is not None:
                 self._keep_copy(rights.token)
             for file in (*(self._folder.path / node / BACKUP_TOKEN for node in self._nodes), self._file):
                 file.unlink(missing_ok=True)
@@ -150,7 +168,7 @@ class BackupDeployment:
             if not dry_run:
                 self._cluster.call_leader("DELETE", f"/v1/tokens/{token_id}", type(None))
         for file in () if dry_run else self._copies():
-            if self._rights(file) is None:
+            if read_rights(self._cluster, file) is None:
                 file.unlink()
             else:
                 echo(
@@ -169,19 +187,6 @@ class BackupDeployment:
     def _write(self, file: Path, content: bytes) -> None:
         secret_file.replace(file, content)
         sync_folder(self._folder.path)
-
-    def _rights(self, file: Path) -> Rights | None:
-        """Return None if the file is missing or has no token, or if the cluster refuses its token."""
-        try:
-            token = checked_token(text_files.read(file))
-        except (FileNotFoundError, ValueError):
-            return None
-        try:
-            return self._cluster.call_leader("GET", "/v1/token", Rights, token=token)
-        except ErrorResponse as error:
-            if error.status != 401:
-                raise
-            return None
 
     def _created_ids(self) -> Iterator[str]:
         query = ""

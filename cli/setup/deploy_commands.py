@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import sys
 import time
@@ -283,17 +284,18 @@ def agent() -> None:
 def nightly_backup(folder: Path) -> None:
     """Save a backup as FOLDER/1 on Mondays, and so on, if the node of this machine votes."""
     from raftq.cli.backups.commands import backup, backup_online
-    from raftq.cli.setup.nightly_backup import voter_url
+    from raftq.cli.setup.nightly_backup import NODE_WAIT_SECONDS, voter_url
 
     etc = Machine().path(ETC)
     with file_errors():
         config = node_folder.load_settings(etc)
-        url = voter_url(config, Credentials(text_files.read(etc / BACKUP_TOKEN).strip(), etc / CA))
+        url = voter_url(config, Credentials(text_files.read(etc / BACKUP_TOKEN).strip(), etc / CA), NODE_WAIT_SECONDS)
     if url is None:
         echo(f"{config.node_id} does not vote, so it makes no backup")
         return
     options = ["--url", url, "--ca", str(etc / CA), "--token-file", str(etc / BACKUP_TOKEN)]
     file = folder / time.strftime("%u")
+    os.umask(0o027)  # the folder may be readable by all, as the root of a mounted disk is
     with backup.make_context("backup", [str(file), *options]):
         backup_online(file, config.node_id)
 

@@ -7,7 +7,9 @@ switchover without any change on the machines.
 from __future__ import annotations
 
 import re
+import time
 from pathlib import Path
+from typing import Any
 
 from raftq import text_files
 from raftq.cli.setup.node_folder import BACKUP_TOKEN, CA, PROGRAM, USER, load_settings
@@ -18,6 +20,8 @@ from raftq.node.http_probe import Credentials
 
 FOLDER = Path("/var/backups/raftq")
 TIMER = "raftq-backup.timer"
+#: The timer may fire while the node restarts, or just after a boot.
+NODE_WAIT_SECONDS = 300.0
 #: A oneshot service has no timeout by default, and a hanging backup would keep the timer from starting the next one.
 #: After SIGINT, the command deletes its incomplete file.
 _TIMEOUT_DIRECTIVES = "TimeoutStartSec=6h\nKillSignal=SIGINT\n"
@@ -71,13 +75,37 @@ def working_token_id(etc: Path) -> str | None:
     return token_id(etc / BACKUP_TOKEN)
 
 
-def voter_url(config: Config, credentials: Credentials) -> str | None:
-    """Return a URL of the node on this machine, or None if the node does not vote. Raises Fatal."""
+def voter_url(config: Config, credentials: Credentials, wait_seconds: float = 0) -> str | None:
+    """Return a URL of the node on this machine, or None if the node does not vote. Raises Fatal.
+
+    Wait up to `wait_seconds` until the node responds and has a leader. After that, a voter without a leader will do.
+    """
+    deadline = time.monotonic() + wait_seconds
+    while True:
+        url, status = _probe(config, credentials)
+        is_late = time.monotonic() >= deadline
+        if status is None:
+            if is_late:
+                line = f"{config.node_id} does not respond at {url}: see sudo journalctl -u raftq"
+                raise Fatal(Exit.UNAVAILABLE, line)
+        elif not status["nodes"]:
+            line = f"{config.node_id} refuses the backup token, or has not joined the cluster yet"
+            raise Fatal(Exit.UNAVAILABLE, f"{line}. raftq setup deploy replaces a revoked token")
+        elif not any(node["id"] == config.node_id and node["voter"] for node in status["nodes"]):
+            return None
+        elif is_late or status["leader"] is not None:
+            return url
+        time.sleep(1)
+
+
+def _probe(config: Config, credentials: Credentials) -> tuple[str, dict[str, Any] | None]:
+    """Return a URL of the node, and its view of the cluster. The view is None if no URL responds."""
     # Behind NAT, a machine may not reach its own public address.
     urls = [*config.public_url.split(","), f"https://localhost:{addresses.split(config.api_listen)[1]}"]
+    refusal = None
     for url in urls:
         status = http_probe.cluster_status(url, seconds=10, credentials=credentials)
         if status is not None and status["nodes"]:
-            return url if any(node["id"] == config.node_id and node["voter"] for node in status["nodes"]) else None
-    line = f"{config.node_id} does not respond at {urls[0]}, or refuses the backup token"
-    raise Fatal(Exit.UNAVAILABLE, f"{line}: see sudo journalctl -u raftq. raftq setup deploy replaces a revoked token")
+            return url, status
+        refusal = refusal or status
+    return urls[0], refusal

@@ -82,10 +82,13 @@ def show(folder: ClusterFolder, deployment: Deployment) -> None:
 
 
 def _show_backups(folder: ClusterFolder, cluster: LiveCluster) -> None:
+    token_file = folder.path / BACKUP_TOKEN
+    has_token = token_file.exists()
     try:
         if cluster.leader_view(folder.cluster_id(), cluster.survey(folder.nodes)) is None:  # do not wait for a leader
             raise cluster.refusal() or Fatal(Exit.NOT_READY, "no leader responds")
         status = backup_deployment.read_status(cluster)
+        is_refused = status is not None and has_token and backup_deployment.read_rights(cluster, token_file) is None
     except Fatal as error:
         echo(f"last complete backup: unknown ({error})")
         return
@@ -94,8 +97,9 @@ def _show_backups(folder: ClusterFolder, cluster: LiveCluster) -> None:
         return
     echo(f"last complete backup: {_age(status.age_seconds)}")
     ages = ", ".join(f"{item.node} {_age(item.age_seconds)}" for item in status.nightly)
-    has_token = (folder.path / BACKUP_TOKEN).exists()
     echo(f"nightly backups: {ages or ('not monitored until you deploy' if has_token else 'off')}")
+    if is_refused:
+        echo(f"warning: {token_file} has no valid token. Replace it: raftq setup deploy {folder.argument}")
     if missed := ", ".join(item.node for item in status.nightly if item.missed):
         echo(f"warning: the nightly backup was missed on {missed}: see sudo journalctl -u raftq-backup there")
 

@@ -138,3 +138,11 @@ def test_a_stopped_timer_is_started_again(sites):
     sites["10.0.0.2"].timer_states.remove("active")
     assert sites.setup("deploy orders").count("enable the nightly backup") == 1
     assert "active" in sites["10.0.0.2"].timer_states
+
+
+def test_the_status_warns_of_a_revoked_token_before_a_backup_is_missed(sites):
+    sites.setup("deploy orders --nightly-backups")
+    sites.backups.create("another", "admin")
+    assert "warning" not in sites.setup("status orders")
+    del sites.backups.tokens[FILE.read_text().strip()]
+    assert f"warning: {FILE} has no valid token" in sites.setup("status orders")
