@@ -181,6 +181,7 @@ class BackgroundLoop:
     def _cancel(self, call: _Call[Any]) -> None:
         with suppress(ValueError):
             self._calls.remove(call)
+            call.coroutine.close()  # a loop that is stopping would not close it
         if self._loop is None:
             call.coroutine.close()
         else:  # the loop may already have started the call

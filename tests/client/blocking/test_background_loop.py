@@ -195,3 +195,12 @@ def test_a_loop_without_a_timeout_stops() -> None:
     assert loop.call(answer()) == 42
     loop.stop(nothing)
     assert not loop._is_running
+
+
+def test_a_call_after_the_loop_has_stopped_leaves_no_unawaited_coroutine(loop: BackgroundLoop) -> None:
+    loop.call(nothing())
+    loop.stop(nothing)
+    late = answer()
+    with pytest.raises(RuntimeError, match="closed"):
+        loop.call(late)
+    assert inspect.getcoroutinestate(late) == inspect.CORO_CLOSED
