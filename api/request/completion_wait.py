@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from raftq.api.request import auth
-from raftq.api.request.context import RequestContext
+from raftq.api.request.context import WAITS_LIMIT, RequestContext
 from raftq.queues.records import MessagePosition
 
 #: A string is the key of a queue. The request then waits for a new message in that queue.
@@ -31,7 +31,7 @@ async def wait(
     waits, deadline = ctx.shared.admission.long_polls, now() + wait_seconds
     if not waits.try_acquire(ctx.client):
         detail = f"Your share of the {ctx.node.limits.waits:,} requests that may wait is used: ask without `wait`."
-        raise ctx.limit_problem("waits_max", detail, retry_after=1)
+        raise ctx.limit_problem(WAITS_LIMIT, detail, retry_after=1)
     ctx.release_permit()
     ctx.release_held_bytes()
     try:

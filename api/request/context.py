@@ -41,6 +41,8 @@ _QUERY_FIELDS_MAX = 20
 _WORKER_CHARACTERS_MAX = 128
 #: Name of the setting that a 429 response reports when admission control has no permit for the request.
 REQUESTS_LIMIT = "requests_max"
+#: The same for a request that may not wait.
+WAITS_LIMIT = "waits_max"
 
 
 class RequestContext:
