@@ -240,16 +240,18 @@ class Connection(asyncio.Protocol):
                 self._fall_back_to_aiohttp(data)
         elif len(request.body) == request.content_length:
             self._request_in_flight, self.deadline = True, inf
-            self.task = self._registry.loop.create_task(self._serve(request))
+            self.task = self._registry.loop.create_task(self._serve(request, is_first=self.task is None))
         elif part:
             self._fall_back_to_aiohttp(data)
         else:
             self._partial_request = data
             self._set_timeout(0.0, Connection._on_partial_body_timeout)
 
-    async def _serve(self, request: BufferedRequest) -> None:
+    async def _serve(self, request: BufferedRequest, *, is_first: bool) -> None:
         is_last = True
         try:
+            if is_first:  # thousands of clients that connect at once must not hold up the leader's heartbeats
+                await self._registry.shared.throttle.wait_turn()
             response = await self._registry.handle(self, request)
             await response.write(self, request)
             is_last = not response.keep_alive

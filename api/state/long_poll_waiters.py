@@ -71,8 +71,7 @@ class Waiter:
     def abandon(self) -> None:
         """Called when the client has disconnected. Makes `Waiters.wait` raise ConnectionResetError."""
         self.abandoned = True
-        if self.future is not None and not self.future.done():
-            self.future.set_exception(ConnectionResetError("the client closed the connection"))
+        wake(self.future)
 
 
 class _LocalWaiters:
@@ -219,10 +218,7 @@ class Waiters:
 
         Raises Stopping, or ConnectionResetError if the client has disconnected.
         """
-        if self._closed:
-            raise Stopping
-        if waiter.abandoned:
-            raise ConnectionResetError("the client closed the connection")
+        self._check_open(waiter)
         loop = asyncio.get_running_loop()
         waiter.future = loop.create_future()
         wait_queue = self._wait_queues.setdefault(waiter.queue_name, _WaitQueue())
@@ -243,15 +239,20 @@ class Waiters:
             await waiter.future
         finally:
             timer.cancel()
-            waiter.future = None  # break a reference cycle: the future's exception refers to this frame
+            waiter.future = None
             if waiter.groups is not None:
                 del wait_queue.group_waiters[waiter]
             elif not waiter.awake:
                 wait_queue.local.remove(waiter)
             self._after_change(waiter.queue_name)
-        await self._throttle.wait_turn()
+        await self._throttle.wait_turn()  # thousands of polls may time out or lose their clients at once
+        self._check_open(waiter)
+
+    def _check_open(self, waiter: Waiter) -> None:
         if self._closed:
             raise Stopping
+        if waiter.abandoned:
+            raise ConnectionResetError("the client closed the connection")
 
     def leave(self, waiter: Waiter) -> None:
         """Remove a waiter whose request has completed.

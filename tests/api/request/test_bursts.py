@@ -1,0 +1,37 @@
+"""Clients that come or go all at once are handled over several loop iterations, so that heartbeats pass in between."""
+
+import asyncio
+
+from raftq.api.state.loop_throttle import CALLS_MAX
+from tests.api.routes.messages.test_leases import until
+
+CLIENTS = 4 * CALLS_MAX
+BODY = b'{"wait_seconds":60}'
+POLL = b"POST /v1/queues/jobs/lease HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+POLL += b"Content-Length: %d\r\n\r\n%b" % (len(BODY), BODY)
+
+
+async def largest_step(polls, goal):
+    """Return the largest change of the number of polls in one loop iteration, until that number is `goal`."""
+    largest = 0
+    while (before := polls.used) != goal:
+        await asyncio.sleep(0)
+        largest = max(largest, abs(polls.used - before))
+    return largest
+
+
+async def test_a_burst_of_long_polls_begins_and_ends_in_steps(client, connect):
+    await client("PUT", "/v1/queues/jobs", {})
+    shared = client.node.api.shared
+    connections = [await connect(client) for _ in range(CLIENTS)]
+    await until(lambda: sum(each.established for each in client.node.api.listener.open.all) > CLIENTS)
+    for each in connections:
+        each.writer.write(POLL)
+    assert await largest_step(shared.admission.long_polls, CLIENTS) <= 2 * CALLS_MAX
+
+    await until(lambda: shared.waiters.waiting() == CLIENTS)
+    for each in connections:
+        each.writer.close()
+    assert await largest_step(shared.admission.long_polls, 0) <= 2 * CALLS_MAX
+    await client.enqueue("a")
+    assert len(await client.lease()) == 1
