@@ -38,7 +38,7 @@ from raftq.api.interfaces import ClientConnection, Node
 from raftq.api.monitoring import diagnosis_routes, peer_handlers
 from raftq.api.monitoring.monitoring_state import MonitoringState
 from raftq.api.request import attempts, audit, auth, leader_redirect, reads
-from raftq.api.request.context import REQUESTS_LIMIT, WAITS_LIMIT, RequestContext
+from raftq.api.request.context import RequestContext
 from raftq.api.request.listener import Listener
 from raftq.api.request.routing import RequestPlan, Router, plan_request
 from raftq.api.route_table import ROUTES
@@ -226,11 +226,7 @@ class Api:
             except Problem as no_leader:
                 return no_leader.response()
         if isinstance(error, Problem):
-            if error.fields.get("limit") in (REQUESTS_LIMIT, WAITS_LIMIT):
-                ctx.release_permit()
-                # Drop the traceback, which would keep the request in memory while the 429 response is delayed.
-                error.__traceback__ = None
-                await self.shared.admission.delay_refusal()
+            await ctx.throttle_refusal(error)
             return error.response()
         if isinstance(error, ReplicaError):
             if isinstance(error, ForwardLimitReached):

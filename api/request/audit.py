@@ -21,7 +21,7 @@ from aiohttp import hdrs
 from raftq.api.http import headers, identifiers, token_format
 from raftq.api.http.fast_parser import Request
 from raftq.api.http.response_schemas import Action
-from raftq.api.interfaces import Node
+from raftq.api.interfaces import ClientConnection, Node
 from raftq.queues.features.tokens import TokenRecord
 
 REFUSALS = (401, 403)
@@ -86,6 +86,7 @@ class AuditedRequest(Protocol):
 
     node: Node
     request: Request
+    connection: ClientConnection
     #: Path pattern of the request's route. Empty if no route matched.
     pattern: str
     parameters: list[str]
@@ -220,7 +221,7 @@ def operator_name(ctx: AuditedRequest) -> str:
 
 
 def _remote(ctx: AuditedRequest) -> str:
-    return ctx.request.remote or "-"
+    return ctx.request.remote or ctx.connection.address  # `remote` is None once the client has disconnected
 
 
 def _truncate(value: Any) -> Any:

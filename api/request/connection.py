@@ -250,7 +250,8 @@ class Connection(asyncio.Protocol):
     async def _serve(self, request: BufferedRequest, *, is_first: bool) -> None:
         is_last = True
         try:
-            if is_first:  # thousands of clients that connect at once must not hold up the leader's heartbeats
+            # Thousands of workers that connect at once must hold up neither the heartbeats nor a health check.
+            if is_first and request.method == "POST":
                 await self._registry.shared.throttle.wait_turn()
             response = await self._registry.handle(self, request)
             await response.write(self, request)

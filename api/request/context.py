@@ -197,6 +197,13 @@ class RequestContext:
         """Count a hit of the limit with this setting name in the metrics, and return the Problem that reports it."""
         return self.shared.counters.limit_problem(limit, detail, kind, **fields)
 
+    async def throttle_refusal(self, problem: Problem) -> None:
+        """Delay the response if it refuses the request for overload, since the client may retry at once."""
+        if problem.fields.get("limit") in (REQUESTS_LIMIT, WAITS_LIMIT):
+            self.release_permit()
+            problem.__traceback__ = None  # the traceback would keep the request in memory meanwhile
+            await self.shared.admission.delay_refusal()
+
     def memory_limit_problem(self, *, close: bool = False) -> Problem:
         detail = "The node holds as many bytes for you as it can: large requests that are arriving, and answers that "
         detail += "you have not read. Read the answers, send less at once, and retry."

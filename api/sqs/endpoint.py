@@ -246,6 +246,7 @@ async def handle(ctx: RequestContext) -> Response:
         response = protocol.respond_error(error)
     except (Problem, ReplicaError) as error:
         problem = error if isinstance(error, Problem) else problems.from_replica_error(error)
+        await ctx.throttle_refusal(problem)
         response = protocol.respond_error(from_problem(problem))
         if problem.retry_after is not None:
             milliseconds = problem.retry_after * 1000  # for x-amz-retry-after, which newer SDKs obey

@@ -38,21 +38,27 @@ async def test_a_lease_over_the_limit_gets_ready_messages_but_does_not_wait(serv
     assert client.node.api.shared.admission.long_polls.used == 0
 
 
-async def test_the_refusal_of_a_long_poll_is_throttled_and_holds_up_no_other_request(serve: Serve, monkeypatch) -> None:
+@pytest.mark.parametrize("through_sqs", [False, True])
+async def test_the_refusal_of_a_long_poll_is_throttled_and_holds_up_no_other_request(serve, monkeypatch, through_sqs):
     client = await serve(Limits(waits=1, requests=1))
     await client("PUT", "/v1/queues/jobs", {})
     waiting = asyncio.ensure_future(client.lease(wait_seconds=30))
     await until(client.node.api.shared.waiters.waiting)
     turn = asyncio.Event()
     monkeypatch.setattr(client.node.api.shared.admission, "delay_refusal", turn.wait)
-    refused = asyncio.ensure_future(client("POST", LEASE, {"wait_seconds": 30}))
+    if through_sqs:
+        receive = {"QueueUrl": f"{client.node.url}/000000000000/jobs", "WaitTimeSeconds": 20}
+        poll = client("POST", "/", receive, headers={"X-Amz-Target": "AmazonSQS.ReceiveMessage"})
+    else:
+        poll = client("POST", LEASE, {"wait_seconds": 30})
+    refused = asyncio.ensure_future(poll)
     await until(lambda: met(client))
     assert client.node.api.shared.admission.requests.used == 0
     await client.enqueue("a")
     assert len(await waiting) == 1
     assert not refused.done()
     turn.set()
-    assert (await refused).status == 429
+    assert (await refused).headers["Retry-After"] == "1"
 
 
 async def test_a_busy_node_refuses_requests_and_counts_them(serve: Serve) -> None:
