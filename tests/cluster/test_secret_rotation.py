@@ -102,7 +102,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
 
 
 def test_the_secret_is_rotated_under_load_without_a_failed_enqueue(machines: Machines) -> None:
-    machines.do(documented("raftq tokens create") + "raftq queues create orders.new")
+    machines.do(documented("raftq tokens create shop") + "raftq queues create orders.new")
     show_keys = documented("raftq tokens aws")
     old_clients = clients = machines.sqs_clients(machines.do(show_keys))
     queue_url = clients[0].get_queue_url(QueueName="orders.new")["QueueUrl"]
