@@ -570,6 +570,8 @@ def test_a_change_of_node_keeps_the_user_signed_in_and_the_token_secret(page: An
         page.get_by_label("Token").fill(token)
         press(page, "Sign in")
         page.get_by_role("heading", name="Queues").wait_for()
+        live = page.evaluate_handle("import('./dashboard/live_state.js').then((module) => module.live)")
+        page.wait_for_function("(live) => live.complete && live.nodes.every((node) => node.api_url)", arg=live)
         cluster.kill(leader)
         see(page, re.compile("does not respond. This page has switched to another node"))
         page.get_by_role("heading", name="Queues").wait_for()

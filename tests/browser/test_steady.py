@@ -245,14 +245,12 @@ def test_a_button_keeps_its_target_while_rows_go(page: Any, url: str, client: Cl
     client.reject("held", receipts[3:], reason="no template")
     page.goto(f"{url}/#/queues/held.dead/reasons")
     button = page.get_by_role("row").filter(has_text="no mailbox").get_by_role("button", name="Redrive 3")
-    button.hover()
-    box = button.bounding_box()
-    place = (box["x"] + box["width"] / 2, box["y"] + box["height"] / 2)
     with page.expect_response(lambda answer: answer.url.endswith("/reasons") and "no mailbox" not in answer.text()):
-        page.mouse.click(*place)
+        button.click()
     see(page, "3 messages were redriven.")
-    with page.expect_response("**/reasons"):
-        page.mouse.click(*place)
+    with page.expect_response("**/reasons"):  # a second click, without moving the pointer
+        page.mouse.down()
+        page.mouse.up()
     assert page.get_by_role("button", name="Redrive 2").is_enabled()
     assert client.stats("held.dead")["ready"] == 2
     page.mouse.move(1, 1)
