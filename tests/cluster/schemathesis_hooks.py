@@ -77,6 +77,22 @@ def before_call(context: Any, case: Any, kwargs: Any) -> None:
     for given, name in ((case.body, "wait_seconds"), (case.query, "wait")):
         if isinstance(given, dict) and WAIT_SECONDS < _seconds(given.get(name)) <= 60:
             given[name] = WAIT_SECONDS
+    if case.meta is not None and case.meta.generation.mode.is_positive:
+        _complete(case)
+
+
+def _complete(case: Any) -> None:
+    """Set the fields that another field requires, so that the node must accept the request."""
+    if case.operation.label == "GET /v1/queues/{queue}/messages" and case.query:
+        if case.query.get("worker"):
+            case.query["state"] = "leased"
+            case.query.pop("wait", None)
+        elif "wait" in case.query:
+            case.query["state"] = "any"
+    elif case.operation.label == "POST /v1/tokens" and isinstance(case.body, dict):
+        for grant in case.body["grants"]:
+            if grant["scope"] == "backup":
+                grant["names"] = case.body["namespace"] = "*"
 
 
 def _seconds(value: Any) -> float:
