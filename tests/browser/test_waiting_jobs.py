@@ -12,13 +12,13 @@ pytestmark = pytest.mark.browser
 
 def test_a_paused_group_is_named_and_its_message_can_be_cancelled(page, url, client):
     group = "customer-" + "0123456789" * 8
-    client.define_queue("held", {"max_leased_per_group": 1, "result_seconds": 3600})
+    client.define_queue("tenants", {"max_leased_per_group": 1, "result_seconds": 3600})
     with client.batch("held-import"):
-        _, sent = client.enqueue("held", [NewMessage(body=1, group=group, batch="held-import")] * 2).messages
-    client.lease("held", lease_seconds=3600)
-    client.pause("held", group=group, seconds=3600)
+        _, sent = client.enqueue("tenants", [NewMessage(body=1, group=group, batch="held-import")] * 2).messages
+    client.lease("tenants", lease_seconds=3600)
+    client.pause("tenants", group=group, seconds=3600)
     page.set_viewport_size({"width": 1360, "height": 900})
-    page.goto(f"{url}/#/queues/held/groups")
+    page.goto(f"{url}/#/queues/tenants/groups")
     table = page.get_by_role("region", name="Groups")
     table.get_by_role("button", name="Resume").wait_for()
     assert table.evaluate("table => table.scrollWidth <= table.clientWidth")
@@ -29,7 +29,7 @@ def test_a_paused_group_is_named_and_its_message_can_be_cancelled(page, url, cli
     page.get_by_role("button", name="Cancel the message").click()
     page.get_by_role("dialog").get_by_role("button", name="Cancel the message").click()
     page.get_by_role("heading", name="It was cancelled").wait_for()
-    client.delete_queue("held")
+    client.delete_queue("tenants")
 
 
 def test_a_worker_links_to_its_jobs_whose_history_follows_their_checkpoints(page, url, client):
