@@ -46,9 +46,9 @@ def parse_arguments() -> argparse.Namespace:
 
 def count(cluster: CountedCluster, loads: Sequence[Load]) -> baseline.Results:
     """Return the counts per message of each load, without the heartbeats and ticks of an idle cluster."""
-    with cluster.warm_up():
-        for load in loads:
-            load.warm_up(cluster)
+    for load in loads:
+        load.warm_up(cluster)
+    cluster.end_warm_up()
     cluster.count(PRIMER.run)
     totals = [cluster.count(load.run) for load in loads]
     idle = cluster.count(lambda _: None)

@@ -19,8 +19,8 @@ import subprocess
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -77,9 +77,7 @@ class CountedCluster:
             while not _listens(port):
                 self._check_alive()
                 time.sleep(0.2)
-        # Wait for the election, the switch to the newest machine version, its checkpoint, and the pause after that.
-        # With less time, the random election timeout would decide into which count each later checkpoint falls.
-        self._pause(2400)
+        self._pause(2400)  # for the election, and the switch to the newest machine version
         self._sockets = [self._connect(self._ports[0])]
         port = int(self.send([plain_request("GET", "/v1/cluster")])[0]["leader"].removeprefix("n"))
         self._sockets.pop().close()
@@ -90,7 +88,6 @@ class CountedCluster:
             contents = [{"name": f"host-{at}", "namespace": "*", "grants": grants} for at in range(CONNECTIONS_MAX)]
             created = self.send([plain_request("POST", "/v1/tokens", content) for content in contents])
             self._tokens = [response["token"] for response in created]
-            self._pause(1200)  # for the checkpoint of the tokens
 
     def _connect(self, port: int) -> socket.socket:
         connection = socket.create_connection(("127.0.0.1", port))
@@ -113,12 +110,9 @@ class CountedCluster:
             with self._parent:
                 self._parent.kill()
 
-    @contextmanager
-    def warm_up(self) -> Iterator[None]:
-        """Enclose the warm-up. Its first entry begins a checkpoint, so later ones come 400 ms into each count."""
-        began_ms = self._now_ms
-        yield
-        self._pause(began_ms + COUNT_MS + 120 - self._now_ms)
+    def end_warm_up(self) -> None:
+        """Wait for a checkpoint, and then for a multiple of `COUNT_MS`, where the nodes expect a count to begin."""
+        self._pause(COUNT_MS + -self._now_ms % COUNT_MS)
 
     def count(self, run: Callable[[CountedCluster], None]) -> dict[str, defaultdict[str, float]]:
         """Return the counts of the leader and of an average follower for one call of `run`."""
@@ -172,7 +166,7 @@ class CountedCluster:
         if checkout:
             env["PYTHONPATH"] = str(checkout.resolve() / "src")
         script = Path(__file__).resolve().with_name("nodes.py")
-        command = [sys.executable, "-P", str(script), json.dumps([commands, self._by_function])]
+        command = [sys.executable, "-P", str(script), json.dumps([commands, self._by_function, COUNT_MS])]
         with (folder / "log").open("wb") as log:
             self._parent = subprocess.Popen(
                 command if self._by_function else [*CALLGRIND.split(), *command],

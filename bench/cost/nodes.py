@@ -11,17 +11,19 @@ import gc
 import importlib
 import itertools
 import json
+import math
 import os
 import signal
 import sys
 import threading
+import time
 from collections import Counter
 from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any
 
 
-def run_nodes(commands: list[list[str]], by_function: bool) -> None:
+def run_nodes(commands: list[list[str]], by_function: bool, count_ms: int) -> None:
     lmdb: Any = importlib.import_module("lmdb")
     importlib.import_module("raftq.node.main")
     cli = importlib.import_module("raftq.cli.main")
@@ -29,6 +31,7 @@ def run_nodes(commands: list[list[str]], by_function: bool) -> None:
     lmdb_open = lmdb.open  # valgrind cannot map a terabyte
     lmdb.open = lambda *path, **options: lmdb_open(*path, **options | {"map_size": 1 << 30})
     even_out_periodic_work()
+    pin_checkpoints(importlib.import_module("raftq.replication.checkpoints").Checkpoints, count_ms)
     pids = []
     for command in commands:
         pids.append(os.fork())
@@ -55,6 +58,21 @@ def even_out_periodic_work() -> None:
 
     vars(asyncio).update(sleep=postponed(asyncio.sleep), timeout=postponed(asyncio.timeout))
     vars(importlib.import_module("raftq.replication.health_checks"))["_CHECK_SECONDS"] = 0.5
+
+
+def pin_checkpoints(checkpoints: Any, count_ms: int) -> None:
+    """Let the class `checkpoints` write only in the last third of each count, when the load has ended.
+
+    At their usual interval, checkpoints drift into the next count, which then pays for the previous load's writes.
+    """
+    is_due, origin = checkpoints.is_due, time.monotonic()
+
+    def is_due_after_load(self: Any, applied: int, *, immediately: bool = False) -> Any:
+        ms_into_count = round((time.monotonic() - origin) * 1000) % count_ms
+        self._started_at = -math.inf if 3 * ms_into_count >= 2 * count_ms else math.inf
+        return is_due(self, applied, immediately=immediately)
+
+    checkpoints.is_due = is_due_after_load
 
 
 def trace_bytecodes(file_prefix: str) -> None:

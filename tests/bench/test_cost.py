@@ -4,13 +4,15 @@ import json
 import shutil
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from raftq.bench.connection import BenchmarkError
-from raftq.bench.cost import baseline
-from raftq.bench.cost.cluster import CountedCluster
+from raftq.bench.cost import baseline, nodes
+from raftq.bench.cost.cluster import COUNT_MS, STEP_MS, CountedCluster
 from raftq.bench.cost.loads import LOADS
+from raftq.replication.checkpoints import Checkpoints
 
 
 def counts(leader: float, follower: float) -> dict[str, dict[str, float]]:
@@ -35,6 +37,23 @@ def test_counts_of_another_python_are_not_compared(tmp_path: Path, capsys: pytes
 def test_the_baseline_has_every_load() -> None:
     saved = json.loads(baseline.INSTRUCTIONS.read_text())["loads"]
     assert {name: tuple(roles) for name, roles in saved.items()} == {load.name: load.roles for load in LOADS}
+
+
+def test_a_checkpoint_is_due_only_at_the_end_of_each_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Pinned(Checkpoints):
+        pass
+
+    clock = Mock(**{"monotonic.return_value": 7.0})
+    monkeypatch.setattr(nodes, "time", clock)
+    nodes.pin_checkpoints(Pinned, COUNT_MS)
+    config = Mock(checkpoint_pause=0.5, checkpoint_bytes=100)
+    checkpoints = Pinned(config, Mock(), Mock(pending_bytes=1), clock, on_written=Mock(), on_failure=Mock())
+    due = []
+    for ms in range(0, 2 * COUNT_MS, STEP_MS):
+        clock.monotonic.return_value = 7 + ms / 1000
+        if checkpoints.is_due(applied=1):
+            due.append(ms % COUNT_MS)
+    assert due == [360, 400, 440, 480] * 2
 
 
 @pytest.mark.skipif(not Path("/proc/self/schedstat").exists(), reason="make cost runs only on Linux")
