@@ -70,10 +70,11 @@ func handle(one message) {
 }
 
 // post asks one node after another until one has done it. Repeating is safe: a receipt settles its message only once.
+// Cancelling ctx ends the retries, but not a running request: its response may contain a leased message.
 func post(ctx context.Context, operation string, given fields) []message {
 	body, _ := json.Marshal(given)
-	for ; ; nodes = append(nodes[1:], nodes[0]) {
-		request, err := http.NewRequestWithContext(ctx, "POST", nodes[0]+"/v1/queues/"+queue+"/"+operation, bytes.NewReader(body))
+	for ; ctx.Err() == nil; nodes = append(nodes[1:], nodes[0]) {
+		request, err := http.NewRequest("POST", nodes[0]+"/v1/queues/"+queue+"/"+operation, bytes.NewReader(body))
 		if err != nil {
 			log.Fatal(err)
 		}
@@ -82,9 +83,6 @@ func post(ctx context.Context, operation string, given fields) []message {
 			request.Header.Set("Authorization", "Bearer "+token)
 		}
 		answer, err := client.Do(request) // follows redirects
-		if ctx.Err() != nil {
-			return nil
-		}
 		if err != nil {
 			log.Print(err)
 			time.Sleep(time.Second)
@@ -107,6 +105,7 @@ func post(ctx context.Context, operation string, given fields) []message {
 		seconds, _ := strconv.Atoi(answer.Header.Get("Retry-After"))
 		time.Sleep(time.Duration(1+seconds) * time.Second)
 	}
+	return nil
 }
 
 func main() {

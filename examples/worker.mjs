@@ -33,6 +33,7 @@ async function handle({ receipt, body, failures }) {
 // Ask one node after another until one has done it. Repeating is safe: a receipt settles its message only once.
 async function post(operation, fields) {
   for (;; nodes.push(nodes.shift())) {
+    if (stopping && operation === "lease") return { messages: [] };
     let seconds = 1;
     try {
       const request = { method: "POST", headers, body: JSON.stringify(fields), signal: AbortSignal.timeout(10_000) };
@@ -49,15 +50,12 @@ async function post(operation, fields) {
   }
 }
 
-let working = false;
+// SIGTERM lets a running lease request finish: its response may contain a leased message.
 let stopping = false;
 process.on("SIGTERM", () => {
   stopping = true;
-  if (!working) process.exit();
 });
 while (!stopping) {
   const { messages } = await post("lease", { lease_seconds, wait_seconds: 5 });
-  working = true;
   for (const message of messages) await handle(message);
-  working = false;
 }

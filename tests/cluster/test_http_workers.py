@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import socket
 import subprocess
 import threading
 import time
@@ -125,6 +126,37 @@ def test_it_waits_as_long_as_a_busy_node_says_and_follows_it_to_the_leader(
         node.shutdown()
     first, second, third, *_ = Busy.asked_at
     assert min(second - first, third - second) > 1.9
+
+
+def test_it_finishes_a_lease_request_that_is_in_flight_at_sigterm(
+    start: Worker, invited: Callable[[], list[str]], raftq_server: Server
+) -> None:
+    class Terminating(Busy):
+        def do_POST(self) -> None:
+            self.rfile.read(int(self.headers["Content-Length"]))
+            if self.path.endswith("/lease"):
+                process.terminate()
+            self._answer(307, "Location", raftq_server.url + self.path)
+
+    with Client(raftq_server.url) as client, ThreadingHTTPServer(("127.0.0.1", 0), Terminating) as node:
+        invites = client.queue("invites")
+        invites.enqueue({"to": "ada"})
+        process = start(f"http://127.0.0.1:{node.server_port}")
+        threading.Thread(target=node.serve_forever).start()
+        try:
+            assert process.wait(SECONDS) == 0
+        finally:
+            node.shutdown()
+        assert (invited(), invites.stats()["totals"]["acked"]) == (["ada"], 1)
+
+
+def test_it_stops_at_sigterm_while_no_node_is_reachable(start: Worker, tmp_path: Path) -> None:
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        process = start(f"http://127.0.0.1:{refusing.getsockname()[1]}")
+        wait_until(lambda: "127.0.0.1" in (tmp_path / "stderr").read_text(), SECONDS, "a failed request")
+        process.terminate()
+        assert process.wait(SECONDS) == 0
 
 
 def test_it_continues_with_the_other_nodes_when_the_leader_dies(
