@@ -46,6 +46,7 @@ def built(folder: Path, text: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("link", ["missing.md", "../README.md#missing", "#missing"])
 def test_a_broken_link_fails_the_build(link: str, tmp_path: Path) -> None:
     ended = built(tmp_path, f"[a link]({link})")
@@ -81,6 +82,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "build" / "site"
 
 
+@pytest.mark.long
 def test_warnings_stand_out_and_code_has_a_copy_button(site: Path) -> None:
     page = (site / "docs" / "workers.html").read_text()
     assert re.findall(r'<div class="(?:admonition (\w+)|(\w+) admonition)">', page) == [("warning", ""), ("note", "")]
@@ -88,12 +90,14 @@ def test_warnings_stand_out_and_code_has_a_copy_button(site: Path) -> None:
     assert "_static/copybutton.js" in page
 
 
+@pytest.mark.long
 def test_install_commands_contain_the_url_of_the_repository(site: Path) -> None:
     page = (site / "docs" / "workers.html").read_text()
     assert "git+https://example.org/raftq.git" in page
     assert "Replace" not in page
 
 
+@pytest.mark.long
 def test_pages_load_nothing_from_other_hosts(site: Path) -> None:
     texts = "".join(file.read_text() for kind in ("html", "css", "js") for file in site.rglob(f"*.{kind}"))
     loaded = re.findall(r"""(?:\bsrc=|\bfrom |\bimport\(?|@import |url\()["' ]*(?:https?:)?//[^"')]+""", texts)
