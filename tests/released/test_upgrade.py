@@ -37,6 +37,7 @@ RELEASES = {
     "0.4.0": "5049dd95",
     "0.5.0": "47d5a581",
     "0.6.0": "61d5ba06",
+    "0.7.0": "f6dcb25c",
 }
 TESTED = list(RELEASES) if os.environ.get("UPGRADE_TESTS") == "all" else ["0.3.0", max(RELEASES)]
 NODES = ("n1", "n2", "n3")

@@ -44,13 +44,14 @@ from tests.replication.frames import (
     wire_5049dd95,
     wire_5886490,
     wire_cd1f3f7,
+    wire_f6dcb25c,
 )
 from tests.storage.formats import views
 
 FRAMES = Path(__file__).parent / "frames"
 #: The folder of each released version below `frames/`, and how its nodes decode frames.
-FOLDERS = ["", "cd1f3f7", "5a19e73e", "5049dd95", "47d5a581", "61d5ba06"]
-WIRES = [wire_5886490, wire_cd1f3f7, wire_5a19e73e, wire_5049dd95, wire_47d5a581, wire_61d5ba06]
+FOLDERS = ["", "cd1f3f7", "5a19e73e", "5049dd95", "47d5a581", "61d5ba06", "f6dcb25c"]
+WIRES = [wire_5886490, wire_cd1f3f7, wire_5a19e73e, wire_5049dd95, wire_47d5a581, wire_61d5ba06, wire_f6dcb25c]
 OPENINGS = ["hello", "hello-answer", "hello-bulk", "refusal", *(f"{folder}/hello-work" for folder in FOLDERS[1:])]
 OPENINGS += [file.relative_to(FRAMES).as_posix() for file in sorted(FRAMES.glob("*/*-reseed*"))]
 #: Frames without a suffix, except for the proofs and seals.
@@ -109,7 +110,7 @@ def test_commands_of_followers_have_the_released_format(name: str) -> None:
 
 
 def test_outcomes_for_followers_have_the_released_format() -> None:
-    names = ("cd1f3f7/outcomes-replies", "5a19e73e/outcomes", "47d5a581/outcomes", "61d5ba06/outcomes")
+    names = ("cd1f3f7/outcomes-replies", *(name for name in MESSAGES if name.endswith("/outcomes")))
     for *_, reply, messages in (outcome for name in names for outcome in said(name)["replies"]):
         assert msgspec.msgpack.encode(msgspec.msgpack.decode(reply, type=replies.ANY)) == reply
         assert msgspec.msgpack.encode(msgspec.msgpack.decode(messages, type=list[Delivery] | None)) == messages
@@ -150,6 +151,14 @@ ANSWERS = {
     "61d5ba06/result-member-report": MemberReport,
     "61d5ba06/halt": Halt,
     "61d5ba06/verified": Verification,
+    "f6dcb25c/call-archive-query": Query,
+    "f6dcb25c/result-archive-query": Result,
+    "f6dcb25c/result-cause-places-0_7": list[CauseLabels],
+    "f6dcb25c/result-causes-0_7": list[Finding],
+    "f6dcb25c/result-current-causes-0_7": list[PastCause],
+    "f6dcb25c/result-member-report": MemberReport,
+    "f6dcb25c/halt": Halt,
+    "f6dcb25c/verified": Verification,
 }
 #: Frames whose encoded value is not in the field `data`.
 FIELDS = {"halt": "halt", "verified": "result"}

@@ -143,6 +143,9 @@ def use_every_feature(cluster: Cluster) -> None:
     story._paused_groups()
     story._failed_jobs()
     story._cancelled_batch()
+    story._revoked_attempt()
+    story._suspects()
+    story._backups()
     real_archive.finish_messages(N2)
     real_archive.remove_queues(N2)
     do(N2, "POST", "/v1/queues/purged/archive/undo", {})
@@ -192,15 +195,19 @@ def record_halt(cluster: Cluster, target: Path) -> None:
         cluster.keep(node, target / node)
 
 
+def without_owner(file: tarfile.TarInfo) -> tarfile.TarInfo:
+    file.uid = file.gid = 0
+    file.uname = file.gname = ""
+    return file
+
+
 def record_setup(python: str, folder: Path, target: Path) -> None:
     for line in ("create orders n1=10.0.0.1 n2=10.0.0.2 n3=n3.example.org", "add orders dr1=10.0.1.1 --standby"):
         subprocess.run([python, "-m", "raftq.cli", "setup", *line.split()], cwd=folder, check=True, capture_output=True)
     variables = folder / "orders" / "client.env"  # the only file that names the folder of the recording
     variables.write_text(variables.read_text().replace(str(folder), "/srv"))
     with tarfile.open(target, "w") as tar:
-        tar.add(
-            folder / "orders", "orders", filter=lambda file: file.replace(uid=0, gid=0, uname="", gname="", deep=False)
-        )
+        tar.add(folder / "orders", "orders", filter=without_owner)
 
 
 def main(python: str, folder: str, frames: str) -> None:

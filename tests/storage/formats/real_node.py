@@ -33,7 +33,7 @@ from tests.storage.formats import views
 HALF_DAY, MONTH = 12 * 3_600, 30 * 86_400
 #: Fields that depend on the moment or on the process.
 _CHANGING = {"deadline_ms", "due_ms", "fence", "index", "oldest_ready_seconds", "rates", "receipt", "ReceiptHandle"}
-_CHANGING |= {"run_seconds", "wait_seconds"}
+_CHANGING |= {"age_seconds", "run_seconds", "wait_seconds"}
 _CHANGING |= {"created_at_ms", "ApproximateFirstReceiveTimestamp", "title", "detail", "text"}
 
 _HEADERS = {"Content-Type": "application/json", "Raftq-Forward": "proxy"}
@@ -112,6 +112,9 @@ class Story:
         self._paused_groups()
         self._failed_jobs()
         self._cancelled_batch()
+        self._revoked_attempt()
+        self._suspects()
+        self._backups()
         self._topics()
         self._schedules()
         self._tokens()
@@ -308,6 +311,33 @@ class Story:
         self._ask_later("POST", f"{rows}/release", {"receipts": [part["receipt"]]})
         self._ask_later("POST", f"{rows}/lease", {"max": 2})
 
+    def _revoked_attempt(self) -> None:
+        """A repeated write, whose first attempt arrives too late."""
+        path, attempt = "/v1/queues/NAME.attempts/messages", f"0-{self._name.encode().hex():0>16}"
+        self._do("POST", path, {"body": "repeated"}, **{"Rq-Attempt": f"{attempt}-1"})
+        self._ask_later("POST", path, {"body": "abandoned"}, **{"Rq-Attempt": f"{attempt}-0"})
+        self._ask_later("POST", "/v1/queues/NAME.attempts/lease", {"max": 2})
+
+    def _suspects(self) -> None:
+        """A lease that has expired with a reason, a copy with progress, and a message that has an outline."""
+        suspects = "/v1/queues/NAME.suspects"
+        self._do("PUT", suspects, {"lease_seconds": HALF_DAY})
+        self._do("POST", f"{suspects}/messages", {"body": "poison"})
+        [poison] = self._do("POST", f"{suspects}/lease", {"max": 1})["messages"]
+        extension = {"receipts": [poison["receipt"]], "lease_seconds": 0.1, "expiry_reason": "ran alone"}
+        self._do("POST", f"{suspects}/extend", extension)
+        status = f"{suspects}/messages/{poison['id']}?wait=0"
+        wait_until(lambda: self._do("GET", status)["state"] != "leased", 60, "the lease to expire")
+        self._do("POST", f"{suspects}/copies", {"messages": [{"body": "copy", "progress_json": "50"}]})
+        self._do("POST", f"{suspects}/messages", {"body": "x" * 33_000, "group": "large"})
+        self._ask_later("POST", f"{suspects}/lease", {"max": 3})
+
+    def _backups(self) -> None:
+        """Nightly backups that are expected, and one that is complete."""
+        self._do("PUT", "/v1/cluster/backups", {"nightly": True})
+        self._do("POST", "/v1/cluster/backups", {"nightly_node": "n1"})
+        self._ask_later("GET", "/v1/cluster/backups")
+
     def _topics(self) -> None:
         self._do("PUT", "/v1/topics/NAME.events")
         self._do("PUT", "/v1/topics/NAME.events/subscriptions/NAME.red", {"filter": {"color": ["red"]}})
@@ -331,9 +361,11 @@ class Story:
     def _tokens(self) -> None:
         """Tokens that are good, and one that is revoked."""
         scopes = {"all": ["admin", "produce", "consume"], "one": ["read", "cancel"], "gone": ["admin"]}
+        scopes["nightly"] = ["backup"]
         for name, grants in scopes.items():
             given = {"name": f"NAME.{name}", "grants": [{"scope": scope, "names": "*"} for scope in grants]}
-            token = self._do("POST", "/v1/tokens", given | {"namespace": "*" if name == "all" else "default"})
+            namespace = "*" if name in ("all", "nightly") else "default"
+            token = self._do("POST", "/v1/tokens", given | {"namespace": namespace})
             if name == "gone":
                 self._do("DELETE", f"/v1/tokens/{token['id']}")
             headers = {"Authorization": f"Bearer {token['token']}"}

@@ -51,6 +51,8 @@ def name_of(sent: Any) -> str | None:
             return kind
         case {"type": "quarantine_asked" | "halt" | "standby_lags" | "outcomes" as kind}:
             return kind
+        case {"type": "digest" | "sources" | "snapshot_offer" | "corrupt" as kind}:
+            return kind
     return None
 
 
