@@ -21,7 +21,7 @@ from click.core import ParameterSource
 
 from raftq.cli.common.connection import namespace_option, resolve_credentials, resolve_urls
 from raftq.cli.common.name_arguments import queue_option
-from raftq.cli.common.option_types import Duration, Number
+from raftq.cli.common.option_types import Duration, Number, Size
 from raftq.cli.workers.outbox_option import attach_relay, outbox_option
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Refused
@@ -70,6 +70,14 @@ THREAD_JOIN_SECONDS = 0.5
     metavar="N",
     help="Run handlers that are not async in N processes, one message at a time in each.",
 )
+@click.option(
+    "--max-jobs-per-process", type=Number(1), metavar="N", help="Replace a handler process after N jobs.  [no limit]"
+)
+@click.option(
+    "--max-process-memory",
+    type=Size(1),
+    help="Replace a handler process that uses more memory than this after a job, such as 2GiB.  [no limit]",
+)
 @click.option("--grace", type=Duration(0), help="How long running handlers get to finish after SIGTERM.")
 @click.option("--until-empty", is_flag=True, help="Exit when the worker's queues are empty.")
 @outbox_option
@@ -83,6 +91,8 @@ def worker(
     concurrency: int | None,
     total_concurrency: int | None,
     processes: int | None,
+    max_jobs_per_process: int | None,
+    max_process_memory: int | None,
     grace: float | None,
     until_empty: bool,
     outbox: str | None,
@@ -120,6 +130,8 @@ def worker(
     loaded.concurrency = concurrency or loaded.concurrency
     loaded.total_concurrency = total_concurrency or loaded.total_concurrency
     loaded.processes = processes or loaded.processes
+    loaded.max_jobs_per_process = max_jobs_per_process or loaded.max_jobs_per_process
+    loaded.max_process_memory_bytes = max_process_memory or loaded.max_process_memory_bytes
     loaded.grace_seconds = loaded.grace_seconds if grace is None else grace
     loaded.health_port = loaded.health_port if health_port is None else health_port
     loaded.health_host = health_host or loaded.health_host

@@ -108,14 +108,14 @@ class SharedLeases:
         return monotonic() - self._heartbeat_at
 
 
-def shared_file() -> IO[bytes]:
+def shared_file(size_bytes: int = MEMORY_BYTES) -> IO[bytes]:
     """Return an anonymous file for the shared memory.
 
     It is in RAM where possible, since the disk may be read-only. Raises OSError.
     """
     in_memory = hasattr(os, "memfd_create")  # missing on macOS, and in Python builds for old Linux versions
-    file = os.fdopen(os.memfd_create("raftq-leases"), "w+b") if in_memory else tempfile.TemporaryFile()  # noqa: SIM115
-    file.write(bytes(MEMORY_BYTES))  # allocate now, so that a full disk fails here and not on a later memory access
+    file = os.fdopen(os.memfd_create("raftq"), "w+b") if in_memory else tempfile.TemporaryFile()  # noqa: SIM115
+    file.write(bytes(size_bytes))  # allocate now, so that a full disk fails here and not on a later memory access
     file.flush()
     return file
 

@@ -12,10 +12,16 @@ import math
 import os
 import traceback
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, contextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    ExitStack,
+    asynccontextmanager,
+    contextmanager,
+)
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Protocol, TypeVar, overload
 
 from raftq.client.blocking.background_loop import BackgroundLoop
 from raftq.client.log import Log
@@ -30,8 +36,8 @@ _log = Log("raftq.worker")
 class Lifespan(Generic[T]):
     """A shared resource of a worker, as `Worker.lifespan` returns it. Handlers read its `value`."""
 
-    def __init__(self, function: Callable[[], Any]) -> None:
-        self._name = name_of(function)
+    def __init__(self, function: Callable[[], Any], *, process: bool = False) -> None:
+        self._name, self._is_child_only = name_of(function), process
         if inspect.iscoroutinefunction(function):
             raise TypeError(
                 f"{self._name} needs a `yield`: open the resource before it, and close the resource after it"
@@ -49,9 +55,10 @@ class Lifespan(Generic[T]):
     def value(self) -> T:
         """What the function has yielded in this process. Raises RuntimeError while the lifespan is not open."""
         if not self._values:
+            where = " that runs in a process, since the lifespan has process=True" if self._is_child_only else ""
             raise RuntimeError(
-                f"the lifespan {self._name} is open only while its worker runs: read its value in a handler. In a "
-                f"test, write `with {self._name}.override(value):`"
+                f"the lifespan {self._name} is open only while its worker runs: read its value in a handler{where}. In "
+                f"a test, write `with {self._name}.override(value):`"
             )
         return self._values[-1]
 
@@ -99,6 +106,19 @@ class Lifespan(Generic[T]):
                     await thread.call(context.run, stack.close)
             finally:
                 thread.close()
+
+
+class LifespanDecorator(Protocol):
+    """What `Worker.lifespan` returns if it is called with options."""
+
+    @overload
+    def __call__(self, function: Callable[[], AsyncIterator[T]], /) -> Lifespan[T]: ...
+    @overload
+    def __call__(self, function: Callable[[], Iterator[T]], /) -> Lifespan[T]: ...
+    @overload
+    def __call__(self, function: Callable[[], AbstractContextManager[T]], /) -> Lifespan[T]: ...
+    @overload
+    def __call__(self, function: Callable[[], AbstractAsyncContextManager[T]], /) -> Lifespan[T]: ...
 
 
 class LifespanRunner:
@@ -163,6 +183,8 @@ class Lifespans:
         self.runners: list[LifespanRunner] = []
         #: `id` of a hook -> the blocking hook that replaces it in a child process.
         self._child_hooks: dict[int, Hook] = {}
+        #: `id` of each `on_start` hook that the main process skips if it has child processes.
+        self._child_only: set[int] = set()
         self._child_client = LifespanRunner(Lifespan(open_client), lambda: None)
         self._child_loop: BackgroundLoop | None = None
 
@@ -170,13 +192,20 @@ class Lifespans:
         """Return the lifespan's `on_start` hook and its `on_stop` hook."""
         runner = LifespanRunner(lifespan, lambda: on_failure() if self._child_loop is None else _exit_child())
         self.runners.append(runner)
-        return self._hook(runner, runner.start, runner.start_here), self._hook(runner, runner.stop, runner.stop_here)
+        start = self._hook(runner, runner.start, runner.start_here)
+        if lifespan._is_child_only:
+            self._child_only.add(id(start))
+        return start, self._hook(runner, runner.stop, runner.stop_here)
 
     def _hook(self, runner: LifespanRunner, in_loop: Callable[[], Coroutine[Any, Any, None]], here: Hook) -> Hook:
         hook, in_child = partial(in_loop), partial(self._run_in_child, in_loop) if runner.is_async else partial(here)
         vars(hook)["__name__"] = vars(in_child)["__name__"] = runner.name  # for the log
         self._child_hooks[id(hook)] = in_child
         return hook
+
+    def for_parent(self, on_start: Sequence[Hook]) -> list[Hook]:
+        """Return the `on_start` hooks for a main process that has child processes."""
+        return [hook for hook in on_start if id(hook) not in self._child_only]
 
     def for_child(self, hooks: Sequence[Hook]) -> list[Hook]:
         """Return the hooks for a child process, which calls only blocking hooks."""

@@ -10,7 +10,6 @@ asyncio.run(worker.run())
 
 from __future__ import annotations
 
-import inspect
 import sys
 import threading
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
@@ -38,8 +37,10 @@ from raftq.client.worker.decision import Retries
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import Middleware
 from raftq.client.worker.handler_function import HandlerFunction
-from raftq.client.worker.lifespan import Lifespan, Lifespans
+from raftq.client.worker.lifespan import Lifespan, LifespanDecorator, Lifespans
 from raftq.client.worker.metrics import DeliveryCounts
+from raftq.client.worker.parameters import signature_of
+from raftq.client.worker.processes import worker_import
 from raftq.client.worker.processes.messages import HandlerKey
 from raftq.client.worker.processes.worker_import import ChildProgram, WorkerLocation, refuse_in_child
 from raftq.client.worker.run_loop import Limits, QueueBinding, WorkerRun
@@ -68,7 +69,10 @@ class Worker:
             queues.
         processes: Run synchronous handlers in this many processes, to use all cores. Each process handles one
             message at a time. By default, only handlers with `process=True` run in processes, one process per
-            usable core.
+            usable core. Fewer processes start if the `concurrency` of these handlers cannot use them all.
+        max_jobs_per_process: Replace a process after this many jobs. A call of a bulk handler counts as one job.
+        max_process_memory_bytes: Replace a process if its resident memory is above this size after a job. A running
+            job is never interrupted.
         grace_seconds: How long running handlers may continue after the first SIGTERM or SIGINT. Their messages are
             then released. The default fits into Kubernetes' grace period of 30 seconds.
         health_port: Port for /healthz and /metrics. By default, the worker serves neither.
@@ -98,6 +102,8 @@ class Worker:
         concurrency: int = 5,
         total_concurrency: int | None = None,
         processes: int | None = None,
+        max_jobs_per_process: int | None = None,
+        max_process_memory_bytes: int | None = None,
         grace_seconds: float = 20.0,
         health_port: int | None = None,
         health_host: str = "127.0.0.1",
@@ -111,6 +117,8 @@ class Worker:
         check_count("concurrency", concurrency, 1)
         check_count("total_concurrency", total_concurrency, 1)
         check_count("processes", processes, 1)
+        check_count("max_jobs_per_process", max_jobs_per_process, 1)
+        check_count("max_process_memory_bytes", max_process_memory_bytes, 1)
         check_seconds(grace_seconds=grace_seconds)
         check_attempts(retries, timeout_seconds)
         check_circuit_breaker(circuit_breaker_seconds)
@@ -120,6 +128,7 @@ class Worker:
             raise ValueError("the worker uses the codec of your AsyncClient: set it there")
         PayloadCodec(codec)  # only validates the codec: raises TypeError if it is invalid
         self.concurrency, self.total_concurrency, self.processes = concurrency, total_concurrency, processes
+        self.max_jobs_per_process, self.max_process_memory_bytes = max_jobs_per_process, max_process_memory_bytes
         self.grace_seconds = grace_seconds
         self.health_port, self.health_host = health_port, health_host
         self._retries, self._timeout_seconds = retries, timeout_seconds
@@ -395,7 +404,7 @@ class Worker:
                 print(delivery.queue, time.monotonic() - start)
         """
         try:
-            inspect.signature(function).bind(None, None)
+            signature_of(function).bind(None, None)
         except TypeError as error:
             raise TypeError(f"a middleware takes the delivery and `proceed`, which it awaits: {error}") from None
         self._middlewares.append(function)
@@ -436,7 +445,11 @@ class Worker:
     def lifespan(self, function: Callable[[], AbstractContextManager[R]]) -> Lifespan[R]: ...
     @overload
     def lifespan(self, function: Callable[[], AbstractAsyncContextManager[R]]) -> Lifespan[R]: ...
-    def lifespan(self, function: Callable[[], Any]) -> Lifespan[Any]:
+    @overload
+    def lifespan(self, *, process: bool = False) -> LifespanDecorator: ...
+    def lifespan(
+        self, function: Callable[[], Any] | None = None, *, process: bool = False
+    ) -> Lifespan[Any] | LifespanDecorator:
         """Register a resource that handlers share, such as an HTTP client or a database pool. Each child process opens
         its own. Handlers read the `value` of the returned `Lifespan`.
 
@@ -446,6 +459,8 @@ class Worker:
         Args:
             function: A function without parameters, async or not, that yields the resource once. It may have the
                 decorator `contextmanager` or `asynccontextmanager`.
+            process: With `@worker.lifespan(process=True)`, only the child processes open the resource, such as a large
+                model. If the worker starts none, its main process opens the resource instead.
 
         Raises:
             TypeError: The function has parameters, or is async and does not yield.
@@ -461,8 +476,10 @@ class Worker:
             async def ping(url: str) -> None:
                 await http.value.head(url)
         """
+        if function is None:
+            return cast("LifespanDecorator", partial(self.lifespan, process=process))
         _check_hook("lifespan", function)
-        lifespan = Lifespan[Any](function)
+        lifespan = Lifespan[Any](function, process=process)
         start, stop = self._lifespans.add(lifespan, self._stop_after_failure)
         self._on_start.append(start)
         self._on_stop.insert(len(self._on_stop) - len(self._lifespans.runners) + 1, stop)
@@ -483,7 +500,9 @@ class Worker:
 
     @property
     def is_stopping(self) -> bool:
-        """Whether the worker has begun to shut down."""
+        """Whether the worker has begun to shut down. A long job can check this, also in a child process."""
+        if self._run is None and worker_import.child_state is not None:
+            return worker_import.child_state.is_stopping
         return self._run is not None and self._run.stopping.is_set()
 
     def stop(self) -> None:
@@ -520,8 +539,12 @@ class Worker:
         bindings = self._select_bindings(queues)
         if self._middlewares:
             refuse_middlewares(handler for binding in bindings for handler in binding.handlers)
-        limits = Limits(self.concurrency, self.total_concurrency, self.processes if processes else 0)
+        replacement = self.max_jobs_per_process, self.max_process_memory_bytes
+        limits = Limits(self.concurrency, self.total_concurrency, self.processes if processes else 0, *replacement)
         self._run = run = WorkerRun(bindings, self.counts, limits, self.grace_seconds)
+        if any(replacement) and processes and not run.has_processes:
+            _log.warning("the limits on the jobs and memory of a process have no effect: no handler runs in a process")
+        on_start = self._lifespans.for_parent(self._on_start) if run.has_processes else self._on_start
         with self._signals(signals), unawaited_coroutines.detection_enabled():
             async with self._health(), self._client.opened() as (client, loop):
                 if not isinstance(self.urls, AsyncClient):
@@ -529,7 +552,7 @@ class Worker:
                     nodes = urls if isinstance(urls, str) else ", ".join(urls)
                     _log.info("working on %s, at %s", ", ".join(binding.queue for binding in bindings), nodes)
                 async with run.context(client, loop, self, self._middlewares, self._on_stop):
-                    await run.serve(self._on_start, until_empty)
+                    await run.serve(on_start, until_empty)
 
     def child_program(self, _keys: Iterable[HandlerKey]) -> ChildProgram:
         """Return the handlers and hooks that a child process needs from this worker.
@@ -589,6 +612,6 @@ class Worker:
 def _check_hook(decorator: str, function: Callable[[], Any]) -> None:
     """Raises TypeError if a hook function requires arguments."""
     try:
-        inspect.signature(function).bind()
+        signature_of(function).bind()
     except TypeError as error:
         raise TypeError(f"@worker.{decorator} decorates a function without parameters: {error}") from None

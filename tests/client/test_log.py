@@ -12,8 +12,8 @@ import pytest
 
 import raftq
 from raftq.client.log import Log
+from raftq.client.worker.processes.child_process import _log_if_record
 from raftq.client.worker.processes.messages import ForwardedLogRecord
-from raftq.client.worker.processes.pool import _log_if_record
 
 FILE = """
 [loggers]

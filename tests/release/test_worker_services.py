@@ -12,7 +12,7 @@ import yaml
 
 from raftq import units
 from raftq.cli.workers.worker import worker
-from raftq.client.worker.processes.pool import CLOSE_SECONDS
+from raftq.client.worker.processes.child_process import CLOSE_SECONDS
 from tests.docs.blocks import ROOT
 
 UNIT = (ROOT / "deploy" / "workers" / "worker.service").read_text()

@@ -33,6 +33,7 @@ from raftq.client.worker.failure_log import one_line
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import HandlerContext
 from raftq.client.worker.metrics import DeliveryCounts
+from raftq.client.worker.processes.messages import JobNotStarted
 from raftq.client.worker.thread_pool import Outcome
 
 #: A list is full when its bodies have this size.
@@ -213,15 +214,16 @@ class BulkQueueRun:
                 message.settle(partial(self._services.handle, message.delivery, _do_nothing))
             self._release([message])
             await _wait_for({message.task})
-            await self._replace_process()
         finally:
             self._calls.release()
             if has_slot:
                 self._services.limit.release()
 
     async def _acquire_slot(self) -> bool:
-        """Wait for a slot of the shared limit. Return False if an isolation begins, which waits for these messages."""
-        while self._services.not_isolating.is_set():
+        """Wait for a slot of the shared limit. Return False if an isolation begins, which waits for these messages,
+        or if the handler has no process.
+        """
+        while self._services.not_isolating.is_set() and not self._cannot_start_process():
             if await self._services.limit.try_acquire():
                 return True
         return False
@@ -262,7 +264,7 @@ class BulkQueueRun:
                 for message in (*call, *splitter.remaining()):
                     message.delivery.take(self._handler.work)
             pauses = await self._call(call, splitter)
-            await self._replace_process()
+            await self._wait_for_process()
             if is_paused := not all(asks_for_group_pause(error) for _, error in pauses):
                 break
             if groups := {message.group for message, _ in pauses}:
@@ -296,6 +298,9 @@ class BulkQueueRun:
             if breaker is not None:
                 breaker.before_job(message.delivery)
         outcomes, error, is_abandoned = await handler.attempt(deliveries, context)
+        if isinstance(error, JobNotStarted):
+            self._release([*call, *splitter.remaining()])
+            return []
         if error is None:
             splitter.on_return(call, has_success=any(outcome.error is None for outcome in outcomes))
         elif splitter.split_by_group(call, error):
@@ -323,13 +328,17 @@ class BulkQueueRun:
 
     def _may_call(self) -> bool:
         processes = self._context.processes
-        # A worker that is stopping does not replace a process that has crashed.
+        # A process that has crashed is not replaced if the worker is stopping, and its replacement may fail to start.
         lacks_process = processes is not None and processes.has(self._handler) and not processes.has_free
         return self._services.not_isolating.is_set() and not lacks_process
 
-    async def _replace_process(self) -> None:
+    def _cannot_start_process(self) -> bool:
+        processes = self._context.processes
+        return processes is not None and processes.has(self._handler) and processes.is_broken
+
+    async def _wait_for_process(self) -> None:
         if self._context.processes is not None and self._context.processes.has(self._handler):
-            await self._context.processes.refill()
+            await self._context.processes.wait_for_free()
 
     def _breaker(self) -> CircuitBreaker | None:
         if not (seconds := self._handler.retries.circuit_breaker_seconds):

@@ -1,5 +1,6 @@
 """Runs a worker's handlers in child processes: `Worker(processes=...)`.
 
-Start with `pool.py`, the worker's side. `child.py` is the main program of each child, `messages.py` is the protocol
-between the two, and `worker_import.py` lets a child find the worker by importing the program again.
+Start with `pool.py`, which starts and replaces the processes. `child_process.py` is the worker's handle of one process,
+and `child.py` is that process's main program. They communicate through `messages.py` and `shared_state.py`.
+`worker_import.py` lets a child find the worker by importing the program again.
 """

@@ -12,6 +12,7 @@ import functools
 import inspect
 import logging
 import os
+import resource
 import signal
 import sys
 import tempfile
@@ -22,6 +23,7 @@ from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from multiprocessing import parent_process
 from multiprocessing.connection import Connection, wait
+from pathlib import Path
 from types import TracebackType
 from typing import IO, Any, cast
 
@@ -37,6 +39,7 @@ from raftq.client.sync import SyncDelivery
 from raftq.client.worker import log_fields, per_job_context, signals, unawaited_coroutines
 from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.kind_routing import select_handler
+from raftq.client.worker.processes import worker_import
 from raftq.client.worker.processes.messages import (
     DeliveryCall,
     DeliveryResult,
@@ -48,6 +51,7 @@ from raftq.client.worker.processes.messages import (
     safe_pickle,
 )
 from raftq.client.worker.processes.pipe import Pipe, encode
+from raftq.client.worker.processes.shared_state import SharedState
 from raftq.client.worker.processes.worker_import import ChildBulkHandler, ChildHandler, WorkerLocation
 from raftq.client.worker.thread_pool import name_of, outcome_of, refuse_lazy
 from raftq.terminals import flush_each_line
@@ -61,7 +65,14 @@ SIGNAL_RETRY_SECONDS = 0.1
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-def run(connection: Connection, location: WorkerLocation, keys: Collection[HandlerKey], log_level: int) -> None:
+def run(
+    connection: Connection,
+    state: SharedState,
+    location: WorkerLocation,
+    keys: Collection[HandlerKey],
+    log_level: int,
+    measures_memory: bool,
+) -> None:
     """Import the program, then run jobs until the worker sends None.
 
     `keys` identify the handlers that this process runs.
@@ -76,6 +87,7 @@ def run(connection: Connection, location: WorkerLocation, keys: Collection[Handl
     if sys.stderr is not None and not faulthandler.is_enabled():
         faulthandler.enable()
     worker = _WorkerPipe(connection)
+    worker_import.child_state = state
     program = None
     try:
         program = location.program(keys)
@@ -89,12 +101,33 @@ def run(connection: Connection, location: WorkerLocation, keys: Collection[Handl
             _call_stop_hooks(program.on_stop)
         worker.send(RemoteError.of(error))
         return
-    worker.send(None)
+
+    def report(result: JobResult | None) -> None:
+        if measures_memory:
+            state.memory_bytes = _resident_bytes()
+        worker.send(result)
+
+    report(None)
     with unawaited_coroutines.detection_enabled():
-        while (fields := worker.receive()) is not None:
-            job = Job.unflatten(fields)
-            worker.send(_run_job(program.handlers[job.key], job, worker))
+        while (job := _next_job(worker, state)) is not None:
+            report(_run_job(program.handlers[job.key], job, worker))
     _call_stop_hooks(program.on_stop)
+    worker.send(None)
+
+
+def _next_job(worker: _WorkerPipe, state: SharedState) -> Job | None:
+    worker.wait_for_data()
+    state.has_job = True  # before the job is read, since its size alone may crash this process
+    fields = worker.receive()
+    return None if fields is None else Job.unflatten(fields)
+
+
+def _resident_bytes() -> int:
+    """Return the resident memory of this process. Where the OS has no /proc, return its peak so far."""
+    try:
+        return int(Path("/proc/self/statm").read_bytes().split()[1]) * resource.getpagesize()
+    except OSError:
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
 def _detach_from_terminal() -> None:
@@ -277,6 +310,10 @@ class _WorkerPipe:
                 self._pipe.write_all(data)
             finally:
                 fcntl.lockf(lock_file, fcntl.LOCK_UN)
+
+    def wait_for_data(self) -> None:
+        if not self._pipe.has_data:
+            self._pipe.read_some()  # blocks, since this end of the pipe is in blocking mode
 
     def receive(self) -> Any:
         return self._pipe.receive()

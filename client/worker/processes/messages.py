@@ -143,6 +143,13 @@ class JobCrashed(Exception):
     """The process of a handler exited before the handler returned."""
 
 
+class JobNotStarted(BaseException):
+    """No process was there to take the job, so its message is released without a failure.
+
+    Like CancelledError, it passes through the `except Exception` of a middleware.
+    """
+
+
 class NotStarted(RuntimeError):
     """A child process exited before it was ready to run handlers."""
 

@@ -1,61 +1,48 @@
 """A pool of child processes that run handlers, so that jobs can use all cores, and a crash affects only its own
 message.
 
-Each process handles one message at a time. A thread of the worker waits for the process, executes the handler's calls
-on its delivery, and passes on its log records. A process that exits or is killed is replaced before the worker leases
-another message for it.
-
-Handing a job to a thread costs more than a short job itself. So the event loop sends the job and waits briefly, and a
-thread takes over only if the process does anything other than complete the job without a result.
+The pool's concurrency limit has one slot for each process that is ready or runs a job. A process that dies or is due
+for replacement takes its slot with it, and its successor starts in the background. So the worker leases no message for
+a process that does not exist, and neither a job nor a settlement waits for a start.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
-import multiprocessing
-import os
-import signal
-from collections.abc import Callable, Mapping
+from collections import Counter
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
-from multiprocessing import resource_tracker
-from time import monotonic
-from typing import Any
+from contextvars import copy_context
+from functools import partial
+from typing import Any, NamedTuple
 
-from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import WorkSpec
-from raftq.client.encoding import tracing
 from raftq.client.log import Log
+from raftq.client.worker.concurrency_limit import ConcurrencyLimit
 from raftq.client.worker.delivery import HandlerDelivery
-from raftq.client.worker.processes import child
-from raftq.client.worker.processes.messages import (
-    DeliveryCall,
-    DeliveryResult,
-    ForwardedLogRecord,
-    HandlerKey,
-    Job,
-    JobCrashed,
-    JobResult,
-    NotStarted,
-    RemoteError,
-    safe_unpickle,
-)
-from raftq.client.worker.processes.pipe import Pipe, encode
-from raftq.client.worker.processes.worker_import import NAME, ProgramWorker, WorkerLocation
-from raftq.client.worker.shared_timer import SharedTimer
+from raftq.client.worker.processes.child_process import CLOSE_SECONDS, LIVENESS_CHECK_SECONDS, ChildProcess
+from raftq.client.worker.processes.messages import HandlerKey, JobNotStarted
+from raftq.client.worker.processes.worker_import import ProgramWorker, WorkerLocation
 from raftq.client.worker.thread_pool import ThreadPool
 
-#: Interval between checks that a child process is still alive. EOF on its pipe is not enough, since programs that it
-#: started may hold the pipe open.
-LIVENESS_CHECK_SECONDS = 1.0
-#: How long the worker waits for a child process to exit.
-CLOSE_SECONDS = 5.0
-#: Delay before another attempt to start a replacement process.
-PAUSE_SECONDS = 1.0
+#: Initial and maximum delay before another attempt to start a replacement. The delay doubles each time.
+PAUSE_SECONDS, PAUSE_SECONDS_MAX = 1.0, 30.0
+#: A replacement is killed if its start takes START_SECONDS longer than START_FACTOR times the slowest start so far.
+#: The first processes have no such timeout: nothing is leased yet, and nothing shows how long they need.
+START_SECONDS, START_FACTOR = 60.0, 3
 
-_NO_RESULT = encode(None)
+_MIB = 1024 * 1024
 
 _log = Log("raftq.worker")
+
+
+class PoolSettings(NamedTuple):
+    processes: int
+    #: A process is replaced after this many jobs, or if it has more memory than this after a job. None: no limit.
+    max_jobs: int | None
+    max_memory_bytes: int | None
+    #: How long a process that is replaced may run its shutdown hooks.
+    grace_seconds: float
 
 
 class ProcessPool:
@@ -63,6 +50,7 @@ class ProcessPool:
 
     worker: the worker, which must be a global variable of the program.
     keys: the handlers that run in processes.
+    limit: a limit without slots. Callers of `call` hold one of the slots that the pool adds.
     stopping: set when the worker leases no more messages.
     """
 
@@ -71,15 +59,30 @@ class ProcessPool:
         threads: ThreadPool,
         worker: ProgramWorker,
         keys: Mapping[Any, HandlerKey],
-        count: int,
+        settings: PoolSettings,
+        limit: ConcurrencyLimit,
         stopping: asyncio.Event,
     ) -> None:
-        self._threads, self._location, self._keys = threads, WorkerLocation.of(worker), keys
-        self._count, self._stopping = count, stopping
-        self._free: list[_Process] = []
-        self._all: set[_Process] = set()
-        #: The tasks that are currently waiting, in a thread, for a child process.
-        self._uses: set[asyncio.Task[Any]] = set()
+        self._create: Callable[[], ChildProcess] = partial(
+            ChildProcess, threads, WorkerLocation.of(worker), set(keys.values()), settings.max_memory_bytes is not None
+        )
+        self._keys, self._settings, self._limit, self._stopping = keys, settings, limit, stopping
+        self._starting: set[ChildProcess] = set()
+        #: Each process that is free or runs a job -> the number of jobs that it has run.
+        self._ready: dict[ChildProcess, int] = {}
+        self._free: list[ChildProcess] = []
+        self._watcher: asyncio.Task[None] | None = None
+        #: The tasks that start, close and replace processes.
+        self._tasks: set[asyncio.Task[None]] = set()
+        #: The context variables of these tasks, which must not inherit those of the job that has started them.
+        self._variables = copy_context()
+        #: Set after `stopping`, or by `stop_processes`. From then on, no process starts and no slot is removed.
+        self._stopped = asyncio.Event()
+        self._changed = asyncio.Event()
+        self._has_start_failed = False
+        self._slowest_start_seconds = 0.0
+        #: Number of processes that were taken out of the pool, by reason: died, jobs or memory.
+        self.replacements: Counter[str] = Counter()
 
     def has(self, handler: Any) -> bool:
         return handler in self._keys
@@ -88,282 +91,177 @@ class ProcessPool:
     def has_free(self) -> bool:
         return bool(self._free)
 
+    @property
+    def ready_count(self) -> int:
+        return len(self._ready)
+
+    @property
+    def is_broken(self) -> bool:
+        """Whether the pool has no process, and its last attempt to start one has failed."""
+        return self._has_start_failed and not self._ready
+
     async def start(self) -> None:
         """Start all processes. Raises the exception with which the program failed in a child, or NotStarted."""
-        await asyncio.gather(*[self._start_one() for _ in range(self._count)])
-
-    async def refill(self) -> None:
-        """Start new processes to replace those that have exited."""
-        while len(self._all) < self._count and not self._stopping.is_set():
-            try:
-                await self._start_one()
-            except Exception as error:
-                _log.warning("cannot start a process for handlers, retrying: %s", error)
-                await asyncio.sleep(PAUSE_SECONDS)
+        self._watcher = asyncio.create_task(self._watch())
+        await asyncio.gather(*[self._run_task(self._start_one()) for _ in range(self._settings.processes)])
 
     async def call(self, handler: Any, delivery: HandlerDelivery | list[HandlerDelivery], work: WorkSpec) -> Any:
         """Run the handler in a free process and return its result.
 
-        Raises the handler's exception, or JobCrashed. Cancelling this call kills the process.
+        Raises the handler's exception, JobCrashed or JobNotStarted. Cancelling this call kills the process.
         """
-        attributes = list(map(_attributes, delivery)) if isinstance(delivery, list) else _attributes(delivery)
-        unsent: bytes | memoryview = encode(
-            Job(self._keys[handler], attributes, tracing.outgoing_attributes(), work).flatten()
-        )
+        if not self._free:  # a process has died since the caller got its slot
+            raise JobNotStarted
         process = self._free.pop()
-        if not process.is_alive:  # the process was killed while it was idle
-            process.watcher.stop()
-            self._all.discard(process)
-            await self._start_one()
-            process = self._free.pop()
-        # A job with a timeout always gets a thread, which reports the job's end even while the event loop is blocked.
-        if work.timeout_seconds is None and not (unsent := process.send_some(unsent)):
+        try:
+            return await process.run(self._keys[handler], delivery, work)
+        finally:
+            self._after_job(process)
+
+    async def wait_for_free(self) -> None:
+        """Wait until a process is free, a start has failed or timed out, or the worker stops.
+
+        For a caller that keeps its slot for another call, although its process may be gone.
+        """
+        while not self._free and not self._has_start_failed and not self._stopped.is_set():
+            self._changed.clear()
+            await self._changed.wait()
+
+    async def stop_processes(self) -> None:
+        """Wait until the idle processes have run their shutdown hooks, and kill the others.
+
+        As for the worker's own hooks, there is no timeout. Cancelling this call kills all processes.
+        """
+        self._stop()
+        if self._watcher is not None:
+            self._watcher.cancel()
+        for process in self._starting.union(self._ready).difference(self._free):
+            process.kill()
+        for process in list(self._ready):
+            self._remove(process)
+            self._run_task(process.close())
+        try:
+            await self._wait_for_tasks()
+        except asyncio.CancelledError:
+            for task in self._tasks:
+                task.cancel()
+            await self._wait_for_tasks()
+            raise
+
+    async def _wait_for_tasks(self) -> None:
+        while self._tasks:
+            await asyncio.wait(self._tasks)
+
+    def _run_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work, context=self._variables.copy())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    async def _watch(self) -> None:
+        """Replace the processes that die while they are idle, until the worker stops."""
+        while not await _is_set_within(self._stopping, LIVENESS_CHECK_SECONDS):
+            for process in [each for each in self._free if not each.is_alive]:
+                self._replace(process, "died")
+        self._stop()
+
+    def _stop(self) -> None:
+        if not self._stopped.is_set():
+            self._stopped.set()
+            self._changed.set()
+            for process in self._starting.union(self._ready):
+                process.announce_stop()
+            # The tasks that wait for a slot must get one, to find that their consumers are closed.
+            for _ in range(self._settings.processes - len(self._ready)):
+                self._limit.release()
+
+    def _after_job(self, process: ChildProcess) -> None:
+        if process not in self._ready:  # `stop_processes` has taken over
+            return
+        self._ready[process] += 1
+        if not process.is_usable:
+            self._replace(process, "died")
+        elif self._stopping.is_set() or (reason := self._exceeded_limit(process)) is None:
+            self._free.append(process)
+            self._changed.set()
+        else:
+            self._replace(process, reason)
+
+    def _exceeded_limit(self, process: ChildProcess) -> str | None:
+        jobs, limit = self._ready[process], self._settings.max_memory_bytes
+        if limit is not None and (used := process.memory_bytes) > limit:
+            _log.info("replacing a handler process, which uses %d MiB after %d jobs", used // _MIB, jobs)
+            return "memory"
+        return "jobs" if jobs == self._settings.max_jobs else None
+
+    def _remove(self, process: ChildProcess) -> None:
+        del self._ready[process]
+        if process in self._free:
+            self._free.remove(process)
+        if not self._stopped.is_set():
+            self._limit.remove_slot()
+
+    def _replace(self, process: ChildProcess, reason: str) -> None:
+        self._remove(process)
+        self.replacements[reason] += 1
+        self._run_task(self._close_and_restart(process))
+
+    async def _close_and_restart(self, process: ChildProcess) -> None:
+        # The old process exits first, since the machine or its GPU may have no memory for both.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._settings.grace_seconds + CLOSE_SECONDS):
+                await process.close()
+        pause_seconds, start_seconds = PAUSE_SECONDS, START_SECONDS + START_FACTOR * self._slowest_start_seconds
+        while not self._stopping.is_set() and not self._stopped.is_set():
+            timeout = asyncio.timeout(start_seconds)
             try:
-                is_done = await process.watcher.completes_soon()
-            except asyncio.CancelledError:
-                process.kill()
-                with suppress(Exception):  # wait until the process has exited
-                    await self._use(process, process.work, b"", delivery)
-                raise
-            if is_done:
-                self._free.append(process)
-                return None
-        return await self._use(process, process.work, unsent, delivery)
+                async with timeout:
+                    await self._start_one()
+                return
+            except Exception as error:
+                if self._stopped.is_set():
+                    return
+                failure = f"{type(error).__name__}: {error}"
+            if timeout.expired():
+                failure, start_seconds = f"it was not ready after {start_seconds:.0f} s", start_seconds * 2
+            self._has_start_failed = True
+            self._changed.set()
+            effect = "" if self._ready else ". Until one starts, the worker takes no messages for them"
+            _log.error("cannot start a process for handlers, retrying in %g s: %s%s", pause_seconds, failure, effect)
+            await _is_set_within(self._stopped, pause_seconds)
+            pause_seconds = min(pause_seconds * 2, PAUSE_SECONDS_MAX)
 
     async def _start_one(self) -> None:
-        process = _Process(self._location, set(self._keys.values()))
-        self._all.add(process)
-        await self._use(process, process.start)
-
-    async def _use(self, process: _Process, function: Callable[..., Any], *args: Any) -> Any:
-        """Call a blocking method of the process in a thread.
-
-        Afterwards the process returns to the pool, if it is still usable.
-        """
-        process.watcher.stop()
-        using = asyncio.create_task(self._threads.call(function, *args))
-        self._uses.add(using)
-        using.add_done_callback(self._on_call_done)
+        now = asyncio.get_running_loop().time
+        process, began = self._create(), now()
+        self._starting.add(process)
         try:
-            await asyncio.wait([using])
-            return using.result()
-        except asyncio.CancelledError:
+            await process.start()
+            if self._stopped.is_set():  # nothing will use the process
+                self._run_task(process.close())
+                return
+        except BaseException:
             process.kill()
-            await asyncio.wait([using])
+            self._run_task(process.close())
             raise
         finally:
-            if process.is_free:
-                self._free.append(process)
-            else:
-                process.kill()
-                self._all.discard(process)
-
-    def _on_call_done(self, using: asyncio.Task[Any]) -> None:
-        self._uses.discard(using)
-        if not using.cancelled():
-            using.exception()  # retrieve the exception, so that asyncio does not log it if nobody awaits the task
-
-    async def close(self) -> None:
-        """Stop all processes. Busy processes are killed."""
-        for process in self._all.difference(self._free):
-            process.kill()
-        if self._uses:
-            await asyncio.wait(self._uses)
-        for process in self._free:
-            process.watcher.stop()
-        await asyncio.gather(*[self._threads.call(process.close) for process in self._free])
+            self._starting.discard(process)
+        self._slowest_start_seconds = max(self._slowest_start_seconds, now() - began)
+        if self._has_start_failed:
+            _log.info("a process for handlers has started again")
+        if (limit := self._settings.max_memory_bytes) is not None and process.memory_bytes > limit:
+            _log.warning_once(
+                f"a new handler process already uses more than its limit of {limit // _MIB} MiB, so it is replaced "
+                "after each job: raise max_process_memory_bytes or --max-process-memory"
+            )
+        self._has_start_failed, self._ready[process] = False, 0
+        self._free.append(process)
+        self._changed.set()
+        self._limit.release()
 
 
-class _PipeWatcher:
-    """Lets the event loop wait for the end of a job. Call `stop` before a thread uses the pipe.
-
-    The reader outlives a job, since adding it for each job would be slow.
-    """
-
-    def __init__(self, pipe: Pipe) -> None:
-        self._pipe, self._loop = pipe, asyncio.get_running_loop()
-        self._waiter: asyncio.Future[None] | None = None
-        self._timer = SharedTimer()
-        self._is_reading = False
-
-    async def completes_soon(self) -> bool:
-        """Return True if the job completes without a result, and False as soon as the process sends anything else or
-        exits, or after at most SHORT_WAIT_SECONDS.
-        """
-        if not self._pipe.has_data:
-            if not self._is_reading:
-                self._is_reading = True
-                self._loop.add_reader(self._pipe.fd, self._on_readable)
-            self._waiter = self._timer.future()
-            await self._waiter
-        return self._pipe.skip(_NO_RESULT)
-
-    def stop(self) -> None:
-        if self._is_reading:
-            self._is_reading = False
-            self._loop.remove_reader(self._pipe.fd)
-
-    def _on_readable(self) -> None:
-        if self._waiter is None or self._waiter.done():
-            self.stop()  # the process is idle, so leave the data for the next job
-            return
-        with suppress(EOFError, OSError):  # the thread that takes over gets the error again
-            self._pipe.read_some()
-        self._waiter.set_result(None)
-
-
-class _Process:
-    """The worker's handle of one child process. `start`, `work` and `close` block."""
-
-    def __init__(self, location: WorkerLocation, keys: set[HandlerKey]) -> None:
-        spawn = multiprocessing.get_context("spawn")  # a fork would copy the worker's locks and connections
-        connection, self._child_connection = spawn.Pipe()
-        self._pipe = Pipe(connection)
-        os.set_blocking(self._pipe.fd, False)
-        self.watcher = _PipeWatcher(self._pipe)
-        arguments = self._child_connection, location, keys, logging.root.level
-        self._process = spawn.Process(target=child.run, args=arguments, name=NAME)
-        self._is_ready = self._is_killed = False
-
-    @property
-    def is_free(self) -> bool:
-        return self._is_ready and not self._is_killed
-
-    @property
-    def is_alive(self) -> bool:
-        return self._process.is_alive()
-
-    def start(self) -> None:
-        """Start the process, and wait until it has imported the program and run its `on_start` hooks.
-
-        Raises their exceptions, or NotStarted.
-        """
-        # Start multiprocessing's resource tracker before blocking the signals below. In Python 3.11, starting the
-        # tracker unblocks signals.
-        resource_tracker.ensure_running()
-        # Block the stop signals while the child starts. It inherits this signal mask, and unblocks them once it has
-        # installed its signal handlers.
-        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, child.STOP_SIGNALS)
-        try:
-            self._process.start()
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
-            self._child_connection.close()
-        if self._is_killed:
-            self.kill()
-        try:
-            found = self._receive()
-        except JobCrashed as error:
-            line = f"while it started, {error}"
-            if (self._process.exitcode or 0) >= 0:  # the process exited by itself, and was not killed by a signal
-                line += '. If it has printed no other reason, start the worker below `if __name__ == "__main__":`'
-            raise NotStarted(line) from None
-        if isinstance(found, RemoteError):
-            raise found.error()
-        self._is_ready = True
-
-    def send_some(self, job: bytes | memoryview) -> bytes | memoryview:
-        """Send as much of an encoded job as the pipe takes at once, and return the rest."""
-        try:
-            return self._pipe.write_some(job)
-        except OSError:  # `work` gets the error again
-            return job
-
-    def work(self, unsent: bytes | memoryview, delivery: HandlerDelivery | list[HandlerDelivery]) -> Any:
-        """Send the rest of an encoded job to the process, and return the handler's result.
-
-        Raises the handler's exception, or JobCrashed.
-        """
-        self._is_ready, deliveries = False, delivery if isinstance(delivery, list) else [delivery]
-        if unsent:
-            self._send(unsent)
-        while isinstance(message := self._receive(), DeliveryCall):
-            self._send(encode(_call_delivery_method(message, deliveries[message.position])))
-        self._is_ready = True
-        for each in deliveries:
-            each.finish()
-        result: JobResult | None = message
-        if result is None:
-            return None
-        if result.failure is not None:
-            raise result.failure.error()
-        return safe_unpickle(result.value)
-
-    def _send(self, data: bytes | memoryview) -> None:
-        try:
-            self._pipe.write_all(data)
-        except OSError:
-            raise self._crashed() from None
-
-    def _receive(self) -> Any:
-        """Return the next message from the child. Log records that arrive first are logged."""
-        try:
-            while True:
-                if self._pipe.wait(LIVENESS_CHECK_SECONDS):
-                    if not _log_if_record(message := self._pipe.receive()):
-                        return message
-                elif not self._process.is_alive() and not self._pipe.wait(0.0):
-                    raise EOFError
-        except (EOFError, OSError):
-            raise self._crashed() from None
-
-    def _crashed(self) -> JobCrashed:
-        self._kill_group()  # also kill any programs that the handler has started
-        self._process.join(CLOSE_SECONDS)
-        code = self._process.exitcode
-        if code is None or code >= 0:
-            return JobCrashed(f"the process of the handler ended with exit code {code}")
-        memory = ", perhaps because memory ran out" if code == -signal.SIGKILL else ""
-        return JobCrashed(f"the process of the handler was killed by {signal.Signals(-code).name}{memory}")
-
-    def kill(self) -> None:
-        """Kill the process and the programs that it has started."""
-        self._is_killed = True
-        if self._process.pid is not None and self._process.is_alive():
-            self._kill_group()
-            self._process.kill()
-
-    def _kill_group(self) -> None:
-        assert self._process.pid is not None
-        with suppress(OSError):  # the process group does not exist yet, or no longer exists
-            os.killpg(self._process.pid, signal.SIGKILL)
-
-    def close(self) -> None:
-        """Tell the process to run its `on_stop` hooks and exit. Kill it if that takes longer than CLOSE_SECONDS."""
-        until = monotonic() + CLOSE_SECONDS
-        with suppress(OSError, EOFError):
-            self._pipe.send(None)
-            while self._pipe.wait(max(until - monotonic(), 0.0)):
-                _log_if_record(self._pipe.receive())
-        self._process.join(max(until - monotonic(), 0.0))
-        self.kill()
-
-
-def _attributes(delivery: HandlerDelivery) -> Mapping[str, Any]:
-    return {
-        name: value
-        for name, value in vars(delivery).items()
-        if (name[0] != "_" and name != "place") or name == "_failed"
-    }
-
-
-def _log_if_record(message: Any) -> bool:
-    """If the message from the child is a log record, log it. Return whether it was one."""
-    if not isinstance(message, ForwardedLogRecord):
-        return False
-    record = logging.makeLogRecord(message.record)
-    logger = logging.getLogger(record.name)
-    if (Log(record.name) if record.name.startswith("raftq.") else logger).isEnabledFor(record.levelno):
-        handled = logging.getLogger(message.handled_by).parent if message.handled_by else None
-        (handled or logger).handle(record)
-    return True
-
-
-def _call_delivery_method(call: DeliveryCall, delivery: HandlerDelivery) -> DeliveryResult:
-    """Execute a delivery method, such as `ack`, on behalf of a handler in a child process."""
-    delivery.was_called = True
-    try:
-        value = delivery.call_method(getattr(Delivery, call.method), call.arguments, call.options)
-    except Exception as error:
-        return DeliveryResult(None, RemoteError.of(error), delivery.settling)
-    return DeliveryResult(value, None, delivery.settling)
+async def _is_set_within(event: asyncio.Event, seconds: float) -> bool:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await event.wait()
+    return event.is_set()

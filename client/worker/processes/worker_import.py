@@ -6,14 +6,19 @@ import importlib
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import ModuleType
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.kind_routing import KindHandler
 from raftq.client.worker.processes.messages import HandlerKey, JobResult
 
+if TYPE_CHECKING:  # slow to import, and few workers use processes
+    from raftq.client.worker.processes.shared_state import SharedState
+
 #: The `multiprocessing` name of all handler processes.
 NAME = "raftq-handlers"
+#: In a handler process, what it shares with the running worker. None in all other processes.
+child_state: SharedState | None = None
 
 
 class ChildHandler(KindHandler, Protocol):
