@@ -23,8 +23,8 @@ from raftq import text_files
 from raftq.api.http import token_format
 from raftq.api.http.response_schemas import Action
 from raftq.node.secret_file import UnusableFile, is_stream
+from raftq.queues import versions
 from raftq.queues.commands import CreateToken, Grant
-from raftq.queues.features.tokens import FIRST_TOKENS_UNLIMITED_VERSION
 from raftq.queues.replies import Refused
 from raftq.replication.replica import ChangeRefused, NotLeader, OutcomeUnknown, Replica, ReplicaError
 
@@ -179,6 +179,6 @@ class FirstTokens:
 
 
 def _refusal_reason(reply: Refused, version: int) -> str:
-    if reply.reason == "conflict" and version < FIRST_TOKENS_UNLIMITED_VERSION:
+    if reply.reason == "conflict" and version < versions.UNLIMITED_FIRST_TOKENS:
         return "the cluster has too many tokens or first tokens: upgrade all nodes, then these limits no longer apply"
     return reply.detail

@@ -13,6 +13,7 @@ from typing import Final
 
 import msgspec
 
+from raftq.queues import versions
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.replication import commands, entries
 from raftq.replication.commands import Retry, UnknownCommand
@@ -28,8 +29,6 @@ from raftq.storage.write_overlay import Overlay
 #: An entry of the log: (content, index, term).
 Entry = tuple[bytes, int, int]
 
-#: From this machine version on, every member responds to a command only after its whole entry was applied.
-_REPLIES_AFTER_ENTRY_VERSION: Final = 13
 #: The changes in memory are written to the working copy when they reach this size.
 _PENDING_BYTES_MAX: Final = 32 * 1024 * 1024
 
@@ -87,7 +86,7 @@ class Replay:
         """
         content, index, term = raised.entry
         clocks, encoded = entries.decode(content, 1)
-        answered = raised.position if raised.version < _REPLIES_AFTER_ENTRY_VERSION else 0
+        answered = raised.position if raised.version < versions.REPLIES_AFTER_ENTRY else 0
 
         def prefix(count: int) -> list[Entry]:
             return [(entries.encode(clocks, [bytes(data) for data in encoded[:count]], REGULAR), index, term)]

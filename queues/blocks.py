@@ -12,7 +12,7 @@ block sparse only sets a timer, and an `Expire` step compacts the block if it st
 
 A large message has a block of its own. Most commands need only the block's *outline*: the bytes before the body, with
 the size, the enqueue time and the group key. So a `LargeBlock` holds only the outline, and reads the body on demand.
-From `OUTLINES_VERSION` on, the outline is also stored as a record, because a checksum cannot verify a part of a record.
+From `versions.OUTLINES` on, the outline is also stored as a record, because a checksum cannot verify part of a record.
 
 Small enqueues of one log entry are buffered in memory and coalesced into one block. Bitmaps are buffered too, because
 they would otherwise be written repeatedly. Both are flushed at the end of the entry, or earlier if another command
@@ -32,7 +32,7 @@ from itertools import chain, islice, product
 
 import msgspec
 
-from raftq.queues import keys, message_format
+from raftq.queues import keys, message_format, versions
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.records import Cluster, Head, MessagePosition, MessageRange, decode_bits
 from raftq.queues.timer_index import TimerIndex
@@ -42,12 +42,8 @@ from raftq.replication.state_machine import Tables
 #: Table: (queue, priority, sequence number, table of the block) -> the block's value up to the body of its message.
 OUTLINE = keys.table(b"\xca", cleanup_order=202)
 
-#: From this machine version on, a block with a single message of more than `OUTLINED_BYTES` gets a record in OUTLINE.
-OUTLINES_VERSION = 16
+#: A block with a single message of more than this size gets a record in OUTLINE.
 OUTLINED_BYTES = 32 * 1024
-#: From this machine version on, sparse blocks are compacted, and the cluster-wide counters keep the totals of deleted
-#: queues.
-COMPACTION_VERSION = 2
 #: A larger enqueue gets a block of its own: coalescing it with others would cost more than the record that it saves.
 COALESCE_BYTES_MAX = 4096
 #: Delay before a sparse block (a record whose messages are mostly removed) is compacted. The due time is rounded down
@@ -308,7 +304,11 @@ class BlockStore:
     def store(self, table: bytes, queue: int, priority: int, first: int, blob: bytes, enqueued_at_ms: int) -> None:
         key, value = keys.position_key(table, queue, priority, first), encode_block(enqueued_at_ms, blob)
         self._txn.put(key, value)
-        if len(value) > OUTLINED_BYTES and self._cluster.version >= OUTLINES_VERSION and (outline := outline_of(value)):
+        if (
+            len(value) > OUTLINED_BYTES
+            and self._cluster.version >= versions.OUTLINES
+            and (outline := outline_of(value))
+        ):
             self._txn.put(outline_key(key), outline)
         elif len(value) > _LARGE_BYTES:
             self._compute_stats(key, Block(value))
@@ -332,7 +332,7 @@ class BlockStore:
         """Write all buffered blocks and bitmaps to the tables."""
         for queue in list(self.open):
             self.close(queue)
-        compaction_enabled = self._cluster.version >= COMPACTION_VERSION
+        compaction_enabled = self._cluster.version >= versions.COMPACTION
         for position, (bits, count, before) in self._dirty_bitmaps.items():
             key = keys.position_key(keys.REMOVED, *position)
             self._txn.put(key, bits.to_bytes((count + 7) // 8, "little"))

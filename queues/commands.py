@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Final, get_args
 
 import msgspec
 
-from raftq.queues.blocks import COMPACTION_VERSION
 from raftq.queues.command_base import (
     HANDLERS,
     TOO_EARLY,
@@ -35,7 +34,7 @@ from raftq.queues.features.control_commands import DigestTaken
 from raftq.queues.features.copied_progress import CopiedProgress
 from raftq.queues.features.expiry_reasons import ExtendWithReason
 from raftq.queues.features.groups.fair_queues import NackToTail
-from raftq.queues.features.groups.fifo_redelivery import AWS_VERSION, LeaseGroups, LeaseGroupsBy
+from raftq.queues.features.groups.fifo_redelivery import LeaseGroups, LeaseGroupsBy
 from raftq.queues.features.groups.group_pauses import PauseGroup
 from raftq.queues.features.ids_after_restore import SkipIds
 from raftq.queues.features.late_lease_extension import DeliveredMessage, ExtendLate
@@ -60,7 +59,7 @@ from raftq.queues.features.schedules.schedules import (
     ScheduleKey,
     Tick,
 )
-from raftq.queues.features.tokens import READ_VERSION, CreateToken, Grant, RevokeToken, Scope, required_version
+from raftq.queues.features.tokens import CreateToken, Grant, RevokeToken, Scope, required_version
 from raftq.queues.features.topics.durable_subscriptions import SubscribeDurable
 from raftq.queues.features.topics.publishing import Publish, PublishStripped, PublishWithOptions
 from raftq.queues.features.topics.topics import (
@@ -96,6 +95,7 @@ from raftq.queues.leases import (
 from raftq.queues.queue_lifecycle import DefineQueue, DeleteQueue
 from raftq.queues.receipt_checks import CheckedSlots
 from raftq.queues.records import MAX_FAILURES, Backoff, QueueKey, QueueSettings
+from raftq.queues.versions import VERSION_MAX
 from raftq.replication.commands import Control, UnknownCommand
 
 #: The lease commands that carry the name of their worker.
@@ -118,11 +118,6 @@ Command = QueueCommand | Guarded | Control
 #: All command classes.
 COMMANDS: Final[tuple[type[Any], ...]] = (*tagged_subclasses(QueueCommand), *get_args(Control))
 TAGS: Final[dict[type[Any], int]] = {kind: kind.__struct_config__.tag for kind in COMMANDS}
-
-#: The highest machine version that this code supports. The command `SetVersion` switches all nodes to a version at the
-#: same log index. To change a rule, apply the new rule only from a new version on: until the switch, nodes with old and
-#: new code must write identical tables. A node that does not support the version stops.
-VERSION_MAX: Final = 16
 
 _decoder = msgspec.msgpack.Decoder[Command](union_of_subclasses(QueueCommand) | Guarded | Control)
 
@@ -151,7 +146,7 @@ def check_declarations(kinds: tuple[type[Any], ...] = COMMANDS) -> None:
         if is_versioned and not kind.feature_name and kind.__base__ is QueueCommand:
             raise TypeError(f"{kind.__name__} must say what it is needed for, or extend an older command")
         if is_versioned and kind.since > VERSION_MAX:
-            raise TypeError(f"{kind.__name__} needs machine version {kind.since}: raise VERSION_MAX")
+            raise TypeError(f"{kind.__name__} needs machine version {kind.since}: raise versions.VERSION_MAX")
 
 
 check_declarations()

@@ -12,8 +12,7 @@ from itertools import compress, count, takewhile
 from operator import add, attrgetter, ne, sub
 from struct import Struct
 
-from raftq.queues import keys, records
-from raftq.queues.blocks import COMPACTION_VERSION
+from raftq.queues import keys, records, versions
 from raftq.queues.records import Cluster, QueueRecord
 from raftq.replication.state_machine import Tables
 
@@ -87,7 +86,7 @@ class Counters:
     def on_delete(self, queue: QueueRecord) -> None:
         self.on_change(queue)
         gone = self._in_sums.pop(queue.key)
-        stays = _TOTALS_OFFSET if self._cluster.version >= COMPACTION_VERSION else None
+        stays = _TOTALS_OFFSET if self._cluster.version >= versions.COMPACTION else None
         removed = [*gone[:stays], *[0] * (0 if stays is None else len(TOTALS))]
         self._cluster.sums = list(map(sub, self._cluster.sums, removed))
         for _, totals in self._buckets:

@@ -11,7 +11,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from raftq.queues import keys, records
+from raftq.queues import keys, records, versions
 from raftq.queues.command_base import Reply, decode_reply
 from raftq.queues.records import MessagePosition, QueueRecord
 from raftq.queues.reply_cache import CachedReply
@@ -23,7 +23,6 @@ IdempotentCommand = Any
 #: Reserved two-character prefix of a dedup id -> the feature that decides for how long such ids count as duplicates,
 #: instead of the queue's dedup window. Clients cannot send these prefixes, and older machine versions ignore them.
 ID_OWNERS: Final[dict[str, type[DedupIdOwner]]] = {}
-_ID_OWNERS_VERSION: Final = 10
 #: Tests by which features free a dedup id before its window ends. Each receives the position of the id's message.
 FREED_ID_TESTS: Final[list[Callable[[State, MessagePosition], bool]]] = []
 
@@ -66,7 +65,7 @@ def effective_ids(state: State, queue: QueueRecord, dedup_ids: list[str | None] 
 
 def _id_owner(state: State, dedup_id: str) -> DedupIdOwner | None:
     kind = ID_OWNERS.get(dedup_id[:2])
-    return None if kind is None or state.cluster.version < _ID_OWNERS_VERSION else state.component(kind)
+    return None if kind is None or state.cluster.version < versions.DEDUP_ID_OWNERS else state.component(kind)
 
 
 def find_original(state: State, meta: Meta, queue: QueueRecord, dedup_id: str) -> DedupRecord | None:

@@ -26,7 +26,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator
 
-from raftq.queues import dedup, keys, leases, records, reply_cache, retries
+from raftq.queues import dedup, keys, leases, records, reply_cache, retries, versions
 from raftq.queues.command_base import Effect, QueueCommand, Reply, handles, ready_effects
 from raftq.queues.lease_selection import LeaseSelection
 from raftq.queues.records import LeaseRecord, MessageRange, QueueRecord
@@ -38,9 +38,8 @@ from raftq.replication.state_machine import Meta
 #: to records in general, the second to the records of expired leases.
 READ_BYTES_PER_UNIT = 2048
 LEASE_BYTES_PER_UNIT = 1024
-#: From this machine version on, a step ends once the messages whose timers it has handled reach `READ_BYTES_MAX`.
-#: Features may read each of them, for example for its group key. The last lease or range may exceed the limit.
-BYTE_LIMITS_VERSION = 16
+#: From `versions.STEP_SIZES` on, a step ends once the messages whose timers it has handled reach this size. Features
+#: may read each of them, for example for its group key. The last lease or range may exceed the limit.
 READ_BYTES_MAX = 16 * 1024 * 1024
 #: Dead-letter reason of messages past retention. Finding their age requires reading them, so they count against the
 #: byte budget even if there is no dead-letter queue to copy them to.
@@ -89,7 +88,7 @@ class ExpiryStep:
         self.bytes_budget = retries.MOVED_BYTES_MAX
         #: Remaining budget in bytes for messages that stay in their queue. It counts their sizes and not the actual
         #: reads, which depend on each node's caches.
-        self.read_budget = READ_BYTES_MAX if state.cluster.version >= BYTE_LIMITS_VERSION else sys.maxsize
+        self.read_budget = READ_BYTES_MAX if state.cluster.version >= versions.STEP_SIZES else sys.maxsize
         self.result = Expired(0, 0, 0, more=False)
         #: Queue number -> (queue, its number of leasable messages before this `Expire` command), for each queue that
         #: the command has changed, in order. Long polls are woken if the number has grown.

@@ -14,7 +14,7 @@ from typing import ClassVar
 
 import msgspec
 
-from raftq.queues import keys, records, retries
+from raftq.queues import keys, records, retries, versions
 from raftq.queues.blocks import Block
 from raftq.queues.command_base import (
     Effect,
@@ -83,7 +83,7 @@ class Lease(QueueCommand, tag=2):
 class LeaseBy(Lease, tag=35):
     """A lease that records the name of its worker and its start time, for as long as it holds messages."""
 
-    since = 8
+    since = versions.WORKER_NAMES
     retry_of = Lease
     #: Name of the worker, at most `WORKER_BYTES_MAX` bytes.
     worker: str = ""
@@ -126,7 +126,7 @@ class Nack(Settle, tag=4):
 class NackWithReason(Nack, tag=37):
     """A nack that says why the job failed. The messages keep this reason until they fail again."""
 
-    since = 8
+    since = versions.NACK_REASONS
     retry_of = Nack
     #: Why the job failed: not empty, and at most `REASON_BYTES_MAX` bytes.
     reason: str = ""
@@ -135,7 +135,7 @@ class NackWithReason(Nack, tag=37):
 class NackWithTraceback(NackWithReason, tag=112):
     """A nack that also says where the job failed. Only the messages that it dead-letters keep the traceback."""
 
-    since = 15
+    since = versions.FAILURE_DETAILS
     traceback: str = ""
 
 
@@ -148,7 +148,7 @@ class Release(Settle, tag=5):
 class ReleaseLater(Release, tag=43):
     """Make the messages ready after `delay_ms`, without counting a failure."""
 
-    since = 10
+    since = versions.DELAYED_RELEASES
     feature_name = "Releases with a delay"
     delay_ms: int = 0
 
@@ -156,7 +156,7 @@ class ReleaseLater(Release, tag=43):
 class ReleaseWithReason(ReleaseLater, tag=111):
     """A release after a failed job, which uses no retry. The queue's totals count it as a nack."""
 
-    since = 15
+    since = versions.FAILURE_DETAILS
     feature_name = ""
     retry_of = ReleaseLater
     #: Why the job failed: not empty, and at most `REASON_BYTES_MAX` bytes.
@@ -179,7 +179,7 @@ class Reject(Settle, tag=13):
 class RejectWithTraceback(Reject, tag=115):
     """A rejection that also says where the job failed. The dead letters keep the traceback."""
 
-    since = 15
+    since = versions.FAILURE_DETAILS
     retry_of = Reject
     traceback: str = ""
 

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftq.queues import keys, records
+from raftq.queues import keys, records, versions
 from raftq.queues.blocks import BlockStore
 from raftq.queues.records import Cluster, MessageRange, QueueRecord
 from raftq.queues.timer_index import FirstKeyCaches
@@ -30,9 +30,6 @@ from raftq.replication.state_machine import Tables
 DELAY_END = keys.table(b"\x90", cleanup_order=75)
 #: Table: (queue, priority, start_ms, block) -> bitmap of the block's ready messages that started to age at start_ms.
 AGE = keys.table(b"\x91", cleanup_order=76)
-
-#: From this machine version on, the initial delay does not count towards the age of a message.
-AGES_VERSION = 11
 
 
 class DelayEnd(msgspec.Struct, array_like=True, gc=False):
@@ -96,7 +93,7 @@ class AgeIndex:
 
         Call this before the messages become ready.
         """
-        if not message_range.deliveries and self._cluster.version >= AGES_VERSION:
+        if not message_range.deliveries and self._cluster.version >= versions.MESSAGE_AGES:
             key = keys.position_key(DELAY_END, queue, message_range.priority, message_range.first)
             self._txn.put(key, records.encode(DelayEnd(ended_ms, message_range.count, message_range.count)))
             self._first_end.of(queue, message_range.priority).on_add(key)
@@ -122,7 +119,7 @@ class AgeIndex:
         Only then can a younger message get ahead of them in delivery order. This is called for messages that are ready
         again after a lease or a delay, and for those that a feature manages.
         """
-        if self._cluster.version < AGES_VERSION:
+        if self._cluster.version < versions.MESSAGE_AGES:
             return
         if queue.delayed or self._first_end.of(queue.number, message_range.priority).get() is not None:
             key = self._key(queue.number, message_range)

@@ -19,8 +19,6 @@ from raftq.queues import records
 from raftq.queues.delivery import LeasedRange
 from raftq.queues.records import LeaseRecord, MessageRange
 
-#: The first machine version whose nodes can all decode `CheckedSlots`.
-VERSION: Final = 13
 #: Number of different checks. They run from 1, so they have at most seven digits (23 bits).
 _CHECKS: Final = 9_999_999
 

@@ -75,7 +75,7 @@ class Cluster(msgspec.Struct, array_like=True, gc=False):
     index: int = 0
     lease_ms: int = 0
     wall_ms: int = 0
-    #: The machine version, which selects the rules that apply. See `commands.VERSION_MAX`.
+    #: The machine version, which selects the rules that apply. See `versions`.
     version: int = 1
     #: Number of `Incarnate` commands applied. There is one after each restore from backup or forced recovery.
     incarnation: int = 0

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftq.queues import commands, replies
+from raftq.queues import commands, replies, versions
 from raftq.queues.archive.recorder import Recorder, Sink
 from raftq.queues.command_base import Effect, QueueCommand
 from raftq.queues.commands import VERSION_MAX, Command, Guarded
@@ -22,7 +22,6 @@ from raftq.queues.expiry import Expire
 from raftq.queues.features.part_canceller import PartCanceller
 from raftq.queues.features.quarantine import blame, refusals
 from raftq.queues.features.quarantine.failed_commands import FailedCommands
-from raftq.queues.features.quarantine.quarantines import QUARANTINE_VERSION
 from raftq.queues.features.results import CompletedRange
 from raftq.queues.features.schedules.tick_proposer import TickProposer
 from raftq.queues.features.transactions import Transact
@@ -47,8 +46,6 @@ from raftq.replication.state_machine import (
 
 #: Commands that can release messages with a delay.
 _MAY_DELAY: Final = frozenset(kind for kind in commands.COMMANDS if issubclass(kind, ReleaseLater | Transact))
-#: Every release that supports this machine version knows standbys.
-STANDBY_VERSION: Final = 14
 
 
 class QueueMachine(Machine, StateMachine[View]):
@@ -145,11 +142,11 @@ class QueueMachine(Machine, StateMachine[View]):
 
     @property
     def supports_void(self) -> bool:
-        return self.version >= QUARANTINE_VERSION
+        return self.version >= versions.QUARANTINES
 
     @property
     def supports_standby(self) -> bool:
-        return self.version >= STANDBY_VERSION
+        return self.version >= versions.STANDBYS
 
     def owner_of_failure(self, command: Command | None) -> str | None:
         if type(command) is Guarded:

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from raftq.queues import keys, records
+from raftq.queues import keys, records, versions
 from raftq.queues.records import Cluster
 from raftq.queues.timer_index import TimerIndex
 from raftq.replication.state_machine import Tables
@@ -24,8 +24,6 @@ from raftq.replication.state_machine import Tables
 #: A reply that is cached for at most this long is stored in one record with other replies of its log entry. Each such
 #: reply takes about 200 bytes in the in-memory index.
 SHARED_MS_MAX: Final = 600_000
-#: The first machine version that stores the replies to several requests in one record.
-SHARED_VERSION: Final = 10
 #: Maximum number of replies that are stored together in one record. Each retry decodes the whole record to find its
 #: reply, and after the loss of a leader many retries arrive at once, so the record must stay small.
 _SHARED_MAX: Final = 32
@@ -123,7 +121,7 @@ class ReplyCache:
             self._wall_timers.remove(decode_cached_reply(value).expires_ms, key)
             txn.delete(key)
         expires_ms = keys.after(cluster.wall_ms, keep_ms)
-        if keep_ms > SHARED_MS_MAX or cluster.version < SHARED_VERSION:
+        if keep_ms > SHARED_MS_MAX or cluster.version < versions.SHARED_REPLIES:
             self._has_unshared = True
             txn.put(key, records.encode((expires_ms, reply)))
             self._wall_timers.add(expires_ms, key)

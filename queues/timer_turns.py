@@ -7,7 +7,7 @@ timers that are not stored under a queue's number, such as a batch's timer, take
 The table TIMER_BY_QUEUE finds the timers of a queue. It lists the timers whose keys are below
 `TimerIndex.listed_below`, and a scan in bounded steps raises that bound:
 
-- Wall-time timers are listed from `TURNS_VERSION` on, once the scan has passed the timers of earlier versions.
+- Wall-time timers are listed from `versions.TIMER_TURNS` on, once the scan has passed the timers of earlier versions.
 - Lease deadlines are listed only during a backlog, and only once they are due. So a lease writes no additional record.
 
 Owns the table TIMER_TURNS.
@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from raftq.queues import keys, records
+from raftq.queues import keys, records, versions
 from raftq.queues.records import Cluster
 from raftq.queues.timer_index import TIMER_BY_QUEUE, TimerIndex
 from raftq.replication.state_machine import Tables
@@ -28,7 +28,6 @@ from raftq.replication.state_machine import Tables
 #: Table with a single record, TurnsRecord, which exists during a backlog and while older timers are being listed.
 TIMER_TURNS = keys.table(b"\xcc")
 
-TURNS_VERSION: Final = 16
 #: Maximum number of queues that get a turn in one step.
 TURNS_MAX = 100
 #: Maximum number of timers that one step lists from each table, and that it passes in its search for due timers.
@@ -54,7 +53,7 @@ class TimerTurns:
         value = txn.get(TIMER_TURNS)
         self._stored = record = TurnsRecord() if value is None else _decode(value)
         self.next_queue = record.next_queue
-        if cluster.version >= TURNS_VERSION:
+        if cluster.version >= versions.TIMER_TURNS:
             deadlines.listed_below, wall_timers.listed_below = record.deadlines_below, record.wall_timers_below
         #: Number of timers that the current step may still pass or park.
         self._scans_left = 0
@@ -116,7 +115,7 @@ class TimerTurns:
 
     def end_step(self) -> None:
         """Begin the round robin if the step has left due timers behind, and end it if not."""
-        if self._cluster.version < TURNS_VERSION:
+        if self._cluster.version < versions.TIMER_TURNS:
             return
         clocks = (self._deadlines, self._cluster.lease_ms), (self._wall_timers, self._cluster.wall_ms)
         if any((ms := timers.earliest()) is not None and ms <= now_ms for timers, now_ms in clocks):

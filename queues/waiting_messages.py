@@ -20,7 +20,7 @@ from raftq.queues.timer_index import TimerIndex
 from raftq.replication.state_machine import Tables
 
 #: Work budget of `index_ready`, which adds the existing ready messages to the index by age when the cluster switches to
-#: `message_age.AGES_VERSION`. Each queue, each run of consecutive messages, and each 16 KiB read costs 1.
+#: `versions.MESSAGE_AGES`. Each queue, each run of consecutive messages, and each 16 KiB read costs 1.
 INDEXED_MAX = 1_000
 
 

@@ -18,7 +18,7 @@ from functools import lru_cache
 from string import ascii_letters, digits
 
 from raftq.api.http import headers, problems
-from raftq.queues import receipt_checks
+from raftq.queues import receipt_checks, versions
 from raftq.queues.commands import CheckedSlots, LeaseSlots, QueueKey, Slots
 from raftq.queues.replies import Leased
 from raftq.requests import ID_BYTES_MAX, NAME_CHARACTERS_MAX
@@ -148,9 +148,9 @@ def checked_message_id(field: str, text: str) -> tuple[int, int, int]:
 def receipt_prefix(leased: Leased, version: int) -> str:
     """Return the start of the receipts of a new lease. Append a dot and a message's slot to get its receipt.
 
-    `version` is a machine version that the cluster has reached. Below `receipt_checks.VERSION`, there is no check.
+    `version` is a machine version that the cluster has reached. Below `versions.RECEIPT_CHECKS`, there is no check.
     """
-    check = receipt_checks.check_of(leased.ranges) if version >= receipt_checks.VERSION else 0
+    check = receipt_checks.check_of(leased.ranges) if version >= versions.RECEIPT_CHECKS else 0
     return f"{check * _CHECK_FACTOR + leased.queue_number}.{leased.lease_id}"
 
 
@@ -191,7 +191,7 @@ def parse_receipts(receipts: Sequence[str], version: int) -> dict[int, list[Leas
     Return queue number -> one `Slots` for each lease: the lease id, and the indexes of the receipts' messages within
     that lease. The receipts must be distinct. Raises Problem 422 for the first malformed receipt.
 
-    `version` is the cluster's machine version. Below `receipt_checks.VERSION`, a receipt with a check must come from
+    `version` is the cluster's machine version. Below `versions.RECEIPT_CHECKS`, a receipt with a check must come from
     another cluster. Its whole first part is then taken as the queue number, which no queue has.
     """
     queues: dict[int, list[LeaseSlots]] = {}
@@ -227,7 +227,7 @@ def _add_lease(queues: dict[int, list[LeaseSlots]], lease: str, version: int) ->
     if queue_number >= _U63 or lease_id >= _U63:
         raise ValueError(lease)
     slots: LeaseSlots
-    if queue_number < _CHECK_FACTOR or version < receipt_checks.VERSION:
+    if queue_number < _CHECK_FACTOR or version < versions.RECEIPT_CHECKS:
         slots = Slots(lease_id, [])
     else:
         check, queue_number = divmod(queue_number, _CHECK_FACTOR)

@@ -16,17 +16,13 @@ from raftq.api.http.request_schemas import BatchRequest, FollowUpRequest
 from raftq.api.http.responses import JSON
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import up_to_date_view
-from raftq.queues import commands, message_format
+from raftq.queues import commands, message_format, versions
 from raftq.queues.features.batches.part_reads import flatten_follow_ups
 from raftq.requests import TRACE_FIELDS
 
-#: Traces are ignored until the cluster's state machine has this version, which means that every node supports them. An
-#: older node would refuse a repeated request to create a batch that was stored with a trace.
-TRACE_VERSION = 11
-
 
 def requested_trace(ctx: RequestContext, payload: BatchRequest) -> dict[str, Any]:
-    if payload.trace is None or ctx.node.replica.stale().version < TRACE_VERSION:
+    if payload.trace is None or ctx.node.replica.stale().version < versions.BATCH_TRACES:
         return {}
     return _trace_in(msgspec.to_builtins(payload.trace))
 

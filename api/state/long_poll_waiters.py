@@ -31,8 +31,8 @@ from typing import Any, NamedTuple
 
 from raftq.api.interfaces import Node
 from raftq.api.state.loop_throttle import LoopThrottle, wake
+from raftq.queues import versions
 from raftq.queues.commands import Lease, LeaseGroups
-from raftq.queues.features.groups.fifo_redelivery import AWS_VERSION
 from raftq.queues.replies import Effect
 from raftq.replication.replica import NotLeader, Stopping
 
@@ -52,13 +52,13 @@ class Waiter:
     def __init__(self, lease: Lease, version: int) -> None:
         """`version` is the version of the cluster's state machine.
 
-        Before AWS_VERSION, a `LeaseGroups` waits together with the other leases, because older nodes have no separate
-        wait queue for it.
+        Before `versions.AWS`, a `LeaseGroups` waits together with the other leases, because older nodes have no
+        separate wait queue for it.
         """
         #: Name of the wait queue that this long poll is in: the key of the message queue, followed by `_WHOLE_GROUPS`
         #: for a `LeaseGroups`.
         self.queue_name = lease.queue
-        if isinstance(lease, LeaseGroups) and version >= AWS_VERSION:
+        if isinstance(lease, LeaseGroups) and version >= versions.AWS:
             self.queue_name += _WHOLE_GROUPS
         #: If not None, wait only for messages with these group keys.
         self.groups = lease.groups

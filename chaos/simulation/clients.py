@@ -181,7 +181,7 @@ class Clients:
         self.operations: Counter[str] = Counter()
         self.outcomes: Counter[Outcome] = Counter()
         self.stopped = False
-        #: Whether receipts carry a check, as they do once the cluster has reached `receipt_checks.VERSION`.
+        #: Whether receipts carry a check, as they do once the cluster has reached `versions.RECEIPT_CHECKS`.
         self.checks_receipts = False
         self._running_sessions = 0
         pause = clients * _OPS_PER_SESSION / rate

@@ -52,7 +52,7 @@ from raftq.chaos.simulation.pairs import faults as pair_faults
 from raftq.chaos.simulation.pairs.run import PairNemesis
 from raftq.chaos.simulation.run_results import Failure, Options, Result
 from raftq.chaos.simulation.trace import Trace
-from raftq.queues import receipt_checks
+from raftq.queues import versions
 from raftq.queues.commands import VERSION_MAX, Command
 from raftq.queues.views.view import View
 from raftq.replication.halts.failures import EntryFailed
@@ -420,7 +420,7 @@ class Simulation:
                 point, now = node.recovery_point_ms / 1000, node.true_wall_time()
                 self.run_check(self.checkers.standbys.check_recovery_point, node, point, now)
             if self._contained is not None and not self.workload.checks_receipts and node.has_tables:
-                self.workload.checks_receipts = node.view().version >= receipt_checks.VERSION
+                self.workload.checks_receipts = node.view().version >= versions.RECEIPT_CHECKS
 
     def sent(self, node: SimNode, target: str, message: dict[str, Any]) -> None:
         self.run_check(self.checkers.sent, node.id, target, message)

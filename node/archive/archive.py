@@ -20,9 +20,9 @@ import msgspec
 import structlog
 
 from raftq.api.interfaces import ArchiveUsage
-from raftq.node.archive.compression import COMPRESSION_VERSION
 from raftq.node.archive.scan import Scanner
 from raftq.node.archive.store import RECORD_BYTES, Batch, Budget, Store, stream_of
+from raftq.queues import versions
 from raftq.queues.archive import purged_queue
 from raftq.queues.archive.open_purges import OpenPurges
 from raftq.queues.archive.queries import Query, Result, Span
@@ -145,7 +145,7 @@ class Archive:
         if batch is not None:
             # A writer that falls behind stops compressing, long before it would have to drop records.
             has_time = self._submitted_bytes - self._finished_bytes - size <= _BACKLOG_BYTES_MAX // 4
-            batch.compresses = has_time and self.machine_version >= COMPRESSION_VERSION
+            batch.compresses = has_time and self.machine_version >= versions.ARCHIVE_COMPRESSION
             has_failed = False
             for stream in (FINISHED, PURGED):
                 if not self._attempt(self._store.write, batch, stream, forgotten):

@@ -9,8 +9,6 @@ from __future__ import annotations
 import zlib
 from typing import Final
 
-#: Until the cluster has this machine version, a node may be rolled back to a release that reads only plain payloads.
-COMPRESSION_VERSION: Final = 16
 _ZLIB_START: Final = b"\x78"
 _LEVEL: Final = 1
 _PAYLOAD_BYTES_MIN: Final = 1024

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 import structlog
 from msgspec.structs import astuple, replace
 
-from raftq.queues import keys, message_format, records
+from raftq.queues import keys, message_format, records, versions
 from raftq.queues.archive import withheld
 from raftq.queues.archive.open_purges import OpenPurges
 from raftq.queues.archive.records import (
@@ -34,7 +34,7 @@ from raftq.queues.archive.records import (
 )
 from raftq.queues.blocks import OUTLINE, Block, encode_block
 from raftq.queues.expiry import RETENTION
-from raftq.queues.features.archive_options import DEAD_LETTER_MODE_VERSION, ArchiveOptions
+from raftq.queues.features.archive_options import ArchiveOptions
 from raftq.queues.features.batches.batches import BATCH, PARTS, BatchRecord, decode_batch, decode_parts
 from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE
 from raftq.queues.features.groups.tables import GROUP_PAUSE, RATE_WINDOW
@@ -257,7 +257,9 @@ class Recorder(Feature):
 
     def _withhold(self, record: Messages) -> dict[int, ArchiveMode]:
         """Apply the modes of their original queues to the record's dead letters. Return sequence number -> mode."""
-        if self._state.cluster.version < DEAD_LETTER_MODE_VERSION:  # an older node would enqueue the placeholders
+        if (
+            self._state.cluster.version < versions.DEAD_LETTER_ARCHIVE_MODE
+        ):  # an older node would enqueue the placeholders
             return {}
         return withheld.withhold(self._state, record)
 
@@ -369,7 +371,7 @@ class Recorder(Feature):
     def _value_to_keep(self, table: bytes, key: bytes) -> bytes | None:
         """Return the value of a leftover for the archive, or None if it is withheld."""
         value = self._state.txn.get(key) or b""
-        if self._state.cluster.version < DEAD_LETTER_MODE_VERSION:
+        if self._state.cluster.version < versions.DEAD_LETTER_ARCHIVE_MODE:
             return value
         if table in withheld.DETAILS and (self._modes or self._options.deleted_modes):
             mode = withheld.mode_by_history(self._state, (keys.queue_of(key), *keys.position_of(key)))

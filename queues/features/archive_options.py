@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from raftq.queues import records
+from raftq.queues import records, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, unknown_queue
 from raftq.queues.features.metadata import exists
 from raftq.queues.features.partitions import Partitions
@@ -35,11 +35,8 @@ FORGOTTEN = table(b"\xbd")
 #: Table: queue key -> DeletedMode, unless the mode was "on". The dead letters of a queue outlive it.
 DELETED_MODE = table(b"\xd5")
 
-ARCHIVE_VERSION: Final = 13
 #: Maximum number of records in FORGOTTEN. Above it, the oldest is removed.
 FORGOTTEN_MAX: Final = 10_000
-#: From this machine version on, the mode of a queue also applies to its dead letters.
-DEAD_LETTER_MODE_VERSION: Final = 16
 #: Maximum number of records in DELETED_MODE. Above it, the oldest is removed.
 DELETED_MODES_MAX: Final = 1_000
 
@@ -68,7 +65,7 @@ class Forgotten(msgspec.Struct, array_like=True, gc=False, frozen=True):
 
 
 class SetArchiveMode(QueueCommand, tag=125):
-    since = ARCHIVE_VERSION
+    since = versions.ARCHIVE
     feature_name = "Archive settings of queues"
     passes_quarantine = True
     queue: QueueKey
@@ -78,7 +75,7 @@ class SetArchiveMode(QueueCommand, tag=125):
 class ForgetArchive(QueueCommand, tag=126):
     """Make every node erase what it has archived of the queue. The queue need not exist any more."""
 
-    since = ARCHIVE_VERSION
+    since = versions.ARCHIVE
     feature_name = "Requests to erase an archive"
     passes_quarantine = True
     queue: QueueKey
@@ -141,7 +138,7 @@ class ArchiveOptions(Feature):
     @override
     def on_queue_delete(self, key: str) -> None:
         cluster, mode = self._state.cluster, self.modes.get(key, ModeRecord()).mode
-        if mode != "on" and cluster.version >= DEAD_LETTER_MODE_VERSION:
+        if mode != "on" and cluster.version >= versions.DEAD_LETTER_ARCHIVE_MODE:
             deleted = self.deleted_modes[key] = DeletedMode(mode, cluster.wall_ms, cluster.last_queue)
             self._txn.put(DELETED_MODE + key.encode(), records.encode(deleted))
             if len(self.deleted_modes) > DELETED_MODES_MAX:

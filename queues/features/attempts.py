@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from raftq.queues import keys, records
+from raftq.queues import keys, records, versions
 from raftq.queues.command_base import Effect, QueueCommand, Reply, handles
 from raftq.queues.reads import Reads
 from raftq.queues.state import State
@@ -39,7 +39,7 @@ class Attempt(msgspec.Struct, array_like=True, forbid_unknown_fields=True, froze
 class CheckAttempts(QueueCommand, tag=140):
     """Check that all these attempts are valid. If so, revoke the attempts that they repeat."""
 
-    since = 16
+    since = versions.REVOKED_ATTEMPTS
     feature_name = "Revocations of attempts"
     attempts: list[Attempt]
 

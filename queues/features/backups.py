@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from raftq.queues import records
+from raftq.queues import records, versions
 from raftq.queues.command_base import TOO_EARLY, Effect, QueueCommand, Refused, Reply, handles
 from raftq.queues.keys import table
 from raftq.queues.reads import Reads
@@ -22,7 +22,7 @@ BACKUPS = table(b"\xda")
 class RecordBackup(QueueCommand, tag=170):
     """Record that a client has verified a backup, and has stored it durably."""
 
-    since = 16
+    since = versions.BACKUP_RECORDS
     feature_name = "Records of backups"
     #: For a nightly backup, the node on whose machine the file is. Nightly backups are expected from then on.
     nightly_node: str | None = None
@@ -31,7 +31,7 @@ class RecordBackup(QueueCommand, tag=170):
 class ExpectNightlyBackups(QueueCommand, tag=171):
     """Set the nodes whose machines have a nightly backup. An empty list turns the expectation off."""
 
-    since = 16
+    since = versions.BACKUP_RECORDS
     feature_name = "Records of backups"
     nodes: list[str]
 

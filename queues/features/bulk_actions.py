@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from raftq.queues import message_format, retries
+from raftq.queues import message_format, retries, versions
 from raftq.queues.command_base import (
     Effect,
     QueueCommand,
@@ -33,7 +33,7 @@ TOO_LARGE = f"this would move more than {retries.MOVED_BYTES_MAX // (1024 * 1024
 class ManageMessages(QueueCommand, tag=29):
     """Delete, make ready, or redrive selected messages that are ready or delayed."""
 
-    since = 5
+    since = versions.BULK_ACTIONS
     feature_name = "Actions on chosen messages"
     queue: QueueKey
     action: Literal["delete", "make_ready", "redrive"]

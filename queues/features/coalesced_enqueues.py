@@ -12,7 +12,7 @@ from __future__ import annotations
 from itertools import compress
 from typing import ClassVar
 
-from raftq.queues import enqueue, keys
+from raftq.queues import enqueue, keys, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, unknown_queue
 from raftq.queues.enqueue import Enqueue, Enqueued
 from raftq.queues.enqueue_part import EnqueuePart
@@ -25,7 +25,7 @@ from raftq.replication.state_machine import Meta
 class EnqueueSingles(QueueCommand, tag=110):
     """Enqueue one message for each of several requests. The queue must exist, and must not be partitioned."""
 
-    since: ClassVar[int] = 15
+    since: ClassVar[int] = versions.COALESCED_ENQUEUES
     feature_name: ClassVar[str] = "Coalesced enqueues"
 
     queue: QueueKey

@@ -8,13 +8,10 @@ another cluster from the same log or backup. So an old receipt never settles a m
 
 from __future__ import annotations
 
-from raftq.queues import keys, leases, records
-from raftq.queues.blocks import COMPACTION_VERSION
+from raftq.queues import keys, leases, records, versions
 from raftq.queues.command_base import Effect, Reply, handles, ready_effects, unknown_version
-from raftq.queues.message_age import AGES_VERSION
 from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
-from raftq.queues.timer_turns import TURNS_VERSION
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
 from raftq.replication.state_machine import Meta
 
@@ -61,11 +58,11 @@ def set_version(state: State, _meta: Meta, command: SetVersion) -> tuple[Version
     if command.version > state.version_max:
         raise unknown_version(command.version, state.version_max)
     cluster.version = command.version
-    if before < COMPACTION_VERSION <= command.version:
+    if before < versions.COMPACTION <= command.version:
         state.blocks.check_all_bitmaps()
-    if before < AGES_VERSION <= command.version:
+    if before < versions.MESSAGE_AGES <= command.version:
         state.waiting.index_ready(state.queues.peek_number)
-    if before < TURNS_VERSION <= command.version:
+    if before < versions.TIMER_TURNS <= command.version:
         state.timer_turns.upgrade()
     return VersionSet(command.version, changed=True), []
 

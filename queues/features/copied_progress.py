@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from raftq.queues import versions
 from raftq.queues.features.message_options import MessageOption
 from raftq.queues.features.results import JobRecord, Results
 from raftq.queues.records import MessagePosition
@@ -16,7 +17,7 @@ from raftq.replication.state_machine import Meta
 
 
 class CopiedProgress(MessageOption, tag=151):
-    since = 16
+    since = versions.COPIED_PROGRESS
     #: JSON text, which is not empty.
     progress: bytes
 

@@ -5,7 +5,7 @@ Owns the table EXPIRY_REASON. Only leased messages have a record there, which la
 
 from __future__ import annotations
 
-from raftq.queues import keys, leases, records
+from raftq.queues import keys, leases, records, versions
 from raftq.queues.command_base import Effect, Refused, handles
 from raftq.queues.features import results
 from raftq.queues.hooks import AttemptOutcome, Feature
@@ -21,7 +21,7 @@ EXPIRY_REASON = keys.table(b"\xd3", cleanup_order=211)
 class ExtendWithReason(results.ExtendAndReport, tag=158):
     """An extension that also sets the nack reason that the messages get if this lease expires."""
 
-    since = 16
+    since = versions.EXPIRY_REASONS
     feature_name = "Extensions with an expiry_reason"
     #: At most `REASON_BYTES_MAX` bytes. If empty, the stored reason stays unchanged.
     reason: str = ""

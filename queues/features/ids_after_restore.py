@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from raftq.queues import keys, records
+from raftq.queues import keys, records, versions
 from raftq.queues.command_base import Effect, QueueCommand, Reply, handles
 from raftq.queues.features.control_commands import IDS_SKIPPED, first_unused_id
 from raftq.queues.hooks import Feature
@@ -43,7 +43,7 @@ class SkipIds(QueueCommand, tag=68):
     This avoids the ids that the lost cluster, or another cluster restored from the same backup, has issued.
     """
 
-    since = 11
+    since = versions.SKIPPED_IDS
     feature_name = "Restores"
 
 

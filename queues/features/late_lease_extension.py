@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from raftq.queues import keys, records
+from raftq.queues import keys, records, versions
 from raftq.queues.command_base import Effect, Refused, handles, unknown_queue
 from raftq.queues.features.lease_limits import LeaseLimits
 from raftq.queues.leases import Extend, LeaseSlots, Settled, Slots, extend, extend_weight, find
@@ -40,7 +40,7 @@ class DeliveredMessage(NamedTuple):
 class ExtendLate(Extend, tag=58):
     """Extend leases, and also revive leases that have expired, in queues without `max_leased_per_group`."""
 
-    since = 10
+    since = versions.LATE_EXTENSIONS
     retry_of = Extend
     #: For each item of `leases`, the message that each of its receipts was issued for.
     messages: list[list[DeliveredMessage]] = []

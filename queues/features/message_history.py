@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from raftq.queues import keys, message_format, records
+from raftq.queues import keys, message_format, records, versions
 from raftq.queues.command_base import Effect, Refused, handles
 from raftq.queues.expiry import CLEANUP_HANDLERS
 from raftq.queues.features import results
@@ -42,8 +42,6 @@ MOVED = table(b"X", cleanup_order=48)
 #: Table: (queue, priority, first sequence number) -> FinishedHistoryRecord, the history of finished messages.
 FINISHED_HISTORY = table(b"9", cleanup_order=49)
 
-#: Message history is recorded from this machine version on.
-VERSION: Final = 10
 #: Maximum number of attempts and of moves in a history. It keeps the latest attempts, and the first and the latest
 #: moves.
 ATTEMPTS_MAX: Final = 10
@@ -103,7 +101,7 @@ class FinishedHistoryRecord(msgspec.Struct, array_like=True, gc=False):
 class CancelMessageBy(CancelMessage, tag=50):
     """A cancellation that records in the message's history who cancelled it."""
 
-    since = VERSION
+    since = versions.MESSAGE_HISTORY
     #: An empty name makes a cluster that is not upgraded yet fall back to `CancelMessage`, instead of returning an
     #: error.
     feature_name = ""
@@ -152,7 +150,7 @@ class MessageHistory(Feature):
         outcome: AttemptOutcome,
         reason: str,
     ) -> None:
-        if self._state.cluster.version < VERSION:
+        if self._state.cluster.version < versions.MESSAGE_HISTORY:
             return
         attempt = self._attempt(meta, queue, lease_id, outcome, reason)
         #: Cache: a message's encoded history (None if it has none) -> that history with this attempt added. Most
@@ -227,7 +225,7 @@ class MessageHistory(Feature):
     def on_move(
         self, meta: Meta, queue: QueueRecord, position: MessagePosition, origin: DeadLetter
     ) -> MoveCallback | None:
-        if self._state.cluster.version < VERSION:
+        if self._state.cluster.version < versions.MESSAGE_HISTORY:
             return None
         record = self.find(position) or HistoryRecord()
 
@@ -260,7 +258,7 @@ class MessageHistory(Feature):
         lease_id: int | None,
     ) -> None:
         """Store the histories of these finished messages under `position`, next to their outcome."""
-        if self._state.cluster.version < VERSION:
+        if self._state.cluster.version < versions.MESSAGE_HISTORY:
             return
         last = self.cancel if lease_id is None else self._attempt(meta, queue, lease_id, "acked")
         block, known = (

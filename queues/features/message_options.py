@@ -12,7 +12,7 @@ from typing import ClassVar
 
 import msgspec
 
-from raftq.queues import enqueue
+from raftq.queues import enqueue, versions
 from raftq.queues.command_base import TOO_EARLY, Effect, Refused, handles, union_of_subclasses
 from raftq.queues.enqueue import Enqueue, Enqueued, count_packed
 from raftq.queues.enqueue_part import EnqueuePart
@@ -37,7 +37,7 @@ class MessageOption(msgspec.Struct, array_like=True, forbid_unknown_fields=True,
     """Base class of all message options. A command validates all its options before it changes anything."""
 
     #: The first machine version that supports the option.
-    since: ClassVar[int] = 10
+    since: ClassVar[int] = versions.MESSAGE_OPTIONS
 
     def validate(self, state: State) -> Refused | None:
         """Return a refusal if new messages cannot have this option, else None."""
@@ -85,7 +85,7 @@ class AppliedOption(msgspec.Struct, array_like=True, forbid_unknown_fields=True,
 
 
 class EnqueueWithOptions(Enqueue, tag=42):
-    since = 10
+    since = versions.MESSAGE_OPTIONS
     feature_name = "Batches and the newer options of messages"
     options: list[AppliedOption] = []
 

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from raftq.queues import keys, records
+from raftq.queues import keys, records, versions
 from raftq.queues.command_base import Refused
 from raftq.queues.expiry import QUEUE_TIMER_HANDLERS, RETENTION, TIMER_LOOKUPS, ExpiryStep
 from raftq.queues.features.message_options import MessageOption, consecutive_runs
@@ -33,14 +33,10 @@ from raftq.replication.state_machine import Meta
 #: Table: (queue, priority, first sequence number) -> ExpirationRecord, for live messages with a TTL.
 EXPIRATION = table(b"G", cleanup_order=24)
 
-#: From this machine version on, each expired TTL record costs `RECORD_COST` units of an `Expire` command's work budget,
-#: in addition to one unit per message. The reason is that 1,000 messages with different TTLs, and so 1,000 records, are
-#: far more work than 1,000 messages in one record.
-RECORD_COST_VERSION: Final = 11
+#: From `versions.TTL_RECORD_COST` on, each expired TTL record costs this many units of an `Expire` command's work
+#: budget, in addition to one unit per message. The reason is that 1,000 messages with different TTLs, and so 1,000
+#: records, are far more work than 1,000 messages in one record.
 RECORD_COST: Final = 4
-#: From this machine version on, a message past its TTL does not become ready after a lease or a delay. In older
-#: versions it was ready for at least 1 ms, and a waiting worker received it.
-OVERDUE_VERSION: Final = 11
 
 
 class ExpirationRecord(msgspec.Struct, array_like=True, gc=False):
@@ -131,7 +127,7 @@ class MessageTtls(Feature):
     @override
     def find_expired(self, queue: QueueRecord, message_range: MessageRange) -> range | None:
         cluster = self._state.cluster
-        if cluster.version >= OVERDUE_VERSION:
+        if cluster.version >= versions.OVERDUE_MESSAGES:
             for key, record, count in self._overlapping_records(queue, message_range):
                 if record.due_ms is None or record.due_ms <= cluster.wall_ms:
                     first = max(message_range.first, keys.position_of(key)[1])
@@ -164,7 +160,7 @@ class MessageTtls(Feature):
             for message_range in self._pull(queue, position, count)
         ]
         step.budget -= max(len(found), 1)
-        if self._state.cluster.version >= RECORD_COST_VERSION:
+        if self._state.cluster.version >= versions.TTL_RECORD_COST:
             step.budget -= RECORD_COST
         if dead:
             step.dead_letter(queue, dead, RETENTION)

@@ -13,7 +13,7 @@ from typing import Final, Generic, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from raftq.queues import records
+from raftq.queues import records, versions
 from raftq.queues.command_base import Effect, Refused, Reply, handles
 from raftq.queues.features import partitions
 from raftq.queues.hooks import Feature
@@ -43,7 +43,7 @@ class DefineQueueWithMetadata(DefineQueue, tag=31):
     Within the state machine, only the publish command for SNS (see `topics.publishing`) reads metadata.
     """
 
-    since = 6
+    since = versions.SQS
     feature_name = "Attributes and tags of SQS"
     #: Metadata entries to change. A value of None removes the entry.
     metadata: dict[str, str | None] = {}

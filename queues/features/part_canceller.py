@@ -10,8 +10,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from raftq.queues import versions
 from raftq.queues.features.batches.batches import Batches
-from raftq.queues.features.batches.cancelled_parts import VERSION, CancelMessages
+from raftq.queues.features.batches.cancelled_parts import CancelMessages
 from raftq.queues.features.batches.part_reads import PartReads
 from raftq.queues.features.message_options import consecutive_runs
 from raftq.queues.features.quarantine import owners
@@ -42,7 +43,7 @@ class PartCanceller:
 
     def due(self, now_ms: int) -> tuple[list[CancelMessages], int | None]:
         """Return the commands to propose now, and the lease time at which to call again. The batches take turns."""
-        if not self._batches.cancelled or self._state.cluster.version < VERSION:
+        if not self._batches.cancelled or self._state.cluster.version < versions.CANCELLED_PARTS:
             return [], None
         self._scans = {batch: self._scans.get(batch) or _Scan() for batch in self._batches.cancelled}
         waiting = [(scan.due_ms, batch) for batch, scan in self._scans.items() if scan.due_ms is not None]

@@ -21,7 +21,7 @@ from typing import Final
 
 import msgspec
 
-from raftq.queues import expiry, keys, leases, queue_lifecycle, records
+from raftq.queues import expiry, keys, leases, queue_lifecycle, records, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, handles
 from raftq.queues.features import partitions
 from raftq.queues.hooks import Feature, SettingsCommand
@@ -63,13 +63,13 @@ decode_pause = msgspec.msgpack.Decoder(Pause).decode
 class PauseQueue(DefineQueue, tag=75):
     """A change of settings by an operator. If the queue is paused afterwards, later definitions keep it paused."""
 
-    since = 11
+    since = versions.OPERATOR_PAUSES
 
 
 class PauseQueueBy(PauseQueue, tag=102):
     """A `PauseQueue` that records the operator, and that can end by itself."""
 
-    since = 12
+    since = versions.WORKER_PAUSES
     by: str = ""
     #: Length of the pause. None: until it is lifted. The fallback to `PauseQueue` would lose this field, so propose a
     #: duration only if the cluster supports this command.
@@ -82,7 +82,7 @@ class ReleaseAndPause(ReleaseLater, tag=101):
     The messages get no delay beyond `delay_ms`, so they keep their positions and can be leased when the queue resumes.
     """
 
-    since = 12
+    since = versions.WORKER_PAUSES
     feature_name = ""
     retry_of = ReleaseLater
     #: Length of the pause. It is cut to `WORKER_PAUSE_MS_MAX`.

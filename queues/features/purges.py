@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftq.queues import dedup, keys, retries
+from raftq.queues import dedup, keys, retries, versions
 from raftq.queues.command_base import (
     Effect,
     QueueCommand,
@@ -41,7 +41,7 @@ class PurgeQueue(QueueCommand, tag=14):
 class PurgeQueueAndIds(PurgeQueue, tag=32):
     """A purge that also invalidates all dedup ids, so that the same messages can be enqueued again."""
 
-    since = 7
+    since = versions.AWS
     retry_of = PurgeQueue
 
 

@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from raftq.queues import enqueue, keys, message_format, records, retries
+from raftq.queues import enqueue, keys, message_format, records, retries, versions
 from raftq.queues.command_base import (
     Effect,
     QueueCommand,
@@ -53,8 +53,7 @@ MOVE = table(b"\xbb", cleanup_order=187)
 #: Maximum number of messages that one step reads, and the total size at which it reads no further one.
 STEP_MESSAGES_MAX = 150
 STEP_BYTES_MAX = 1024 * 1024
-#: From this machine version on, a step reads fewer messages: 150 took over 50 ms in a fair queue with a group limit.
-SHORT_STEPS_VERSION: Final = 15
+#: Replaces `STEP_MESSAGES_MAX` from `versions.SHORT_MOVE_STEPS` on.
 SHORT_STEP_MESSAGES_MAX = 50
 #: Maximum number of unreadable messages that a move lists.
 UNREADABLE_MAX: Final = 20
@@ -66,7 +65,7 @@ class MoveMessages(QueueCommand, tag=121):
     A missing target is created with the settings, partitions, metadata and archive mode of the queue.
     """
 
-    since = 13
+    since = versions.QUEUE_MOVES
     feature_name = "Moves of whole queues"
     passes_quarantine = True
     queue: QueueKey
@@ -102,7 +101,9 @@ decode_move = msgspec.msgpack.Decoder(MoveRecord).decode
 
 
 def step_messages_max(version: int) -> int:
-    return min(STEP_MESSAGES_MAX, SHORT_STEP_MESSAGES_MAX) if version >= SHORT_STEPS_VERSION else STEP_MESSAGES_MAX
+    return (
+        min(STEP_MESSAGES_MAX, SHORT_STEP_MESSAGES_MAX) if version >= versions.SHORT_MOVE_STEPS else STEP_MESSAGES_MAX
+    )
 
 
 def find(state: State, queue: QueueRecord) -> MoveRecord | None:

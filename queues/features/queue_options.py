@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from raftq.queues import queue_lifecycle
+from raftq.queues import queue_lifecycle, versions
 from raftq.queues.command_base import TOO_EARLY, Effect, Refused, handles, ready_effects
 from raftq.queues.features import partitions
 from raftq.queues.features.metadata import (
@@ -48,7 +48,7 @@ class QueueOption(NamedTuple):
     default: int | None = None
     #: `since` is the first machine version that supports the option. A new option needs a version that is not released
     #: yet. `feature_name` names the feature, in the plural, in the error that an older cluster returns.
-    since: int = 9
+    since: int = versions.QUEUE_OPTIONS
     feature_name: str = "Results and rate limits"
     #: Whether a change of the value calls `Feature.on_limits_change` and wakes long polls. The rate limits do not need
     #: this flag: they are compared together, as a `RateLimit`.
@@ -66,7 +66,7 @@ OPTIONS = {
         1,
         1,
         default=False,
-        since=10,
+        since=versions.FAIR_QUEUES,
         feature_name="Fair queues",
         affects_leases=True,
         partition_refusal="fair: a queue with partitions cannot be fair. Use a queue without partitions",
@@ -79,7 +79,12 @@ OPTIONS = {
     "rate_ms": QueueOption("rate_seconds", 100, 3_600_000, default=RATE_MS),
     #: Maximum number of messages that are leased at once, see `lease_limits`.
     "max_leased": QueueOption(
-        "max_leased", 1, 1_000_000, since=12, feature_name="Queues with max_leased", affects_leases=True
+        "max_leased",
+        1,
+        1_000_000,
+        since=versions.MAX_LEASED,
+        feature_name="Queues with max_leased",
+        affects_leases=True,
     ),
 }
 #: Used in place of an unknown option. Its maximum is below its minimum, so validation refuses every value.
@@ -91,7 +96,7 @@ GROUP_RATE_NEEDS_GROUPS = "group_rate_limit: needs max_leased_per_group, with wh
 class DefineQueueWithOptions(DefineQueue, tag=38):
     """Create the queue, or change its settings and its options atomically."""
 
-    since = 9
+    since = versions.QUEUE_OPTIONS
     feature_name = "Results and rate limits"
     #: Options to change. A value of None removes the option. If both `create` and `only` are set, an existing queue
     #: keeps its options.
@@ -104,7 +109,7 @@ class DefineQueueWithInitialOptions(DefineQueueWithMetadata, tag=47):
     For an existing queue, act like `DefineQueueWithMetadata` and ignore the options.
     """
 
-    since = 10
+    since = versions.INITIAL_OPTIONS
     feature_name = ""
     options: dict[str, int] = {}
 

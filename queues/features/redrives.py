@@ -16,10 +16,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftq.queues import keys, message_format, records, retries
+from raftq.queues import keys, message_format, records, retries, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, RequestKey, handles, unknown_queue
 from raftq.queues.expiry import QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
-from raftq.queues.features.groups.fifo_redelivery import AWS_VERSION
 from raftq.queues.features.topics import topics
 from raftq.queues.keys import table
 from raftq.queues.message_format import DeadLetter
@@ -33,9 +32,8 @@ from raftq.replication.state_machine import Meta
 REDRIVE = table(b"f", cleanup_order=13)
 #: Table: queue -> list of RedriveRecord of the queue's earlier redrives, the newest first.
 REDRIVE_HISTORY = table(b"Z", cleanup_order=55)
-#: Number of earlier redrives that a queue retains, from machine version `HISTORY_VERSION` on.
+#: Number of earlier redrives that a queue retains, from `versions.REDRIVE_HISTORY` on.
 HISTORY_MAX = 9
-HISTORY_VERSION = 10
 
 #: A redrive works in bounded steps. These are the maximum number of messages that one step scans, and their maximum
 #: total size. A step always scans its first message, however large.
@@ -157,7 +155,7 @@ def redrive(state: State, meta: Meta, command: Redrive) -> tuple[RedriveProgress
         return refusal, []
     requested = msgspec.structs.replace(command, filter=topics.cached_filter(command.filter).text, request=None)
     last = find(state, queue)
-    if last is not None and state.cluster.version >= HISTORY_VERSION:
+    if last is not None and state.cluster.version >= versions.REDRIVE_HISTORY:
         key = keys.queue_prefix(REDRIVE_HISTORY, queue.number)
         state.txn.put(key, records.encode([last, *_decode_history(state.txn.get(key) or _EMPTY_HISTORY)][:HISTORY_MAX]))
     record = RedriveRecord(requested, meta.wall_ms, queue.next_number, queue.ready)
@@ -251,7 +249,7 @@ class RedriveStep:
         self._moves: list[_Move] = []
         #: The redrive's final state if it finishes with this step, or None if it continues.
         self._final_state: str | None
-        if state.cluster.version >= AWS_VERSION and _has_lost_target(state, record):
+        if state.cluster.version >= versions.AWS and _has_lost_target(state, record):
             self._final_state = "failed"
         else:
             self._final_state = "done" if self._scan(min(scanned_max, SCANNED_MAX)) else None

@@ -12,10 +12,9 @@ from typing import Final
 
 import msgspec
 
-from raftq.queues import keys
+from raftq.queues import keys, versions
 from raftq.queues.command_base import Effect, QueueCommand, Reply, RequestKey, handles
 from raftq.queues.features import queue_moves
-from raftq.queues.features.archive_options import ARCHIVE_VERSION
 from raftq.queues.features.queue_export import CopyReads
 from raftq.queues.features.replace_keys import ReplaceKeys
 from raftq.queues.reads import Reads
@@ -31,7 +30,7 @@ KEEP_MS: Final = 7 * 86_400_000
 class SaveReplayState(QueueCommand, tag=90):
     """Store a value under the request id, unless that id has one."""
 
-    since = ARCHIVE_VERSION
+    since = versions.ARCHIVE
     feature_name = "Replays and undos"
     request: RequestKey
     value: bytes

@@ -20,7 +20,7 @@ from typing import Final, Literal, NamedTuple, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from raftq.queues import keys, leases, message_format, records, retries
+from raftq.queues import keys, leases, message_format, records, retries, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles
 from raftq.queues.delivery import LeasedRange
 from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, READ_BYTES_PER_UNIT, TIMER_LOOKUPS, ExpiryStep
@@ -55,11 +55,6 @@ _TINY_BYTES_MAX: Final = 8
 #: but only with small results.
 SMALL_BYTES_MAX: Final = 16 * 1024
 
-#: From this machine version on, dead letters and redriven messages keep their progress.
-_PROGRESS_VERSION: Final = 10
-#: From this machine version on, a message's outcome stays "dead" when its dead letter is acked. In older versions it
-#: becomes "acked".
-STAYS_DEAD_VERSION: Final = 11
 
 #: Consecutive messages that finished: (position of the first message, number of messages).
 CompletedRange = tuple[MessagePosition, int]
@@ -68,7 +63,7 @@ CompletedRange = tuple[MessagePosition, int]
 class AckWithResults(Ack, tag=39):
     """An ack that carries the results of the jobs. A queue without `result_ms` does not retain them."""
 
-    since = 9
+    since = versions.RESULTS
     retry_of = Ack
     #: For each item of `leases`, the result for each of its receipts, as JSON text. An empty text means no result.
     results: list[list[bytes]] = []
@@ -91,7 +86,7 @@ class AckWithResults(Ack, tag=39):
 class ExtendAndReport(Extend, tag=40):
     """Extend leases and report the progress of their jobs. The reply says which messages were cancelled."""
 
-    since = 9
+    since = versions.RESULTS
     retry_of = Extend
     #: The progress to store with the messages, as JSON text. If empty, their stored progress stays unchanged.
     progress: bytes = b""
@@ -110,7 +105,7 @@ class CancelMessage(QueueCommand, tag=41):
     The worker learns of the cancellation from the reply to `ExtendAndReport`.
     """
 
-    since = 9
+    since = versions.RESULTS
     feature_name = "Cancelled messages"
     queue: QueueKey
     queue_number: int
@@ -401,7 +396,7 @@ class Results(Feature):
         value = self._txn.get(key) if key else None
         if first is not None and value is not None:
             known = decode_outcome(value)
-            if (known.state, outcome.state) == ("dead", "acked") and self._state.cluster.version >= STAYS_DEAD_VERSION:
+            if (known.state, outcome.state) == ("dead", "acked") and self._state.cluster.version >= versions.STAYS_DEAD:
                 outcome = _dead_outcome(1, known.reason, known.nack_reason)
             self._state.cleanup_timers.remove(known.expires_ms, key)
             self._store_outcome(meta, first, known.keep_ms, outcome)
@@ -422,7 +417,7 @@ class Results(Feature):
         """Carry over the message's progress, and the original position under which clients look it up."""
         job = self.find(position)
         first = self._original_position(job)
-        progress = job.progress if job is not None and self._state.cluster.version >= _PROGRESS_VERSION else b""
+        progress = job.progress if job is not None and self._state.cluster.version >= versions.MOVED_PROGRESS else b""
         if first is None and not progress and queue.key not in self._retention_ms:
             return None
         return partial(self._on_moved, meta, first or position, progress)

@@ -16,7 +16,7 @@ from typing import Literal
 
 import msgspec
 
-from raftq.queues import keys, records
+from raftq.queues import keys, records, versions
 from raftq.queues.command_base import TOO_EARLY, Effect, QueueCommand, Refused, Reply, handles
 from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, ExpiryStep
 from raftq.queues.hooks import Feature
@@ -31,17 +31,8 @@ TOKENS = table(b"T")
 TOKENS_MAX = 10_000
 #: Maximum number of first tokens (bootstrap tokens from a leader's configuration) ever created, including revoked ones.
 FIRST_TOKENS_MAX = 100
-#: From this machine version on, neither limit refuses a first token: it is the way back after a lost admin token, when
-#: nobody can revoke anything.
-FIRST_TOKENS_UNLIMITED_VERSION = 14
 #: Maximum number of grants of one token.
 GRANTS_MAX = 32
-#: From this machine version on, grants can have the scope `read`.
-READ_VERSION = 4
-#: From this machine version on, grants can have the scope `cancel`.
-CANCEL_VERSION = 15
-#: From this machine version on, grants can have the scope `backup`.
-BACKUP_VERSION = 16
 DIGEST_BYTES = 32
 
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,128}")
@@ -52,7 +43,7 @@ _NAMES = re.compile(r"[A-Za-z0-9._-]{1,128}|[A-Za-z0-9._-]{0,128}\*")
 #: delete. read: only read messages. cancel: only cancel messages and batches. backup: only download and report backups.
 Scope = Literal["produce", "consume", "admin", "read", "cancel", "backup"]
 #: The scopes that are newer than tokens, with their first machine versions.
-_SCOPE_VERSIONS = {"read": READ_VERSION, "cancel": CANCEL_VERSION, "backup": BACKUP_VERSION}
+_SCOPE_VERSIONS = {"read": versions.READ_SCOPE, "cancel": versions.CANCEL_SCOPE, "backup": versions.BACKUP_SCOPE}
 
 
 class Grant(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False, frozen=True):
@@ -64,7 +55,7 @@ class Grant(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=Fals
 class CreateToken(QueueCommand, tag=27):
     """Create an API token. The command is idempotent: repeating it with equal fields succeeds."""
 
-    since = 3
+    since = versions.TOKENS
     feature_name = "Tokens"
     #: The token's id: 12 lowercase hex digits.
     id: str
@@ -202,7 +193,7 @@ def create(state: State, meta: Meta, command: CreateToken) -> tuple[TokenCreated
         return Refused("conflict", f"there is another token {command.id}"), []
     if (detail := validation_error(command, meta.wall_ms)) is not None:
         return Refused("invalid", detail), []
-    if state.cluster.version >= FIRST_TOKENS_UNLIMITED_VERSION:
+    if state.cluster.version >= versions.UNLIMITED_FIRST_TOKENS:
         if summary.count >= TOKENS_MAX and not command.first:
             return Refused("conflict", f"there are {TOKENS_MAX:,} tokens, including expired ones: revoke some"), []
     elif summary.count >= TOKENS_MAX or (command.first and len(summary.first_ids) >= FIRST_TOKENS_MAX):

@@ -2,8 +2,8 @@
 
 With `dedup_until` "done", the id is held as long as its message is in the queue. With "leased", it is held as long as
 the message is waiting, so one message can run while another waits. If the first message fails and returns while the
-second waits, both run. From `EARLIER_HOLDERS_VERSION` on, each of them blocks duplicates whenever it waits. Otherwise a
-job that keeps failing would gain a copy each time that its latest copy runs.
+second waits, both run. From `versions.EARLIER_ID_HOLDERS` on, each of them blocks duplicates whenever it waits.
+Otherwise a job that keeps failing would gain a copy each time that its latest copy runs.
 
 Owns the table HELD_ID. Nothing is written when a message finishes: whether it still holds its id is derived from its
 current state. Invariant: each record has one timer in WALL_TIMER, at which the record is removed if its message is
@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from raftq.queues import dedup, keys, records
+from raftq.queues import dedup, keys, records, versions
 from raftq.queues.dedup import DedupRecord, decode_dedup
 from raftq.queues.expiry import QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
 from raftq.queues.features.message_options import MessageOption
@@ -39,7 +39,6 @@ PREFIXES: Final[dict[DedupUntil, str]] = {"done": f"{HELD_PREFIX}d", "leased": f
 #: Delay before the first check whether a unique job's message is gone, so that its dedup id record can be deleted. Each
 #: later check comes when the message's age has doubled.
 CHECK_DELAY_MS: Final = 60_000
-EARLIER_HOLDERS_VERSION: Final = 15
 #: Maximum number of earlier holders that are recorded for one id.
 EARLIER_HOLDERS_MAX: Final = 16
 #: A byte that no text in UTF-8 contains.
@@ -73,7 +72,7 @@ class UniqueJobs(Feature):
         return next((record for record in earlier if self._holds(queue, dedup_id, record)), None)
 
     def _has_earlier_holders(self, dedup_id: str) -> bool:
-        return self._state.cluster.version >= EARLIER_HOLDERS_VERSION and dedup_id.startswith(PREFIXES["leased"])
+        return self._state.cluster.version >= versions.EARLIER_ID_HOLDERS and dedup_id.startswith(PREFIXES["leased"])
 
     def _earlier_holders(self, key: bytes) -> dict[bytes, DedupRecord]:
         return {found: decode_dedup(value) for found, value in self._txn.scan(key + EARLIER, key + EARLIER + b"\xff")}

@@ -13,8 +13,8 @@ from raftq import __version__
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound, Unavailable
 from raftq.node.exit_codes import Exit
+from raftq.queues import versions
 from raftq.queues.commands import (
-    AWS_VERSION,
     CancelMessage,
     DefineScheduleWithRepeat,
     DeleteQueue,
@@ -195,7 +195,7 @@ async def test_a_redrive_that_is_followed_until_the_cluster_is_lost_may_have_had
 async def test_a_redrive_fails_when_its_target_is_deleted(raftq: Raftq) -> None:
     await raftq("enqueue", "dead", "a", "b")
     await raftq("queues", "create", "jobs")
-    raftq.node.replica.apply(SetVersion(AWS_VERSION))
+    raftq.node.replica.apply(SetVersion(versions.AWS))
     following = asyncio.create_task(raftq("queues", "redrive", "dead", "--to", "jobs", "--rate", "1"))
     while not isinstance(raftq.node.replica.applied[-1], Redrive):
         await asyncio.sleep(0.01)

@@ -69,9 +69,3 @@ def test_a_transaction_refuses_an_operation_of_a_later_version(driver: Driver, m
     monkeypatch.setattr(Nack, "since", 99)
     nack = Nack(QUEUE, leased.queue_number, [Slots(leased.lease_id, [0])])
     assert driver.do(Transact("default", [nack])) == Transacted([], [OperationFailure(0, "conflict", TOO_EARLY)])
-
-
-def test_a_command_that_released_versions_do_not_have_says_from_which_version_on_it_exists() -> None:
-    """0.2.0 has machine version 6, and the tags up to 31. The engine checks the version for its own commands."""
-    newer = [kind for kind, tag in commands.TAGS.items() if tag > 31 and issubclass(kind, QueueCommand)]
-    assert [kind for kind in newer if kind.since <= 6] == []

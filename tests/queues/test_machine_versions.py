@@ -6,10 +6,9 @@ import msgspec
 import pytest
 
 from raftq.chaos.simulation.reference import table_audit
-from raftq.queues import keys, records
+from raftq.queues import keys, records, versions
 from raftq.queues.blocks import COMPACTION_DELAY_MS, sparseness
 from raftq.queues.commands import (
-    COMPACTION_VERSION,
     TOO_EARLY,
     VERSION_MAX,
     Ack,
@@ -145,14 +144,14 @@ def test_the_scope_read_needs_version_4(driver: Driver) -> None:
     assert driver.do(create) == TokenCreated("0" * 12)
 
 
-@pytest.mark.parametrize("versions", [(2, 3), (3,)])
+@pytest.mark.parametrize("steps", [(2, 3), (3,)])
 def test_sparse_blocks_are_compacted_after_a_switch_to_any_later_version(
-    driver: Driver, versions: tuple[int, ...]
+    driver: Driver, steps: tuple[int, ...]
 ) -> None:
     driver.enqueue(*BODIES)
     before = stored(driver)
     all_but(driver, 7)
-    for version in versions:
+    for version in steps:
         driver.do(SetVersion(version))
     driver.do(Expire())
     driver.lease_ms += COMPACTION_DELAY_MS
@@ -379,7 +378,7 @@ def test_compacting_a_block_removes_it_from_the_cache(two: Driver) -> None:
     state = two.machine._state
     assert state.blocks._cache == {}
     assert state.blocks._cache_bytes == 0
-    assert COMPACTION_VERSION == 2
+    assert versions.COMPACTION == 2
 
 
 def test_records_of_before_purges_keep_the_ids_of_each_queue(driver: Driver) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftq.queues import message_format
+from raftq.queues import message_format, versions
 from raftq.queues.commands import (
     DefineQueue,
     DefineQueueWithOptions,
@@ -20,7 +20,7 @@ from raftq.queues.commands import (
     QueueSettings,
     Subscribe,
 )
-from raftq.queues.message_age import AGE, AGES_VERSION, DELAY_END
+from raftq.queues.message_age import AGE, DELAY_END
 from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver
 
@@ -28,7 +28,7 @@ RETENTION_MS = 3_000
 KINDS = pytest.mark.parametrize("kind", ["plain", "grouped", "fair", "fair and grouped", "partitioned"])
 
 
-def define(driver: Driver, kind: str = "plain", version: int = AGES_VERSION, **settings: Any) -> None:
+def define(driver: Driver, kind: str = "plain", version: int = versions.MESSAGE_AGES, **settings: Any) -> None:
     driver.do(SetVersion(version))
     given = QueueSettings(retention_ms=RETENTION_MS, max_leased_per_group=1 if "grouped" in kind else None, **settings)
     options: dict[str, int | None] = {"fair": 1} if "fair" in kind else {}
@@ -115,7 +115,7 @@ def test_a_message_that_is_made_ready_early_ages_from_then(driver: Driver) -> No
 
 
 def test_a_retention_that_is_set_later_counts_from_the_end_of_the_delay(driver: Driver) -> None:
-    driver.do(SetVersion(AGES_VERSION))
+    driver.do(SetVersion(versions.MESSAGE_AGES))
     driver.enqueue(b"a", delay_ms=10_000)
     wait(driver, 11_000)
     driver.do(DefineQueue(QUEUE, QueueSettings(retention_ms=RETENTION_MS)))
@@ -132,11 +132,11 @@ def test_the_age_of_a_group_does_not_include_the_delay(driver: Driver) -> None:
 
 @KINDS
 def test_messages_that_an_older_version_stored_follow_the_rule_after_the_upgrade(driver: Driver, kind: str) -> None:
-    define(driver, kind, AGES_VERSION - 1)
+    define(driver, kind, versions.MESSAGE_AGES - 1)
     driver.do(Enqueue(QUEUE, [part(b"reminder", delay_ms=10_000)]))
     wait(driver, 8_000)
     driver.do(Enqueue(QUEUE, [part(b"now")]))
-    driver.do(SetVersion(AGES_VERSION))
+    driver.do(SetVersion(versions.MESSAGE_AGES))
     wait(driver, 2_000)
     assert counts(driver) == (2, 0, 2_000)
     wait(driver, 1_000)
@@ -144,7 +144,7 @@ def test_messages_that_an_older_version_stored_follow_the_rule_after_the_upgrade
 
 
 def test_older_versions_still_count_from_the_enqueue(driver: Driver) -> None:
-    define(driver, version=AGES_VERSION - 1)
+    define(driver, version=versions.MESSAGE_AGES - 1)
     driver.enqueue(b"a", delay_ms=10_000)
     wait(driver, 10_000)
     assert (counts(driver), driver.keys(AGE), driver.keys(DELAY_END)) == ((1, 0, 10_000), [], [])
@@ -154,10 +154,10 @@ def test_older_versions_still_count_from_the_enqueue(driver: Driver) -> None:
 
 def test_the_upgrade_indexes_a_bounded_number_of_messages(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftq.queues.waiting_messages.INDEXED_MAX", 3)
-    define(driver, "grouped", AGES_VERSION - 1)
+    define(driver, "grouped", versions.MESSAGE_AGES - 1)
     for delay_ms in (10_000, 0, 0, 0, 0):
         driver.do(Enqueue(QUEUE, [part(b"a", delay_ms=delay_ms)]))
-    driver.do(SetVersion(AGES_VERSION))
+    driver.do(SetVersion(versions.MESSAGE_AGES))
     assert len(driver.keys(AGE)) == 2
     wait(driver, RETENTION_MS)
     assert counts(driver) == (0, 4, None)

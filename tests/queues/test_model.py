@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from raftq.chaos.simulation.reference import message_history_audit, queue_model, table_audit
 from raftq.chaos.simulation.reference.queue_model import strip_details, strip_failure_details
-from raftq.queues import commands, keys, message_format, receipt_checks
+from raftq.queues import commands, keys, message_format, receipt_checks, versions
 from raftq.queues.commands import (
     Ack,
     AckWithResults,
@@ -330,7 +330,7 @@ class MachineModel(
     def _with_check(self, receipts: Slots, *, may_be_wrong: bool) -> Slots | CheckedSlots:
         """Give most receipts one of the two forms of the check, and now and then the check of other messages."""
         choice = (receipts.lease_id + len(receipts.slots)) % 8
-        if self.model.version < receipt_checks.VERSION or choice >= 6:
+        if self.model.version < versions.RECEIPT_CHECKS or choice >= 6:
             return receipts
         shift = int(may_be_wrong and choice >= 4)
         numbers = [message.number + shift for message in self.delivered.get(receipts.lease_id, [])]

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands as c
-from raftq.queues import message_format
-from raftq.queues.blocks import OUTLINE, OUTLINES_VERSION
+from raftq.queues import message_format, versions
+from raftq.queues.blocks import OUTLINE
 from raftq.queues.features.unique_jobs import PREFIXES
 from raftq.queues.replies import Leased, Refused
 from raftq.replication.commands import SetVersion
@@ -169,7 +169,7 @@ def test_a_step_reads_and_holds_few_large_bodies(kind, step):
 
 @pytest.mark.parametrize("step", ALL_STEPS)
 def test_a_step_of_an_earlier_version_holds_few_large_bodies(step):
-    scene = LargeScene("fair", OUTLINES_VERSION - 1)
+    scene = LargeScene("fair", versions.OUTLINES - 1)
     command = ALL_STEPS[step](scene)
     assert scene.cost(lambda: scene.run(command))[1] <= HELD_MAX
     assert scene.keys(OUTLINE) == []
@@ -178,7 +178,7 @@ def test_a_step_of_an_earlier_version_holds_few_large_bodies(step):
 @pytest.mark.parametrize("kind", ["plain", "grouped and fair"])
 @pytest.mark.parametrize("step", TIMERS)
 def test_timers_read_few_of_the_large_bodies_that_an_earlier_version_stored(kind, step):
-    scene = LargeScene(kind, OUTLINES_VERSION - 1)
+    scene = LargeScene(kind, versions.OUTLINES - 1)
     command = TIMERS[step](scene)
     scene.run(SetVersion(c.VERSION_MAX))
     assert scene.cost(lambda: scene.run(command))[0] < 0.7 * COUNT

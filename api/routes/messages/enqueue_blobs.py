@@ -12,9 +12,8 @@ from raftq.api.http import identifiers, problems
 from raftq.api.http.request_schemas import MessageRequest, milliseconds
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import read_before_change
-from raftq.queues import message_format
+from raftq.queues import message_format, versions
 from raftq.queues.commands import EnqueuePart
-from raftq.queues.features import message_history
 from raftq.queues.features.unique_jobs import HELD_PREFIX, PREFIXES
 
 #: Framing overhead in bytes when messages are packed into one byte string (blob): for each message, and for the blob
@@ -31,9 +30,9 @@ def sender_name(ctx: RequestContext) -> str | None:
     if ctx.token is None:
         return None
     shared = ctx.shared
-    if shared.version < message_history.VERSION:
+    if shared.version < versions.MESSAGE_HISTORY:
         shared.version = read_before_change(ctx, lambda view: view.version) or shared.version
-    return ctx.token.name if shared.version >= message_history.VERSION else None
+    return ctx.token.name if shared.version >= versions.MESSAGE_HISTORY else None
 
 
 def split_into_parts(

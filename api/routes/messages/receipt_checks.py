@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from raftq.api.http import identifiers
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import confirm_version, read_before_change
+from raftq.queues import versions
 from raftq.queues.commands import CheckedSlots, LeaseSlots, Slots
-from raftq.queues.receipt_checks import VERSION as VERSION
 from raftq.queues.replies import Leased
 
 
@@ -27,15 +27,19 @@ async def confirm_version_for(ctx: RequestContext, receipts: Iterable[str]) -> N
 
     Another node may have issued the receipt after an upgrade that this node has not applied yet.
     """
-    if ctx.shared.version < VERSION and identifiers.has_check(receipts):
-        await confirm_version(ctx, VERSION)
+    if ctx.shared.version < versions.RECEIPT_CHECKS and identifiers.has_check(receipts):
+        await confirm_version(ctx, versions.RECEIPT_CHECKS)
 
 
 def with_numbers(ctx: RequestContext, lease_id: int, slots: list[int], numbers: list[int]) -> LeaseSlots:
     """Name slots of a lease, which must hold the messages with these sequence numbers if the cluster can check that."""
-    if ctx.shared.version < VERSION:
+    if ctx.shared.version < versions.RECEIPT_CHECKS:
         refresh_version(ctx)
-    return Slots(lease_id, slots) if ctx.shared.version < VERSION else CheckedSlots(lease_id, slots, numbers)
+    return (
+        Slots(lease_id, slots)
+        if ctx.shared.version < versions.RECEIPT_CHECKS
+        else CheckedSlots(lease_id, slots, numbers)
+    )
 
 
 def of_lease(ctx: RequestContext, leased: Leased, slots: list[int] | None = None) -> LeaseSlots:

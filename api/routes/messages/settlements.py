@@ -21,7 +21,7 @@ from raftq.api.request.proposals import propose, request_key
 from raftq.api.request.reads import linearizable_view, up_to_date_view
 from raftq.api.routes import group_pauses
 from raftq.api.routes.messages import pause_access, receipt_checks, value_conversion
-from raftq.queues import commands, replies
+from raftq.queues import commands, replies, versions
 from raftq.queues.commands import LeaseSlots, RequestKey
 from raftq.replication.replica import Committed, DiskReserve, OutcomeUnknown
 from raftq.requests import (
@@ -255,7 +255,7 @@ async def settle(
     `retryable` means that the request has a request id. A queue caches only one reply for each request id, so the
     receipts must then belong to one queue or its partitions. Raises ReplicaError or Problem.
     """
-    if ctx.shared.version < receipt_checks.VERSION:
+    if ctx.shared.version < versions.RECEIPT_CHECKS:
         await receipt_checks.confirm_version_for(ctx, receipts)
     queues = identifiers.parse_receipts(receipts, ctx.shared.version)
     if len(queues) == 1:

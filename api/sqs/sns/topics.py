@@ -22,8 +22,7 @@ from raftq.api.sqs.sns import topic_metadata
 from raftq.api.sqs.sns.arns import is_topic_name, resolve_topic, topic_key
 from raftq.api.sqs.sns.permissions import default_policy
 from raftq.api.sqs.sns.tags import TAGS_STORED_KEY, Tag, tag_metadata
-from raftq.queues import commands, replies
-from raftq.queues.commands import AWS_VERSION
+from raftq.queues import commands, replies, versions
 
 _PAGE_SIZE: Final = 100
 _FIFO_TOPIC: Final = "FifoTopic"
@@ -107,7 +106,7 @@ async def create_topic(request: SqsRequest, params: CreateTopicInput) -> CreateT
     tags = tag_metadata(params.Tags or [], {})
     key = topic_key(name)
     existed = read_before_change(request.ctx, lambda view: view.topic(key) is not None)
-    if request.ctx.node.replica.stale().version < AWS_VERSION and wanted.get(THROUGHPUT_SCOPE) != "MessageGroup":
+    if request.ctx.node.replica.stale().version < versions.AWS and wanted.get(THROUGHPUT_SCOPE) != "MessageGroup":
         # Until all nodes are upgraded, the state machine cannot store topic attributes. Create the topic without them.
         # They are stored when a program creates the topic again after the upgrade.
         await propose(request.ctx, commands.DefineTopic(key), replies.TopicDefined, key)

@@ -14,16 +14,15 @@ from typing import Any, Final
 
 import msgspec
 
-from raftq.queues import message_format
+from raftq.queues import message_format, versions
 from raftq.queues.command_base import TOO_EARLY
 from raftq.queues.commands import CancelBatch, CloseBatch, CreateBatch, EnqueuePart, FollowUp, InBatch
 from raftq.queues.features import message_options
 from raftq.queues.features.batches import batches as real_batches
-from raftq.queues.features.batches import cancelled_parts, follow_up_backlog
 from raftq.queues.features.batches import commands as limits
+from raftq.queues.features.batches import follow_up_backlog
 from raftq.queues.features.batches.batch_reads import BatchState
-from raftq.queues.features.batches.failed_jobs import FAILURE_VERSION
-from raftq.queues.features.batches.follow_ups import DEAD_CHAIN_VERSION, OUTCOME_VERSION, SendCondition
+from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.queues.replies import Refused, Reply
 from raftq.queues.skip_budget import SkipBudget
 from raftq.replication.state_machine import Meta
@@ -82,7 +81,7 @@ class BatchPart:
             self.named_part.batch.final_state is None and self.named_part.batch.definition.dead_letter_ends_part
         )
         stops = not self.batch.definition.batch and any(
-            step.when in ("failed", "always") or (version >= DEAD_CHAIN_VERSION and step.counts_dead_letters())
+            step.when in ("failed", "always") or (version >= versions.DEAD_CHAINS and step.counts_dead_letters())
             for step in _flatten(self.batch.then)
         )
         if not is_redrive and (is_counted or stops):
@@ -196,7 +195,7 @@ class Batches:
 
     def cancelled_by(self, part: BatchPart | None) -> str | None:
         """Return who cancelled the batch of this part, if leases must skip the part."""
-        if part is None or self._version() < cancelled_parts.VERSION or part.named_part.batch not in self.stored:
+        if part is None or self._version() < versions.CANCELLED_PARTS or part.named_part.batch not in self.stored:
             return None
         return part.named_part.batch.cancelled_by
 
@@ -269,7 +268,7 @@ class Batches:
         if depth > limits.CHAIN_MAX:
             return _INVALID
         for option in [message_options.decode(raw) for follow_up in then for raw in follow_up.options]:
-            if isinstance(option, SendCondition) and self._version() < OUTCOME_VERSION:
+            if isinstance(option, SendCondition) and self._version() < versions.FOLLOW_UP_OUTCOMES:
                 return Refused("conflict", TOO_EARLY)
             if isinstance(option, InBatch) and (refused := self.refusal(option, depth + 1)):
                 return refused
@@ -317,7 +316,11 @@ class Batches:
         ]:
             for batch in done:
                 self._complete(meta, batch, "done")
-                if self._version() >= FAILURE_VERSION and not batch.definition.batch and batch.parts[0].failure:
+                if (
+                    self._version() >= versions.FAILED_JOB_ATTRIBUTE
+                    and not batch.definition.batch
+                    and batch.parts[0].failure
+                ):
                     key, message_id, reason = batch.parts[0].failure
                     key = next((name for name, whole in self._partitioned.items() if key in whole.keys), key)
                     batch.failure_attribute = {"batch_failure": f"{key.partition('/')[2]} {message_id} {reason}"}
@@ -328,7 +331,7 @@ class Batches:
                     self.backlog.append((meta.wall_ms, batch))
                     if (
                         self._sent < follow_up_backlog.FOLLOW_UPS_PER_ENTRY_MAX
-                        or self._version() < follow_up_backlog.BACKLOG_VERSION
+                        or self._version() < versions.FOLLOW_UP_BACKLOG
                     ):
                         self._sent += self.send_next(meta)
                 if not batch.definition.batch:
@@ -343,7 +346,7 @@ class Batches:
         """
         _, batch = self.backlog.pop(0)
         default = "always" if batch.definition.batch else "succeeded"
-        if self._version() < OUTCOME_VERSION:
+        if self._version() < versions.FOLLOW_UP_OUTCOMES:
             sent = batch.then
         elif batch.has_succeeded:
             sent = [pending for pending in batch.then if pending.when != "failed"]

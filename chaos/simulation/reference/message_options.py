@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from raftq.chaos.simulation.reference.queue_state import Message, MessageId, Queue
-from raftq.queues import keys
+from raftq.queues import keys, versions
 from raftq.queues.dedup import decode_dedup
 from raftq.queues.features import unique_jobs
 from raftq.queues.features.copied_progress import CopiedProgress
 from raftq.queues.features.message_options import consecutive_runs
-from raftq.queues.features.message_ttl import EXPIRATION, OVERDUE_VERSION, ExpirationRecord, Expires, decode
+from raftq.queues.features.message_ttl import EXPIRATION, ExpirationRecord, Expires, decode
 from raftq.queues.features.unique_jobs import HELD_ID, HELD_PREFIX, PREFIXES
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.replies import Refused
@@ -77,7 +77,7 @@ class MessageOptions:
         """Return whether a leased or delayed message has outlived its time to live, so that it must not
         become ready.
         """
-        return version >= OVERDUE_VERSION and any(
+        return version >= versions.OVERDUE_MESSAGES and any(
             message in entry.messages and (entry.check_ms is None or entry.check_ms <= queue.now_ms)
             for entry in self._expiring
         )
@@ -97,7 +97,7 @@ class MessageOptions:
     def hold(self, queue: Queue, dedup_id: str | None, message: Message, version: int) -> None:
         if dedup_id is None or not dedup_id.startswith(HELD_PREFIX):
             return
-        if version >= unique_jobs.EARLIER_HOLDERS_VERSION and (previous := self._live(queue, dedup_id, -1)):
+        if version >= versions.EARLIER_ID_HOLDERS and (previous := self._live(queue, dedup_id, -1)):
             free = [slot for slot in range(unique_jobs.EARLIER_HOLDERS_MAX) if not self._live(queue, dedup_id, slot)]
             if free:
                 self._held[queue.number, dedup_id, free[0]] = previous

@@ -17,13 +17,12 @@ import msgspec
 from raftq.chaos.simulation.reference import message_history_audit
 from raftq.chaos.simulation.reference.batch_model import BatchPart
 from raftq.chaos.simulation.reference.round_robin import RoundRobin
-from raftq.queues import message_format
+from raftq.queues import message_format, versions
 from raftq.queues.commands import EnqueuePart, QueueSettings, Redrive
 from raftq.queues.features.message_history import Entry, FinishedHistoryRecord, Move
 from raftq.queues.features.pauses import Pause
 from raftq.queues.features.queue_options import RATE_MS
 from raftq.queues.features.topics import filters
-from raftq.queues.message_age import AGES_VERSION
 from raftq.queues.reads import Delivery, PeekedMessage, QueueInfo
 from raftq.queues.replies import LeasedRange, RedriveProgress, Reply
 
@@ -545,7 +544,7 @@ class Queue:
             self.schedule_retention_check(message.age_start_ms, self.now_ms + 1)
 
     def end_delay(self, message: Message, ended_ms: int | None, version: int) -> None:
-        if version >= AGES_VERSION and not message.deliveries:
+        if version >= versions.MESSAGE_AGES and not message.deliveries:
             message.delay_ended_ms = ended_ms
         self.make_ready(message)
 

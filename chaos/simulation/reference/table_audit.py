@@ -27,8 +27,8 @@ from raftq.chaos.simulation.reference import (
     message_options,
     quarantine_audit,
 )
-from raftq.queues import keys, records
-from raftq.queues.blocks import COMPACTION_VERSION, Block, sparseness
+from raftq.queues import keys, records, versions
+from raftq.queues.blocks import Block, sparseness
 from raftq.queues.counters import COUNTS, TOTALS
 from raftq.queues.dedup import decode_dedup
 from raftq.queues.expiry import EXCUSED_LEASES
@@ -108,7 +108,7 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     cluster = records.decode_cluster(txn.get(keys.CLUSTER) or b"\x90")
     _expect_equal("queues", cluster.queues, len(queues))
     _check_sums(cluster, queues.values())
-    sparse = _SparseBlocks(txn) if cluster.version >= COMPACTION_VERSION else None
+    sparse = _SparseBlocks(txn) if cluster.version >= versions.COMPACTION else None
     ids = {queue.ids_number for queue in queues.values()}
     partitioned = _check_partitioned(txn, {queue.key for queue in queues.values()})
     with_options = {key[1:].decode() for key, _ in _table(txn, OPTIONS_TABLE)}
@@ -240,7 +240,7 @@ def _parse_subscription_key(key: bytes) -> tuple[str, str]:
 
 def _check_deleted_modes(txn: Tables, cluster: Cluster) -> None:
     found = [archive_options.decode_deleted_mode(value) for _, value in _table(txn, archive_options.DELETED_MODE)]
-    is_allowed = cluster.version >= archive_options.DEAD_LETTER_MODE_VERSION
+    is_allowed = cluster.version >= versions.DEAD_LETTER_ARCHIVE_MODE
     if len(found) > (archive_options.DELETED_MODES_MAX if is_allowed else 0):
         raise_invariant_broken(f"{len(found)} archive modes of deleted queues in machine version {cluster.version}")
     for record in found:

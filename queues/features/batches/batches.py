@@ -22,13 +22,12 @@ from typing import Final, Literal
 
 import msgspec
 
-from raftq.queues import enqueue, keys, message_format, records, retries
+from raftq.queues import enqueue, keys, message_format, records, retries, versions
 from raftq.queues.delivery import Delivery, LeasedRange
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.expiry import CLEANUP_HANDLERS, GLOBAL_TIMER_HANDLERS, READ_BYTES_PER_UNIT, ExpiryStep
 from raftq.queues.features import message_options, partition_routing
 from raftq.queues.features.batches import cancellations, failed_jobs, follow_up_backlog, follow_ups, queues_with_parts
-from raftq.queues.features.batches.follow_ups import OUTCOME_VERSION
 from raftq.queues.features.message_options import FollowUp
 from raftq.queues.features.results import Results, queues_in, split_into_records
 from raftq.queues.hooks import Feature, MoveCallback
@@ -59,10 +58,6 @@ PART_RESULTS = table(b"H")
 
 #: How long a batch is retained after it completes or fails. Its name cannot be reused until then.
 BATCH_RETENTION_MS: Final = 24 * 3_600_000
-#: From this machine version on, a batch's own record is deleted first, and its dead-letter counts in DEAD_PARTS
-#: afterwards. Deleting the counts can take several `Expire` commands, and with the batch gone, no command in between
-#: can change a count. Until they are deleted, the counts have a timer at time 0 (always due) in WALL_TIMER.
-DEAD_PARTS_LAST_VERSION: Final = 11
 #: Attributes that the state machine adds to each follow-up message (`then`).
 BATCH_ATTRIBUTES: Final = ("batch", "batch_acked", "batch_cancelled", "batch_lost")
 
@@ -295,7 +290,7 @@ class Batches(Feature):
         entry has used up its quota (`may_send` is false), this batch joins the waiting batches. The oldest of them is
         then returned, or None without quota.
         """
-        if not record.then or self._state.cluster.version < follow_up_backlog.BACKLOG_VERSION:
+        if not record.then or self._state.cluster.version < versions.FOLLOW_UP_BACKLOG:
             return record
         if may_send and self._backlog.first() is None:
             return record
@@ -320,7 +315,7 @@ class Batches(Feature):
 
     def _select(self, record: BatchRecord) -> tuple[list[FollowUp], int]:
         """Return the follow-ups that the batch's outcome sends, and the total number that are sent or dropped."""
-        if self._state.cluster.version < OUTCOME_VERSION:
+        if self._state.cluster.version < versions.FOLLOW_UP_OUTCOMES:
             return record.then, len(record.then)
         succeeded = record.acked == record.parts and not record.failed
         return follow_ups.select(self._state, record.then, "always" if record.key else "succeeded", succeeded=succeeded)
@@ -391,7 +386,9 @@ class Batches(Feature):
             return
         last_ms = keys.after(record.ended_ms, BATCH_RETENTION_MS)
         results = self._txn.scan(part_key(number, 0), part_key(number + 1, 0))
-        dead_parts_first = record.due_ms >= last_ms and self._state.cluster.version < DEAD_PARTS_LAST_VERSION
+        # Deleting the dead-letter counts can take several `Expire` commands. With the batch gone first, no command in
+        # between can change a count. Until they are deleted, the counts have a timer at time 0 (always due).
+        dead_parts_first = record.due_ms >= last_ms and self._state.cluster.version < versions.DEAD_PARTS_LAST
         if not self._remove(step, chain(results, self._dead_part_records(number) if dead_parts_first else ())):
             return
         self._state.wall_timers.remove(record.due_ms, key)
@@ -470,7 +467,7 @@ class Batches(Feature):
         if name:
             count = int.from_bytes(self._txn.get(dead_parts_key(number, queue)) or b"", "big") + delta
             # The count is negative if a batch's cleanup has already deleted this record, but not yet the batch. That
-            # happens before machine version `DEAD_PARTS_LAST_VERSION`. Release 0.4.0 raised an exception here.
+            # happens before `versions.DEAD_PARTS_LAST`. Release 0.4.0 raised an exception here.
             if count > 0:
                 self._txn.put(dead_parts_key(number, queue), count.to_bytes(4, "big"))
             else:
@@ -632,7 +629,7 @@ class Batches(Feature):
             for offset, count, record in self._take_parts(
                 queue.number, message_range.priority, message_range.first, message_range.count
             ):
-                if record.dead and self._state.cluster.version >= OUTCOME_VERSION:
+                if record.dead and self._state.cluster.version >= versions.FOLLOW_UP_OUTCOMES:
                     self.part_ended((record.batch, record.part), count, "lost", dead=True)
                 else:
                     part_results = results[before + offset : before + offset + count]
@@ -643,7 +640,7 @@ class Batches(Feature):
     def on_drop(
         self, meta: Meta, queue: QueueRecord, message_range: MessageRange, reason: str, is_dead_letter: bool
     ) -> None:
-        if self._state.cluster.version >= failed_jobs.FAILURE_VERSION:
+        if self._state.cluster.version >= versions.FAILED_JOB_ATTRIBUTE:
             self._record_failures(queue, message_range, reason)
         if not is_dead_letter:
             outcome: PartOutcome = "cancelled" if reason == "cancelled" else "lost"

@@ -6,8 +6,6 @@ Owns the table CANCELLED. Invariant: a record exists only for a named batch that
 
 from __future__ import annotations
 
-from typing import Final
-
 import msgspec
 
 from raftq.queues import records
@@ -16,7 +14,6 @@ from raftq.queues.state import State
 
 #: Table: batch number -> CancellationRecord.
 CANCELLED = table(b"\xc1")
-CANCELLATION_VERSION: Final = 15
 
 
 class CancellationRecord(msgspec.Struct, array_like=True, gc=False):

@@ -12,11 +12,10 @@ CLEANUP_TIMER.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 import msgspec
 
-from raftq.queues import dedup, keys, leases, records, retries
+from raftq.queues import dedup, keys, leases, records, retries, versions
 from raftq.queues.command_base import Effect, Refused, handles, ready_effects, unknown_queue
 from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, ExpiryStep
 from raftq.queues.features import message_history
@@ -33,8 +32,6 @@ from raftq.replication.state_machine import Meta
 
 #: Table: (queue, priority, first sequence number) at which parts were enqueued -> RemovedPartsRecord.
 REMOVED_PARTS = keys.table(b"\xce")
-#: Before this machine version, only the requests that cancel a batch remove its parts.
-VERSION: Final = 16
 
 
 class RemovedPartsRecord(msgspec.Struct, array_like=True, gc=False):
@@ -51,7 +48,7 @@ class CancelMessages(CancelMessageBy, tag=150):
     Only the leader proposes this command, and it limits the number and the size of the messages.
     """
 
-    since = VERSION
+    since = versions.CANCELLED_PARTS
     count: int = 1
 
 
@@ -69,7 +66,7 @@ class CancelledParts(Feature):
         return bool(self._batches.cancelled) and self._batches.applies_to(queue)
 
     def _runs(self, queue: int, priority: int, first: int, count: int) -> list[tuple[range, str]]:
-        if self._state.cluster.version < VERSION:
+        if self._state.cluster.version < versions.CANCELLED_PARTS:
             return []
         return list(self._batches.cancelled_parts(queue, priority, first, count))
 

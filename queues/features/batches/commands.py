@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from raftq.queues import keys, records
+from raftq.queues import keys, records, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, handles
 from raftq.queues.enqueue import count_per_part
 from raftq.queues.features import message_options
@@ -42,7 +42,7 @@ class CreateBatch(QueueCommand, tag=44):
     reply describes that batch.
     """
 
-    since = 10
+    since = versions.BATCHES
     feature_name = "Batches"
     #: The batch's key: namespace/name.
     batch: str
@@ -66,7 +66,7 @@ class CloseBatch(QueueCommand, tag=45):
     Until it completes, more parts can be added.
     """
 
-    since = 10
+    since = versions.BATCHES
     feature_name = "Batches"
     batch: str
 
@@ -79,7 +79,7 @@ class CancelBatch(CloseBatch, tag=131):
     cancelled, because its parts are still in their queues.
     """
 
-    since = cancellations.CANCELLATION_VERSION
+    since = versions.BATCH_CANCELLATIONS
     feature_name = "Cancellations of batches"
     #: Name of the token, or "" if the node requires no token.
     by: str = ""

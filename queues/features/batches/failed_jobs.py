@@ -14,8 +14,6 @@ from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
 from raftq.requests import FAILURE_ATTRIBUTE
 
-#: The first machine version in which error callbacks get the attribute.
-FAILURE_VERSION: Final = 15
 #: A stored failure is the JSON text to append to the attributes. No result begins like this, because results are JSON.
 _PREFIX: Final = b',"%b":' % FAILURE_ATTRIBUTE.encode()
 

@@ -21,9 +21,6 @@ from raftq.queues.timer_index import FirstKeyCache
 BACKLOG = table(b"\x84")
 _END: Final = BACKLOG + b"\xff" * 9
 
-#: From this machine version on, follow-up messages can be postponed to later commands. In older versions, the command
-#: that completes a batch enqueues all its follow-ups itself.
-BACKLOG_VERSION: Final = 11
 #: Once a log entry has enqueued or dropped this many follow-up messages, those of further batches are postponed to
 #: later `Expire` commands.
 FOLLOW_UPS_PER_ENTRY_MAX: Final = 200

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from raftq.queues import records
+from raftq.queues import records, versions
 from raftq.queues.command_base import TOO_EARLY, Refused
 from raftq.queues.features import message_options
 from raftq.queues.features.message_options import FollowUp, MessageOption
@@ -26,18 +26,11 @@ from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 from raftq.requests import When
 
-#: From this machine version on, the outcome decides which follow-ups are sent, and acking a dead letter is not a
-#: success. In older versions, a chain continues however its step finished.
-OUTCOME_VERSION: Final = 11
-#: From this machine version on, a dead letter stops its chain if a later step is a part of a batch that counts dead
-#: letters. In older versions, that batch waits.
-DEAD_CHAIN_VERSION: Final = 16
-
 
 class SendCondition(MessageOption, tag=87):
     """Message option: the outcome of the previous step or batch for which a `FollowUp` is sent."""
 
-    since = OUTCOME_VERSION
+    since = versions.FOLLOW_UP_OUTCOMES
     when: When
 
     @override
@@ -56,7 +49,7 @@ class FailureMessageAhead(MessageOption, tag=88):
     for each job.
     """
 
-    since = OUTCOME_VERSION
+    since = versions.FOLLOW_UP_OUTCOMES
 
     @override
     def validate(self, state: State) -> Refused | None:
@@ -85,7 +78,7 @@ def has_failure_message(then: Sequence[FollowUp]) -> bool:
 
 def stop_at_dead_letter(state: State, then: Sequence[FollowUp]) -> bool:
     """Return whether any of these stored follow-ups, at any depth, must not wait for a step that is a dead letter."""
-    return state.cluster.version >= DEAD_CHAIN_VERSION and any(
+    return state.cluster.version >= versions.DEAD_CHAINS and any(
         message_options.decode(raw).stops_at_dead_letter(state) for follow_up in then for raw in follow_up.options
     )
 

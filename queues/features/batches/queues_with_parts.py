@@ -5,19 +5,19 @@ A queue stays listed until the batch is deleted, so a worker's retry is authoriz
 its own part has finished.
 
 Owns the table PART_QUEUES. Invariant: a record exists only for a named batch that was created at machine version
-PART_QUEUES_VERSION or later. Older batches have no record, since the queues of their earlier parts are not known.
+versions.PART_QUEUES or later. Older batches have no record, since the queues of their earlier parts are not known.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+from raftq.queues import versions
 from raftq.queues.keys import table
 from raftq.queues.state import State
 
 #: Table: batch number -> a line feed, then the key of each queue followed by a line feed.
 PART_QUEUES = table(b"\x98")
-PART_QUEUES_VERSION: Final = 11
 #: Maximum size of a record. Queues that do not fit are not listed, so their consumers need a grant on the batch.
 RECORD_BYTES_MAX: Final = 16 * 1024
 #: More than the longest queue key with its line feed.
@@ -25,7 +25,7 @@ _LINE_BYTES: Final = 512
 
 
 def on_create(state: State, batch: int) -> None:
-    if state.cluster.version >= PART_QUEUES_VERSION:
+    if state.cluster.version >= versions.PART_QUEUES:
         state.txn.put(_key(batch), b"\n")
 
 

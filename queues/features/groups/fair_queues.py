@@ -22,11 +22,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import chain, islice
 
-from raftq.queues import keys, message_format, records
+from raftq.queues import keys, message_format, records, versions
 from raftq.queues.command_base import Effect, Refused, handles
 from raftq.queues.enqueue_part import EnqueuePart
-from raftq.queues.expiry import BYTE_LIMITS_VERSION, QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
-from raftq.queues.features.groups.fair_rotation import EXACT_TURNS_VERSION, Rotation
+from raftq.queues.expiry import QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
+from raftq.queues.features.groups.fair_rotation import Rotation
 from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE, FairSchedules, schedule_key
 from raftq.queues.features.groups.fair_subqueues import SUBQUEUE_ENTRY, Subqueues, bits_of, subrange
 from raftq.queues.features.groups.group_limits import GroupLimits
@@ -45,7 +45,7 @@ MIGRATION = table(b"5", cleanup_order=44)
 
 #: Maximum number of messages of a fair queue that are not yet sorted into their groups after a command.
 MAIN_LIST_MAX = 2_000
-#: From `BYTE_LIMITS_VERSION` on, an enqueue also sorts these messages if they would exceed this size, assuming that all
+#: From `versions.STEP_SIZES` on, an enqueue also sorts these messages if they would exceed this size, assuming that all
 #: are as large as the new ones. This needs no stored total. The n-th message then has at most 1/n of this size, so even
 #: messages that get smaller and smaller add up to less than nine times this size.
 MAIN_LIST_BYTES = 4 * 1024 * 1024
@@ -54,7 +54,7 @@ MAIN_LIST_BYTES = 4 * 1024 * 1024
 class NackToTail(Nack, tag=48):
     """A nack that requeues the messages at the tail of their group, if the queue is fair."""
 
-    since = 10
+    since = versions.FAIR_QUEUES
     retry_of = Nack
 
 
@@ -84,7 +84,7 @@ class FairQueues(Feature):
         Machine version 10 could leave groups without messages in the rotation. `FairSchedules` serves queues without
         that limit, and relies on exact counts.
         """
-        if queue.settings.max_leased_per_group is None and self._state.cluster.version >= EXACT_TURNS_VERSION:
+        if queue.settings.max_leased_per_group is None and self._state.cluster.version >= versions.EXACT_TURNS:
             for head in queue.heads:
                 if self._subqueues.first(queue, head.priority) is None:
                     self._rotation.drop_all(queue.number, head.priority)
@@ -142,7 +142,7 @@ class FairQueues(Feature):
         if queue.settings.max_leased_per_group is not None or queue.number in self._rotation.migrating:
             return [True] * count
         limit = MAIN_LIST_MAX
-        if self._state.cluster.version >= BYTE_LIMITS_VERSION:
+        if self._state.cluster.version >= versions.STEP_SIZES:
             limit = min(limit, MAIN_LIST_BYTES * count // len(part.blob))
         if queue.ready + count > limit and _ungrouped_count(queue) + count > limit:
             self._overfull_queues.append((queue, limit))

@@ -7,7 +7,7 @@ group, with the key b"". `fair_schedule` takes the groups that are served next o
 Owns the tables ROTATION and TURNS. Invariant: a group has one record in ROTATION for each priority listed in its record
 in TURNS, which counts its leasable messages.
 
-Surplus turns: before `EXACT_TURNS_VERSION`, a group that was emptied while a changed limit was being applied kept its
+Surplus turns: before `versions.EXACT_TURNS`, a group that was emptied while a changed limit was being applied kept its
 turn. So tables that version 10 wrote may count messages that do not exist, even after the switch to version 11. They
 never count too few. A lease that reaches such a surplus turn corrects it, in every version: release 0.4.0 raised an
 exception there, so no released result changes.
@@ -34,8 +34,6 @@ ROTATION = table(b"1", cleanup_order=40)
 #: each priority.
 TURNS = table(b"2", cleanup_order=41)
 
-#: From this machine version on, a group without messages is always removed from the rotation.
-EXACT_TURNS_VERSION = 11
 
 #: Turn numbers order the groups in the round robin. Each log entry assigns them upwards from its index times this
 #: value, so this is how many one entry can use.

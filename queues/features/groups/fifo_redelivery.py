@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from raftq.queues import keys, leases, records
+from raftq.queues import keys, leases, records, versions
 from raftq.queues.command_base import handles
 from raftq.queues.features.groups import tables
 from raftq.queues.features.groups.rate_limits import RateLimits
@@ -31,9 +31,6 @@ from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
 from raftq.queues.timer_index import FirstKeyCaches
 
-#: From this machine version on, FIFO queues and topics behave as in SQS and SNS.
-AWS_VERSION = 7
-
 
 class LeaseGroups(Lease, tag=30):
     """A lease that, after taking the first message of a group, also takes the following messages of that group.
@@ -42,14 +39,14 @@ class LeaseGroups(Lease, tag=30):
     requeued ahead of the leased messages of their group.
     """
 
-    since = 6
+    since = versions.SQS
     whole_groups = True
 
 
 class LeaseGroupsBy(LeaseGroups, tag=36):
     """A `LeaseGroups` that also records the name of its worker, see `LeaseBy`."""
 
-    since = 8
+    since = versions.WORKER_NAMES
     retry_of = LeaseGroups
     worker: str = ""
 
@@ -88,7 +85,7 @@ class ReturnedHeads:
 
         In this and the following methods, `group` is the key of the group's record in the table GROUP.
         """
-        if self._cluster.version < AWS_VERSION:
+        if self._cluster.version < versions.AWS:
             return
         group_lease = self._read(group) or GroupLeaseRecord([])
         group_lease.positions = sorted([*group_lease.positions, *map(_position_of, ranges)])
@@ -134,7 +131,7 @@ class ReturnedHeads:
             self._write(group, group_lease)
 
     def _read(self, group: bytes) -> GroupLeaseRecord | None:
-        value = None if self._cluster.version < AWS_VERSION else self._txn.get(GROUP_LEASE + group[1:])
+        value = None if self._cluster.version < versions.AWS else self._txn.get(GROUP_LEASE + group[1:])
         return None if value is None else decode_group_lease(value)
 
     def _write(self, group: bytes, group_lease: GroupLeaseRecord) -> None:

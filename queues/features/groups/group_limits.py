@@ -21,11 +21,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from heapq import merge
 
-from raftq.queues import keys, records
+from raftq.queues import keys, records, versions
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, QUEUE_TIMER_HANDLERS, ExpiryStep
 from raftq.queues.features.groups import tables
-from raftq.queues.features.groups.fair_rotation import EXACT_TURNS_VERSION, Rotation
+from raftq.queues.features.groups.fair_rotation import Rotation
 from raftq.queues.features.groups.fifo_redelivery import ReturnedHeads
 from raftq.queues.features.groups.rate_limits import RateLimits
 from raftq.queues.features.groups.tables import (
@@ -223,7 +223,7 @@ class GroupLimits(Feature):
         key, record = self._key_and_record(queue, group)
         low = key + turn[keys.QUEUE_PREFIX_BYTES : keys.QUEUE_PREFIX_BYTES + 1]
         found = next(iter(self._txn.scan(low, key + record.frontier)), None)
-        if found is None or (not found[0].startswith(low) and self._state.cluster.version >= EXACT_TURNS_VERSION):
+        if found is None or (not found[0].startswith(low) and self._state.cluster.version >= versions.EXACT_TURNS):
             # The round robin's counts were too high: this group has no leasable message of this priority.
             self._rotation.drop(queue.number, keys.position_of(turn)[0], group)
             selection.record_skips(1)
@@ -499,7 +499,7 @@ class GroupLimits(Feature):
             self._txn.put(key, records.encode(record))
             return
         self._txn.delete(key)
-        if queue.regroup_due_ms is not None and self._state.cluster.version >= EXACT_TURNS_VERSION:
+        if queue.regroup_due_ms is not None and self._state.cluster.version >= versions.EXACT_TURNS:
             # Remove the empty group from the round robin now. While a changed limit is being applied, the round robin
             # is not updated for groups that `regroup` has not reached, and `regroup` will never reach this group,
             # because its record is deleted.

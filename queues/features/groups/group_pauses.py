@@ -15,7 +15,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from raftq.queues import keys, records
+from raftq.queues import keys, records, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, ready_effects, unknown_queue
 from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
 from raftq.queues.features.groups import tables
@@ -46,7 +46,7 @@ decode_group_pause = msgspec.msgpack.Decoder(GroupPauseRecord).decode
 class PauseGroup(QueueCommand, tag=130):
     """Pause or resume one group of an unpartitioned queue, or of one partition."""
 
-    since = 15
+    since = versions.GROUP_PAUSES
     feature_name = "Pauses of groups"
     queue: QueueKey
     group: str

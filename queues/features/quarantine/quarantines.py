@@ -19,7 +19,7 @@ from zlib import crc32
 
 import msgspec
 
-from raftq.queues import records
+from raftq.queues import records, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, ready_effects
 from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, ExpiryStep, excuse_open_leases
 from raftq.queues.features import queue_moves
@@ -35,7 +35,6 @@ from raftq.requests import NAME_CHARACTERS_MAX
 #: Table: owner -> Quarantine.
 QUARANTINE = table(b"\xb8")
 
-QUARANTINE_VERSION: Final = 13
 #: End of the name of each holding queue.
 HOLDING_SUFFIX: Final = "-held-in-quarantine"
 
@@ -58,7 +57,7 @@ decode_quarantine = msgspec.msgpack.Decoder(Quarantine).decode
 class LiftQuarantine(QueueCommand, tag=117):
     """End a quarantine. If the defect is still there, the next failure begins a new one."""
 
-    since = QUARANTINE_VERSION
+    since = versions.QUARANTINES
     feature_name = "Quarantines"
     owner: str
 
@@ -136,7 +135,7 @@ class Quarantines:
 def void(state: State, meta: Meta, command: Void) -> tuple[Voided, list[Effect]]:
     """Quarantine the owner of the failed entry. The engine itself skips the voided commands."""
     quarantines, owner = state.component(Quarantines), command.owner
-    if owner is None or state.cluster.version < QUARANTINE_VERSION:
+    if owner is None or state.cluster.version < versions.QUARANTINES:
         return Voided(began_quarantine=False), []
     is_new = owner not in quarantines.by_owner
     if is_new:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from raftq.queues import versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, handles
 from raftq.queues.features.schedules.schedules import (
     ScheduleChanged,
@@ -22,7 +23,7 @@ from raftq.replication.state_machine import Meta
 class PauseSchedule(QueueCommand, tag=76):
     """Stop the schedule's ticks until `ResumeSchedule`."""
 
-    since = 11
+    since = versions.SCHEDULE_PAUSES
     feature_name = "Pauses of schedules"
 
     schedule: ScheduleKey
@@ -34,7 +35,7 @@ class ResumeSchedule(QueueCommand, tag=77):
     A schedule that is not paused keeps its next tick.
     """
 
-    since = 11
+    since = versions.SCHEDULE_PAUSES
     feature_name = "Pauses of schedules"
 
     schedule: ScheduleKey

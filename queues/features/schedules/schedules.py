@@ -17,7 +17,7 @@ from typing import Literal
 
 import msgspec
 
-from raftq.queues import keys, message_format, records
+from raftq.queues import keys, message_format, records, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles
 from raftq.queues.enqueue import Enqueue, Enqueued, count_per_part, enqueue
 from raftq.queues.enqueue_part import EnqueuePart
@@ -43,8 +43,6 @@ REPEAT_LIMIT = table(b"8")
 #: Schedule key -> Pause: an operator paused the schedule, and redefining it does not resume it.
 SCHEDULE_PAUSE = table(b"\x93")
 
-#: From this machine version on, a tick whose message is a duplicate counts as skipped.
-DUPLICATES_SKIPPED_VERSION = 11
 
 #: Maximum number of schedules in a cluster. The leader must be able to tick all of them at once, as at midnight.
 SCHEDULES_MAX = 10_000
@@ -100,7 +98,7 @@ class DefineScheduleWithRepeat(DefineSchedule, tag=49):
     start.
     """
 
-    since = 10
+    since = versions.SCHEDULE_REPEATS
     feature_name = "Schedules with repeat"
 
     repeat: int = 1
@@ -370,7 +368,7 @@ def tick(state: State, meta: Meta, command: Tick) -> tuple[Ticked | Refused, lis
             # This text is stored in the replicated tables, which must be identical on nodes that run different
             # releases. So never change the text of a refusal that a schedule's enqueue or publish can get.
             progress.failure = f"{reply.reason}: {reply.detail}"
-        elif state.cluster.version >= DUPLICATES_SKIPPED_VERSION and _is_duplicate(reply):
+        elif state.cluster.version >= versions.DUPLICATE_TICKS and _is_duplicate(reply):
             progress.skipped += 1
             progress.failure = ""
         else:

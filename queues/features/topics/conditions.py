@@ -14,11 +14,7 @@ from ipaddress import ip_address, ip_network
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
-from raftq.queues.features.groups.fifo_redelivery import AWS_VERSION
-
-#: The machine version that added the conditions `equals_ignore_case`, `wildcard`, `cidr` and null, and filters with
-#: `$or` or `$body`.
-BODY_VERSION: Final = 10
+from raftq.queues import versions
 
 #: Sentinel for an attribute or field that the message does not have.
 ABSENT: Final = object()
@@ -177,7 +173,7 @@ class Conditions:
     def add(self, where: str, condition: Any) -> None:
         """Parse one condition of a filter and add it. Raises ValueError, with `where` as the location in the filter."""
         if condition is None:
-            self.since = BODY_VERSION
+            self.since = versions.BODY_FILTERS
             self.equal.add(None)
             return
         if not isinstance(condition, dict):
@@ -191,7 +187,7 @@ class Conditions:
                 self.prefixes += (operand,)
             case "suffix", str():
                 self.suffixes += (operand,)
-                self.since = max(self.since, AWS_VERSION)
+                self.since = max(self.since, versions.AWS)
             case "exists", True:
                 self.present = True
             case "exists", False:
@@ -201,13 +197,13 @@ class Conditions:
                 self.excluded = excluded if self.excluded is None else self.excluded & excluded
             case "anything_but", {"prefix": str() as prefix} if len(operand) == 1:
                 self.excluded_prefixes += (prefix,)
-                self.since = max(self.since, AWS_VERSION)
+                self.since = max(self.since, versions.AWS)
             case "anything_but", {"suffix": str()} | {"equals_ignore_case": str()} | {"wildcard": str()} if (
                 len(operand) == 1
             ):
                 [(kind, text)] = operand.items()
                 self.excluded_tests += (_TESTS[kind](text),)
-                self.since = BODY_VERSION
+                self.since = versions.BODY_FILTERS
             case "numeric", [_, _] | [_, _, _, _]:
                 self._add_interval(where, operand)
             case (("equals_ignore_case" | "wildcard" | "cidr"), str()):
@@ -215,7 +211,7 @@ class Conditions:
                     self.tests += (_TESTS[kind](operand),)
                 except ValueError as error:
                     raise ValueError(f"{where}: {error}") from None
-                self.since = BODY_VERSION
+                self.since = versions.BODY_FILTERS
             case _ if kind in OPERANDS:
                 raise ValueError(f"{where}: {kind} takes {OPERANDS[kind]}")
             case _:

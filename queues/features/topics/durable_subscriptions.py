@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from raftq.queues import records
+from raftq.queues import records, versions
 from raftq.queues.command_base import Effect, Refused, handles
 from raftq.queues.features.metadata import METADATA_BYTES_MAX, Metadata, apply_changes
 from raftq.queues.features.topics import topics
@@ -26,7 +26,7 @@ class SubscribeDurable(Subscribe, tag=60):
     Its queue need not exist, and the subscription stays when the queue is deleted.
     """
 
-    since = 10
+    since = versions.DURABLE_SUBSCRIPTIONS
     feature_name = "Subscriptions with a dead-letter queue or a filter on the body"
     #: Metadata entries to change. None removes an entry. A durable subscription must have at least one entry.
     metadata: dict[str, str | None] = {}

@@ -33,8 +33,9 @@ from typing import Any, Final
 
 import msgspec
 
+from raftq.queues import versions
 from raftq.queues.features.topics.body_index import Level
-from raftq.queues.features.topics.conditions import ABSENT, BODY_VERSION, OPERANDS, Conditions
+from raftq.queues.features.topics.conditions import ABSENT, OPERANDS, Conditions
 
 ATTRIBUTES_MAX = 10
 #: Maximum number of values and conditions in one filter. Each value of an `anything_but` counts as one.
@@ -44,8 +45,6 @@ VALUES_MAX = 150
 CONDITIONS_MAX = 50
 #: Maximum size of a filter's JSON text.
 BYTES_MAX = 8 * 1024
-#: The machine version needed for filters that exceed _EARLIER_VALUES_MAX or _EARLIER_BYTES_MAX.
-MANY_VALUES_VERSION: Final = 11
 _EARLIER_VALUES_MAX, _EARLIER_BYTES_MAX = 50, 4 * 1024
 #: Maximum nesting depth of a filter, and of a body that a filter can match. The limits are explicit because Python's
 #: own recursion limit may differ between nodes, and all nodes must get the same result.
@@ -181,7 +180,7 @@ def parse(text: bytes) -> Filter:
     parser = _Parser()
     found = parser.filter(source, 0)
     if parser.values > _EARLIER_VALUES_MAX or len(text) > _EARLIER_BYTES_MAX:
-        found.since = MANY_VALUES_VERSION
+        found.since = versions.LARGE_FILTERS
     return found
 
 
@@ -204,7 +203,7 @@ class _Parser:
         if body:
             found._body = self._fields(source[_BODY], _deeper(depth))
         if has_or or body:
-            found.since = BODY_VERSION
+            found.since = versions.BODY_FILTERS
         return found
 
     def _fields(self, source: dict[str, Any], depth: int) -> _Fields:

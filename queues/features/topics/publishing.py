@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from raftq.queues import message_format, retries
+from raftq.queues import message_format, retries, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, RequestKey, handles, ready_effects
 from raftq.queues.dedup import ID_OWNERS
 from raftq.queues.enqueue import (
@@ -79,7 +79,7 @@ class Publish(QueueCommand, tag=23):
 class PublishStripped(Publish, tag=34):
     """A publish that removes some attributes from the copies that go to certain queues."""
 
-    since = 7
+    since = versions.AWS
     retry_of = Publish
     #: If a queue or its subscription has a metadata entry of this name, its copies lack `attribute` and all attributes
     #: after it.
@@ -92,7 +92,7 @@ class PublishWithOptions(PublishStripped, tag=46):
     values that filters see instead of the stored ones.
     """
 
-    since = 10
+    since = versions.MESSAGE_OPTIONS
     feature_name = EnqueueWithOptions.feature_name
     options: list[AppliedOption] = []
     #: Index of a message in the request -> JSON object with attributes that filters see instead of the stored ones.

@@ -14,7 +14,7 @@ from itertools import islice
 
 import msgspec
 
-from raftq.queues import records
+from raftq.queues import records, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles
 from raftq.queues.enqueue import DEFAULTS
 from raftq.queues.features import partitions
@@ -73,7 +73,7 @@ class DefineTopicWithMetadata(DefineTopic, tag=33):
     Metadata consists of named strings that clients store with the topic.
     """
 
-    since = 7
+    since = versions.AWS
     feature_name = "Attributes of topics"
     #: Metadata entries to change. None removes an entry.
     metadata: dict[str, str | None] = {}

@@ -9,6 +9,7 @@ import tracemalloc
 import pytest
 
 from raftq.node.archive import archive, compression, scan, segment, store, summaries
+from raftq.queues import versions
 from raftq.queues.archive.queries import Span
 from raftq.queues.archive.records import FINISHED, Messages, Series
 from raftq.queues.replicated_machine import QueueMachine
@@ -130,7 +131,7 @@ async def test_a_compressed_purge_is_searched_undone_and_erased(cluster):
 
 
 async def test_nothing_is_compressed_while_a_node_can_be_rolled_back(cluster, monkeypatch):
-    monkeypatch.setattr("tests.api.archive.conftest.VERSION_MAX", compression.COMPRESSION_VERSION - 1)
+    monkeypatch.setattr("tests.api.archive.conftest.VERSION_MAX", versions.ARCHIVE_COMPRESSION - 1)
     await cluster.start()
     await purge_bodies(cluster)
     assert cluster.members[0].content().count(b"Springfield") == 100

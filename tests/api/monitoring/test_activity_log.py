@@ -15,7 +15,8 @@ from raftq.api.monitoring import activity_log as kept_activity
 from raftq.api.monitoring.activity_log import ACTIONS_MAX, ActivityLog, query_last_pauses
 from raftq.api.route_table import ROUTES
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
-from raftq.queues.commands import READ_VERSION, CancelMessage
+from raftq.queues import versions
+from raftq.queues.commands import CancelMessage
 from raftq.queues.machine import Machine
 from raftq.replication.commands import SetVersion
 from raftq.replication.replica import PeerStatus
@@ -121,7 +122,7 @@ async def test_a_row_of_cancels_names_only_its_first_messages(client: Client) ->
 
 
 async def test_topics_schedules_tokens_and_nodes_have_their_words(client: Client) -> None:
-    client.replica.apply(SetVersion(READ_VERSION))
+    client.replica.apply(SetVersion(versions.READ_SCOPE))
     every = {"queue": "jobs", "interval_seconds": 5, "message": {"body": 1}}
     await client("PUT", "/v1/topics/news")
     await client("PUT", "/v1/topics/news/subscriptions/jobs", {"filter": {"a": [1]}})

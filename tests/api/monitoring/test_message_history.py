@@ -6,9 +6,8 @@ from typing import Any
 
 import pytest
 
-from raftq.queues import message_format
+from raftq.queues import message_format, versions
 from raftq.queues.commands import VERSION_MAX
-from raftq.queues.features import message_history
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer, guarded
@@ -19,7 +18,7 @@ JOBS, DEAD = "/v1/queues/jobs", "/v1/queues/dead"
 @pytest.fixture
 async def client(serve: Serve) -> Client:
     client = await guarded(serve)
-    client.replica.apply(SetVersion(message_history.VERSION))
+    client.replica.apply(SetVersion(versions.MESSAGE_HISTORY))
     return client
 
 
@@ -138,7 +137,7 @@ async def test_messages_name_no_sender_until_every_node_knows_message_history(se
     """Older nodes would drop the sender's name when they move a message."""
     client = await guarded(serve)
     ops = Someone(client)
-    for version, sender in ((message_history.VERSION - 1, None), (message_history.VERSION, "tests")):
+    for version, sender in ((versions.MESSAGE_HISTORY - 1, None), (versions.MESSAGE_HISTORY, "tests")):
         client.replica.apply(SetVersion(version))
         await ops("POST", f"{JOBS}/messages", {"body": version})
         *_, last = client.replica.stale().peek("default/jobs", "ready", 9)[0]

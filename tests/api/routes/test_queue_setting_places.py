@@ -10,12 +10,9 @@ import pytest
 from raftq.api.http import request_schemas, response_schemas
 from raftq.cli.queues.queue_setting_options import SETTINGS
 from raftq.client import settings
-from raftq.queues.commands import VERSION_MAX
 from raftq.queues.features.queue_options import OPTIONS
 
 ROOT = Path(__file__).parents[3]
-#: The newest machine version whose options are frozen, and those options.
-FROZEN_VERSION, FROZEN_OPTIONS = 11, {"fair", "result_ms", "rate", "group_rate", "rate_ms"}
 
 
 def words_in(*patterns: str) -> set[str]:
@@ -58,13 +55,6 @@ def test_a_setting_is_in_every_place(setting: str) -> None:
         if option.setting == setting:
             missing += [place for place, words in OPTION_PLACES.items() if name not in words]
     assert not missing, "\n".join([f"add {setting} to:", *missing])
-
-
-@pytest.mark.parametrize("name", OPTIONS)
-def test_a_new_option_needs_a_new_machine_version(name: str) -> None:
-    option = OPTIONS[name]
-    assert name in FROZEN_OPTIONS or option.since > FROZEN_VERSION, "set `since` to a version that is not released"
-    assert option.since <= VERSION_MAX, "raise VERSION_MAX in queues/commands.py"
 
 
 def test_the_schema_test_expects_each_refusal_for_partitions() -> None:

@@ -5,8 +5,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from raftq.queues import versions
 from raftq.queues.commands import DefineSchedule, DefineScheduleWithRepeat, EnqueuePart, Schedule
-from raftq.queues.features.schedules.schedules import DUPLICATES_SKIPPED_VERSION
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import ALL, guarded, header, made
@@ -295,7 +295,7 @@ async def test_a_schedule_ends_after_its_ticks(client: Client) -> None:
 
 @pytest.mark.parametrize("target", [{}, {"queue": None, "topic": "news"}])
 async def test_a_tick_that_sends_nothing_counts_as_skipped(client: Client, target: dict[str, Any]) -> None:
-    client.replica.apply(SetVersion(DUPLICATES_SKIPPED_VERSION))
+    client.replica.apply(SetVersion(versions.DUPLICATE_TICKS))
     await client("PUT", "/v1/topics/news")
     await client("PUT", "/v1/topics/news/subscriptions/jobs")
     first_ms = (await put(client, message={"body": 1, "dedup_until": "done"}, repeat=2, **target))["next_at_ms"]

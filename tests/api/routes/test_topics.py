@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from raftq.api.interfaces import Limits
-from raftq.queues.features.topics.conditions import BODY_VERSION
+from raftq.queues import versions
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 
@@ -69,7 +69,7 @@ async def test_each_queue_gets_the_messages_that_its_filter_matches(news: Client
 
 
 async def test_a_filter_selects_by_the_body(client: Client) -> None:
-    client.replica.apply(SetVersion(BODY_VERSION))
+    client.replica.apply(SetVersion(versions.BODY_FILTERS))
     await client("PUT", TOPIC)
     given = {"$body": {"order": {"total": [{"numeric": [">", 5]}]}}, "size": [{"wildcard": "l*"}]}
     reply = await client("PUT", f"{TOPIC}/subscriptions/large", {"filter": given})

@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 
 from raftq.api.sqs.queue_attributes import TAG_PREFIX
-from raftq.queues import commands
-from raftq.queues.commands import AWS_VERSION
+from raftq.queues import commands, versions
 from tests.api.sqs.conftest import Served
 from tests.api.sqs.test_sending_and_receiving import refused
 from tests.cluster.client import ask
@@ -147,7 +146,7 @@ def test_a_purged_queue_accepts_the_same_messages_again(sqs: Any) -> None:
     assert sqs.list_queue_tags(QueueUrl=queue)["Tags"] == {"a": "b"}
 
 
-@pytest.mark.parametrize("version", [AWS_VERSION - 1, AWS_VERSION])
+@pytest.mark.parametrize("version", [versions.AWS - 1, versions.AWS])
 def test_a_repeated_purge_keeps_newer_messages(version: int) -> None:
     served = Served(version)
     try:

@@ -14,10 +14,10 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from raftq import AsyncClient, NewMessage, NextMessage, NotFound, Refused, Worker
-from raftq.api.routes.batch_traces import TRACE_VERSION
 from raftq.client.encoding import tracing
 from raftq.client.encoding.body_encoding import ATTRIBUTES_MAX
 from raftq.client.models import Attribute
+from raftq.queues import versions
 from raftq.replication.commands import SetVersion
 from tests.client.fake_nodes import Node
 
@@ -118,7 +118,7 @@ async def attributes_after(client: AsyncClient) -> dict[str, Attribute]:
 
 
 async def test_what_follows_a_batch_is_in_the_trace_that_created_it(node: Node, client: AsyncClient) -> None:
-    node.replica.apply(SetVersion(TRACE_VERSION))
+    node.replica.apply(SetVersion(versions.BATCH_TRACES))
     batch = client.batch("import", then=[after(attributes={"traceparent": "own"}), after(then=after())])
     with web_request() as first:
         await batch.create()
@@ -135,7 +135,9 @@ async def test_what_follows_a_batch_is_in_the_trace_that_created_it(node: Node, 
         assert attributes["baggage"] == "tenant=acme"
 
 
-@pytest.mark.parametrize(("version", "count"), [(TRACE_VERSION - 1, 0), (TRACE_VERSION, ATTRIBUTES_MAX)])
+@pytest.mark.parametrize(
+    ("version", "count"), [(versions.BATCH_TRACES - 1, 0), (versions.BATCH_TRACES, ATTRIBUTES_MAX)]
+)
 async def test_a_batch_has_no_trace_next_to_older_nodes_or_without_room(
     node: Node, client: AsyncClient, version: int, count: int
 ) -> None:

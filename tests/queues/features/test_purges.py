@@ -6,9 +6,8 @@ from typing import Any
 
 import pytest
 
-from raftq.queues import keys
+from raftq.queues import keys, versions
 from raftq.queues.commands import (
-    AWS_VERSION,
     Ack,
     DefineQueue,
     DeleteMessage,
@@ -110,7 +109,7 @@ def test_settings_dedup_ids_and_requests_outlive_a_purge(driver: Driver) -> None
 
 
 def test_a_purge_with_ids_forgets_them_and_keeps_the_first_replies(driver: Driver) -> None:
-    driver.do(SetVersion(AWS_VERSION))
+    driver.do(SetVersion(versions.AWS))
     same = Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"a"), None, ["id"])])
     sent = Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"b"), None, ["other"])], RequestKey("r", 60_000))
     first, [_, place, _] = driver.do(sent), driver.do(same).positions[0]
@@ -124,7 +123,7 @@ def test_a_purge_with_ids_forgets_them_and_keeps_the_first_replies(driver: Drive
 
 
 def test_an_empty_queue_forgets_ids_too(driver: Driver) -> None:
-    driver.do(SetVersion(AWS_VERSION))
+    driver.do(SetVersion(versions.AWS))
     same = Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"a"), None, ["id"])])
     for _ in range(2):
         assert driver.do(same).positions[0][2] is False
@@ -138,7 +137,7 @@ def test_an_empty_queue_forgets_ids_too(driver: Driver) -> None:
 
 
 def test_forgotten_ids_leave_room_in_a_full_queue(driver: Driver) -> None:
-    driver.do(SetVersion(AWS_VERSION))
+    driver.do(SetVersion(versions.AWS))
     driver.do(DefineQueue(QUEUE, QueueSettings(max_messages=1)))
     same = Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"a"), None, ["id"])])
     driver.do(same)
@@ -154,7 +153,7 @@ def test_ids_are_forgotten_when_every_node_knows_how(driver: Driver, partitions:
     driver.do(same)
     assert driver.do(PurgeQueueAndIds(QUEUE)).reason == "conflict"
     assert driver.info().ready == 1
-    driver.do(SetVersion(AWS_VERSION))
+    driver.do(SetVersion(versions.AWS))
     assert driver.do(PurgeQueueAndIds(QUEUE)) == Purged(1)
     assert driver.do(same).positions[0][2] is False
     assert driver.info().ready == 1
@@ -173,7 +172,7 @@ def test_a_purge_that_is_retried_after_an_upgrade_keeps_newer_messages(driver: D
     request = RequestKey("p", 60_000)
     driver.enqueue(b"a")
     driver.do(PurgeQueue(QUEUE, request))
-    driver.do(SetVersion(AWS_VERSION))
+    driver.do(SetVersion(versions.AWS))
     driver.enqueue(b"b")
     assert driver.do(PurgeQueueAndIds(QUEUE, request)) == Purged(1)
     assert driver.info().ready == 1

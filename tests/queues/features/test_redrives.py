@@ -6,9 +6,8 @@ from typing import Any
 
 import pytest
 
-from raftq.queues import message_format
+from raftq.queues import message_format, versions
 from raftq.queues.commands import (
-    AWS_VERSION,
     CancelRedrive,
     DefineQueue,
     DeleteQueue,
@@ -96,7 +95,7 @@ def test_messages_without_a_queue_to_return_to_stay(driver: Driver) -> None:
     assert bodies(driver) == [b"2"]
 
 
-@pytest.mark.parametrize(("version", "state"), [(AWS_VERSION - 1, "done"), (AWS_VERSION, "failed")])
+@pytest.mark.parametrize(("version", "state"), [(versions.AWS - 1, "done"), (versions.AWS, "failed")])
 def test_a_redrive_to_a_queue_that_is_deleted_fails(driver: Driver, version: int, state: str) -> None:
     driver.do(SetVersion(version))
     driver.do(DefineQueue("default/to", QueueSettings()))

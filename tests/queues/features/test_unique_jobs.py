@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftq.queues import records
+from raftq.queues import records, versions
 from raftq.queues.commands import (
     Ack,
     AppliedOption,
@@ -30,7 +30,7 @@ from raftq.queues.commands import (
     Slots,
     Transact,
 )
-from raftq.queues.features.unique_jobs import EARLIER_HOLDERS_MAX, EARLIER_HOLDERS_VERSION, HELD_ID, PREFIXES, HoldsId
+from raftq.queues.features.unique_jobs import EARLIER_HOLDERS_MAX, HELD_ID, PREFIXES, HoldsId
 from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver, blob
 
@@ -200,7 +200,9 @@ def test_older_machine_versions_keep_such_an_id_for_the_window() -> None:
     assert driver.do(message).messages() == [(1, *AGAIN)]
 
 
-@pytest.mark.parametrize(("version", "copies"), [(EARLIER_HOLDERS_VERSION, 2), (EARLIER_HOLDERS_VERSION - 1, 11)])
+@pytest.mark.parametrize(
+    ("version", "copies"), [(versions.EARLIER_ID_HOLDERS, 2), (versions.EARLIER_ID_HOLDERS - 1, 11)]
+)
 def test_a_job_that_keeps_failing_does_not_multiply(driver: Driver, version: int, copies: int) -> None:
     driver.do(SetVersion(version))
     enqueue(driver, "leased", "a")
@@ -213,7 +215,7 @@ def test_a_job_that_keeps_failing_does_not_multiply(driver: Driver, version: int
 
 
 def test_an_earlier_holder_blocks_duplicates_only_while_it_waits(driver: Driver) -> None:
-    driver.do(SetVersion(EARLIER_HOLDERS_VERSION))
+    driver.do(SetVersion(versions.EARLIER_ID_HOLDERS))
     enqueue(driver, "leased", "a")
     first = driver.lease()
     enqueue(driver, "leased", "a")
@@ -231,7 +233,7 @@ def test_an_earlier_holder_blocks_duplicates_only_while_it_waits(driver: Driver)
 
 @pytest.mark.parametrize(("running", "keys"), [(1, 2), (EARLIER_HOLDERS_MAX + 2, EARLIER_HOLDERS_MAX + 1)])
 def test_the_records_of_earlier_holders_are_reused_and_limited(driver: Driver, running: int, keys: int) -> None:
-    driver.do(SetVersion(EARLIER_HOLDERS_VERSION))
+    driver.do(SetVersion(versions.EARLIER_ID_HOLDERS))
     leases = []
     for _ in range(EARLIER_HOLDERS_MAX + 4):
         assert not enqueue(driver, "leased", "a")[0][2]

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule
 from msgspec.structs import replace
 
+from raftq.queues import versions
 from raftq.queues.commands import DefineQueueWithOptions, Enqueue, Nack, PurgeQueue, QueueSettings, Slots
-from raftq.queues.message_age import AGES_VERSION
 from raftq.replication.commands import SetVersion
 from tests.queues.model.strategies import small
 
@@ -30,7 +30,7 @@ class AgeRules(RuleBasedStateMachine):
     """The rules of a machine that has `do`, `lease` and what else `test_model` uses."""
 
     @rule(
-        version=st.sampled_from([AGES_VERSION - 1, AGES_VERSION, AGES_VERSION]),
+        version=st.sampled_from([versions.MESSAGE_AGES - 1, versions.MESSAGE_AGES, versions.MESSAGE_AGES]),
         per_group=st.sampled_from([None, None, 1]),
         fair=st.sampled_from([None, 1]),
         limit=st.sampled_from([1, 2, 1_000]),
@@ -45,7 +45,7 @@ class AgeRules(RuleBasedStateMachine):
         self.do(DefineQueueWithOptions(QUEUE, settings, options={"fair": fair}))
         for step, ms in steps:
             if step == "upgrade":
-                self.do(SetVersion(AGES_VERSION))
+                self.do(SetVersion(versions.MESSAGE_AGES))
             elif isinstance(step, str):
                 self.lease(QUEUE, 2, 500, None, 8 << 20, False)
                 if step == "nack" and self.leases:

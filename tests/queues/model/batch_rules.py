@@ -9,7 +9,7 @@ import msgspec
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
-from raftq.queues import message_format, records
+from raftq.queues import message_format, records, versions
 from raftq.queues.commands import (
     Ack,
     AckWithResults,
@@ -37,7 +37,6 @@ from raftq.queues.commands import (
     RequestKey,
     Slots,
 )
-from raftq.queues.features.batches.follow_up_backlog import BACKLOG_VERSION
 from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.replication.commands import SetVersion
 from tests.queues.model.strategies import ATTRIBUTES, KEPT_MS, QUEUES, REQUESTS, parts, results_of, small
@@ -160,7 +159,12 @@ class BatchRules(RuleBasedStateMachine):
                 SetVersion(
                     data.draw(
                         st.sampled_from(
-                            [CancelMessages.since, CancelBatch.since, BACKLOG_VERSION, EnqueueWithOptions.since]
+                            [
+                                CancelMessages.since,
+                                CancelBatch.since,
+                                versions.FOLLOW_UP_BACKLOG,
+                                EnqueueWithOptions.since,
+                            ]
                         )
                     )
                 )

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 from msgspec.structs import replace
 
-from raftq.queues import message_format
+from raftq.queues import message_format, versions
 from raftq.queues.commands import (
     Ack,
     AppliedOption,
@@ -23,7 +23,7 @@ from raftq.queues.commands import (
     Slots,
     Transact,
 )
-from raftq.queues.features.message_ttl import OVERDUE_VERSION, Expires
+from raftq.queues.features.message_ttl import Expires
 from raftq.queues.features.unique_jobs import PREFIXES, HoldsId
 from raftq.replication.commands import SetVersion
 from tests.queues.model.batch_rules import raw
@@ -74,7 +74,7 @@ class OptionRules(RuleBasedStateMachine):
         options = [AppliedOption(raw(HoldsId())), AppliedOption(raw(Expires(after_ms)), some)]
         self.do(PublishWithOptions(topic, held(given, until), options=options))
 
-    @precondition(lambda self: self.model.version >= OVERDUE_VERSION)
+    @precondition(lambda self: self.model.version >= versions.OVERDUE_MESSAGES)
     @rule(
         queue=QUEUES,
         some=st.sampled_from([None, [0], [1, 2]]),

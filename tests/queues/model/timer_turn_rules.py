@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule
 from msgspec.structs import replace
 
+from raftq.queues import versions
 from raftq.queues.commands import Enqueue
-from raftq.queues.timer_turns import TURNS_VERSION
 from raftq.replication.commands import SetVersion
 from tests.queues.model.strategies import small
 
@@ -31,6 +31,6 @@ class TimerTurnRules(RuleBasedStateMachine):
             self.do(Enqueue(queue, [replace(part, delay_ms=delay_ms) for part in small(b"turns", count, b"")]))
             if not delay_ms:
                 self.lease(queue, count, 100, None, 8 << 20, False)
-        self.do(SetVersion(TURNS_VERSION))
+        self.do(SetVersion(versions.TIMER_TURNS))
         for limit in limits:
             self.time_passes(100, 100, limit)

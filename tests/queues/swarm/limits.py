@@ -104,8 +104,6 @@ FIXED: set[str] = {
     "views.text_search._ESCAPE_DEPTH_MAX",
     "views.text_search._INDENTATION_BYTES",
     # Formats
-    "commands.VERSION_MAX",
-    "expiry.BYTE_LIMITS_VERSION",
     "ids_after_restore.SKIPPED_QUEUE_NUMBER_MAX",
     "control_commands._WALL_MS_MAX",
     "keys.MS_MAX",
@@ -118,8 +116,10 @@ FIXED: set[str] = {
     "message_format._PLAIN_BYTES",
     "reply_cache.SHARED_MS_MAX",
     "tokens.DIGEST_BYTES",
-    "tokens.FIRST_TOKENS_UNLIMITED_VERSION",
     "topics.conditions._INT_MAX",
+    "versions.MAX_LEASED",
+    "versions.UNLIMITED_FIRST_TOKENS",
+    "versions.VERSION_MAX",
     # Above these, input is refused or cut
     "batches.commands.CHAIN_MAX",
     "batches.commands.OPEN_MS_MAX",

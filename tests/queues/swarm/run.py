@@ -15,7 +15,7 @@ from tests.queues.swarm.workload import GENERATORS, Workload
 
 ENTRIES = 150
 #: The older machine versions that a run can begin in. Release 0.4.0 has version 10, and a restore begins in 11.
-OLD_VERSIONS = (10, 10, 11, 12, 13, 14)
+OLD_VERSIONS = (10, *range(10, c.VERSION_MAX))
 _AUDIT_EVERY = 30
 _SMALL_STEPS_MAX = 60
 _HOUR_MS = 3_600_000

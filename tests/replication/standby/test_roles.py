@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.queues.replicated_machine import STANDBY_VERSION
+from raftq.queues import versions
 from raftq.replication.replica import ChangeRefused, NotLeader
 from tests.replication.halts.faulty_machine import Put
 from tests.replication.replicas import replicas, until, wall_time
@@ -34,7 +34,7 @@ async def test_a_standby_gets_the_log_but_is_neither_promoted_nor_part_of_the_qu
 
 
 async def test_standbys_are_refused_until_every_node_knows_them(tmp_path: Path) -> None:
-    async with replicas(tmp_path, 2, machine_version=STANDBY_VERSION - 1) as cluster:
+    async with replicas(tmp_path, 2, machine_version=versions.STANDBYS - 1) as cluster:
         await cluster.leader()
         for node in cluster.running.values():
             with pytest.raises(ChangeRefused, match="upgrade the older nodes"):
@@ -47,7 +47,7 @@ async def test_an_older_release_is_not_admitted_to_a_cluster_with_standbys(tmp_p
     async with cluster_with_standby(tmp_path, 1) as cluster:
         await cluster.kill("dr1")
         refusals = []
-        older = await cluster.start("dr1", machine_version=STANDBY_VERSION - 1)
+        older = await cluster.start("dr1", machine_version=versions.STANDBYS - 1)
         older._members.on_refusal = refusals.append
         await until(lambda: bool(refusals))
         assert "upgrade it" in refusals[0].reason

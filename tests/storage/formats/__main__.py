@@ -118,6 +118,7 @@ from raftq.queues.features.queue_moves import SHORT_STEP_MESSAGES_MAX
 from raftq.queues.features.unique_jobs import PREFIXES, HoldsId
 from raftq.queues.machine import Machine
 from raftq.queues.replicated_machine import QueueMachine
+from raftq.queues.versions import RELEASES
 from raftq.replication.clock_and_io_providers import Dependencies
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest, Void
 from raftq.replication.raft_replica import RaftReplica
@@ -800,9 +801,11 @@ def described(folder: Path) -> dict[str, Any]:
 
 
 def main() -> None:
+    if VERSION_MAX in RELEASES.values():
+        sys.exit(f"machine version {VERSION_MAX} is released, so its folder never changes: see queues/versions.py")
     target = Path(__file__).parent / f"v{VERSION_MAX}"
     if target.exists():
-        sys.exit(f"{target} exists. If no release has machine version {VERSION_MAX}, delete the folder first.")
+        sys.exit(f"{target} exists. To record the rules of this unreleased version again, delete the folder first.")
     with tempfile.TemporaryDirectory(prefix="raftq-formats-") as folder:
         data = Path(folder) / NODE
         asyncio.run(make(data))

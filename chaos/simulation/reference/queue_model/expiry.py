@@ -23,14 +23,14 @@ from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.pauses import end_pause, name_and_queues
 from raftq.chaos.simulation.reference.queue_model.redrives import step_redrive
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, RedriveState, size_of
-from raftq.queues import replies, retries
-from raftq.queues.expiry import BYTE_LIMITS_VERSION, OVERDUE_COST, READ_BYTES_MAX
+from raftq.queues import replies, retries, versions
+from raftq.queues.expiry import OVERDUE_COST, READ_BYTES_MAX
 from raftq.queues.features import tokens
 from raftq.queues.features.batches.follow_up_backlog import FOLLOW_UP_COST
-from raftq.queues.features.message_ttl import RECORD_COST, RECORD_COST_VERSION
+from raftq.queues.features.message_ttl import RECORD_COST
 from raftq.queues.features.pauses import RESUME_COST, Pause
 from raftq.queues.replies import Reply
-from raftq.queues.timer_turns import TURNS_MAX, TURNS_VERSION
+from raftq.queues.timer_turns import TURNS_MAX
 from raftq.replication.state_machine import Meta
 
 
@@ -48,12 +48,12 @@ class _Step:
 
 
 def expire(model: ModelState, meta: Meta, limit: int) -> Reply:
-    reads_max = READ_BYTES_MAX if model.version >= BYTE_LIMITS_VERSION else sys.maxsize
+    reads_max = READ_BYTES_MAX if model.version >= versions.STEP_SIZES else sys.maxsize
     step = _Step(limit, retries.MOVED_BYTES_MAX, reads_max, replies.Expired(0, 0, 0, more=False))
     if model.next_timer_turn is not None:
         _take_turns(model, meta, step, model.next_timer_turn)
     _run_timers(model, meta, step, None)
-    has_backlog = model.version >= TURNS_VERSION and _all_due(model, meta)
+    has_backlog = model.version >= versions.TIMER_TURNS and _all_due(model, meta)
     model.next_timer_turn = (model.next_timer_turn or 0) if has_backlog else None
     model.batches.expire()
     step.done.more = bool(_all_due(model, meta))
@@ -151,7 +151,7 @@ def _run_timers(model: ModelState, meta: Meta, step: _Step, turn: int | None) ->
         elif isinstance(record, Queue | ExpiringMessages):
             dead = _select_expired(owner, record, step.budget + 1, step.bytes_left)
             step.budget -= max(len(dead) - 1, 0)
-            if isinstance(record, ExpiringMessages) and model.version >= RECORD_COST_VERSION:
+            if isinstance(record, ExpiringMessages) and model.version >= versions.TTL_RECORD_COST:
                 step.budget -= RECORD_COST
             done.dead += len(dead)
             step.bytes_left -= size_of(dead)

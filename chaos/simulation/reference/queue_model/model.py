@@ -44,10 +44,10 @@ from raftq.chaos.simulation.reference.queue_model.tokens import apply_to_token
 from raftq.chaos.simulation.reference.queue_model.topics import apply_to_topic, publish
 from raftq.chaos.simulation.reference.queue_model.transactions import transact_partitioned
 from raftq.chaos.simulation.reference.queue_state import Message, Queue
-from raftq.queues import commands, replies
+from raftq.queues import commands, replies, versions
 from raftq.queues.commands import Ack, DefineQueue, Enqueue, Extend, Lease, Nack, QueueSettings, Redrive, Reject
 from raftq.queues.replies import Enqueued, Leased, Refused, Reply
-from raftq.queues.reply_cache import SHARED_MS_MAX, SHARED_VERSION
+from raftq.queues.reply_cache import SHARED_MS_MAX
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
 from raftq.replication.state_machine import Meta
 
@@ -143,7 +143,7 @@ class Model(ModelState):
             or (isinstance(reply, replies.Transacted) and reply.failures)
         )
         if cache is not None and not without_effect:
-            is_shared = self.version >= SHARED_VERSION and request.keep_ms <= SHARED_MS_MAX
+            is_shared = self.version >= versions.SHARED_REPLIES and request.keep_ms <= SHARED_MS_MAX
             cache[kind, request_id] = queue_state.CachedReply(meta.wall_ms + request.keep_ms, reply, is_shared)
         return reply
 

@@ -10,7 +10,7 @@ from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID
 from raftq.chaos.simulation.reference.queue_model.topics import filter_needs_newer_version
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, RedriveState
-from raftq.queues import message_format
+from raftq.queues import message_format, versions
 from raftq.queues.commands import Redrive
 from raftq.queues.features import redrives
 from raftq.queues.features.topics import filters
@@ -28,7 +28,7 @@ def start_redrive(model: ModelState, meta: Meta, command: Redrive, queue: Queue)
     if filter_needs_newer_version(model, command.filter) or is_invalid_target(model, command.target, queue):
         return INVALID
     ready = len(queue.in_state("ready"))
-    if queue.redrive is not None and model.version >= redrives.HISTORY_VERSION:
+    if queue.redrive is not None and model.version >= versions.REDRIVE_HISTORY:
         queue.redrives = [queue.redrive.info(), *queue.redrives][: redrives.HISTORY_MAX]
     queue.redrive = RedriveState(command, meta.wall_ms, queue.next_number, ready, meta.wall_ms)
     return queue.redrive.info()

@@ -11,9 +11,9 @@ import msgspec
 
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
-from raftq.queues import commands, message_format, replies
+from raftq.queues import commands, message_format, replies, versions
 from raftq.queues.commands import Enqueue
-from raftq.queues.features.schedules.schedules import DUPLICATES_SKIPPED_VERSION, RepeatLimitRecord
+from raftq.queues.features.schedules.schedules import RepeatLimitRecord
 from raftq.queues.replies import Refused, Reply
 from raftq.replication.state_machine import Meta
 
@@ -62,7 +62,7 @@ def apply_to_schedule(model: ModelState, meta: Meta, command: Any) -> Reply:
     reply = _enqueue_tick(model, meta, definition, tick_attributes)
     state.failure = reply.reason if isinstance(reply, Refused) else ""
     sent_nothing = _total(model, "enqueued") == enqueued and _total(model, "duplicates") > duplicates
-    if sent_nothing and model.version >= DUPLICATES_SKIPPED_VERSION:
+    if sent_nothing and model.version >= versions.DUPLICATE_TICKS:
         state.skipped += 1
         return replies.Ticked(number)
     state.last_ms = command.at_ms

@@ -10,8 +10,8 @@ import pytest
 from raftq.api.http import token_format
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Forbidden
+from raftq.queues import versions
 from raftq.queues.commands import VERSION_MAX
-from raftq.queues.features.batches.queues_with_parts import PART_QUEUES_VERSION
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 from tests.api.streams.test_stream_handler import opener
@@ -108,7 +108,7 @@ async def test_workers_of_chained_parts_and_of_dead_letters_add_parts(
 
 
 async def test_workers_of_a_batch_from_before_the_upgrade_keep_adding_parts(serve: Serve) -> None:
-    client = await with_batch(serve, PART_QUEUES_VERSION - 1)
+    client = await with_batch(serve, versions.PART_QUEUES - 1)
     client.replica.apply(SetVersion(VERSION_MAX))
     assert await add(client, "enqueue", "consume:sums") == 200
 

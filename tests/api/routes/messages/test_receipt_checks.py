@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from raftq.api.http import identifiers
-from raftq.queues import commands, keys, receipt_checks, records
+from raftq.queues import commands, keys, records, versions
 from raftq.queues.replies import Leased, LeasedRange
 from raftq.replication.commands import SetVersion
 from raftq.requests import RECEIPT_PATTERN
@@ -25,7 +25,7 @@ JOBS = "/v1/queues/jobs"
 @pytest.fixture
 async def client(serve: Serve) -> Client:
     client = await serve()
-    client.replica.apply(SetVersion(receipt_checks.VERSION))
+    client.replica.apply(SetVersion(versions.RECEIPT_CHECKS))
     await client.enqueue("a", "b")
     return client
 
@@ -96,10 +96,10 @@ async def test_an_ack_removes_only_the_message_that_its_worker_received(
 
 async def test_receipts_from_before_the_upgrade_stay_valid_next_to_checked_ones(serve: Serve) -> None:
     client = await serve()
-    client.replica.apply(SetVersion(receipt_checks.VERSION - 1))
+    client.replica.apply(SetVersion(versions.RECEIPT_CHECKS - 1))
     await client.enqueue("a", "b", "c")
     [old] = await client.lease()
-    client.replica.apply(SetVersion(receipt_checks.VERSION))
+    client.replica.apply(SetVersion(versions.RECEIPT_CHECKS))
     new = await client.lease(max=2)
     receipts = [new[1]["receipt"], old["receipt"], new[0]["receipt"]]
     assert [identifiers.has_check([receipt]) for receipt in receipts] == [True, False, True]
@@ -114,7 +114,7 @@ async def test_a_check_never_enters_the_log_while_older_nodes_may_read_it(
 ) -> None:
     receipt = await lease_by(client, "json")
     older = await serve()
-    older.replica.apply(SetVersion(receipt_checks.VERSION - 1))
+    older.replica.apply(SetVersion(versions.RECEIPT_CHECKS - 1))
     await older.enqueue("a")
     await older.lease()
     assert not await ack_by(older, way, receipt)
@@ -135,7 +135,7 @@ async def test_a_follower_that_has_not_applied_the_upgrade_accepts_a_check(
 def test_the_longest_receipt_matches_the_published_pattern() -> None:
     for first in range(1, 200):
         leased = Leased(keys.QUEUE_MAX, 2**53, [LeasedRange(0, first, 1_000, 1, 0)], 0)
-        receipt = f"{identifiers.receipt_prefix(leased, receipt_checks.VERSION)}.999"
+        receipt = f"{identifiers.receipt_prefix(leased, versions.RECEIPT_CHECKS)}.999"
         assert re.match(RECEIPT_PATTERN, receipt)
-        [(number, [lease])] = identifiers.parse_receipts([receipt], receipt_checks.VERSION).items()
+        [(number, [lease])] = identifiers.parse_receipts([receipt], versions.RECEIPT_CHECKS).items()
         assert (number, identifiers.original_receipts(number, lease)) == (keys.QUEUE_MAX, [receipt])

@@ -10,7 +10,8 @@ from urllib.parse import urlencode
 import pytest
 import urllib3
 
-from raftq.queues.commands import AWS_VERSION, DefineTopic, Subscribe
+from raftq.queues import versions
+from raftq.queues.commands import DefineTopic, Subscribe
 from raftq.queues.features.topics.topics import SUBSCRIPTIONS_MAX
 from raftq.queues.replies import Refused
 from raftq.replication.commands import SetVersion
@@ -90,7 +91,7 @@ def test_a_condition_selects_messages(sqs: Any, sns: Any, topic: str, condition:
 
 
 def test_a_condition_waits_until_every_node_has_it() -> None:
-    served = Served(version=AWS_VERSION - 1)
+    served = Served(version=versions.AWS - 1)
     try:
         served.do(lambda: served.node.replica.apply(DefineTopic("default/news")))
         url = f"{served.url}/v1/topics/news/subscriptions/jobs"
@@ -147,14 +148,14 @@ def test_a_notification_keeps_the_form_of_its_publish(served: Served, sqs: Any, 
 
 
 def test_an_upgrade_keeps_messages_and_topics() -> None:
-    served = Served(AWS_VERSION - 1)
+    served = Served(versions.AWS - 1)
     try:
         sqs, sns = served.client(), served.client("sns")
         given: dict[str, Any] = {"Name": "news", "Attributes": {"DisplayName": "News"}}
         topic = sns.create_topic(**given)["TopicArn"]
         queue, _ = subscribed(sqs, sns, topic, "jobs", RawMessageDelivery="true")
         sns.publish(TopicArn=topic, Message="before")
-        served.do(partial(served.node.replica.apply, SetVersion(AWS_VERSION)))
+        served.do(partial(served.node.replica.apply, SetVersion(versions.AWS)))
         sns.publish(TopicArn=topic, Message="after")
         assert bodies(receive(sqs, queue)) == ["before", "after"]
         sns.create_topic(**given)

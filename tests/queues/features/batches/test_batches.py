@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftq.queues import message_format, records
+from raftq.queues import message_format, records, versions
 from raftq.queues.commands import (
     Ack,
     AckWithResults,
@@ -129,7 +129,7 @@ def test_an_ack_that_ends_many_batches_leaves_the_rest_to_steps_in_order(
     driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(follow_up_backlog, "FOLLOW_UPS_PER_ENTRY_MAX", 2)
-    driver.do(SetVersion(follow_up_backlog.BACKLOG_VERSION))
+    driver.do(SetVersion(versions.FOLLOW_UP_BACKLOG))
     ack_chains(driver, b"1", b"2", b"3", b"4", b"5")
     assert [body for body, _ in sent(driver)] == [b"1", b"2"]
     assert driver.machine.next_due()[1] == driver.wall_ms
@@ -145,7 +145,7 @@ def test_an_ack_that_ends_many_batches_leaves_the_rest_to_steps_in_order(
 
 def test_the_acks_of_one_entry_share_the_limit(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow_up_backlog, "FOLLOW_UPS_PER_ENTRY_MAX", 2)
-    driver.do(SetVersion(follow_up_backlog.BACKLOG_VERSION))
+    driver.do(SetVersion(versions.FOLLOW_UP_BACKLOG))
     enqueue(driver, b"1", b"2", b"3", option=InBatch(None, [later(b"7")]))
     leased = driver.lease()
     driver.together(*[Ack(QUEUE, leased.queue_number, [Slots(leased.lease_id, [slot])]) for slot in range(3)])
@@ -156,7 +156,7 @@ def test_the_acks_of_one_entry_share_the_limit(driver: Driver, monkeypatch: pyte
 
 def test_a_batch_waits_for_a_part_that_is_in_the_backlog(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow_up_backlog, "FOLLOW_UPS_PER_ENTRY_MAX", 1)
-    driver.do(SetVersion(follow_up_backlog.BACKLOG_VERSION))
+    driver.do(SetVersion(versions.FOLLOW_UP_BACKLOG))
     create(driver)
     enqueue(driver, b"1", b"2", option=InBatch(None, [later(b"7", InBatch(NAME))]))
     close(driver)

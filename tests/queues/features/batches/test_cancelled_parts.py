@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftq.queues import commands as c
-from raftq.queues import message_format, skip_budget
+from raftq.queues import message_format, skip_budget, versions
 from raftq.queues.features import part_canceller
 from raftq.queues.features.batches import cancelled_parts, part_reads
 from raftq.queues.features.batches.batches import BATCH_RETENTION_MS
@@ -22,7 +22,7 @@ CANCEL = c.CancelBatch(NAME, "web")
 
 @pytest.fixture
 def driver(driver):
-    driver.do(SetVersion(cancelled_parts.VERSION))
+    driver.do(SetVersion(versions.CANCELLED_PARTS))
     create(driver)
     return driver
 
@@ -64,12 +64,12 @@ def test_a_lease_contains_no_part_of_a_cancelled_batch(driver, settle, restarts)
 def test_an_older_cluster_leases_the_parts_and_its_leader_removes_them_after_the_upgrade():
     driver = Driver()
     elect(driver)
-    driver.do(SetVersion(cancelled_parts.VERSION - 1))
+    driver.do(SetVersion(versions.CANCELLED_PARTS - 1))
     create(driver)
     enqueue(driver, b"1", b"2")
     driver.do(CANCEL)
     assert (driver.bodies(driver.lease(1)), lead(driver)) == ([b"1"], [])
-    driver.do(SetVersion(cancelled_parts.VERSION))
+    driver.do(SetVersion(versions.CANCELLED_PARTS))
     assert lead(driver) == [2]
 
 

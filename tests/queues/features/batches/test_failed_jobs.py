@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from raftq.queues import versions
 from raftq.queues.commands import (
     CancelMessage,
     DefineQueue,
@@ -21,7 +22,6 @@ from raftq.queues.commands import (
 )
 from raftq.queues.features.batches import follow_up_backlog
 from raftq.queues.features.batches.batches import PART_RESULTS
-from raftq.queues.features.batches.failed_jobs import FAILURE_VERSION
 from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver
 from tests.queues.features.batches.test_batches import NAME, ack, close, counts, create, enqueue, later, sent
@@ -30,7 +30,7 @@ from tests.queues.features.batches.test_follow_ups import ALWAYS, DEAD, FAILED, 
 
 @pytest.fixture
 def driver(driver: Driver, request: pytest.FixtureRequest) -> Driver:
-    driver.do(SetVersion(getattr(request, "param", FAILURE_VERSION)))
+    driver.do(SetVersion(getattr(request, "param", versions.FAILED_JOB_ATTRIBUTE)))
     return driver
 
 
@@ -107,7 +107,7 @@ def test_postponed_callbacks_name_their_own_jobs(driver: Driver, monkeypatch: py
     assert sent(driver) == [(b"7", counts(lost=1) | failure(position, "rejected: no")) for position in positions]
 
 
-@pytest.mark.parametrize("driver", [FAILURE_VERSION - 1], indirect=True)
+@pytest.mark.parametrize("driver", [versions.FAILED_JOB_ATTRIBUTE - 1], indirect=True)
 def test_an_older_machine_version_names_no_job(driver: Driver) -> None:
     chain(driver, later(b"1", FAILED))
     settle(driver, Reject, "no")

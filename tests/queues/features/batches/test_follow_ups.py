@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from raftq.queues import versions
 from raftq.queues.commands import (
     CancelMessage,
     DefineQueue,
@@ -26,7 +27,7 @@ from raftq.queues.commands import (
 )
 from raftq.queues.features.batches import follow_up_backlog
 from raftq.queues.features.batches.batches import BATCH
-from raftq.queues.features.batches.follow_ups import OUTCOME_VERSION, SendCondition
+from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver
 from tests.queues.features.batches.test_batches import (
@@ -51,7 +52,7 @@ ALL_KINDS = [later(b"1"), later(b"2", SUCCEEDED), later(b"3", FAILED), later(b"4
 
 @pytest.fixture
 def driver(driver: Driver, request: pytest.FixtureRequest) -> Driver:
-    driver.do(SetVersion(getattr(request, "param", OUTCOME_VERSION)))
+    driver.do(SetVersion(getattr(request, "param", versions.FOLLOW_UP_OUTCOMES)))
     return driver
 
 
@@ -214,6 +215,6 @@ def test_stored_chains_follow_the_new_rule_from_the_upgrade_on(driver: Driver) -
     chain(driver, later(b"1"))
     chain(driver, later(b"2"))
     reject(driver)
-    driver.do(SetVersion(OUTCOME_VERSION))
+    driver.do(SetVersion(versions.FOLLOW_UP_OUTCOMES))
     reject(driver)
     assert bodies(driver) == [1]

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftq.queues.features.groups.fifo_redelivery import AWS_VERSION
+from raftq.queues import versions
 from raftq.queues.features.topics import filters
 from raftq.queues.features.topics.filters import BODY_DEPTH_MAX
 
@@ -126,7 +126,7 @@ def test_a_filter_is_bounded() -> None:
 @pytest.mark.parametrize(("largest", "larger"), [([1] * 50, [1] * 51), (["x" * 4_086], ["x" * 4_087])])
 def test_a_filter_that_older_nodes_refuse_needs_the_new_machine_version(largest: list[Any], larger: list[Any]) -> None:
     assert filters.parse(msgspec.json.encode({"a": largest})).since == 1
-    assert filters.parse(msgspec.json.encode({"a": larger})).since == filters.MANY_VALUES_VERSION
+    assert filters.parse(msgspec.json.encode({"a": larger})).since == versions.LARGE_FILTERS
 
 
 VALUES = st.one_of(
@@ -280,7 +280,7 @@ def test_an_attribute_may_have_the_name_of_an_operator() -> None:
     """These filters are older than `$or` and `$body`."""
     for text in (b'{"$or":["a"]}', b'{"$or":[{"prefix":"a"},{"suffix":"b"}]}', b'{"$body":["a"]}'):
         parsed = filters.parse(text)
-        assert parsed.since <= AWS_VERSION
+        assert parsed.since <= versions.AWS
         assert parsed.matches(b'{"$or":"a","$body":"a"}')
         assert not parsed.matches(b"{}")
 

@@ -6,9 +6,8 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from raftq.queues import keys, message_format, records
+from raftq.queues import keys, message_format, records, versions
 from raftq.queues.commands import (
-    AWS_VERSION,
     DEAD_LETTERS,
     AppliedOption,
     Command,
@@ -271,7 +270,7 @@ def test_a_queue_can_be_unsubscribed(news: Driver) -> None:
 
 
 def test_queues_with_the_note_get_messages_without_some_attributes(news: Driver) -> None:
-    news.do(SetVersion(AWS_VERSION))
+    news.do(SetVersion(versions.AWS))
     for queue, notes in ((B, {"raw": ""}), (C, {"raw": ""})):
         news.do(DefineQueueWithMetadata(queue, QueueSettings(), metadata=dict(notes)))
     news.do(Subscribe(TOPIC, C))
@@ -291,14 +290,14 @@ def test_queues_with_the_note_get_messages_without_some_attributes(news: Driver)
 
 
 def test_a_publish_is_repeated_by_a_later_command(news: Driver) -> None:
-    news.do(SetVersion(AWS_VERSION))
+    news.do(SetVersion(versions.AWS))
     given = TOPIC, [colored("red")], RequestKey("r", 1_000)
     assert news.do(Publish(*given)) == Published([2], [])
     assert news.do(PublishStripped(*given, "raw", "color")) == Published([2], [], repeated=True)
 
 
 def test_a_topic_keeps_its_notes_until_they_are_changed(driver: Driver) -> None:
-    driver.do(SetVersion(AWS_VERSION))
+    driver.do(SetVersion(versions.AWS))
     assert driver.do(DefineTopicWithMetadata(TOPIC, metadata={"a": "1"}, create=False)).reason == "unknown_topic"
     driver.do(DefineTopic(TOPIC))
     assert driver.do(DefineTopicWithMetadata(TOPIC, metadata={"b": "2", "a": "1"})) == TopicDefinedWithMetadata(

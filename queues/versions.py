@@ -1,0 +1,167 @@
+"""The machine versions: the version from which each rule of the state machine applies, and the version of each release.
+
+The command `SetVersion` switches all nodes to a version at the same log index. Until then, nodes with old and new code
+must write identical tables, so a new rule applies only from a version that no release has. See "Changing it" in
+DESIGN.md. The lines of released versions never change, and none is added to them.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+#: The highest machine version that this code supports. A node that meets a higher one stops.
+VERSION_MAX: Final = 16
+
+#: Release -> its `VERSION_MAX`.
+RELEASES: Final = {"0.1.0": 3, "0.2.0": 6, "0.3.0": 9, "0.4.0": 10, "0.5.0": 14, "0.6.0": 15, "0.7.0": 16}
+
+#: Sparse blocks are compacted, and the cluster-wide counters keep the totals of deleted queues.
+COMPACTION: Final = 2
+
+#: Tokens are stored in the tables.
+TOKENS: Final = 3
+
+#: Grants can have the scope `read`.
+READ_SCOPE: Final = 4
+
+#: An operator can change many messages with one command.
+BULK_ACTIONS: Final = 5
+
+#: Queues have metadata, and a lease can take whole groups, as SQS requires.
+SQS: Final = 6
+
+#: FIFO queues, topics, purges and redrives behave as in SQS and SNS.
+AWS: Final = 7
+
+#: A lease names its worker.
+WORKER_NAMES: Final = 8
+#: A nack can have a reason.
+NACK_REASONS: Final = 8
+
+#: Queues have options. The first ones are the rate limits and the retention of results.
+QUEUE_OPTIONS: Final = 9
+#: Jobs have results and progress, and can be cancelled.
+RESULTS: Final = 9
+
+#: Enqueued and published messages have options, such as a TTL.
+MESSAGE_OPTIONS: Final = 10
+#: Messages can be the parts of a batch.
+BATCHES: Final = 10
+#: A queue can serve its groups round robin.
+FAIR_QUEUES: Final = 10
+#: A queue can be created with options that an existing queue ignores.
+INITIAL_OPTIONS: Final = 10
+#: A release can have a delay.
+DELAYED_RELEASES: Final = 10
+#: A lease can be extended after it has expired.
+LATE_EXTENSIONS: Final = 10
+#: A schedule can stop after a number of ticks.
+SCHEDULE_REPEATS: Final = 10
+#: A subscription can outlive its queue.
+DURABLE_SUBSCRIPTIONS: Final = 10
+#: A feature decides for how long a dedup id with its reserved prefix counts as a duplicate.
+DEDUP_ID_OWNERS: Final = 10
+#: The history of each message is recorded.
+MESSAGE_HISTORY: Final = 10
+#: A queue retains its earlier redrives.
+REDRIVE_HISTORY: Final = 10
+#: Dead letters and redriven messages keep their progress.
+MOVED_PROGRESS: Final = 10
+#: Filters have `$or`, `$body`, and the conditions `equals_ignore_case`, `wildcard`, `cidr` and null.
+BODY_FILTERS: Final = 10
+#: The replies to several requests are stored in one record.
+SHARED_REPLIES: Final = 10
+
+#: A queue that an operator has paused stays paused when it is defined again.
+OPERATOR_PAUSES: Final = 11
+#: An operator can pause a schedule.
+SCHEDULE_PAUSES: Final = 11
+#: A restored cluster skips the ids that the old cluster may have used.
+SKIPPED_IDS: Final = 11
+#: A batch stores its trace. An older node would refuse a repeated request to create such a batch.
+BATCH_TRACES: Final = 11
+#: A batch's own record is deleted first, and its dead-letter counts afterwards.
+DEAD_PARTS_LAST: Final = 11
+#: Follow-ups can be postponed to later commands. Before, the command that completed a batch enqueued them all.
+FOLLOW_UP_BACKLOG: Final = 11
+#: The outcome decides which follow-ups are sent, and an acked dead letter is no success. Before, all were sent.
+FOLLOW_UP_OUTCOMES: Final = 11
+#: A new batch records the queues of its parts.
+PART_QUEUES: Final = 11
+#: A group without messages is always removed from the rotation of a fair queue.
+EXACT_TURNS: Final = 11
+#: Each expired TTL record costs units of an `Expire` command's work budget, in addition to its messages.
+TTL_RECORD_COST: Final = 11
+#: A message past its TTL does not become ready after a lease or a delay. Before, a waiting worker received it.
+OVERDUE_MESSAGES: Final = 11
+#: A message's outcome stays "dead" when its dead letter is acked. Before, it became "acked".
+STAYS_DEAD: Final = 11
+#: A schedule's tick whose message is a duplicate counts as skipped.
+DUPLICATE_TICKS: Final = 11
+#: A filter can exceed the earlier limits on its values and its size.
+LARGE_FILTERS: Final = 11
+#: The initial delay does not count towards the age of a message.
+MESSAGE_AGES: Final = 11
+
+#: A pause can end by itself and records who made it. A worker can pause a queue with a release.
+WORKER_PAUSES: Final = 12
+#: A queue can limit the number of its leased messages.
+MAX_LEASED: Final = 12
+
+#: Queues have an archive mode, and replays store their state.
+ARCHIVE: Final = 13
+#: An entry that raises can be voided, which quarantines its queue, topic or schedule.
+QUARANTINES: Final = 13
+#: The messages of a queue can be moved to another queue.
+QUEUE_MOVES: Final = 13
+#: Receipts carry a check, and settlements send it in `CheckedSlots`.
+RECEIPT_CHECKS: Final = 13
+#: Every member responds to a command only after its whole entry was applied.
+REPLIES_AFTER_ENTRY: Final = 13
+
+#: Every member knows standbys.
+STANDBYS: Final = 14
+#: No limit refuses a first token: it is the way back after a lost admin token, when nobody can revoke anything.
+UNLIMITED_FIRST_TOKENS: Final = 14
+
+#: Single enqueues of several requests can share a command.
+COALESCED_ENQUEUES: Final = 15
+#: A group can be paused.
+GROUP_PAUSES: Final = 15
+#: A nack or a reject can have a traceback, and a release can have a reason.
+FAILURE_DETAILS: Final = 15
+#: A batch can be cancelled.
+BATCH_CANCELLATIONS: Final = 15
+#: Grants can have the scope `cancel`.
+CANCEL_SCOPE: Final = 15
+#: An error callback gets an attribute that describes the failed job.
+FAILED_JOB_ATTRIBUTE: Final = 15
+#: A step of a move reads fewer messages: 150 took over 50 ms in a fair queue with a group limit.
+SHORT_MOVE_STEPS: Final = 15
+#: A unique job that waits again blocks duplicates, even if a later job has taken its dedup id.
+EARLIER_ID_HOLDERS: Final = 15
+
+#: A repeated write revokes its earlier attempts.
+REVOKED_ATTEMPTS: Final = 16
+#: Complete and expected backups are recorded.
+BACKUP_RECORDS: Final = 16
+#: Grants can have the scope `backup`.
+BACKUP_SCOPE: Final = 16
+#: The copy of a message keeps its progress.
+COPIED_PROGRESS: Final = 16
+#: An extension can set the reason of its lease's expiry.
+EXPIRY_REASONS: Final = 16
+#: The archive compresses purges. Before, a node may be rolled back to a release that reads only plain payloads.
+ARCHIVE_COMPRESSION: Final = 16
+#: The archive mode of a queue also applies to its dead letters.
+DEAD_LETTER_ARCHIVE_MODE: Final = 16
+#: A block with a single large message gets a record in the table `OUTLINE`.
+OUTLINES: Final = 16
+#: A step of timers or of sorting ends once the messages that it has handled reach a size.
+STEP_SIZES: Final = 16
+#: Queues take turns while many timers are due.
+TIMER_TURNS: Final = 16
+#: Leases skip the parts of a cancelled batch, and the leader removes them. Before, only the cancelling requests did.
+CANCELLED_PARTS: Final = 16
+#: A dead letter stops its chain if a later step is a part of a batch that counts dead letters. Before, it waited.
+DEAD_CHAINS: Final = 16

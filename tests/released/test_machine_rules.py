@@ -1,0 +1,51 @@
+"""Released machine versions are frozen: nothing in them changes, and nothing is added to them."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import raftq
+from raftq.queues import versions
+from tests.released import machine_rules, test_upgrade
+
+ROOT = Path(__file__).parents[2]
+RELEASED = set(Path(__file__).with_name("machine_rules.txt").read_text().splitlines())
+NEWEST_RELEASED = max(versions.RELEASES.values())
+
+
+def sources() -> dict[str, str]:
+    files = [file for folder in ("queues", "api", "node") for file in (ROOT / folder).rglob("*.py")]
+    return {file.relative_to(ROOT).as_posix(): file.read_text() for file in files if file.name != "versions.py"}
+
+
+def test_released_rules_commands_records_and_replies_have_not_changed() -> None:
+    assert sorted(RELEASED - {*machine_rules.lines()}) == []
+
+
+def test_nothing_is_added_to_a_released_version() -> None:
+    frozen = {line for line, version in machine_rules.with_versions().items() if version <= NEWEST_RELEASED}
+    assert sorted(frozen - RELEASED) == [], f"give it a rule with version {NEWEST_RELEASED + 1} in queues/versions.py"
+
+
+def test_all_changes_until_the_next_release_share_one_version() -> None:
+    assert max(machine_rules.with_versions().values()) == versions.VERSION_MAX, "set VERSION_MAX to the newest rule"
+    assert versions.VERSION_MAX in (NEWEST_RELEASED, NEWEST_RELEASED + 1)
+
+
+def test_the_table_has_every_release_with_its_recorded_version() -> None:
+    assert versions.RELEASES.keys() == test_upgrade.RELEASES.keys()
+    assert raftq.__version__ not in versions.RELEASES
+    assert max(int(line.split()[-1]) for line in RELEASED if line.startswith("rule ")) == NEWEST_RELEASED
+
+
+def test_every_rule_of_the_table_is_used() -> None:
+    used = {name for text in sources().values() for name in re.findall(r"\bversions\.([A-Z_]+)", text)}
+    assert machine_rules.RULES.keys() - used == set()
+
+
+def test_no_machine_version_is_written_outside_the_table() -> None:
+    """Version 1 has no rules: everything that names no version belongs to it."""
+    number = r"(?:[2-9]|[1-9]\d)\b"
+    pattern = rf"(?:\bsince|VERSION)(?:: \S+)? ?= ?{number}|\bversion (?:[<>]=?|[=!]=) {number}|_version\(ctx, {number}"
+    assert {name: found for name, text in sources().items() if (found := re.findall(pattern, text))} == {}
