@@ -23,6 +23,9 @@ JITTER = 0.25
 #: doubles with each further delivery.
 RELEASE_SECONDS_MAX = 30.0
 
+#: How a delivery has ended, for the metrics. `settled`: by the handler itself. `paused`: released by `PauseQueue`.
+DeliveryOutcome = Literal["acked", "nacked", "rejected", "released", "paused", "settled"]
+
 
 class Retries(NamedTuple):
     #: Number of retries, counting expired leases, before a message is dead-lettered. None: only the queue's

@@ -1,34 +1,45 @@
-"""Tells a poison message, which crashes workers, from the good messages that those workers held too.
+"""The rule that tells a poison message, which crashes workers, from the good messages that those workers held too.
 
 A crash counts a failure for every message that the worker held, so the count of failures proves nothing. A message
-whose retries are used up by crashes gets an attempt with no other job running. Before that attempt, the worker gives
-its lease an `expiry_reason`. Only a message that returns with this reason is given up.
+whose retries are used up by crashes is a *suspect*, and gets a *lone attempt*:
+
+1. The consumer releases its prefetched messages, and leases no others.
+2. It waits until no other job runs in its process. Only then is the attempt alone, however long the wait was.
+3. It extends the lease with `expiry_reason`, and runs the job.
+4. It starts no other job until the cluster has the settlement.
+
+Only a message that returns with that reason is given up.
+
+This module performs no I/O, and applies to any consumer. `isolation.py` carries the rule out in a worker.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from contextlib import suppress
-from typing import Any, Literal
+from typing import Any, Literal, Protocol
 
-from raftq.client.client import AsyncClient
-from raftq.client.consuming.delivery import Delivery
-from raftq.client.errors import Busy, RaftqError, Refused, unknown_field
+from raftq.client.errors import Refused, unknown_field
 from raftq.client.worker import queue_setup
-from raftq.client.worker.settings_cache import SettingsCache
 from raftq.requests import DIED_ALONE
 
-#: How to treat a message with earlier failures:
+#: How to treat a leased message:
 #: - `none`: run it normally.
-#: - `alone`: hold it until the other jobs have finished, and run it with no other job.
+#: - `alone`: hold it until the other jobs have finished, and give it a lone attempt.
 #: - `lease again`: like `alone`, but release it for the wait. If another job crashed meanwhile, the node itself would
 #:   dead-letter the message, for the queue's `max_failures`.
 #: - `give up`: reject it, since its worker has died while it ran alone.
-Isolation = Literal["none", "alone", "lease again", "give up"]
+Treatment = Literal["none", "alone", "lease again", "give up"]
 
-#: Maximum number of messages for which a handler remembers an isolation.
-REMEMBERED_MAX = 10_000
+
+class Leased(Protocol):
+    """The part of a `Delivery` or a `LeasedMessage` that the rule reads."""
+
+    @property
+    def failures(self) -> int: ...
+
+    @property
+    def nack_reason(self) -> str | None: ...
 
 
 def failure_limit(settings: Mapping[str, Any]) -> float:
@@ -36,69 +47,37 @@ def failure_limit(settings: Mapping[str, Any]) -> float:
     return settings.get("max_failures") or (queue_setup.FAILURES_MAX if settings.get("dead_letter_queue") else math.inf)
 
 
-class Suspects:
-    """The messages of one handler that may be crashing workers."""
-
-    def __init__(self, settings: SettingsCache) -> None:
-        self._settings = settings
-        #: (id, number of failures) -> how to treat the message if it returns without a further failure. Oldest first.
-        self._next: dict[tuple[str, int], Isolation] = {}
-
-    async def isolation(self, delivery: Delivery, client: AsyncClient, retries: int | None) -> Isolation:
-        if (known := self._next.get((delivery.id, delivery.failures))) is not None:
-            return known
-        settings = await self._settings.cached(client, delivery.queue)
-        limit = failure_limit(settings)
-        if settings and limit == math.inf:
-            return "none"  # the message is never dead-lettered
-        is_last = delivery.failures + 1 >= limit
-        if not is_last and (retries is None or delivery.failures <= retries):
-            return "none"
-        if (delivery.nack_reason or "").endswith(_expiry_reason(delivery)):
-            return "give up"
-        with suppress(RaftqError):
-            if not (await client.stats(delivery.queue))["totals"]["expired"]:
-                return "none"  # no lease has expired in this queue, so all failures were nacks and not crashes
-        if not is_last:
-            return "alone"
-        self._remember(delivery, "alone")  # release it only once, since the next lease may return another message
-        return "lease again"
-
-    def after_lone_attempt(self, delivery: Delivery) -> None:
-        """If the attempt counts no failure, as behind an open circuit breaker, the next ones run normally."""
-        self._remember(delivery, "none")
-
-    def _remember(self, delivery: Delivery, isolation: Isolation) -> None:
-        self._next[delivery.id, delivery.failures] = isolation
-        if len(self._next) > REMEMBERED_MAX:
-            del self._next[next(iter(self._next))]
+def treatment(message: Leased, queue: str, settings: Mapping[str, Any], retries: int | None = None) -> Treatment:
+    """settings: the queue's settings, or empty if they are unknown.
+    retries: the consumer's own limit, if it has one.
+    """
+    limit = failure_limit(settings)
+    if not message.failures or (settings and limit == math.inf):  # without a limit, the message is never dead-lettered
+        return "none"
+    is_last = message.failures + 1 >= limit
+    if not is_last and (retries is None or message.failures <= retries):
+        return "none"
+    if (message.nack_reason or "").endswith(expiry_reason(queue)):
+        return "give up"
+    return "lease again" if is_last else "alone"
 
 
-async def record_lone_attempt(
-    delivery: Delivery, client: AsyncClient, retries: int | None
-) -> Literal["run", "give up", "release"]:
-    """Record in the cluster that the message is about to run alone. Return what to do with the message."""
-    options = {"lease_seconds": delivery.lease_seconds, "expiry_reason": _expiry_reason(delivery)}
-    try:
-        return "run" if await client.leases.settle(delivery, "extend", options) == "done" else "release"
-    except Busy:
-        return "release"
-    except Refused as error:
-        # Nodes up to 0.6.0 cannot record the attempt, so only the count of failures is left.
-        has_older_node = unknown_field(error) is not None or error.fields.get("reason") == "version"
-        has_run_alone = retries is not None and delivery.failures > retries + queue_setup.EXTRA_ATTEMPTS
-        return "give up" if has_older_node and has_run_alone else "run"
-    except RaftqError:
-        return "release"
-
-
-def reason_to_give_up(delivery: Delivery) -> str:
-    reason = f"failed {delivery.failures} times, and may crash workers"
-    if delivery.nack_reason == _expiry_reason(delivery):
-        return f"{reason}: {delivery.nack_reason}"
-    return delivery.nack_reason or reason
-
-
-def _expiry_reason(delivery: Delivery) -> str:
+def expiry_reason(queue: str) -> str:
     """The text names the queue, because a dead letter keeps its reason in the dead-letter queue."""
-    return DIED_ALONE + delivery.queue
+    return DIED_ALONE + queue
+
+
+def gives_up_unrecorded(message: Leased, refusal: Refused, retries: int | None) -> bool:
+    """Return whether to give up a suspect after a node has refused its `expiry_reason`.
+
+    Nodes up to 0.6.0 cannot record a lone attempt, so only the count of failures is left.
+    """
+    has_older_node = unknown_field(refusal) is not None or refusal.fields.get("reason") == "version"
+    return has_older_node and retries is not None and message.failures > retries + queue_setup.EXTRA_ATTEMPTS
+
+
+def reason_to_give_up(message: Leased, queue: str) -> str:
+    reason = f"failed {message.failures} times, and may crash workers"
+    if message.nack_reason == expiry_reason(queue):
+        return f"{reason}: {message.nack_reason}"
+    return message.nack_reason or reason

@@ -17,7 +17,7 @@ from raftq.client.errors import BatchCancelled, Busy, LeaseLost, RaftqError, Ref
 from raftq.client.log import Log
 from raftq.client.worker import queue_setup
 from raftq.client.worker.circuit_breaker import release
-from raftq.client.worker.decision import Retries, decide
+from raftq.client.worker.decision import DeliveryOutcome, Retries, decide
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
 from raftq.client.worker.failure_log import label, one_line
 from raftq.client.worker.handler_context import HandlerContext
@@ -65,7 +65,7 @@ class Settler:
         context: HandlerContext,
         on_work_done: Callable[[], Awaitable[None]],
         is_outage: bool,
-    ) -> str:
+    ) -> DeliveryOutcome:
         """Call `on_work_done`, and settle the message of a job. is_outage: the circuit breaker protects the message."""
         result, error = outcome
         decision = decide(error, delivery, retries, is_outage=is_outage)
@@ -94,7 +94,7 @@ class Settler:
 
     async def fail(
         self, delivery: Delivery, error: BaseException, context: HandlerContext, retries: Retries | None = None
-    ) -> str:
+    ) -> DeliveryOutcome:
         """Handle a failed job: retry the message, or dead-letter it after its last retry."""
         if isinstance(error, LeaseLost) and delivery.lost:
             raise error  # not a failure: the job was stopped, for example because the message was cancelled
@@ -108,7 +108,7 @@ class Settler:
             await delivery.extend()  # raises LeaseLost if this part was cancelled too, which is not a failure
         return await self._retry_or_reject(delivery, one_line(error), context, error, retries)
 
-    async def give_up(self, delivery: Delivery, reason: str, context: HandlerContext) -> str:
+    async def give_up(self, delivery: Delivery, reason: str, context: HandlerContext) -> DeliveryOutcome:
         """End a message without a job, as if its handler had raised `Rejected`."""
         return await self._retry_or_reject(delivery, reason, context, None, None)
 
@@ -120,7 +120,7 @@ class Settler:
         if is_last or delivery.failures + 1 >= queue_setup.FAILURES_MAX:
             wrapped.intercept_nack(partial(self._on_late_nack, delivery, context, is_last))
 
-    async def _ack(self, delivery: Delivery, result: Any, context: HandlerContext) -> str:
+    async def _ack(self, delivery: Delivery, result: Any, context: HandlerContext) -> DeliveryOutcome:
         """Ack the message with its result, and return the outcome.
 
         If the result cannot be stored and a batch or a follow-up message needs it, the message is rejected. If nothing
@@ -149,7 +149,7 @@ class Settler:
         context: HandlerContext,
         error: BaseException | None,
         retries: Retries | None,
-    ) -> str:
+    ) -> DeliveryOutcome:
         handler, cause = self._handler, Rejected(reason) if error is None else error
         retries = retries or (await handler.options(delivery, context))[0]
         if decide(cause, delivery, retries).action == "dead letter":

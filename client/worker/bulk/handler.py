@@ -1,6 +1,6 @@
 """`BulkHandler`: makes one call of a function with a list of messages, in a task, a thread or a child process.
 
-It inherits from `Handler` how each message is settled, and how a suspected poison message runs alone.
+It inherits from `Handler` how each message is settled, and how a single message is handled.
 """
 
 from __future__ import annotations
@@ -102,6 +102,7 @@ class BulkHandler(Handler):
                 results.append(CallResult(error=error.__cause__ if isinstance(error, Escaped) else error))
 
         task = loop.create_task(call(), name=self.name)
+        self._track(task)  # the messages may lose their leases while the call still runs
         until = loop.time() + (self.work.timeout_seconds or math.inf) + (CLEAN_UP_SECONDS if in_process else 0.0)
         check_seconds = min(LEASE_CHECK_SECONDS, deliveries[0].lease_seconds / 20)
         try:
@@ -143,7 +144,7 @@ class BulkHandler(Handler):
     async def _call_with_list(self, deliveries: list[HandlerDelivery], context: HandlerContext) -> list[Outcome]:
         def in_thread(call: Callable[[], Any]) -> Any:
             with NO_CONTEXT if self.is_async else per_job_context.app_context():
-                value = call()
+                value = self._run_tracked(call)
             if not self.is_async:
                 self._finish(deliveries)  # the event loop may be blocked, and see the result much later
             return value

@@ -9,11 +9,12 @@ from collections.abc import Awaitable, Callable
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import RaftqError
 from raftq.client.worker import log_fields
+from raftq.client.worker.decision import DeliveryOutcome
 from raftq.client.worker.failure_log import log_failed_settlement
 from raftq.client.worker.metrics import DeliveryCounts
 
 #: Settles a message, and returns the outcome for the metrics.
-Settlement = Callable[[], Awaitable[str]]
+Settlement = Callable[[], Awaitable[DeliveryOutcome]]
 
 
 class HeldMessage:

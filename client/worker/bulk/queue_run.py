@@ -29,9 +29,11 @@ from raftq.client.worker.bulk.splitting import (
 )
 from raftq.client.worker.circuit_breaker import START_INTERVAL_SECONDS, CircuitBreaker
 from raftq.client.worker.concurrency_limit import ConcurrencyLimit
+from raftq.client.worker.decision import DeliveryOutcome
 from raftq.client.worker.failure_log import one_line
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import HandlerContext
+from raftq.client.worker.isolation import Isolation
 from raftq.client.worker.metrics import DeliveryCounts
 from raftq.client.worker.processes.messages import JobNotStarted
 from raftq.client.worker.thread_pool import Outcome
@@ -53,12 +55,11 @@ class RunServices(NamedTuple):
     counts: DeliveryCounts
     #: The limit that the handler shares with other handlers.
     limit: ConcurrencyLimit
-    #: Cleared while a suspected poison message runs in isolation.
-    not_isolating: asyncio.Event
+    isolation: Isolation
     #: Sets the queue up again if this message shows that the queue was created again.
     check_settings: Callable[[Delivery], Awaitable[None]]
     #: Handles one message as for an ordinary handler. The second argument is `on_work_done` of `Handler.handle`.
-    handle: Callable[[Delivery, Callable[[], Awaitable[None]]], Awaitable[str]]
+    handle: Callable[[Delivery, Callable[[], Awaitable[None]]], Awaitable[DeliveryOutcome]]
 
 
 class BulkQueueRun:
@@ -223,7 +224,7 @@ class BulkQueueRun:
         """Wait for a slot of the shared limit. Return False if an isolation begins, which waits for these messages,
         or if the handler has no process.
         """
-        while self._services.not_isolating.is_set() and not self._cannot_start_process():
+        while not self._services.isolation.blocks(self._context.client) and not self._cannot_start_process():
             if await self._services.limit.try_acquire():
                 return True
         return False
@@ -330,7 +331,7 @@ class BulkQueueRun:
         processes = self._context.processes
         # A process that has crashed is not replaced if the worker is stopping, and its replacement may fail to start.
         lacks_process = processes is not None and processes.has(self._handler) and not processes.has_free
-        return self._services.not_isolating.is_set() and not lacks_process
+        return not self._services.isolation.blocks(self._context.client) and not lacks_process
 
     def _cannot_start_process(self) -> bool:
         processes = self._context.processes
@@ -357,7 +358,7 @@ class BulkQueueRun:
             message.settle(partial(_release, message.delivery, delay_seconds))
 
 
-async def _release(delivery: Delivery, delay_seconds: float | None) -> str:
+async def _release(delivery: Delivery, delay_seconds: float | None) -> DeliveryOutcome:
     if delivery.settling:
         return "settled"
     await circuit_breaker.release(delivery, delay_seconds)

@@ -16,7 +16,7 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import CANCELLED, WorkSpec
 from raftq.client.errors import LeaseLost, RaftqError
 from raftq.client.worker import queue_setup
-from raftq.client.worker.decision import Retries, decide
+from raftq.client.worker.decision import DeliveryOutcome, Retries, decide
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import HandlerContext
@@ -119,7 +119,7 @@ class _TaskSettler(Settler):
 
     async def fail(
         self, delivery: Delivery, error: BaseException, context: HandlerContext, retries: Retries | None = None
-    ) -> str:
+    ) -> DeliveryOutcome:
         if isinstance(error, Rejected):
             return await super().fail(delivery, error, context, retries)
         attempts = delivery.failures + 1
@@ -136,7 +136,7 @@ class _TaskSettler(Settler):
             await self._send_failure(delivery, error, context, attempts)
         return outcome
 
-    async def give_up(self, delivery: Delivery, reason: str, context: HandlerContext) -> str:
+    async def give_up(self, delivery: Delivery, reason: str, context: HandlerContext) -> DeliveryOutcome:
         error = JobCrashed(reason)
         outcome = await super().give_up(delivery, error_line(error), context)
         if outcome == "rejected":
@@ -150,7 +150,7 @@ class _TaskSettler(Settler):
         context: HandlerContext,
         error: BaseException | None,
         retries: Retries | None,
-    ) -> str:
+    ) -> DeliveryOutcome:
         if error is not None and not isinstance(error, Rejected):
             reason = error_line(error)  # a result needs the module of the exception's class
         return await super()._retry_or_reject(delivery, reason, context, error, retries)

@@ -434,35 +434,6 @@ async def test_before_a_message_is_given_up_for_expired_leases_it_is_handled_alo
     assert (await client.stats(QUEUE))["totals"]["acked"] == 4
 
 
-async def test_a_hanging_handler_blocks_neither_a_message_that_must_be_handled_alone_nor_others_after_it(
-    node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(run_loop, "ISOLATION_WAIT_SECONDS", 0.0)
-    await client.define_queue(QUEUE, {"dead_letter_queue": "dead", "max_failures": 3})
-    await client.define_queue("others")
-    worker, done, free = Worker(client), list[Any](), asyncio.Event()
-
-    @worker.handler("others")
-    async def hang(delivery: Delivery) -> None:
-        done.append(delivery.body)
-        await free.wait()
-
-    worker.handler(QUEUE)(lambda delivery: done.append(delivery.body))
-    await enqueued(client, "suspect")
-    for _ in range(2):
-        await client.lease(QUEUE)
-        node.replica.later(31)
-    await client.pause(QUEUE)
-    await client.queue("others").enqueue("first")
-    async with at_work(worker):
-        await until(lambda: done)
-        await client.resume(QUEUE)
-        await until(lambda: done == ["first", "suspect"])
-        await client.queue("others").enqueue("second")
-        await until(lambda: done == ["first", "suspect", "second"])
-        free.set()
-
-
 async def test_a_stopping_worker_leases_nothing_after_a_message_that_it_handled_alone(
     node: Node, client: AsyncClient
 ) -> None:

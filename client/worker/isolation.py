@@ -1,0 +1,262 @@
+"""`Isolation`: gives the suspected poison messages of a worker their lone attempts, by the rule in `poison.py`."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
+from functools import partial
+from typing import Literal, NamedTuple
+
+from raftq.client.client import AsyncClient
+from raftq.client.consuming.consumer import Consumer
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.errors import Busy, RaftqError, Refused
+from raftq.client.log import Log
+from raftq.client.worker import circuit_breaker, poison
+from raftq.client.worker.decision import DeliveryOutcome
+from raftq.client.worker.failure_log import label
+from raftq.client.worker.handler import Handler
+from raftq.client.worker.handler_context import HandlerContext
+from raftq.client.worker.metrics import DeliveryCounts
+
+#: In each round, a suspect waits this long for the other jobs. If they still run, the worker leases again.
+WAIT_SECONDS = 60.0
+#: After such a round, suspects are released for this long. The delay doubles with each round.
+DELAY_SECONDS = 20.0
+#: After this many rounds in a row, the wait has no limit. A worker that always has a long job would never be alone.
+ROUNDS_MAX = 3
+#: The rounds are forgotten if no suspect comes for this long after the delay. Another worker has taken it.
+FORGET_SECONDS = 600.0
+#: How long a suspect waits for calls that the worker has cancelled or abandoned. They may never return.
+ABANDONED_WAIT_SECONDS = 1.0
+#: How long a finished lone attempt without a settlement stops the queues of other clusters, and those of its own.
+OTHER_CLUSTERS_SECONDS, OWN_CLUSTER_SECONDS = 10.0, 300.0
+#: The first and the longest interval between two checks during a wait.
+POLL_SECONDS, POLL_SECONDS_MAX = 0.05, 1.0
+#: Maximum number of suspects that the worker remembers.
+REMEMBERED_MAX = 10_000
+
+_log = Log("raftq.worker")
+
+
+class Job(NamedTuple):
+    """A leased message with its handler. For `on_work_done`, see `Handler.handle`."""
+
+    handler: Handler
+    delivery: Delivery
+    context: HandlerContext
+    on_work_done: Callable[[], Awaitable[None]]
+
+
+class _Turn:
+    """One suspect's claim on the whole worker."""
+
+    def __init__(self, client: AsyncClient) -> None:
+        self.client = client
+        #: The message of the lone attempt, once the attempt has begun.
+        self.delivery: Delivery | None = None
+        #: When the job ended, or the worker stopped waiting for it.
+        self.ended_at = math.inf
+
+
+class Isolation:
+    """consumers: the worker's open consumers.
+    has_running_calls: returns whether any handler function still runs, even if its message was settled.
+    """
+
+    def __init__(
+        self,
+        consumers: Collection[Consumer],
+        counts: DeliveryCounts,
+        has_running_calls: Callable[[], bool],
+        stopping: asyncio.Event,
+    ) -> None:
+        self._consumers, self._counts, self._stopping = consumers, counts, stopping
+        self._has_running_calls = has_running_calls
+        self._loop = asyncio.get_running_loop()
+        #: The turn that stops all queues.
+        self._turn: _Turn | None = None
+        #: The earlier turns that still stop the queues of their own cluster.
+        self._unsettled: dict[AsyncClient, _Turn] = {}
+        self._changed = asyncio.Event()
+        #: The number of rounds in a row in which other jobs outlasted the wait, and the earliest start of the next.
+        self._rounds, self._next_round_at = 0, -math.inf
+        #: (handler, id, number of failures) -> how to treat the message if it returns without a further failure.
+        #: Oldest first.
+        self._remembered: dict[tuple[Handler, str, int], poison.Treatment] = {}
+
+    def blocks(self, client: AsyncClient) -> bool:
+        """Return whether the queues of this client must neither lease messages nor start jobs."""
+        return self._turn is not None or client in self._unsettled
+
+    async def until_over(self, client: AsyncClient) -> None:
+        while self.blocks(client):
+            await self._changed.wait()
+
+    async def handle(self, job: Job, lease_again: Callable[[], Awaitable[None]] | None) -> DeliveryOutcome:
+        """Like `Handler.handle`, for a message with earlier failures.
+
+        lease_again: leases the queue's next message, and handles it. None in that nested call, which has the turn.
+        """
+        handler, delivery, context, on_work_done = job
+        treatment = await self._treatment(job)
+        if treatment == "none":
+            return await handler.handle(delivery, context, on_work_done)
+        if treatment == "give up":
+            return await _give_up(job)
+        if lease_again is None:
+            return await self._run_alone(job)
+        if self.blocks(context.client):
+            await delivery.release()
+            return "released"
+        if self._loop.time() < self._next_round_at:
+            return await self._release_until_next_round(job)
+        self._turn = turn = _Turn(context.client)
+        try:
+            _log.warning("%s may crash workers: it is handled alone", label(delivery))
+            closing = [consumer.close_soon() for consumer in self._consumers]
+            if treatment == "lease again" and self._has_other_messages():
+                await delivery.release()
+                if await self._wait_for_other_jobs(delivery, closing):
+                    self._remember(job, "alone")  # release it only once, since the lease may return another message
+                    await lease_again()
+                return "released"
+            if await self._wait_for_other_jobs(delivery, closing):
+                return await self._run_alone(job)
+        finally:
+            self._end(turn)
+        return await self._release_until_next_round(job)
+
+    async def _treatment(self, job: Job) -> poison.Treatment:
+        handler, delivery, context, _ = job
+        if (known := self._remembered.get((handler, delivery.id, delivery.failures))) is not None:
+            return known
+        retries, _ = await handler.options(delivery, context)
+        settings = await handler.settings.cached(context.client, delivery.queue)
+        treatment = poison.treatment(delivery, delivery.queue, settings, retries.maximum)
+        if treatment in ("alone", "lease again"):
+            with suppress(RaftqError):
+                if not (await context.client.stats(delivery.queue))["totals"]["expired"]:
+                    return "none"  # no lease has expired in this queue, so all failures were nacks and not crashes
+        return treatment
+
+    def _remember(self, job: Job, treatment: poison.Treatment) -> None:
+        self._remembered[job.handler, job.delivery.id, job.delivery.failures] = treatment
+        if len(self._remembered) > REMEMBERED_MAX:
+            del self._remembered[next(iter(self._remembered))]
+
+    def _has_other_messages(self) -> bool:
+        return sum(self._counts.in_hand.values()) > 1
+
+    async def _wait_for_other_jobs(self, suspect: Delivery, closing_consumers: list[asyncio.Task[None]]) -> bool:
+        """Wait for one round. Return whether the other jobs have finished, and the worker is not stopping."""
+        await asyncio.gather(*map(asyncio.shield, closing_consumers))
+        if self._loop.time() > self._next_round_at + FORGET_SECONDS:
+            self._rounds = 0
+        is_last_round = self._rounds >= ROUNDS_MAX
+        if is_last_round and self._has_other_messages():
+            _log.warning(
+                "%s must run alone, but other jobs were still running after %d waits of %g s: this worker leases "
+                "nothing until they have finished. If one of them may hang, give its handler timeout_seconds",
+                label(suspect),
+                self._rounds,
+                WAIT_SECONDS,
+            )
+        await self._wait_while(self._has_other_messages, math.inf if is_last_round else WAIT_SECONDS)
+        if self._stopping.is_set():
+            return False
+        if self._has_other_messages():
+            self._next_round_at = self._loop.time() + DELAY_SECONDS * 2**self._rounds
+            self._rounds += 1
+            _log.info("%s cannot run alone yet, because other jobs are still running", label(suspect))
+            return False
+        self._rounds = 0
+        await self._wait_while(self._has_running_calls, ABANDONED_WAIT_SECONDS)
+        return not self._stopping.is_set()
+
+    async def _wait_while(self, condition: Callable[[], bool], seconds: float) -> None:
+        began = self._loop.time()
+        while condition() and not self._stopping.is_set() and self._loop.time() < began + seconds:
+            await asyncio.sleep(self._poll_seconds(began))
+
+    def _poll_seconds(self, began: float) -> float:
+        return min(max(POLL_SECONDS, (self._loop.time() - began) / 20), POLL_SECONDS_MAX)
+
+    async def _release_until_next_round(self, job: Job) -> DeliveryOutcome:
+        seconds = self._next_round_at - self._loop.time()
+        is_delayed = seconds > 0 and not self._stopping.is_set()
+        await job.on_work_done()
+        await circuit_breaker.release(job.delivery, math.ceil(seconds) if is_delayed else None)
+        return "released"
+
+    async def _run_alone(self, job: Job) -> DeliveryOutcome:
+        handler, delivery, context, on_work_done = job
+        turn = self._turn
+        assert turn is not None
+        turn.delivery = delivery
+        # Beside an abandoned call, a crash proves nothing. The next worker has no such call, and records its attempt.
+        verdict = "run" if self._has_running_calls() else await _record_lone_attempt(job)
+        if verdict == "give up":
+            return await _give_up(job)
+        if verdict == "release" or delivery._expires_at <= self._loop.time():
+            await delivery.release()
+            return "released"
+        return await handler.handle(delivery, context, on_work_done, partial(self._after_lone_job, job, turn))
+
+    def _after_lone_job(self, job: Job, turn: _Turn) -> None:
+        # If the attempt counts no failure, as behind an open circuit breaker, the next ones run normally.
+        if not job.delivery.lost:
+            self._remember(job, "none")
+        self._end(turn)
+
+    def _end(self, turn: _Turn) -> None:
+        if turn.ended_at == math.inf:
+            turn.ended_at = self._loop.time()
+            self._poll_settlement(turn)
+        else:
+            self._resume_if_settled(turn)
+
+    def _poll_settlement(self, turn: _Turn) -> None:
+        if not self._resume_if_settled(turn):
+            self._loop.call_later(self._poll_seconds(turn.ended_at), self._poll_settlement, turn)
+
+    def _resume_if_settled(self, turn: _Turn) -> bool:
+        """Let queues lease again, and return whether all may. Until the cluster has the settlement of a lone attempt,
+        its message would be blamed for any crash.
+        """
+        client, seconds = turn.client, self._loop.time() - turn.ended_at
+        is_pending = turn.delivery is not None and client.leases.is_pending(turn.delivery)
+        is_over = not is_pending or seconds >= OWN_CLUSTER_SECONDS or self._stopping.is_set()
+        if self._turn is turn and (is_over or seconds >= OTHER_CLUSTERS_SECONDS):
+            self._turn, self._unsettled[client] = None, turn
+            self._notify()
+        if is_over and self._unsettled.get(client) is turn:
+            del self._unsettled[client]
+            self._notify()
+        return is_over
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed.clear()
+
+
+async def _record_lone_attempt(job: Job) -> Literal["run", "give up", "release"]:
+    """Record in the cluster that the message is about to run alone. Return what to do with the message."""
+    handler, delivery, context, _ = job
+    retries, _ = await handler.options(delivery, context)
+    options = {"lease_seconds": delivery.lease_seconds, "expiry_reason": poison.expiry_reason(delivery.queue)}
+    try:
+        return "run" if await context.client.leases.settle(delivery, "extend", options) == "done" else "release"
+    except Busy:
+        return "release"
+    except Refused as refusal:
+        return "give up" if poison.gives_up_unrecorded(delivery, refusal, retries.maximum) else "run"
+    except RaftqError:
+        return "release"
+
+
+async def _give_up(job: Job) -> DeliveryOutcome:
+    reason = poison.reason_to_give_up(job.delivery, job.delivery.queue)
+    return await job.handler.settler.give_up(job.delivery, reason, job.context)

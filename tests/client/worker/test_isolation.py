@@ -1,0 +1,153 @@
+"""A lone attempt counts only if it was alone, and the waits around it are bounded."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import Counter
+
+import pytest
+
+from raftq import AsyncClient, Delivery, Unavailable, Worker
+from raftq.client.worker import isolation
+from raftq.queues.commands import VERSION_MAX
+from raftq.replication.commands import SetVersion
+from tests.client.consuming.test_consumer import until as eventually
+from tests.client.memory_node import URL, MemoryNode
+from tests.client.worker.memory_worker import dead_bodies, with_memory_node
+from tests.client.worker.test_poison import crash
+from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.client.worker.virtual_time import now, until
+
+
+async def add_suspect(client, max_failures=20):
+    await client.define_queue(QUEUE, {"dead_letter_queue": "dead", "max_failures": max_failures})
+    await enqueued(client, "suspect")
+    await crash(client, 1)
+
+
+@pytest.mark.parametrize("is_bulk", [False, True])
+@pytest.mark.parametrize("max_failures", [2, 20], ids=["released for the wait", "held"])
+@with_memory_node
+async def test_a_suspect_never_runs_beside_a_long_job_and_others_run_between_its_waits(
+    client, caplog, max_failures, is_bulk
+):
+    worker, began, failures = Worker(client, retries=0), {}, []
+
+    @worker.handler("videos")
+    async def convert(seconds: int) -> None:
+        began[seconds] = now()
+        await asyncio.sleep(seconds)
+
+    async def one(delivery: Delivery) -> None:
+        began["suspect"] = now()
+        failures.append(delivery.failures)
+
+    async def many(_bodies: list[str], deliveries: list[Delivery]) -> None:
+        await one(*deliveries)
+
+    worker.bulk_handler(QUEUE, size=2)(many) if is_bulk else worker.handler(QUEUE)(one)
+    await add_suspect(client, max_failures)
+    await client.pause(QUEUE)
+    await client.queue("videos").enqueue(500)
+    async with at_work(worker):
+        await until(lambda: began)
+        await client.resume(QUEUE)
+        await client.queue("videos").enqueue(1, delay_seconds=10)
+        await client.queue("videos").enqueue(2, delay_seconds=400)
+        await asyncio.sleep(70)
+        assert (await client.stats(QUEUE))["delayed"] == 1
+        await asyncio.sleep(440)
+    assert 60 < began[1] < 65
+    assert 500 < began["suspect"] <= began[2] < 505
+    assert (failures, await dead_bodies(client)) == ([1], [])
+    assert sum("leases nothing until they have finished" in line for line in caplog.messages) == 1
+
+
+@with_memory_node
+async def test_a_stopping_worker_releases_a_waiting_suspect_at_once(client):
+    worker = Worker(client, retries=0, grace_seconds=50)
+
+    @worker.handler("videos")
+    @worker.handler(QUEUE)
+    async def convert() -> None:
+        await client.resume(QUEUE)
+        await asyncio.sleep(40)
+
+    await add_suspect(client)
+    await client.pause(QUEUE)
+    await client.queue("videos").enqueue(1)
+    async with at_work(worker):
+        await asyncio.sleep(5)
+        assert (await client.stats(QUEUE))["leased"] == 1
+        worker.stop()
+        await asyncio.sleep(1)
+        assert (await client.stats(QUEUE))["ready"] == 1
+
+
+@with_memory_node
+async def test_a_lone_attempt_without_a_settlement_stops_other_clusters_briefly_and_its_own_for_minutes(
+    client, monkeypatch
+):
+    far = AsyncClient(URL, transport=MemoryNode())
+    worker, began, send_request = Worker(client, retries=0), {}, far._send
+
+    async def lose_the_queue(queue, verb, fields, request):
+        if queue == QUEUE and began:
+            await asyncio.sleep(30)
+            raise Unavailable("no leader")
+        return await send_request(queue, verb, fields, request)
+
+    @worker.handler(QUEUE)
+    @worker.handler("near")
+    @worker.handler("far")
+    async def work(delivery: Delivery) -> None:
+        began[delivery.queue] = now()
+        if delivery.queue == QUEUE:
+            await client.queue("near").enqueue(1)
+            await far.queue("far").enqueue(1)
+
+    worker._bindings[:] = [each if each.queue == "near" else each._replace(client=far) for each in worker._bindings]
+    await add_suspect(far)
+    monkeypatch.setattr(far, "_send", lose_the_queue)
+    async with far, at_work(worker):
+        await asyncio.sleep(310)
+    assert 10 <= began["near"] - began[QUEUE] < 13
+    assert 300 <= began["far"] - began[QUEUE] < 304
+
+
+@pytest.mark.parametrize("is_abandoned", [False, True])
+async def test_an_attempt_beside_an_abandoned_thread_is_not_recorded_as_alone(node, client, monkeypatch, is_abandoned):
+    monkeypatch.setattr(isolation, "ABANDONED_WAIT_SECONDS", 0.0)
+    worker, entered, free = Worker(client, retries=0, dead_letter_queue="dead"), threading.Event(), threading.Event()
+    fields_sent, send_request = Counter(), client._send
+
+    async def count_fields(queue, verb, fields, request):
+        fields_sent.update(list(fields))
+        return await send_request(queue, verb, fields, request)
+
+    @worker.handler("videos", timeout_seconds=0.01)
+    def convert() -> None:
+        entered.set()
+        free.wait()
+
+    @worker.handler(QUEUE)
+    async def send() -> None: ...
+
+    node.replica.apply(SetVersion(VERSION_MAX))
+    monkeypatch.setattr(client, "_send", count_fields)
+    await enqueued(client, "suspect")
+    await client.lease(QUEUE)
+    node.replica.later(31)
+    await client.pause(QUEUE)
+    try:
+        async with at_work(worker):
+            while is_abandoned and not entered.is_set():  # on a slow machine, a job may time out before it starts
+                ended = worker.counts.ended.total()
+                await client.queue("videos").enqueue(1)
+                await eventually(lambda ended=ended: worker.counts.ended.total() > ended)
+            await client.resume(QUEUE)
+            await eventually(lambda: worker.counts.ended[QUEUE, "acked"])
+    finally:
+        free.set()
+    assert fields_sent["expiry_reason"] == (not is_abandoned)
