@@ -19,7 +19,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from typing import Any, Generic, Protocol, TypeVar
 
-from raftq.client.connection.event_loop_binding import CLOSED, FORKED
+from raftq.client.connection.event_loop_binding import CLOSED, FORKED, running_loop
 from raftq.client.errors import OutcomeUnknown
 from raftq.client.log import LogForwarder
 
@@ -282,7 +282,11 @@ class _AwaitedCall(_Call[T]):
 
     def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
         super().__init__(coroutine)
-        self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        try:
+            self.done: asyncio.Future[None] = running_loop().create_future()
+        except RuntimeError:
+            coroutine.close()
+            raise
 
     def _wake_caller(self) -> None:
         with suppress(RuntimeError):  # the caller's event loop is already closed
@@ -290,7 +294,7 @@ class _AwaitedCall(_Call[T]):
 
 
 class _Executor(ThreadPoolExecutor):
-    """The event loop's executor, used for DNS lookups.
+    """The event loop's executor, used for file I/O and by the async lifespans of a handler process.
 
     No thread can start during interpreter shutdown, so the executor then runs each function directly in the loop's
     thread.

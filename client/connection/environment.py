@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from typing import NamedTuple, Protocol
+from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]
 from weakref import WeakSet
 
 from raftq import units
@@ -47,6 +48,17 @@ def urls() -> str:
 def access() -> Access:
     names = "RAFTQ_NAMESPACE", "RAFTQ_TOKEN", "RAFTQ_CA"
     return Access(*(units.strip_quotes(os.environ.get(name, "")) or None for name in names))
+
+
+def proxy_variable(url: str) -> str | None:
+    """Return the name of a variable that makes other programs reach this URL through a proxy."""
+    names = [name for stem in ("https", "http", "all") for name in (f"{stem}_proxy", f"{stem.upper()}_PROXY")]
+    if not (found := [name for name in names if os.environ.get(name)]):
+        return None
+    scheme, _, rest = url.partition("://")
+    if proxy_bypass_environment(rest.partition("/")[0]):  # NO_PROXY has this host
+        return None
+    return next((name for name in found if name.lower() == f"{scheme}_proxy"), found[0])
 
 
 def warn_of_ignored_namespace() -> None:

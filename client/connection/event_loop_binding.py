@@ -8,10 +8,24 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 from collections.abc import Callable
 
 CLOSED = "the client is closed: create another one"
 FORKED = "the client was used before this process was forked: create one in each process"
+
+
+def running_loop() -> asyncio.AbstractEventLoop:
+    """Like `asyncio.get_running_loop`, but the RuntimeError has advice for a program that uses trio."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        if "trio" not in sys.modules:
+            raise
+    raise RuntimeError(
+        "raftq needs asyncio, and no asyncio event loop is running. Under trio, call the blocking methods, such as "
+        "those of raftq.Client, with `trio.to_thread.run_sync`, and run workers with `raftq worker`"
+    )
 
 
 class EventLoopBinding:
@@ -32,7 +46,7 @@ class EventLoopBinding:
         """
         if self.is_closed:
             raise RuntimeError(CLOSED)
-        loop = asyncio.get_running_loop()
+        loop = running_loop()
         if loop is self._loop:
             return
         if self._loop is not None:

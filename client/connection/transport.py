@@ -17,8 +17,10 @@ from typing import Any, NamedTuple, Protocol
 
 import aiohttp
 
+from raftq.client.connection import environment
 from raftq.client.connection.loop_lag import LoopLag
 from raftq.client.connection.open_sockets import OpenSockets
+from raftq.client.connection.resolver import create_resolver
 from raftq.tls_trust import TrustStore, extension_hint, handshake_failure_reason
 
 _CHUNK_BYTES = 256 * 1024
@@ -156,7 +158,7 @@ class AiohttpTransport:
         except aiohttp.ClientConnectorCertificateError as error:
             raise _distrusted(url, error) from error
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise NotSent(f"cannot reach {url}: {_cause(error)}") from error
+            raise _unreachable(url, error) from error
 
     @asynccontextmanager
     async def _request(
@@ -184,7 +186,7 @@ class AiohttpTransport:
                 raise NotSent(f"cannot reach {exchange.url}: {_cause(error)}") from error
             raise Distrusted(f"{exchange.url} does not use HTTPS: write http:// if that is intended") from error
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL) as error:
-            raise NotSent(f"cannot reach {exchange.url}: {_cause(error)}") from error
+            raise _unreachable(exchange.url, error) from error
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise Lost(str(error) or type(error).__name__) from error
 
@@ -202,7 +204,8 @@ class AiohttpTransport:
             sockets = OpenSockets()
             # No connection limit: a request that waited for a free connection would use up part of its timeout before
             # it is sent.
-            session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0, socket_factory=sockets.create))
+            connector = aiohttp.TCPConnector(limit=0, socket_factory=sockets.create, resolver=create_resolver())
+            session = aiohttp.ClientSession(connector=connector)
             open_session = self._open_session = _OpenSession(
                 session, asyncio.get_running_loop(), _close_with_loop(session, sockets)
             )
@@ -275,6 +278,12 @@ def _no_retry_arguments(exchange: Exchange) -> dict[str, Any]:
 async def _chunks(body: bytes) -> AsyncIterator[bytes]:
     for offset in range(0, len(body), _CHUNK_BYTES):
         yield body[offset : offset + _CHUNK_BYTES]
+
+
+def _unreachable(url: str, error: Exception) -> NotSent:
+    variable = environment.proxy_variable(url)
+    hint = "" if variable is None else f" (the client ignores {variable}, and connects directly)"
+    return NotSent(f"cannot reach {url}: {_cause(error)}{hint}")
 
 
 def _distrusted(url: str, error: Exception) -> Distrusted:

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, NoReturn, Protocol
 
+from raftq.client.connection.event_loop_binding import running_loop
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import CLOSE_SECONDS, Leases, WorkSpec
 from raftq.client.consuming.settlements import REQUEST_SECONDS
@@ -103,7 +104,7 @@ class Consumer:
         raise TypeError("write `async for message in queue.consume():`, or use raftq.Client, which needs no asyncio")
 
     async def __anext__(self) -> Delivery:
-        loop = asyncio.get_running_loop()
+        loop = running_loop()
         if self._loop is None:
             self._loop = loop
         elif self._loop is not loop:

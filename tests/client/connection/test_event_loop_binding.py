@@ -6,6 +6,7 @@ import asyncio
 import os
 import subprocess
 import sys
+from types import ModuleType
 
 import pytest
 
@@ -16,6 +17,7 @@ from raftq.client.consuming import leases
 from raftq.client.errors import RaftqError, Unavailable
 from raftq.client.models import NewMessage
 from raftq.client.sync import Client
+from raftq.client.worker.worker import Worker
 from tests.client.fake_nodes import IMPATIENT, ScriptedTransport, answer, client_of, without_delays
 
 ENQUEUED = answer({"messages": [{"id": "1-0-1", "duplicate": False}], "index": 7}, 201)
@@ -227,3 +229,21 @@ loop.run_until_complete(client.close())
     )
     forked = "the client was used before this process was forked: create one in each process"
     assert ended.stdout.splitlines() == ["0", forked, "0"], ended.stderr
+
+
+@pytest.mark.parametrize("use", ["request", "consumer", "worker", "handler"])
+def test_under_trio_the_error_says_that_raftq_needs_asyncio(monkeypatch: pytest.MonkeyPatch, use: str) -> None:
+    monkeypatch.setitem(sys.modules, "trio", ModuleType("trio"))
+    client, worker = AsyncClient("http://127.0.0.1:1"), Worker("http://127.0.0.1:1")
+
+    @worker.handler("jobs")
+    def work(number: int) -> None: ...
+
+    uses = {
+        "request": client.cluster,
+        "consumer": client.queue("jobs").consume().__anext__,
+        "worker": worker.run,
+        "handler": lambda: work.aenqueue(1),
+    }
+    with pytest.raises(RuntimeError, match=r"raftq needs asyncio.*trio\.to_thread"):
+        uses[use]().send(None)  # as trio runs a coroutine

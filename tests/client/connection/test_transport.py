@@ -11,6 +11,7 @@ from contextlib import suppress
 import pytest
 
 from raftq.client.connection.transport import AiohttpTransport, Distrusted, Exchange, Lost, NotSent
+from tests.client.fake_nodes import running
 
 Handle = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
@@ -143,3 +144,36 @@ async def test_https_to_a_port_without_tls_names_the_scheme(transport: AiohttpTr
         port = server.sockets[0].getsockname()[1]
         with pytest.raises(Distrusted, match=r"does not use HTTPS: write http://"):
             await transport.send(Exchange("GET", f"https://127.0.0.1:{port}/x", {}, None, 5.0))
+
+
+@pytest.mark.parametrize(
+    ("variables", "named"),
+    [
+        ({}, None),
+        ({"HTTPS_PROXY": "http://127.0.0.1:1"}, "HTTPS_PROXY"),
+        ({"HTTPS_PROXY": "http://127.0.0.1:1", "http_proxy": "http://127.0.0.1:1"}, "http_proxy"),
+        ({"http_proxy": "http://127.0.0.1:1", "NO_PROXY": "127.0.0.1"}, None),
+    ],
+)
+async def test_a_failed_connection_says_that_proxy_variables_are_ignored(
+    transport: AiohttpTransport, monkeypatch: pytest.MonkeyPatch, variables: dict[str, str], named: str | None
+) -> None:
+    monkeypatch.setattr("os.environ", variables)
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        with pytest.raises(NotSent) as raised:
+            await transport.send(Exchange("GET", f"http://127.0.0.1:{unused.getsockname()[1]}/x", {}, None, 5.0))
+    assert re.findall(r"the client ignores (\w+)", str(raised.value)) == ([named] if named else [])
+
+
+async def test_a_host_name_is_resolved_although_no_thread_can_start(
+    transport: AiohttpTransport, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(_thread: object) -> None:
+        raise RuntimeError("can't start new thread")
+
+    async with running() as node:
+        with monkeypatch.context() as patch:
+            patch.setattr("threading.Thread.start", refuse)
+            url = node.url.replace("127.0.0.1", "localhost")
+            assert (await transport.send(Exchange("GET", f"{url}/healthz", {}, None, 60.0))).status == 200
