@@ -26,6 +26,7 @@ from raftq.cli.workers.outbox_option import attach_relay, outbox_option
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Refused
 from raftq.client.log import Log
+from raftq.client.worker import executor_threads
 from raftq.client.worker.log_fields import NAMES as FIELD_NAMES
 from raftq.client.worker.log_fields import LogFields
 from raftq.client.worker.processes.messages import NotStarted
@@ -138,9 +139,23 @@ def worker(
     if outbox:
         attach_relay(loaded, outbox)
     try:
+        run_worker(loaded, until_empty, queues)
+    except Exception as error:
+        if not executor_threads.wait_for_abandoned(THREAD_JOIN_SECONDS):  # Python would wait for them at its exit
+            Log("raftq.worker").error("the worker has failed: %s", error, exc_info=not isinstance(error, Fatal))
+            exit_now(error.code if isinstance(error, Fatal) else Exit.UNEXPECTED)
+        raise
+    exit_if_threads_hang()
+
+
+def run_worker(loaded: Worker, until_empty: bool, queues: tuple[str, ...]) -> None:
+    """Run the worker in a new event loop. Raises Fatal, or the exception of a hook."""
+    try:
         runner = asyncio.Runner()
         runner.run(loaded.run(until_empty=until_empty, queues=queues))
         runner.run(cancel_other_tasks())
+        if not executor_threads.wait_for_abandoned(THREAD_JOIN_SECONDS):  # `close` would wait until they finish
+            exit_now(Exit.STOPPED)
         runner.close()
     except Refused as error:
         raise Fatal(Exit.REFUSED, str(error)) from error
@@ -159,7 +174,6 @@ def worker(
             error.code,
         )
         exit_now(error.code if isinstance(error.code, int) and error.code else Exit.UNEXPECTED)
-    exit_if_threads_hang()
 
 
 def export_cluster_environment() -> None:

@@ -19,6 +19,7 @@ from typing import Any, ParamSpec, TypeVar, cast, overload
 
 from raftq.client.client import AsyncClient
 from raftq.client.connection import environment
+from raftq.client.connection.event_loop_binding import running_loop
 from raftq.client.connection.request_retries import Patience
 from raftq.client.encoding.codec import Codec, PayloadCodec
 from raftq.client.log import Log
@@ -536,6 +537,7 @@ class Worker:
             asyncio.run(worker.run())
         """
         refuse_in_child()
+        running_loop()  # raises a clear error under trio
         bindings = self._select_bindings(queues)
         if self._middlewares:
             refuse_middlewares(handler for binding in bindings for handler in binding.handlers)

@@ -45,6 +45,10 @@ def hang(delivery: Delivery) -> None:
     print("begun", delivery.body, flush=True)
     time.sleep(1000)
 
+@worker.handler("executor")
+async def convert(delivery: Delivery) -> None:
+    await asyncio.to_thread(hang, delivery)
+
 @worker.handler("broken")
 async def broken(delivery: Delivery) -> None:
     raise LookupError("no such thing")
@@ -87,7 +91,7 @@ async def test_after_one_signal_running_handlers_finish(raftq: Raftq, program: P
     assert (code, stats["totals"]["acked"], stats["ready"], stats["leased"]) == (0, 1, 4, 0)
 
 
-@pytest.mark.parametrize("queue", ["jobs", "threads"])
+@pytest.mark.parametrize("queue", ["jobs", "threads", "executor"])
 async def test_after_two_signals_messages_are_released(raftq: Raftq, program: Path, node: Node, queue: str) -> None:
     async with client_of(node) as client:
         await enqueue(client, queue, 1)
@@ -98,6 +102,19 @@ async def test_after_two_signals_messages_are_released(raftq: Raftq, program: Pa
         code, _ = await ended(process)
         [again] = await client.lease(queue)
     assert (code, again.failures) == (0, 0)
+
+
+async def test_it_exits_with_its_error_although_a_job_runs_in_an_executor(
+    raftq: Raftq, program: Path, node: Node
+) -> None:
+    (program / "tasks.py").write_text(PROGRAM + "worker.on_stop(lambda: 1 / 0)")
+    async with client_of(node) as client:
+        await enqueue(client, "executor", 1)
+        process = await raftq.start("worker", "tasks:worker", "--grace=0")
+        await begun(process)
+        process.send_signal(signal.SIGTERM)
+        code, log = await ended(process)
+    assert (code, "the worker has failed: division by zero" in log) == (Exit.UNEXPECTED, True)
 
 
 async def test_it_ends_although_tasks_of_a_handler_ignore_their_cancellation(
@@ -143,7 +160,7 @@ async def test_without_a_url_it_works_for_the_cluster_of_this_folder(raftq: Raft
         ended = await raftq.process("worker", "tasks:worker", "--until-empty")
         assert (await client.stats("jobs"))["totals"]["acked"] == 1
     assert (ended.code, ended.out) == (0, "begun 0\n")
-    assert f"working on jobs, threads, broken, at {node.url}" in ended.error
+    assert f"working on jobs, threads, executor, broken, at {node.url}" in ended.error
 
 
 def test_an_empty_variable_does_not_hide_the_authority_of_this_folder(
@@ -164,7 +181,7 @@ async def test_it_serves_only_the_queues_that_are_given(raftq: Raftq, program: P
     assert (ended.code, "working on jobs, broken, at" in ended.error) == (0, True)
     ended = await raftq.process("worker", "tasks:worker", "--queue", "job")
     assert ended.code == Exit.USAGE
-    assert "no handler for job: there are handlers for jobs, threads, broken" in ended.error
+    assert "no handler for job: there are handlers for jobs, threads, executor, broken" in ended.error
 
 
 async def test_it_works_in_the_namespace_that_is_given(raftq: Raftq, program: Path, node: Node) -> None:

@@ -18,6 +18,7 @@ from raftq.client.sync import Client
 from raftq.client.worker.processes.messages import HandlerKey
 from raftq.client.worker.processes.worker_import import ChildProgram
 from raftq.client.worker.run_loop import QueueBinding
+from raftq.client.worker.thread_pool import call_in_own_thread
 from raftq.client.worker.worker import Worker
 from raftq.django.backend import RaftqBackend
 from raftq.django.jobs import Job
@@ -195,4 +196,4 @@ async def _running_relay(
         try:
             yield
         finally:
-            await asyncio.to_thread(relay.stop)
+            await call_in_own_thread(relay.stop)
