@@ -1,5 +1,6 @@
 #!/bin/bash
 # Process 1 of the container: runs `raftq` with the arguments, passes SIGTERM on, and ends with its exit code.
+# It is also the container's init process: bash reaps the orphans that a worker's jobs leave behind.
 #
 # The kernel drops signals that process 1 does not handle. raftq itself would miss a signal that arrives while it starts.
 # Docker restarts a container that ends. With STAY_DOWN=true, a node whose fault only a person can fix is not restarted:

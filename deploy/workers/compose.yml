@@ -8,6 +8,8 @@ services:
     command: raftq worker tasks:worker --grace 5m
     # At a stop, running jobs have the 5 minutes of --grace to finish, and the worker some more to release the others.
     stop_grace_period: 6m
+    # An init process reaps the programs that jobs leave behind, which would otherwise pile up as zombies.
+    init: true
     restart: always
     environment:
       RAFTQ_URL: http://n1:7701,http://n2:7702,http://n3:7703

@@ -66,6 +66,10 @@ def test_systemd_takes_the_unit(tmp_path: Path, unit: Any) -> None:
     assert (done.returncode, [line for line in done.stderr.splitlines() if "worker.service" in line]) == (0, [])
 
 
+def test_docker_gives_the_worker_an_init_process() -> None:
+    assert yaml.safe_load(COMPOSE)["services"]["worker"]["init"] is True
+
+
 def test_docker_waits_until_running_jobs_are_done() -> None:
     service = yaml.safe_load(COMPOSE)["services"]["worker"]
     assert units.seconds(service["stop_grace_period"]) > grace_seconds(service["command"]) + 2 * CLOSE_SECONDS

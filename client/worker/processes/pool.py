@@ -9,6 +9,7 @@ a process that does not exist, and neither a job nor a settlement waits for a st
 from __future__ import annotations
 
 import asyncio
+import os
 from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
@@ -102,6 +103,11 @@ class ProcessPool:
 
     async def start(self) -> None:
         """Start all processes. Raises the exception with which the program failed in a child, or NotStarted."""
+        if os.getpid() == 1:
+            _log.warning(
+                "the worker is process 1, so the programs that killed jobs leave behind become zombies: give the "
+                "container an init process, as with `docker run --init`"
+            )
         self._watcher = asyncio.create_task(self._watch())
         await asyncio.gather(*[self._run_task(self._start_one()) for _ in range(self._settings.processes)])
 
