@@ -12,13 +12,13 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from time import monotonic
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.consuming.leases import Leases, WorkSpec
+from raftq.client.consuming.leases import PREFETCHED_LEASES_MAX, Leases, WorkSpec
 from raftq.client.lease_guard import guard as guard_module
 from raftq.client.lease_guard.guard import ClusterAccess, LeaseGuard, SharedLeases, shared_file
 from raftq.client.lease_guard.process import MEMORY_BYTES, RECORDS, SILENT_SECONDS_MAX, Guard, overdue_leases
@@ -265,3 +265,18 @@ from raftq.client.lease_guard import guard
 assert guard.start(lambda: None) is None
 """
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.parametrize(("timeout_seconds", "is_extended"), [(None, True), (400.0, False), (1000.0, True)])
+async def test_the_limit_of_a_prefetched_message_ends_when_its_job_starts(
+    client: AsyncClient, memory: tuple[SharedLeases, mmap.mmap], timeout_seconds: float | None, is_extended: bool
+) -> None:
+    shared, of_guard = memory
+    client.leases._start_guard = lambda: Mock(leases=shared, add=shared.add)
+    await client.enqueue("jobs", [NewMessage(body=1)])
+    consumer = client.queue("jobs").consume(prefetch=0)
+    consumer.serve(WorkSpec("crunch", timeout_seconds))
+    async with consumer, await anext(consumer) as delivery:
+        later = monotonic() + (PREFETCHED_LEASES_MAX + 5) * delivery.lease_seconds
+        receipts = [lease.receipt for lease in overdue_leases(of_guard, later)]
+        assert (delivery.own_receipt in receipts) == is_extended

@@ -100,3 +100,16 @@ async def test_a_place_that_a_cancelled_task_got_goes_to_the_next_one() -> None:
     shared.release()
     third.cancel()  # when it has got the place
     assert await first
+
+
+async def test_a_slot_that_is_removed_while_in_use_is_not_handed_on() -> None:
+    limit = ConcurrencyLimit(1)
+    await limit.acquire()
+    limit.remove_slot()
+    waiting = asyncio.create_task(limit.acquire())
+    await asyncio.sleep(0)
+    limit.release()
+    await asyncio.sleep(0)
+    assert not waiting.done()
+    limit.release()  # adds a slot
+    await waiting

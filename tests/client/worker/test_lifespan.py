@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager
 from contextvars import ContextVar
@@ -199,3 +200,19 @@ async def test_only_a_second_signal_ends_a_lifespan_that_hangs_while_it_closes(
         with pytest.raises(TimeoutError, match="pool did not finish"):
             await run
     assert events == [*OPENED, *CLOSED]
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="older versions evaluate annotations at once")
+@pytest.mark.parametrize(
+    "source",
+    [
+        "@worker.lifespan\ndef pool() -> Missing[int]: yield 1",
+        "@worker.on_start\ndef start() -> Missing: ...",
+        "@worker.on_stop\nasync def stop() -> Missing: ...",
+        "@worker.middleware\nasync def log(delivery: Missing, proceed: Missing) -> None: ...",
+    ],
+)
+def test_annotations_may_name_types_that_only_type_checkers_import(source: str) -> None:
+    names: dict[str, Any] = {"worker": (worker := Worker())}
+    exec(compile(source, "tasks.py", "exec", dont_inherit=True), names)  # noqa: S102
+    assert worker._on_start or worker._on_stop or worker._middlewares

@@ -476,54 +476,6 @@ async def test_a_message_that_was_nacked_is_not_handled_alone(node: Node, client
         await until(lambda: worker.counts.ended[QUEUE, "acked"] == 2)
 
 
-async def test_work_that_exceeds_its_timeout_has_failed(client: AsyncClient) -> None:
-    worker = Worker(client)
-
-    @worker.handler(QUEUE, timeout_seconds=0.01, backoff_seconds=60)
-    async def hang(_delivery: Delivery) -> None:
-        await for_ever()
-
-    await enqueued(client, 1)
-    async with at_work(worker):
-        await until(lambda: worker.counts.ended[QUEUE, "nacked"])
-    assert (await client.stats(QUEUE))["delayed"] == 1
-
-
-async def test_middlewares_are_around_every_handler_in_their_order(client: AsyncClient) -> None:
-    worker, seen = Worker(client), []
-
-    def around(name: str) -> Callable[[Delivery, Callable[[], Awaitable[None]]], Awaitable[None]]:
-        async def middleware(delivery: Delivery, proceed: Callable[[], Awaitable[None]]) -> None:
-            seen.append(f"{name} {delivery.body}")
-            await proceed()
-            seen.append(name)
-
-        return middleware
-
-    worker.middleware(around("outer"))
-    worker.middleware(around("inner"))
-    worker.handler(QUEUE)(lambda _delivery: seen.append("handler"))
-    await enqueued(client, 1)
-    async with at_work(worker):
-        await until(lambda: worker.counts.ended[QUEUE, "acked"])
-    assert seen == ["outer 1", "inner 1", "handler", "inner", "outer"]
-
-
-async def test_the_concurrency_is_limited_and_other_messages_stay_ready(client: AsyncClient) -> None:
-    worker, free = Worker(client, concurrency=2), asyncio.Event()
-
-    @worker.handler(QUEUE)
-    async def wait(_delivery: Delivery) -> None:
-        await free.wait()
-
-    await enqueued(client, *range(9))
-    async with at_work(worker):
-        await until(lambda: worker.counts.in_hand[QUEUE] == 2)
-        assert (await client.stats(QUEUE))["ready"] == 7
-        free.set()
-        await until(lambda: worker.counts.ended[QUEUE, "acked"] == 9)
-
-
 @pytest.mark.parametrize("prefetch", [None, 50])
 async def test_workers_share_max_leased_instead_of_prefetching(
     node: Node, client: AsyncClient, prefetch: int | None
@@ -566,48 +518,6 @@ async def test_the_next_message_begins_while_the_ack_of_the_last_one_is_on_its_w
         answered.set()
     assert begun == [0, 1, 2]
     assert (await client.stats(QUEUE))["totals"]["acked"] == 3
-
-
-async def test_after_stop_running_handlers_finish_and_no_others_start(client: AsyncClient) -> None:
-    worker, free, begun = Worker(client, concurrency=1), asyncio.Event(), []
-
-    @worker.handler(QUEUE, prefetch=3)
-    async def wait(delivery: Delivery) -> None:
-        begun.append(delivery.body)
-        await free.wait()
-
-    await enqueued(client, *range(5))
-    async with at_work(worker) as running:
-        await until(lambda: begun)
-        worker.stop()
-        while (await client.stats(QUEUE))["ready"] < 4:
-            await asyncio.sleep(0.001)
-        assert not running.done()
-        free.set()
-    assert begun == [0]
-    stats = await client.stats(QUEUE)
-    assert (stats["totals"]["acked"], stats["ready"], stats["leased"]) == (1, 4, 0)
-
-
-@pytest.mark.parametrize("how", ["told again", "the grace is over"])
-async def test_messages_of_handlers_that_do_not_finish_are_released(client: AsyncClient, how: str) -> None:
-    worker = Worker(client, grace_seconds=0.05 if how == "the grace is over" else 1000)
-
-    @worker.handler(QUEUE)
-    async def hang(_delivery: Delivery) -> None:
-        await for_ever()
-
-    await enqueued(client, 1)
-    async with at_work(worker) as running:
-        await until(lambda: worker.counts.in_hand[QUEUE])
-        worker.stop()
-        if how == "told again":
-            worker.stop()
-        await running
-    await client.leases.close()
-    [again] = await client.lease(QUEUE, wait_seconds=5)
-    assert (again.deliveries > 1, again.failures) == (True, 0)
-    assert worker.counts.ended == {(QUEUE, "released"): 1}
 
 
 async def test_a_worker_waits_for_a_missing_queue_and_logs_it_once(

@@ -1,0 +1,34 @@
+"""The parts of a handler process that can run in the test's own process."""
+
+from __future__ import annotations
+
+import signal
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from raftq.client.consuming.leases import WorkSpec
+from raftq.client.worker.processes import child
+
+
+@pytest.fixture
+def worker() -> Iterator[Any]:
+    previous = signal.getsignal(child.TIMEOUT_SIGNAL)
+    yield SimpleNamespace(lock=child._PipeLock())
+    signal.signal(child.TIMEOUT_SIGNAL, previous)
+
+
+@pytest.mark.parametrize("error", [None, LookupError, TimeoutError])
+def test_the_timeout_of_a_job_that_has_ended_cannot_strike_the_next_job(worker: Any, error: Any) -> None:
+    others = set(threading.enumerate())
+    with suppress(LookupError, TimeoutError), child._job_timeout(WorkSpec("work", 1000), worker):
+        [timer] = set(threading.enumerate()) - others
+        if error is not None:
+            raise error
+    signal.raise_signal(child.TIMEOUT_SIGNAL)  # as if the timer had fired just now: raises no TimeoutError
+    timer.join(60)
+    assert not timer.is_alive()
