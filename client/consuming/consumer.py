@@ -134,7 +134,8 @@ class Consumer:
     @staticmethod
     def _may_be_obsolete(delivery: Delivery, now: float) -> bool:
         """Called by a worker before a job, with the event loop's time. If true, the worker calls `_drop_obsolete`."""
-        return delivery._check_at <= now
+        delivery._leases.check_suspension()
+        return delivery._check_at <= now or delivery._lost is not None
 
     async def _drop_obsolete(self, deliveries: Sequence[Delivery]) -> None:
         """Called by a worker to mark as lost, and to release, the messages that were cancelled or have expired while
@@ -200,6 +201,8 @@ class _Request(NamedTuple):
     arguments: dict[str, Any]
     #: Event loop time at which the request was first sent. Its leases begin no earlier than this.
     sent_at: float
+    #: The value of `Leases.check_suspension` at that time.
+    suspended_seconds: float
 
 
 class _Prefetcher:
@@ -391,7 +394,8 @@ class _Prefetcher:
             "request_id": secrets.token_hex(16),
             "request_seconds": REQUEST_SECONDS,
         }
-        request = self._request = _Request(arguments, asyncio.get_running_loop().time())
+        suspended_seconds = self._client.leases.check_suspension()
+        request = self._request = _Request(arguments, asyncio.get_running_loop().time(), suspended_seconds)
         wait_seconds = min(WAIT_SECONDS, self._lease_seconds * WAIT_FRACTION)
         pause_seconds = PAUSE_SECONDS
         with self._client.leases.guard_request(self._queue, request.sent_at, arguments):
@@ -417,8 +421,9 @@ class _Prefetcher:
         If the response was late, the leases may have expired or be about to, so they are extended first.
         """
         leases, now = self._client.leases, asyncio.get_running_loop().time()
-        is_late = now - request.sent_at > self._lease_seconds * LATE_FRACTION
-        until = (now if is_late else request.sent_at) + self._lease_seconds
+        sent_at = request.sent_at - (leases.check_suspension() - request.suspended_seconds)
+        is_late = now - sent_at > self._lease_seconds * LATE_FRACTION
+        until = (now if is_late else sent_at) + self._lease_seconds
         # True if this request leased extra messages to prefetch, but the response shows that `max_leased` has been set
         # on the queue meanwhile. The extra messages would use up that limit, so they are released below.
         has_surplus = False

@@ -83,8 +83,8 @@ class Delivery:
     acked_without_result = False
     #: True after a node has confirmed the ack. Only the worker reads this.
     acked = False
-    #: True if the handler's circuit breaker was open, or still protected this message, when the job began. If the job
-    #: then raises, its message is released without counting a failure. Only the worker reads this.
+    #: True if the handler's circuit breaker was open, or protected or spared this message, when the job began. If the
+    #: job then raises, its message is released without counting a failure. Only the worker reads this.
     circuit_breaker_open = False
     #: True while the program has the message and has done nothing that might settle it. If the delivery is garbage
     #: collected in this state, a warning is logged.
@@ -407,6 +407,11 @@ class Delivery:
         if self._task is not None and self._task is not asyncio.current_task():
             self._cancelled = True
             self._task.cancel()
+
+    def _after_suspension(self, seconds: float) -> None:
+        self.until -= seconds
+        self._expires_at -= seconds
+        self._check_at -= seconds
 
     def work_in(self, task: asyncio.Task[Any] | None) -> None:
         """Set the task that is cancelled if the lease is lost.

@@ -3,6 +3,8 @@
 The cluster counts a lease from when it handles the request. The client counts from when it SENT the request, which is
 earlier. So the client never works on a message that another program may already have, even if a response was slow. A
 delivery that is garbage collected is no longer extended, and its lease expires.
+
+Deadlines are in event loop time, which leaves out a suspension of the machine. `check_suspension` makes up for that.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from weakref import WeakSet
 import msgspec
 
 from raftq.client.consuming.settlements import Action, Settle, Settlements, Verb
+from raftq.client.consuming.suspension import suspended_seconds
 from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.errors import OutcomeUnknown, RaftqError, Unavailable
 from raftq.client.lease_guard.guard import GuardSlot, LeaseGuard
@@ -39,6 +42,8 @@ LOST_LEASE_SUFFIX = "; another program may have it"
 CLOSE_SECONDS = 5.0
 #: Pause before a settlement that no node has accepted is sent again.
 REPEAT_PAUSE_SECONDS = 0.5
+#: A smaller difference between the clocks with and without suspensions is an error of measurement.
+SUSPENSION_SECONDS_MIN = 0.01
 #: Why the lease of a cancelled message is lost.
 CANCELLED = "it was cancelled"
 
@@ -74,6 +79,9 @@ class LeaseHolder(Protocol):
 
     def lose(self, why: str) -> None:
         """Called when the lease is lost, or the message was cancelled."""
+
+    def _after_suspension(self, seconds: float) -> None:
+        """Bring all deadlines forward by the length of a suspension."""
 
 
 class Leases:
@@ -128,6 +136,24 @@ class Leases:
         self._reports: dict[LeaseHolder, asyncio.Future[str]] = {}
         #: The receipts whose settlement in the background has no response yet.
         self._unanswered: set[str] = set()
+        #: The suspensions that the deadlines take into account, and the event loop time when the last one was noticed.
+        self._suspended_seconds, self._resumed_at = max(suspended_seconds(), suspended_seconds()), -math.inf
+
+    def check_suspension(self) -> float:
+        """If the machine was suspended, shorten all leases by that time, and mark those as lost that have expired.
+
+        Return the total time of all suspensions. The difference of two such values is missing in the event loop's time.
+        """
+        if (seconds := suspended_seconds() - self._suspended_seconds) >= SUSPENSION_SECONDS_MIN:
+            self._sync_with_guard()
+            self._suspended_seconds += seconds
+            self._resumed_at = asyncio.get_running_loop().time()
+            for delivery in list(self._held):
+                delivery._after_suspension(seconds)
+                if delivery.until <= self._resumed_at and not delivery.settling:
+                    why = f"its lease has expired while this machine was suspended for {seconds:.0f} s"
+                    self._lose(delivery, why + LOST_LEASE_SUFFIX)
+        return self._suspended_seconds
 
     def hold(self, deliveries: Sequence[LeaseHolder]) -> None:
         """Extend the leases of these deliveries from now on, until `drop`."""
@@ -156,6 +182,7 @@ class Leases:
 
     def take(self, delivery: LeaseHolder, work: WorkSpec) -> bool:
         """Called when the delivery is handed to the program. Return False if its lease has expired."""
+        self.check_suspension()
         now = asyncio.get_running_loop().time()
         if delivery.until <= now:
             self._sync_with_guard()
@@ -298,7 +325,7 @@ class Leases:
         # A report is sent even if its caller is cancelled, and must not overwrite a later report.
         if progress is not None and (earlier := [self._reports[one] for one in deliveries if one in self._reports]):
             await asyncio.wait(earlier)
-        sent = asyncio.get_running_loop().time()
+        suspended_before, sent = self.check_suspension(), asyncio.get_running_loop().time()
         report = () if progress is None else (("progress", progress),)
         futures, failures = [], []
         for holder in deliveries:
@@ -316,7 +343,8 @@ class Leases:
                 failures.append(error)
                 continue
             if status == "done":
-                delivery.until = sent + delivery.lease_seconds
+                missed_seconds = self.check_suspension() - suspended_before
+                delivery.until = sent - missed_seconds + delivery.lease_seconds
                 if delivery.place is not None and self._guard is not None:
                     self._guard.leases.extend(delivery.place, delivery.until + self._clock_offset_seconds)
             elif delivery.settling:
@@ -378,6 +406,7 @@ class Leases:
 
     def _check(self) -> None:
         """Extend the leases that are due, and mark as lost those that may expire before the next check."""
+        self.check_suspension()
         self._sync_with_guard()
         now = asyncio.get_running_loop().time()
         due = []
@@ -408,7 +437,8 @@ class Leases:
         for delivery in list(self._held):
             if delivery.place is not None:
                 until = self._guard.leases.extended_until(delivery.place) - self._clock_offset_seconds
-                if until > delivery.until:
+                # An extension from before a suspension ends earlier than the helper process has noted.
+                if until > delivery.until and until - delivery.lease_seconds >= self._resumed_at:
                     delivery.until = until
                     if delivery.place in self._work:
                         late.append(self._work[delivery.place].name)
