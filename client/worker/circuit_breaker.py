@@ -7,6 +7,11 @@ the same poison message, and the breaker would never close.
 One success closes the breaker, but does not prove that the outage is over. So a message that the breaker has released
 stays *protected* until several jobs have succeeded since its last failure. Only then does a further failure suggest a
 poison message.
+
+A queue with few messages, or with few ordered groups, cannot open the breaker before its messages have used up their
+retries. So a message is also *spared* while no job at all has succeeded since its first failure: nothing shows yet that
+the message is at fault. Sparing leaves the breaker closed. Otherwise one poison message in a quiet queue would make it
+expire, and the next real outage would find it without effect.
 """
 
 from __future__ import annotations
@@ -32,7 +37,10 @@ from raftq.client.worker.failure_log import one_line
 FAILURES_TO_OPEN = 5
 #: A released message is protected until this many jobs have succeeded since its last failure.
 SUCCESSES_TO_END_PROTECTION = 5
-#: Maximum number of released messages that a breaker remembers.
+#: A message that has failed in another worker is assumed to have waited at least this long for its first retry, and
+#: twice as long for each further retry.
+ASSUMED_BACKOFF_SECONDS = 0.5
+#: Maximum number of released messages that a breaker remembers, and of failed messages.
 RELEASED_MAX = 10_000
 #: While jobs fail and the breaker is still closed, a retry gives way to new messages for this long, at most this often.
 POSTPONE_SECONDS, POSTPONEMENTS_MAX = 1.0, 2 * FAILURES_TO_OPEN
@@ -75,8 +83,12 @@ class CircuitBreaker:
         self._postponed: dict[str, set[int]] = {}
         #: Id of each message that was released after a failed job -> `_successes` at that time. Oldest first.
         self._released: OrderedDict[str, int] = OrderedDict()
+        #: Id of each message that has failed -> `_successes` and `_unpaused_time` at its first failure. Oldest first.
+        self._first_failures: OrderedDict[str, tuple[int, float]] = OrderedDict()
+        self._succeeded_at = self._spared_logged_at = self._spares_until = -math.inf
+        self._paused_seconds = 0.0
         #: When the outage began. The failures of protected messages open the breaker again without changing this time.
-        self._opened_at, self._opening_error = 0.0, ""
+        self._opened_at, self._opening_error = -math.inf, ""
         self._is_reopened = False
         #: When the warning that the breaker is open was last logged, and whether that warning is still owed for the
         #: most recent opening.
@@ -145,13 +157,35 @@ class CircuitBreaker:
         earlier.add(self._first_attempts)
         return True
 
+    def has_timer(self) -> bool:
+        """Return whether the breaker is open, or spares a message."""
+        return self.state() == "open" or self._unpaused_time() < self._spares_until
+
     def extend(self, seconds: float) -> None:
-        """Let the open breaker expire this much later."""
-        self._opened_at += seconds
+        """Let the open breaker expire, and the sparing of messages end, this much later."""
+        self._paused_seconds += seconds
+        if self._state == "open":
+            self._opened_at += seconds
+
+    def _unpaused_time(self) -> float:
+        return self._clock() - self._paused_seconds
 
     def before_job(self, delivery: Delivery) -> None:
         self._first_attempts += not delivery.failures
-        delivery.circuit_breaker_open = self.state() == "open" or self._is_protected(delivery)
+        if delivery.failures:
+            age_seconds = ASSUMED_BACKOFF_SECONDS * (2 ** min(delivery.failures, 10) - 1)
+            self.note_failure(delivery, has_success_since=self._succeeded_at > self._clock() - age_seconds)
+        is_open = self.state() == "open"
+        delivery.circuit_breaker_open = is_open or self._is_protected(delivery) or self._is_spared(delivery)
+
+    def note_failure(self, delivery: Delivery, *, has_success_since: bool = False) -> None:
+        """Remember the first failure of a message. Later calls for that message have no effect."""
+        if delivery.id not in self._first_failures:
+            self._first_failures[delivery.id] = self._successes - has_success_since, self._unpaused_time()
+            if not has_success_since:
+                self._spares_until = self._unpaused_time() + self._seconds
+            if len(self._first_failures) > RELEASED_MAX:
+                self._first_failures.popitem(last=False)
 
     def after_job(self, delivery: Delivery, error: BaseException | None) -> bool:
         """Record the outcome of a job. Return True if its message must be released instead of counting a failure.
@@ -172,6 +206,7 @@ class CircuitBreaker:
         if delivery.settling or delivery.lost or (is_rejected and not isinstance(error, LastAttemptFailed)):
             return False
         self._has_last_job_failed = True
+        self.note_failure(delivery)
         if self._state == "closed" and (self._is_first_attempt(delivery) or self._is_protected(delivery)):
             self._failures[delivery.id] = self._is_protected(delivery)
             if len(self._failures) == FAILURES_TO_OPEN:
@@ -180,6 +215,9 @@ class CircuitBreaker:
         # after another job has closed the breaker, and must still not count as a failure.
         if is_rejected or not (self.state() == "open" or delivery.circuit_breaker_open):
             return False
+        if self._is_spared(delivery):
+            self._log_spared(error)
+            return True
         self._released[delivery.id] = self._successes
         if len(self._released) > RELEASED_MAX:
             self._released.popitem(last=False)
@@ -206,6 +244,27 @@ class CircuitBreaker:
             and self._clock() < self._opened_at + self._seconds
         )
 
+    def _is_spared(self, delivery: Delivery) -> bool:
+        """Return whether this is a retry, and no job has succeeded since its message first failed."""
+        if not delivery.failures or self._state != "closed" or delivery.id not in self._first_failures:
+            return False
+        successes, failed_at = self._first_failures[delivery.id]
+        return successes == self._successes and self._unpaused_time() < failed_at + self._seconds
+
+    def _log_spared(self, error: BaseException) -> None:
+        if (
+            self._spared_logged_at <= self._succeeded_at
+            and self._clock() >= self._spared_logged_at + LOG_INTERVAL_SECONDS
+        ):
+            self._spared_logged_at = self._clock()
+            _log.warning(
+                "%s suspects an outage: no job has succeeded since a message first failed, which now fails with %s. "
+                "Until a job succeeds, for at most %g s, such messages are released without using up their retries",
+                self,
+                one_line(error),
+                self._seconds,
+            )
+
     def _open(self, error: BaseException) -> None:
         now = self._clock()
         self._state, self._is_reopened = "open", any(self._failures.values())
@@ -218,6 +277,7 @@ class CircuitBreaker:
         if self._state != "closed" and not self._is_unlogged:
             _log.info("%s is closed: a job has succeeded after %.0f s", self, self._clock() - self._opened_at)
         self._state, self._successes = "closed", self._successes + 1
+        self._succeeded_at, self._spares_until = self._clock(), -math.inf
         self._has_last_job_failed = False
         self._failures.clear()
         self._postponed.clear()
@@ -244,15 +304,15 @@ class CircuitBreakers:
 
 
 async def stop_timers_during_pauses(breakers: CircuitBreakers, client: AsyncClient, queue: str) -> None:
-    """Keep the queue's open breakers from expiring while the queue is paused. Runs until it is cancelled."""
+    """Stop the timers of the queue's breakers while the queue is paused. Runs until it is cancelled."""
     now = asyncio.get_running_loop().time
     while True:
         began = now()
         await asyncio.sleep(PAUSE_POLL_SECONDS)
-        if open_breakers := [each for each in breakers if each.queue == queue and each.state() == "open"]:
+        if timed := [each for each in breakers if each.queue == queue and each.has_timer()]:
             with suppress(RaftqError):
                 if (await client.queue_settings(queue)).get("paused"):
-                    for breaker in open_breakers:
+                    for breaker in timed:
                         breaker.extend(now() - began)
 
 

@@ -202,6 +202,10 @@ def record_outcomes(
     If any message has succeeded, the dependency works, so the failures of the others do not count for the breaker.
     """
     has_success = any(outcome.error is None for outcome in outcomes)
+    if breaker is not None and has_success:
+        for delivery, outcome in zip(deliveries, outcomes, strict=True):
+            if outcome.error is not None:
+                breaker.note_failure(delivery, has_success_since=True)
     return [
         breaker is not None and (error is None or not has_success) and breaker.after_job(delivery, error)
         for delivery, (_, error) in zip(deliveries, outcomes, strict=True)

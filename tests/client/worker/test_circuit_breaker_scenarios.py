@@ -95,11 +95,11 @@ async def test_an_outage_without_a_breaker_kills_messages() -> None:
 
 
 @in_virtual_time
-async def test_an_outage_of_a_quiet_queue_kills_at_most_its_first_message() -> None:
+async def test_an_outage_of_a_quiet_queue_kills_no_message() -> None:
     scenario = Scenario(outage=(5, 25))
     async with scenario.running(scenario.worker()):
         await scenario.trickle(15, 2)
-    assert len(scenario.dead) <= 1
+    assert scenario.dead == []
 
 
 @in_virtual_time

@@ -1,0 +1,65 @@
+"""A circuit breaker also protects queues in which too few messages can fail to open it."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from raftq import NewMessage, Worker
+from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
+from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.client.worker.virtual_time import now
+
+
+def worker_with(client, fails, is_bulk=False, seconds=60):
+    worker = Worker(client, retries=1, dead_letter_queue="dead", circuit_breaker_seconds=seconds)
+
+    async def one(number: int) -> None:
+        await asyncio.sleep(0.05)
+        if fails(number):
+            raise ConnectionError
+
+    async def many(numbers: list[int]) -> list:
+        return await asyncio.gather(*map(one, numbers), return_exceptions=True)
+
+    worker.bulk_handler(QUEUE, size=4)(many) if is_bulk else worker.handler(QUEUE)(one)
+    return worker
+
+
+@pytest.mark.parametrize("is_bulk", [False, True])
+@pytest.mark.parametrize(("groups", "workers"), [(1, 1), (4, 1), (2, 3)])
+@with_memory_node
+async def test_an_outage_kills_no_message_of_a_few_ordered_groups(client, groups, workers, is_bulk):
+    await client.queue(QUEUE).define(max_leased_per_group=1, dead_letter_queue="dead")
+    await client.enqueue(QUEUE, [NewMessage(body=number, group=str(number % groups)) for number in range(12)])
+    fleet = [worker_with(client, lambda _: 0.12 < now() < 8, is_bulk) for _ in range(workers)]
+    await asyncio.gather(*map(drain, fleet))
+    assert await dead_bodies(client) == []
+
+
+@pytest.mark.parametrize("is_bulk", [False, True])
+@with_memory_node
+async def test_a_bad_message_uses_its_retries_at_once_if_another_job_succeeds(client, is_bulk):
+    await enqueued(client, 0, 1)
+    await drain(worker_with(client, lambda number: number == 0, is_bulk))
+    assert (await dead_bodies(client), now() < 3) == ([0], True)
+
+
+@with_memory_node
+async def test_a_lone_bad_message_dies_after_the_time_of_the_breaker_which_still_protects_the_next(client, caplog):
+    worker = worker_with(client, lambda number: number == 0 or now() < 80, seconds=20)
+    await enqueued(client, 0)
+    async with at_work(worker):
+        await asyncio.sleep(5)
+        await client.pause(QUEUE)  # the pause does not count
+        await asyncio.sleep(30)
+        await client.resume(QUEUE)
+        await asyncio.sleep(10)
+        assert await dead_bodies(client) == []
+        await asyncio.sleep(25)
+        assert await dead_bodies(client) == [0]
+        await enqueued(client, 1)
+        await asyncio.sleep(30)
+    assert worker.counts.ended[QUEUE, "acked"] == 1
+    assert sum("suspects an outage" in line for line in caplog.messages) == 1
