@@ -47,6 +47,7 @@ from raftq.client.settings import Backoff, QueueSettings, Schedule
 from raftq.client.stats import Stats
 from raftq.client.sync import Client, SyncBatch, SyncDelivery, SyncQueue
 from raftq.client.transactions import Ack, Enqueue, Nack, Reject, Release
+from raftq.client.worker.bulk.result import BulkResult
 from raftq.client.worker.checkpoints import acheckpoint, acheckpoint_call, checkpoint, checkpoint_call
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.lifespan import Lifespan
@@ -61,6 +62,7 @@ __all__ = [
     "BatchCancelled",
     "BatchState",
     "Batching",
+    "BulkResult",
     "Busy",
     "Cause",
     "Client",

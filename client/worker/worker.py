@@ -247,7 +247,7 @@ class Worker:
         """Call the decorated function with lists of the queue's messages. Producers still enqueue single messages.
 
         The function takes a list of bodies, and optionally a `list[Delivery]` in the same order. It returns None, or
-        a list with a result or an exception for each message. If it raises, it is called again with parts of the
+        a `BulkResult` with the failures and results of messages. If it raises, it is called again with parts of the
         list, and only a message that fails alone uses up a retry. So a call should be atomic or idempotent.
 
         Args:

@@ -9,7 +9,7 @@ from collections import defaultdict
 from pathlib import Path
 
 from examples.imports import embeddings
-from raftq import Delivery, PauseQueue, Worker
+from raftq import BulkResult, Delivery, PauseQueue, Worker
 
 CHUNKS, DOCUMENTS, DEAD = "import.chunks", "import.documents", "import.dead"
 #: The most chunks in one call of the API.
@@ -19,19 +19,22 @@ worker = Worker()
 
 
 @worker.bulk_handler(CHUNKS, size=CALL_SIZE, concurrency=4, retries=3, dead_letter_queue=DEAD)
-async def embed(chunks: list[str], deliveries: list[Delivery]) -> list[list[float] | PauseQueue]:
+async def embed(chunks: list[str], deliveries: list[Delivery]) -> BulkResult[list[float]]:
     """Make one call of the API for each customer in the list. After a 429, only that customer waits."""
-    positions_by_customer = defaultdict[str, list[int]](list)
-    for position, delivery in enumerate(deliveries):
-        positions_by_customer[delivery.group or ""].append(position)
-    results: dict[int, list[float] | PauseQueue] = {}
-    for customer, positions in positions_by_customer.items():
+    by_customer = defaultdict[str, dict[Delivery, str]](dict)
+    for delivery, chunk in zip(deliveries, chunks, strict=True):
+        by_customer[delivery.group or ""][delivery] = chunk
+    result = BulkResult[list[float]]()
+    for customer, texts in by_customer.items():
         try:
-            vectors = await embeddings.create(customer, [chunks[position] for position in positions])
-            results.update(zip(positions, vectors, strict=True))
+            vectors = await embeddings.create(customer, list(texts.values()))
         except embeddings.TooManyRequests as error:
-            results.update(dict.fromkeys(positions, PauseQueue(error.retry_after, group=True)))
-    return [results[position] for position in range(len(chunks))]
+            for delivery in texts:
+                result.fail(delivery, PauseQueue(error.retry_after, group=True))
+        else:
+            for delivery, vector in zip(texts, vectors, strict=True):
+                result.succeed(delivery, vector)
+    return result
 
 
 @worker.handler(DOCUMENTS, retries=3, dead_letter_queue=DEAD)

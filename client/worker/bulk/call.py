@@ -15,12 +15,13 @@ from typing import Any
 
 from raftq.client.errors import Rejected
 from raftq.client.log import Log
+from raftq.client.worker.bulk.result import BulkResult
 from raftq.client.worker.delivery import CompletedAwaitable
 from raftq.client.worker.thread_pool import LAZY, Outcome, has_type
 
 _FUTURES = asyncio.Future, concurrent.futures.Future
 _CONTAINERS = dict, list, tuple, set, frozenset, deque, MappingView
-_RULE = "return None, or a list with a result or an exception for each message"
+_RULE = "return None, or a BulkResult that names each failed message"
 
 #: The old indexes of some items, and their new indexes in an unknown order.
 _Move = tuple[list[int], list[int]]
@@ -52,6 +53,8 @@ class BulkCall:
         count = len(self._wants_result)
         if value is None:
             return [Outcome()] * count
+        if has_type(value, BulkResult):
+            return self._match_named(value)
         if self._has_entries(value):
             return self._match(value)
         if has_type(value, list):
@@ -65,6 +68,30 @@ class BulkCall:
     def _has_entries(self, value: Any) -> bool:
         return has_type(value, list, tuple) and len(value) == len(self._wants_result)
 
+    def _match_named(self, result: BulkResult[Any]) -> list[Outcome]:
+        """A handler that has removed duplicates, or has copied a body, names a message by an equal body."""
+        bodies, indexes = self._originals[0], defaultdict[int, list[int]](list)
+        for items in self._originals:
+            for index, item in enumerate(items):
+                indexes[id(item)].append(index)
+        named = [*result._results, *result._failures]
+        named_ids = {id(item) for item, _ in named}
+        unnamed = sorted(set(range(len(bodies))).difference(*(indexes.get(key, ()) for key in named_ids)))
+        outcomes = [Outcome()] * len(bodies)
+        for item, entry in named:
+            same = indexes.get(id(item), [])
+            equal = [index for index in (unnamed if same else range(len(bodies))) if bodies[index] == item]
+            if not same and not equal:
+                reason = (
+                    f"{self._name} named a {type(item).__name__} in its BulkResult that is not in its list, so the "
+                    "message is unknown: pass a body or a Delivery as the handler got it"
+                )
+                return [Outcome(error=Rejected(reason))] * len(bodies)
+            for index in (*same, *equal):
+                if outcomes[index].error is None:
+                    outcomes[index] = self._outcome_of(entry, self._wants_result[index])
+        return outcomes
+
     def _match(self, entries: Sequence[Any]) -> list[Outcome]:
         """After `rows.sort()`, the entries may be in the old order or in the new one. So a message is rejected unless
         both orders give it the same outcome.
@@ -76,14 +103,14 @@ class BulkCall:
             if has_type(item, BaseException):
                 _log.warning_once(
                     f"{self._name} returned an exception within an entry, which counts as a result: to fail the "
-                    "message, return the exception itself as its entry"
+                    "message, return a BulkResult, and pass the exception to its `fail`"
                 )
         outcomes = list(map(self._outcome_of, entries, self._wants_result))
         for original, current in zip(self._originals, self.arguments, strict=True):
             for index in self._ambiguous(entries, self._moves(original, current)):
                 reason = (
                     f"{self._name} has reordered its list, so its entry for this message is unknown: work on a "
-                    "sorted copy, and return the entries in the original order"
+                    "sorted copy, or return a BulkResult"
                 )
                 outcomes[index] = Outcome(error=Rejected(reason))
         return outcomes
@@ -181,7 +208,7 @@ def _may_have_failed(item: Any) -> bool:
     """Return whether the item stands for work that has not succeeded yet."""
     if has_type(item, *_FUTURES):
         return not item.done() or item.cancelled() or item.exception() is not None
-    return has_type(item, CoroutineType, *LAZY)
+    return has_type(item, CoroutineType, BulkResult, *LAZY)
 
 
 def _items_in(value: Any, depth: int) -> Iterator[Any]:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from raftq.client.models import EnqueuedMessage, NextMessage
 from raftq.client.producing.watch import JobWatch
+from raftq.client.worker.bulk.result import BulkResult
 from raftq.client.worker.handler_function import EnqueueManyOptions, NextOptions, Options
 
 if TYPE_CHECKING:
@@ -69,12 +70,20 @@ class AsyncBulkFunction(BulkTarget[B], _Results[R], Protocol[B, P, R_co, R]):
 class BulkDecorator(Protocol):
     @overload
     def __call__(  # type: ignore[overload-overlap] # the first one that fits counts
+        self, function: Callable[Concatenate[list[B], P], Coroutine[Any, Any, BulkResult[R]]], /
+    ) -> AsyncBulkFunction[B, P, BulkResult[R], R]: ...
+    @overload
+    def __call__(  # type: ignore[overload-overlap]
         self, function: Callable[Concatenate[list[B], P], Coroutine[Any, Any, Sequence[R | BaseException]]], /
     ) -> AsyncBulkFunction[B, P, list[Any], R]: ...
     @overload
     def __call__(  # type: ignore[overload-overlap]
         self, function: Callable[Concatenate[list[B], P], Coroutine[Any, Any, R]], /
     ) -> AsyncBulkFunction[B, P, R, Any]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[list[B], P], BulkResult[R]], /
+    ) -> BulkFunction[B, P, BulkResult[R], R]: ...
     @overload
     def __call__(
         self, function: Callable[Concatenate[list[B], P], Sequence[R | BaseException]], /

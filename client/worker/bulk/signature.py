@@ -11,6 +11,7 @@ from typing import Any, Union, get_args, get_origin
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.sync import SyncDelivery
+from raftq.client.worker.bulk.result import BulkResult
 from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.parameters import BodyConverter, Parameters, resolve_annotation, signature_of
 from raftq.client.worker.thread_pool import name_of
@@ -58,10 +59,10 @@ class BulkParameters(Parameters):
 
 
 def entry_converter(function: Callable[..., Any], names: Mapping[str, Any]) -> Callable[[Any], Any]:
-    """Like `result_converter`, for one entry of the returned list. An exception is never stored as a result."""
+    """Like `result_converter`, for the result of one message. An exception is never stored as a result."""
     annotation = signature_of(function).return_annotation
     parameter = inspect.Parameter("result", inspect.Parameter.POSITIONAL_ONLY, annotation=annotation)
-    item = _item_type(function, parameter, names) or Any
+    item = _item_type(function, parameter, names, (list, Sequence, BulkResult)) or Any
     members = get_args(item) if get_origin(item) in (Union, UnionType) else (item,)
     values = [member for member in members if not (inspect.isclass(member) and issubclass(member, BaseException))]
     try:
@@ -70,11 +71,16 @@ def entry_converter(function: Callable[..., Any], names: Mapping[str, Any]) -> C
         raise TypeError(f"the results of {name_of(function)} cannot be kept: {error}") from error
 
 
-def _item_type(function: Callable[..., Any], parameter: inspect.Parameter, names: Mapping[str, Any]) -> Any:
-    """Return `T` if the parameter is a `list[T]` or a `Sequence[T]`, and otherwise None."""
+def _item_type(
+    function: Callable[..., Any],
+    parameter: inspect.Parameter,
+    names: Mapping[str, Any],
+    containers: tuple[type, ...] = (list, Sequence),
+) -> Any:
+    """Return `T` if the parameter is one of the containers of `T`, such as `list[T]`, and otherwise None."""
     if parameter.annotation is parameter.empty:
         return None
     kind = resolve_annotation(function, parameter, dict(names))
-    if (get_origin(kind) or kind) not in (list, Sequence):
+    if (get_origin(kind) or kind) not in containers:
         return None
     return next(iter(get_args(kind)), Any) or NoneType

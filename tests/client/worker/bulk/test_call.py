@@ -8,7 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from raftq import Client, Delivery, NewMessage, Worker
+from raftq import BulkResult, Client, Delivery, NewMessage, Worker
+from raftq.queues.commands import VERSION_MAX
+from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
 from tests.client.consuming.test_consumer import until as eventually
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
@@ -91,11 +93,53 @@ async def waits(rows: list[int]):
     return await asyncio.wait(await tasks(rows))
 
 
+def failing(*messages):
+    result = BulkResult()
+    for message in messages:
+        result.fail(message, ValueError("bad row"))
+    return result
+
+
+def names_after_sorting(rows: list[int]):
+    rows.sort()
+    return failing(rows[0])
+
+
+async def names_a_delivery(rows: list[int], deliveries: list[Delivery]):
+    return failing(*[each for each in deliveries if each.body == 1])
+
+
+def names_a_copy(rows: list[int]):
+    return failing(1.0)
+
+
+def names_nothing(rows: list[int]):
+    return failing()
+
+
+def names_a_failure_and_a_result(rows: list[int]):
+    result = failing(1)
+    result.succeed(1, "late")
+    return result
+
+
+def names_a_stranger(rows: list[int]):
+    return failing("1")
+
+
+def nests_named_failures(rows: list[int]):
+    return {"first chunk": failing(1)}
+
+
 ROWS = 3, 1, 2
 forms = pytest.mark.parametrize(
     ("function", "dead"),
     [
         (sorts, []),
+        (names_nothing, []),
+        *[(function, [1]) for function in (names_after_sorting, names_a_delivery, names_a_copy)],
+        (names_a_failure_and_a_result, [1]),
+        *[(function, [1, 2, 3]) for function in (names_a_stranger, nests_named_failures)],
         *[(function, [1]) for function in (pops, futures, coroutines, tasks)],
         *[(function, [1, 3]) for function in (sorts_first, sorts_deliveries)],
         (sorts_last, [1, 2]),
@@ -216,3 +260,46 @@ def test_replaced_items_do_not_hide_that_others_have_moved(caplog, bodies, is_so
         recorder.work(worker, follow_failures=True)
     assert sorted(message.body for message in recorder.enqueued("dead")) == dead
     assert caplog.text.count("has replaced items of its list") == warnings
+
+
+@pytest.mark.parametrize(("named", "dead"), [("body", 2), ("both bodies", 1), ("delivery", 1)])
+@with_memory_node
+async def test_a_failed_body_stands_for_equal_bodies_that_are_not_named(client, named, dead):
+    worker = Worker(client, retries=0, dead_letter_queue="dead")
+
+    @worker.bulk_handler(QUEUE, size=3)
+    async def store(rows: list[list[int]], deliveries: list[Delivery]) -> BulkResult[None]:
+        result = failing(deliveries[0] if named == "delivery" else rows[0])
+        if named == "both bodies":
+            result.succeed(rows[1], None)
+        return result
+
+    await enqueued(client, [1], [1], [2])
+    await drain(worker)
+    assert await dead_bodies(client) == [[1]] * dead
+
+
+def test_a_failure_must_be_an_exception():
+    with pytest.raises(TypeError, match="error must be an exception"):
+        BulkResult().fail(1, "bad row")
+
+
+@pytest.mark.parametrize("process", [False, pytest.param(True, marks=pytest.mark.long)])
+async def test_named_results_reach_their_messages_with_their_type(node, client, load, process):  # noqa: F811
+    node.replica.apply(SetVersion(VERSION_MAX))
+    program = load(f"""
+from raftq import BulkResult
+
+@worker.bulk_handler("jobs", size=3, retries=0, dead_letter_queue="dead", result_seconds=60, process={process})
+def double(rows: list[int], deliveries: list[Delivery]) -> BulkResult[tuple[int, int]]:
+    result = BulkResult()
+    for row in sorted(rows):
+        result.succeed(row, (row, 2 * row))
+    result.fail(deliveries[rows.index(1)], ValueError("bad row"))
+    return result
+""")
+    program.worker.urls = client
+    sent = await client.enqueue(QUEUE, [NewMessage(body=row) for row in ROWS])
+    await drain(program.worker)
+    assert await program.double.aresults([sent.messages[0].id, sent.messages[2].id]) == [(3, 6), (2, 4)]
+    assert await dead_bodies(client) == [1]

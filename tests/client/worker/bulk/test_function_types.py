@@ -12,7 +12,7 @@ TYPED = """
 from dataclasses import dataclass
 from typing import assert_type
 
-from raftq import Delivery, Worker, outbox
+from raftq import BulkResult, Delivery, Worker, outbox
 
 worker = Worker()
 
@@ -31,6 +31,14 @@ async def embed(texts: list[str]) -> list[list[float]]:
 def count(texts: list[str]) -> list[int | ValueError]:
     return []
 
+@worker.bulk_handler("sizes", size=64, result_seconds=60)
+def measure(texts: list[str]) -> BulkResult[int]:
+    return BulkResult()
+
+@worker.bulk_handler("names", size=64, result_seconds=60)
+async def name(texts: list[str]) -> BulkResult[str]:
+    return BulkResult()
+
 @worker.bulk_handler("single", size=2)  # wrong
 def single(event: Event) -> None: ...
 
@@ -45,6 +53,8 @@ async def main() -> None:
     sent = await embed.aenqueue("hello", then=count.with_result())
     assert_type(await embed.result(sent.id), list[float])
     assert_type(count.results([sent.id]), list[int])
+    assert_type(measure.result(sent.id), int)
+    assert_type(await name.result(sent.id), str)
     await embed(["hello"])
     store.enqueue("click")  # wrong
     store.enqueue([Event("click")])  # wrong
