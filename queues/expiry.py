@@ -309,7 +309,10 @@ def _requeue_expired(step: ExpiryStep, queue: QueueRecord, ranges: list[MessageR
     for message_range in ranges:
         last = is_last_failure is not None and is_last_failure(message_range)
         message_range.failures += 1
-        step.state.waiting.reasons.on_failure(queue.number, message_range)
+        if step.state.cluster.version >= versions.KEPT_LONE_ATTEMPTS:
+            step.state.waiting.reasons.on_expiry(queue.number, message_range)
+        else:
+            step.state.waiting.reasons.on_failure(queue.number, message_range)
         for feature in step.state.hooks.by_queue[queue.number]:
             feature.after_lease_expiry(queue, message_range)
         if last:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 #: The highest machine version that this code supports. A node that meets a higher one stops.
-VERSION_MAX: Final = 16
+VERSION_MAX: Final = 17
 
 #: Release -> its `VERSION_MAX`.
 RELEASES: Final = {"0.1.0": 3, "0.2.0": 6, "0.3.0": 9, "0.4.0": 10, "0.5.0": 14, "0.6.0": 15, "0.7.0": 16}
@@ -165,3 +165,6 @@ TIMER_TURNS: Final = 16
 CANCELLED_PARTS: Final = 16
 #: A dead letter stops its chain if a later step is a part of a batch that counts dead letters. Before, it waited.
 DEAD_CHAINS: Final = 16
+
+#: The expiry of a lease keeps the reason that records a crash in a lone attempt. Before, it removed every reason.
+KEPT_LONE_ATTEMPTS: Final = 17

@@ -18,6 +18,7 @@ from raftq.queues.ready_messages import ReadyMessages, floor_key
 from raftq.queues.records import Cluster, DelayedRange, MessageRange, QueueRecord
 from raftq.queues.timer_index import TimerIndex
 from raftq.replication.state_machine import Tables
+from raftq.requests import DIED_ALONE
 
 #: Work budget of `index_ready`, which adds the existing ready messages to the index by age when the cluster switches to
 #: `versions.MESSAGE_AGES`. Each queue, each run of consecutive messages, and each 16 KiB read costs 1.
@@ -225,6 +226,16 @@ class FailureReasons:
                 self._txn.put(keys.position_key(keys.REASON, queue, message_range.priority, number), text)
         elif message_range.failures > 1:
             self.free(queue, message_range)
+
+    def on_expiry(self, queue: int, message_range: MessageRange) -> None:
+        """Like `on_failure` without a reason, but keep the record of a crash in a lone attempt.
+
+        The worker that leases such a message may die before it can give the message up, or even see it.
+        """
+        if message_range.failures > 1:
+            for key, reason in self._scan(queue, message_range):
+                if DIED_ALONE.encode() not in reason:
+                    self._txn.delete(key)
 
     def find_all(self, queue: int, message_range: MessageRange) -> dict[int, str]:
         """Return the stored reasons of the range's messages, by sequence number."""

@@ -99,6 +99,7 @@ from raftq.replication import entries
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
 from raftq.replication.entries import Clocks
 from raftq.replication.state_machine import Meta
+from raftq.requests import DIED_ALONE
 from tests import state_machines
 from tests.queues.model.age_rules import AgeRules
 from tests.queues.model.archive_rules import ArchiveRules
@@ -448,6 +449,15 @@ class MachineModel(
                 continue
             queue, number, lease_id, slots = self.leases[-1]
             self.do(kind(queue, number, [Slots(lease_id, [at for at in range(slots) if at != kept])], **options))
+
+    @rule(count=st.integers(1, 3))
+    def a_lease_expires_after_a_crashed_lone_attempt(self, count: int) -> None:
+        self.do(Enqueue("default/a", small(b"crashes", 2)))
+        for reason in (DIED_ALONE + "a", ""):
+            self.lease("default/a", count, 500, None, 8 << 20, False)
+            for queue, number, lease_id, _ in self.leases[-1:]:
+                self.do(ExtendWithReason(queue, number, [Slots(lease_id, [0])], 500, reason=reason))
+            self.time_passes(500, 600, 1_000)
 
     @precondition(lambda self: self.leases)
     @rule(

@@ -207,3 +207,21 @@ async def test_released_workers_see_a_crashed_lone_attempt_as_an_expired_lease(
     monkeypatch.setattr(MemoryNode, "send", drop_headers)
     [message] = await client.lease(QUEUE, wait_seconds=2)
     assert (message.failures, message.nack_reason) == (1, reason if is_shown else None)
+
+
+@with_memory_node
+async def test_a_proven_poison_message_does_not_run_again_if_a_worker_dies_before_giving_it_up(client):
+    worker, calls = Worker(client, retries=0, dead_letter_queue="dead"), []
+
+    @worker.handler(QUEUE)
+    async def resize(body: int) -> None:
+        calls.append(body)
+
+    await enqueued(client, 1)
+    await crash(client, 1)
+    [message] = await client.lease(QUEUE)
+    await client._settle(QUEUE, "extend", [message.receipt], {"lease_seconds": 1, "expiry_reason": DIED_ALONE + QUEUE})
+    await asyncio.sleep(1.1)
+    await crash(client, 1)
+    await drain(worker)
+    assert (calls, await dead_bodies(client)) == ([], [1])

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
+from raftq.queues import versions
 from raftq.queues.commands import VERSION_MAX, Expire, ExtendAndReport, ExtendWithReason, Release, Slots
 from raftq.queues.features.expiry_reasons import EXPIRY_REASON
 from raftq.replication.commands import SetVersion
+from raftq.requests import DIED_ALONE
 from tests.queues.conftest import QUEUE
 
 
@@ -28,3 +32,19 @@ def test_only_an_expired_lease_leaves_its_reason_and_the_progress_stays(driver):
     found = [(each.failures, each.nack_reason, each.progress) for each in driver.machine.deliveries(driver.lease())]
     assert found == [(1, "ran alone", b"5"), (1, None, b""), (1, None, b"")]
     assert not driver.keys(EXPIRY_REASON)
+
+
+@pytest.mark.parametrize(
+    ("version", "kept"), [(versions.KEPT_LONE_ATTEMPTS, DIED_ALONE + "jobs"), (versions.KEPT_LONE_ATTEMPTS - 1, None)]
+)
+def test_a_later_expiry_keeps_only_the_record_of_a_lone_attempt(driver, version, kept):
+    driver.do(SetVersion(version))
+    driver.enqueue(b"ran alone", b"other")
+    leased = driver.lease()
+    for slot, reason in enumerate([DIED_ALONE + "jobs", "out of memory"]):
+        driver.do(ExtendWithReason(QUEUE, leased.queue_number, [Slots(leased.lease_id, [slot])], reason=reason))
+    for _ in range(3):
+        driver.lease_ms += 31_000
+        driver.do(Expire())
+        leased = driver.lease()
+    assert [(each.failures, each.nack_reason) for each in driver.machine.deliveries(leased)] == [(3, kept), (3, None)]

@@ -8,6 +8,7 @@ import msgspec
 
 from raftq.queues import commands as c
 from raftq.queues.receipt_checks import check_of
+from raftq.requests import DIED_ALONE
 from tests.queues.swarm import messages
 from tests.queues.swarm.workload import GENERATORS, HeldLease, Workload, generates
 
@@ -69,7 +70,7 @@ def settle(load: Workload, kind: Any) -> Any:
         "messages": [[held.messages[slot] for slot in slots]],
         "pause_ms": load.pick(0, 1, 50, 2_000),
         "progress": load.pick(b"", b"5"),
-        "reason": load.pick("", "timeout"),
+        "reason": load.pick("", "timeout", DIED_ALONE + "jobs"),
         "request": load.request(),
         "results": [[load.pick(b"", b"1", b'"%b"' % (b"r" * 300)) for _ in slots]],
         "traceback": 'File "app.py", line 7, in charge',

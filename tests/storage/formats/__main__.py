@@ -123,6 +123,7 @@ from raftq.replication.clock_and_io_providers import Dependencies
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest, Void
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica_config import ReplicaConfig
+from raftq.requests import DIED_ALONE
 from raftq.storage import digest, snapshot
 from raftq.storage.environment import Environment
 from raftq.storage.write_overlay import Overlay
@@ -200,6 +201,7 @@ class Story:
         await self._cancelled_batch()
         await self._outage()
         await self._tracebacks()
+        await self._kept_lone_attempt()
         await self._expiry_reason()
         await self._paused_groups()
         await self._revoked_attempts()
@@ -688,6 +690,15 @@ class Story:
         await self._do(
             ReleaseWithReason(name, leased.queue_number, held, RequestKey("r-1", MINUTE_MS), MINUTE_MS, "503")
         )
+
+    async def _kept_lone_attempt(self) -> None:
+        name = "default/poison"
+        await self._do(Enqueue(name, [_part("a")]))
+        for reason in (DIED_ALONE + "poison", ""):
+            leased = await self._do(Lease(name, 1))
+            held = name, leased.queue_number, [Slots(leased.lease_id, [0])]
+            await self._do(ExtendWithReason(*held, 100, reason=reason))
+            await self._pass(0.2)
 
     async def _expiry_reason(self) -> None:
         name = "default/suspects"

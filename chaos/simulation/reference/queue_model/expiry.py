@@ -32,6 +32,7 @@ from raftq.queues.features.pauses import RESUME_COST, Pause
 from raftq.queues.replies import Reply
 from raftq.queues.timer_turns import TURNS_MAX
 from raftq.replication.state_machine import Meta
+from raftq.requests import DIED_ALONE
 
 
 @dataclass
@@ -213,11 +214,13 @@ def _expire_lease(
         record_attempt(model, meta, queue, slot.message, lease_id, "expired")
         last = is_last_failure(queue, slot.message)
         slot.message.failures += 1
+        is_kept = model.version >= versions.KEPT_LONE_ATTEMPTS and DIED_ALONE in slot.message.reason
+        kept_reason = slot.message.reason if is_kept else ""
         slot.message.reason = ""
         queue.counts["expired"] += 1
         if queue.drop(slot.message):
             continue
-        slot.message.reason = slot.expiry_reason
+        slot.message.reason = slot.expiry_reason or kept_reason
         if last:
             dead.append(slot.message)
         else:
