@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
 from datetime import UTC, datetime, timedelta
 
 import pytest
 from celery.signals import worker_process_shutdown
 from kombu import Queue
 
+from raftq.bench.cluster import wait_until
 from raftq.celery import declare
 from raftq.celery.broadcasts import Broadcasts
 
@@ -43,3 +46,32 @@ def test_a_pool_process_sends_its_events_before_it_exits(site, monkeypatch):
         events.send("task-progress")
     worker_process_shutdown.send(sender=None)
     assert len(site.tasks("celeryev")) == 1
+
+
+def test_a_task_that_arrives_for_a_cancelled_consumer_is_kept(site):
+    app, messages = site.app(), []
+    app.send_task("job")
+    with app.connection() as connection:
+        with connection.Consumer([Queue("celery")], on_message=messages.append):
+            wait_until(lambda: connection.transport.inbox.wait(0), "the task is in the inbox")
+        with pytest.raises(TimeoutError):
+            connection.drain_events(timeout=0)
+    assert (messages, site.tasks()) == ([], ["job"])
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_leaves_the_tasks_of_its_parent_alone(site):
+    app, held = site.app(), []
+    app.send_task("job")
+    with app.connection() as connection, connection.Consumer([Queue("celery")], on_message=held.append):
+        connection.drain_events(timeout=120)
+        if (child := os.fork()) == 0:
+            code = 1
+            signal.alarm(30)  # otherwise a child that waits for the tasks of its parent would hang
+            try:
+                connection.default_channel.close()
+                code = 0
+            finally:
+                os._exit(code)
+        assert os.waitpid(child, 0)[1] == 0
+        assert site.tasks(state="leased") == ["job"]

@@ -194,6 +194,27 @@ def test_a_task_does_not_overtake_a_revoke(site, monkeypatch, long_poll):
     assert first.payload["method"] == "revoke"
 
 
+def test_a_later_task_does_not_overtake_its_revoke(site, monkeypatch):
+    """The consumer has already checked for commands, before it delivered the first task."""
+
+    async def peek(client, queue, wait_seconds=0, real=AsyncClient.peek, **options):
+        if wait_seconds:
+            await asyncio.Event().wait()
+        return await real(client, queue, **options)
+
+    monkeypatch.setattr(AsyncClient, "peek", peek)
+    app, messages = site.app(), []
+    with app.connection() as connection:
+        queues = [app.control.mailbox.get_queue("worker"), Queue("celery")]
+        with connection.Consumer(queues, on_message=messages.append):
+            app.send_task("first")
+            connection.drain_events(timeout=120)
+            app.control.revoke("second")
+            app.send_task("second", task_id="second")
+            connection.drain_events(timeout=120)
+    assert "task" not in messages[1].headers
+
+
 def test_a_busy_queue_does_not_starve_another_and_the_prefetch_limit_holds(site):
     app, held, served = site.app(), [], []
     for queue in "a" * 10 + "b" * 10:
