@@ -33,7 +33,7 @@ class Clock:
     """Monotonic seconds, without pauses of this process: a busy machine must not depose a leader."""
 
     def __init__(self) -> None:
-        self._read = self._now = time.monotonic()
+        self._read, self._now = time.monotonic(), 1_000.0
 
     def __call__(self) -> float:
         read = time.monotonic()
@@ -43,7 +43,8 @@ class Clock:
 
 
 steady = Clock()
-_EPOCH = time.time() - steady()
+#: Later than the recording of all released data, so that the clock of a log is never ahead.
+_EPOCH = 2_000_000_000.0
 
 
 def wall_time() -> float:

@@ -295,19 +295,16 @@ class Clock:
     """A clock that advances only by sleeps, which return at once."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.begun = self.now = asyncio.get_running_loop().time()
+        self.now = 0.0
         monkeypatch.setattr("raftq.client.connection.request_retries._now", lambda: self.now)
         # Only there: a node in this loop would never pause, and let no other task run.
+        timers = {"sleep": self.sleep, "timeout_at": lambda when: asyncio.timeout(when - self.now)}
         monkeypatch.setattr(
-            "raftq.client.connection.request_retries.asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": self.sleep})
+            "raftq.client.connection.request_retries.asyncio", SimpleNamespace(**vars(asyncio) | timers)
         )
 
     async def sleep(self, seconds: float) -> None:
         self.now += seconds
-
-    @property
-    def passed_seconds(self) -> float:
-        return self.now - self.begun
 
 
 FULL = problem(429, "no", **{"Retry-After": "1"})
@@ -334,7 +331,7 @@ async def test_no_attempt_starts_without_time_for_its_answer(monkeypatch: pytest
         await client.enqueue("jobs", HELLO)
     assert 15 <= len(bodies(transport)) <= 30
     assert min(exchange.timeout_seconds for exchange in transport.seen) >= 1
-    assert 28 <= clock.passed_seconds <= 29
+    assert 28 <= clock.now <= 29
 
 
 async def test_a_busy_leader_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -527,10 +524,9 @@ async def test_a_repeated_long_poll_waits_for_the_rest_of_its_time(monkeypatch):
         return problem(503, "no") if waits[-1] > 7 else answer({"messages": []})
 
     client = AsyncClient([A], patience=IMPATIENT, transport=ScriptedTransport(script))
-    begun = clock.now
     assert await client.lease("jobs", wait_seconds=20) == []
     assert [round(wait) for wait in waits] == [20, 13, 6]
-    assert 20 <= clock.now - begun < 20.5
+    assert 20 <= clock.now < 20.5
 
 
 async def test_a_wait_for_a_job_outlasts_nodes_that_stop(monkeypatch):

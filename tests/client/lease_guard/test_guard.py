@@ -28,6 +28,7 @@ from raftq.queues import commands
 from tests.client.fake_nodes import Node
 
 JSON = {"Content-Type": "application/json", "Accept": "application/json", "Raftq-Forward": "proxy"}
+NOW = 1_000.0
 
 
 async def until(condition: Callable[[], object]) -> None:
@@ -43,10 +44,15 @@ def memory() -> Iterator[tuple[SharedLeases, mmap.mmap]]:
         yield SharedLeases(file), mmap.mmap(file.fileno(), MEMORY_BYTES)
 
 
-def test_a_silent_node_costs_one_timeout_for_all_queues(memory, monkeypatch) -> None:
+@pytest.fixture
+def frozen_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(guard_module, "monotonic", lambda: NOW)
+
+
+def test_a_silent_node_costs_one_timeout_for_all_queues(frozen_clock, memory, monkeypatch) -> None:
     leases, seen = memory
     for queue in "abc":
-        leases.add(f"{queue} 1.2.3", 30.0, monotonic() + 30, 0.0)
+        leases.add(f"{queue} 1.2.3", 30.0, NOW + 30, 0.0)
     asked = []
 
     def post(url, *_):
@@ -58,29 +64,30 @@ def test_a_silent_node_costs_one_timeout_for_all_queues(memory, monkeypatch) -> 
     guard = Guard(seen)
     guard._access, guard._post = {"nodes": ["silent", "healthy"]}, post
     with monkeypatch.context() as patch:
-        patch.setattr(time, "monotonic", lambda: monotonic() + 20)
+        patch.setattr(time, "monotonic", lambda: NOW + 20)
         guard._handle_overdue()
     assert asked == ["silent", "healthy", "healthy", "healthy"]
 
 
-def test_only_leases_that_the_program_neglects_are_late(memory: tuple[SharedLeases, mmap.mmap]) -> None:
+def test_only_leases_that_the_program_neglects_are_late(
+    frozen_clock: None, memory: tuple[SharedLeases, mmap.mmap]
+) -> None:
     leases, seen = memory
-    now = monotonic()
-    leases.add("jobs 1.2.3", 10.0, now + 10, 0.0)
-    settled = leases.add("jobs 1.2.4", 10.0, now + 10, 0.0)
-    limited = leases.add("mails 1.2.5", 10.0, now + 10, now + 7)
+    leases.add("jobs 1.2.3", 10.0, NOW + 10, 0.0)
+    settled = leases.add("jobs 1.2.4", 10.0, NOW + 10, 0.0)
+    limited = leases.add("mails 1.2.5", 10.0, NOW + 10, NOW + 7)
     assert settled is not None
     assert limited is not None
     leases.remove(settled)
 
     def found(seconds: float) -> list[str]:
-        return [f"{one.queue} {one.receipt}" for one in overdue_leases(seen, now + seconds)]
+        return [f"{one.queue} {one.receipt}" for one in overdue_leases(seen, NOW + seconds)]
 
     assert found(4) == []
     assert found(6) == ["jobs 1.2.3", "mails 1.2.5"]
     assert found(8) == ["jobs 1.2.3"]
     assert found(SILENT_SECONDS_MAX + 60) == []
-    leases.extend(limited, now + 100)
+    leases.extend(limited, NOW + 100)
     assert found(6) == ["jobs 1.2.3"]
 
 

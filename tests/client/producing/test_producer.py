@@ -165,8 +165,8 @@ async def test_a_full_queue_accepts_the_messages_for_which_it_has_room(node: Nod
 async def later(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """Return a list with the number of seconds by which the loop's time is ahead."""
     loop = asyncio.get_running_loop()
-    real, later = loop.time, [0.0]
-    monkeypatch.setattr(loop, "time", lambda: real() + later[0])
+    real, began, later = loop.time, loop.time(), [0.0]
+    monkeypatch.setattr(loop, "time", lambda: real() - began + later[0])
     return later
 
 

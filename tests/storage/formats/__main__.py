@@ -150,10 +150,10 @@ class Clock:
         self.ahead = 0.0
 
     def monotonic(self) -> float:
-        return time.monotonic() + self.ahead
+        return time.monotonic() - self._begun + self.ahead
 
     def wall(self) -> float:
-        return WALL + self.monotonic() - self._begun
+        return WALL + self.monotonic()
 
 
 class Story:
