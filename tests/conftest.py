@@ -1,4 +1,4 @@
-"""The settings of Hypothesis, and the groups and the order of tests in a parallel run."""
+"""The settings of Hypothesis, the machine version of a test, and the groups and order of tests in a parallel run."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
+
+from tests import machine_version
 
 # Examples have no deadline: they must not fail on a busy machine. The seed of pyproject.toml draws them.
 # Where CI is set, Hypothesis would refuse it.
@@ -48,6 +50,11 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.freeze()
         gc.set_threshold(20_000)
         gc.enable()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    machine_version.select(item)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

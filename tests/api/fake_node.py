@@ -1,7 +1,7 @@
 """A fake node for the API tests: the real state machine over in-memory tables, without Raft.
 
 Each command is its own log entry, and is applied in the next iteration of the event loop. Time advances only through
-`later`.
+`later`. The state machine starts at the newest version, see `tests/machine_version.py`.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from raftq.replication.replica import Committed, NotLeader, PeerStatus, Status, 
 from raftq.replication.stage_metrics import Stages
 from raftq.replication.state_machine import Meta
 from raftq.replication.verification_results import VerificationStatus
+from tests import machine_version
 
 
 def _unguarded(command: Any) -> Any:
@@ -38,7 +39,11 @@ def _unguarded(command: Any) -> Any:
 
 class LocalReplica:
     def __init__(
-        self, node_id: str, on_effects: Callable[[list[Effect]], None], on_ended: Callable[[list[CompletedRange]], None]
+        self,
+        node_id: str,
+        on_effects: Callable[[list[Effect]], None],
+        on_ended: Callable[[list[CompletedRange]], None],
+        version: int | None = None,
     ) -> None:
         self.node_id = node_id
         self.machine = Machine(MemoryTxn())
@@ -56,7 +61,8 @@ class LocalReplica:
         #: The other cluster members, and a record of the calls of `add` and `remove`.
         self.members: list[PeerStatus] = []
         self.asked: list[tuple[Any, ...]] = []
-        self.index, self.clock_ms = 0, 1_700_000_000_000
+        self.clock_ms = 1_700_000_000_000
+        self.index = machine_version.start(self.machine, version, self.clock_ms, self.clock_ms)
         #: How far `clock_ms` is ahead of the nodes' clocks.
         self.clocks_were_ahead_ms = 0
         self.stages = Stages()
@@ -97,6 +103,7 @@ class LocalReplica:
             future.set_result(committed)
 
     def apply(self, command: Any) -> Committed:
+        machine_version.refuse_downgrade(self.machine, command)
         self.index += 1
         meta = Meta(self.index, 0, 1, self.clock_ms, self.clock_ms)
         if type(command) is commands.Guarded:
@@ -269,7 +276,13 @@ class LocalNode:
 
     version = "0"
 
-    def __init__(self, node_id: str = "n1", limits: Limits | None = None, folder: Path | None = None) -> None:
+    def __init__(
+        self,
+        node_id: str = "n1",
+        limits: Limits | None = None,
+        folder: Path | None = None,
+        machine_version: int | None = None,
+    ) -> None:
         self.limits = limits or Limits()
         self.tokens_required = False
         self.secrets: SecretState | None = SecretState("single", {"0" * 12: b"k" * 32})
@@ -280,7 +293,7 @@ class LocalNode:
         self.folder = folder
         #: Overrides the result of `leads`, for tests in which it must differ from the replica's role.
         self.believes: bool | None = None
-        self.replica = LocalReplica(node_id, self._on_effects, self._on_ended)
+        self.replica = LocalReplica(node_id, self._on_effects, self._on_ended, machine_version)
         #: Number of backups in progress, the content of a backup, and the error to inject into it.
         self.backups, self.backup_body = 0, b"tables"
         self.backup_fault: Exception | None = None

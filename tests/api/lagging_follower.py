@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
+from raftq.queues.machine import Machine
 from raftq.queues.views.view import View
 from tests.api.fake_node import LocalNode, LocalReplica
 
@@ -13,7 +15,7 @@ class Lag:
     def __init__(self, follower: LocalNode, leader: LocalNode) -> None:
         """The follower starts with empty tables."""
         self._follower, self._leader = follower.replica, leader.replica
-        self._old = self._follower.machine
+        self._old = self._follower.machine = Machine(MemoryTxn())
         #: Number of linearizable reads that the follower has done.
         self.reads = 0
         follower.follow(leader.url, leader)

@@ -36,12 +36,12 @@ from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.node.archive.archive import Archive
 from raftq.node.archive.store import Budget
 from raftq.queues import commands
-from raftq.queues.commands import VERSION_MAX, Enqueue, EnqueuePart, Grant, QueueSettings
+from raftq.queues.commands import Enqueue, EnqueuePart, Grant, QueueSettings
 from raftq.queues.machine import Machine
 from raftq.queues.message_format import pack, pack_message
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.replication import state_machine
-from raftq.replication.commands import SetVersion, Void
+from raftq.replication.commands import Void
 from raftq.storage.database import Database
 from raftq.storage.write_overlay import Overlay
 from tests.api.fake_node import LocalNode, LocalReplica
@@ -153,7 +153,6 @@ def _filled(
     async def filled() -> Tables:
         node = LocalNode()
         replica = node.replica
-        replica.apply(SetVersion(VERSION_MAX))
         part = EnqueuePart(0, None, pack([pack_message(b"1")]))
         replica.apply(Enqueue("default/q00000", [part]))
         replica.apply(commands.DefineQueue("default/jobs", QueueSettings(max_leased_per_group=1)))

@@ -56,6 +56,7 @@ async def test_a_replaced_node_ends_its_long_polls_and_streams(client: Client) -
         ("/v1/archive", b'{"from_ms":5000,"to_ms":9000}'),
     ],
 )
+@pytest.mark.machine_version(1)  # without log entries, which would add a gap to the archive
 async def test_the_recovery_point_is_kept(client: Client, path: str, expected: bytes) -> None:
     client.node.api.shared.members.own = lambda: MemberReport(recoveries=[RECOVERY])
     assert expected in (await client("GET", path)).data

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from raftq.api.http import token_format
-from raftq.queues import commands, versions
+from raftq.queues import commands
 from raftq.queues.commands import Grant
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 
 ALL = ("produce:*", "consume:*", "admin:*")
@@ -32,6 +31,5 @@ def bearer(client: Client, *grants: str, namespace: str = "default", expires_ms:
 async def guarded(serve: Serve) -> Client:
     """Start a node that requires tokens."""
     client = await serve()
-    client.replica.apply(SetVersion(versions.READ_SCOPE))
     client.node.tokens_required = True
     return client

@@ -18,9 +18,8 @@ from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound
 from raftq.node import first_token, secret_file
 from raftq.node.exit_codes import Exit
-from raftq.queues.commands import VERSION_MAX, SubscribeDurable
+from raftq.queues.commands import SubscribeDurable
 from raftq.queues.features.topics import topics
-from raftq.replication.commands import SetVersion
 from raftq.testing import Server
 from tests.cli.conftest import Ended, Raftq
 from tests.client.fake_nodes import IMPATIENT, Node
@@ -49,11 +48,6 @@ def schedule(name: str, queue: str = "mails") -> str:
 
 def by_hand(**fields: Any) -> dict[str, Any]:
     return {"interval_seconds": 3600, "queue": "mails", "message": {"body": None}} | fields
-
-
-@pytest.fixture(autouse=True)
-def _newest_version(node: Node) -> None:
-    node.replica.apply(SetVersion(VERSION_MAX))
 
 
 @pytest.fixture

@@ -17,8 +17,7 @@ from raftq.cli.apply.plan import make_plan
 from raftq.cli.apply.sources import Sources
 from raftq.client.connection.transport import AiohttpTransport, Exchange, Response
 from raftq.client.json_text_client import JsonTextClient
-from raftq.queues.commands import VERSION_MAX, Expire
-from raftq.replication.commands import SetVersion
+from raftq.queues.commands import Expire
 from tests.client.fake_nodes import IMPATIENT, Node
 
 #: Queue -> the settings that cannot change while it has messages.
@@ -94,8 +93,6 @@ async def test_an_interrupted_run_can_be_repeated_and_loses_no_message(
     node: Node, tmp_path: Path, seed: int, files: int
 ) -> None:
     rng, transport, file = random.Random(seed), DyingTransport(connect_seconds=20.0), tmp_path / "queues.toml"
-
-    node.replica.apply(SetVersion(VERSION_MAX))
 
     def declare(content: dict[str, Any]) -> Declarations:
         file.write_text(tomli_w.dumps(content))

@@ -6,19 +6,9 @@ import asyncio
 from contextlib import nullcontext
 from unittest import mock
 
-import pytest
-
 from raftq import AsyncClient, NewMessage, NextMessage
 from raftq.node.exit_codes import Exit
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
-
-
-@pytest.fixture
-def raftq(raftq: Raftq) -> Raftq:
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
-    return raftq
 
 
 async def work(client: AsyncClient, count: int) -> None:

@@ -2,18 +2,8 @@
 
 from __future__ import annotations
 
-import pytest
-
 from raftq import AsyncClient
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
-
-
-@pytest.fixture
-def raftq(raftq: Raftq) -> Raftq:
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
-    return raftq
 
 
 async def test_when_chooses_the_messages_that_follow(raftq: Raftq) -> None:

@@ -18,7 +18,6 @@ from raftq.node.cluster_file import ClusterFile
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
 from raftq.node.local_cluster import new_state
-from raftq.replication.commands import SetVersion
 from raftq.replication.replica import ChangeRefused, PeerStatus, Status
 from tests.api.monitoring.causes.test_node_rules import peer
 from tests.api.test_standby import standby
@@ -77,12 +76,12 @@ async def test_the_nodes_are_shown_as_the_leader_sees_them(raftq: Raftq, node: N
 
 async def test_a_node_is_added_and_removed(raftq: Raftq, node: Node) -> None:
     ended = await raftq("cluster", "add", "n4", "--peer-address", "h:1", "--no-wait")
-    assert (ended.code, ended.out) == (0, "n4 is now a learner (entry 1)\n"), ended
+    assert (ended.code, ended.out) == (0, "n4 is now a learner (entry 2)\n"), ended
     ended = await raftq("cluster", "remove", "n4")
     assert (ended.code, ended.out) == (0, "removed n4; its process ends by itself with exit code 21\n")
     ended = await raftq("cluster", "add", "n4", "--peer-address", "h:1", "--no-wait", "--json")
-    assert (ended.json["index"], ended.json["node"]["role"]) == (3, "learner")
-    assert (await raftq("cluster", "remove", "n4", "--json")).json == {"index": 4}
+    assert (ended.json["index"], ended.json["node"]["role"]) == (4, "learner")
+    assert (await raftq("cluster", "remove", "n4", "--json")).json == {"index": 5}
     assert (await raftq("cluster", "transfer", "n1", "--json")).json == {"leader": "n1"}
     assert (await raftq("cluster", "transfer")).out == "n2 leads\n"
     assert [asked[:2] for asked in node.replica.asked] == [("add", "n4"), ("remove", "n4")] * 2
@@ -114,9 +113,9 @@ async def test_replace_waits_until_the_new_node_votes_and_the_old_one_is_removed
     assert (ended.code, ended.out.splitlines()) == (
         0,
         [
-            "n4 is now a learner (entry 1)",
+            "n4 is now a learner (entry 2)",
             "waiting for n4 at h:1: start it with raftq node --join",
-            "n4 has 1 of 1 entries",
+            "n4 has 1 of 2 entries",
             "n4 votes; waiting for the removal of n2",
             "n4 votes, and n2 is removed",
         ],
@@ -182,7 +181,6 @@ async def test_a_backup(raftq: Raftq, node: Node) -> None:
 
 
 async def test_only_a_verified_backup_is_recorded(raftq: Raftq, request: pytest.FixtureRequest) -> None:
-    raftq.node.replica.apply(SetVersion(16))
     assert (await raftq("backup", "b")).code != 0
     assert raftq.node.replica.stale().backups().completed_ms is None
     request.getfixturevalue("valid_backups")

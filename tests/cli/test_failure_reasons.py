@@ -13,15 +13,12 @@ from raftq.cli.messages import failure_reasons
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Unavailable
 from raftq.node.exit_codes import Exit
-from raftq.queues.commands import VERSION_MAX, NackWithReason
-from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
 
 
 @pytest.fixture
 async def raftq(raftq: Raftq) -> Raftq:
     """The queue `dead` has three letters without a mailbox, and one without a template."""
-    raftq.node.replica.apply(SetVersion(NackWithReason.since))
     await raftq("queues", "create", "jobs", "--dead-letter-queue=dead", "--max-failures=1")
     for body, reason in (("a", "no mailbox 1"), ("b", "no template"), ("c", "no mailbox 2"), ("d", "no mailbox 3")):
         await raftq("enqueue", "jobs", body)
@@ -172,7 +169,6 @@ async def test_a_failure_without_a_reason_is_not_denied(raftq: Raftq) -> None:
 
 @pytest.mark.parametrize("settings", [(), ("--partitions=2",)])
 async def test_deleting_a_group_leaves_groups_with_similar_keys(raftq: Raftq, settings: tuple[str, ...]) -> None:
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
     await raftq("queues", "create", "crm", *settings)
     for group in ("customer-1", "customer-12", "customer-107"):
         await raftq("enqueue", "crm", "a", "about customer-1", "--group", group)
@@ -196,7 +192,6 @@ async def test_a_node_without_the_group_filter_deletes_nothing(raftq: Raftq, mon
 
 
 async def test_the_groups_of_a_fair_queue_show_only_what_is_counted(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
     await raftq("queues", "create", "crm", "--fair=yes")
     await raftq("enqueue", "crm", "a", "b", "c", "--group=acme")
     await raftq("lease", "crm")

@@ -148,7 +148,7 @@ async def test_a_warning_comes_before_the_first_line_is_sent(raftq: Raftq) -> No
     assert process.stderr is not None
     while b"they become one message" not in await process.stderr.readline():
         pass
-    assert raftq.node.replica.index == 0
+    assert raftq.node.replica.applied == []
     raftq.node.replica.gate.set()
     await process.communicate()
     assert process.returncode == 0
@@ -198,7 +198,7 @@ async def test_a_refused_file_sends_nothing_and_leaves_no_trace(raftq: Raftq) ->
     assert (refused.code, refused.out) == (Exit.FILE_REFUSED, "")
     assert "line 1501 of in.jsonl is not JSON: byte 6, at 'NaN}': JSON has no NaN" in refused.error
     assert [path.name for path in raftq.folder.iterdir()] == ["in.jsonl"]
-    assert raftq.node.replica.index == 0
+    assert raftq.node.replica.applied == []
     assert (await raftq("write", "jobs", "in.jsonl", "--as-is")).out == "wrote 1,501 lines of in.jsonl into jobs\n"
 
 

@@ -9,14 +9,7 @@ from typing import Any
 import pytest
 
 from raftq.node.exit_codes import Exit
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
-
-
-@pytest.fixture(autouse=True)
-def _upgraded(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
 
 
 async def test_a_group_is_paused_listed_and_resumed(raftq: Raftq) -> None:

@@ -2,17 +2,7 @@
 
 from __future__ import annotations
 
-import pytest
-
-from raftq.queues.commands import EnqueueWithOptions
-from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
-
-
-@pytest.fixture
-def raftq(raftq: Raftq) -> Raftq:
-    raftq.node.replica.apply(SetVersion(EnqueueWithOptions.since))
-    return raftq
 
 
 async def ready(raftq: Raftq) -> int:

@@ -2,20 +2,21 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 
 import pytest
 
 from raftq.node.exit_codes import Exit
-from raftq.queues.commands import VERSION_MAX, CancelMessage, CancelMessageBy, ReleaseLater, ReleaseWithReason
-from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
 
 
 async def test_enqueue_lease_ack(raftq: Raftq) -> None:
     assert await raftq("enqueue", "jobs", "hello", "wörld") == (0, "1-0-1\n1-0-2\n", "")
-    assert await raftq("lease", "jobs", "--max", "5") == (0, "1.1.0  hello\n1.1.1  wörld\n", "")
-    code, out, error = await raftq("ack", "jobs", "1.1.0", "1.1.1", "1.7.0")
-    assert (code, out) == (Exit.NOT_ALL, "1.1.0  done\n1.1.1  done\n1.7.0  gone\n")
+    leased = await raftq("lease", "jobs", "--max", "5")
+    first, second = leased.out.split()[::2]
+    assert leased == (0, f"{first}  hello\n{second}  wörld\n", "")
+    code, out, error = await raftq("ack", "jobs", first, second, "1.7.0")
+    assert (code, out) == (Exit.NOT_ALL, f"{first}  done\n{second}  done\n1.7.0  gone\n")
     assert error == "raftq: 1 of 3 receipts are gone: the lease has expired, or the message was settled before\n"
 
 
@@ -44,7 +45,7 @@ async def test_json_in_and_out(raftq: Raftq) -> None:
     ended = await raftq(
         "enqueue", "jobs", '{"to": "ada"}', "--body-json", "-a", "kind=mail", "--priority", "3", "--json"
     )
-    assert ended.json == {"messages": [{"id": "1-3-1", "duplicate": False}], "index": 1}
+    assert ended.json == {"messages": [{"id": "1-3-1", "duplicate": False}], "index": 2}
     [leased] = (await raftq("lease", "jobs", "--json")).json["messages"]
     assert (leased["body"], leased["attributes"], leased["priority"]) == ({"to": "ada"}, {"kind": "mail"}, 3)
     assert (await raftq("nack", "jobs", leased["receipt"], "--json")).json["results"][0]["status"] == "done"
@@ -57,7 +58,7 @@ async def test_a_number_keeps_all_of_its_digits(raftq: Raftq) -> None:
     assert (await raftq("enqueue", "jobs", number, nested, "--body-json")).code == 0
     assert f'"body":{nested}' in (await raftq("messages", "peek", "jobs", "--json")).out
     assert (await raftq("messages", "show", "jobs", "1-0-2")).out.endswith(f"\n\n{nested}\n")
-    assert (await raftq("lease", "jobs", "--max", "9")).out == f"1.1.0  {number}\n1.1.1  {nested}\n"
+    assert re.fullmatch(rf"\S+  {number}\n\S+  {re.escape(nested)}\n", (await raftq("lease", "jobs", "--max", "9")).out)
 
 
 async def test_a_command_that_waits_says_for_what(raftq: Raftq) -> None:
@@ -144,7 +145,6 @@ async def test_messages_has_all_commands_for_messages(raftq: Raftq) -> None:
 
 
 async def test_a_message_is_released_with_a_delay(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(ReleaseLater.since))
     await raftq("enqueue", "jobs", "a")
     [leased] = (await raftq("lease", "jobs", "--json")).json["messages"]
     assert (await raftq("messages", "release", "jobs", leased["receipt"], "--delay", "1m")).code == 0
@@ -153,7 +153,6 @@ async def test_a_message_is_released_with_a_delay(raftq: Raftq) -> None:
 
 
 async def test_a_release_with_a_reason_counts_as_a_nack_but_uses_no_retry(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(ReleaseWithReason.since))
     await raftq("enqueue", "jobs", "a")
     [leased] = (await raftq("lease", "jobs", "--json")).json["messages"]
     assert (await raftq("messages", "release", "jobs", leased["receipt"], "--reason", "503")).code == 0
@@ -162,7 +161,6 @@ async def test_a_release_with_a_reason_counts_as_a_nack_but_uses_no_retry(raftq:
 
 
 async def test_a_dead_letter_shows_its_traceback_under_both_ids(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
     await raftq("queues", "create", "jobs", "--dead-letter-queue", "dead")
     await raftq("enqueue", "jobs", "a")
     [leased] = (await raftq("lease", "jobs", "--json")).json["messages"]
@@ -206,7 +204,6 @@ async def test_dead_letters_are_listed_with_their_reasons(raftq: Raftq) -> None:
 
 
 async def test_a_worker_in_a_shell_reports_progress_learns_of_a_cancellation_and_gives_a_result(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(CancelMessage.since))
     await raftq("queues", "create", "jobs", "--result-seconds", "1h")
     await raftq("enqueue", "jobs", "a")
     await raftq("lease", "jobs")
@@ -222,7 +219,6 @@ async def test_a_worker_in_a_shell_reports_progress_learns_of_a_cancellation_and
 
 
 async def test_show_lists_the_checkpoints_of_a_waiting_and_of_a_dead_job(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
     await raftq("queues", "create", "jobs", "--result-seconds", "1h", "--dead-letter-queue", "dead")
     await raftq("enqueue", "jobs", "a")
     message = (await raftq("messages", "peek", "jobs", "--json")).json["messages"][0]["id"]
@@ -238,7 +234,6 @@ async def test_show_lists_the_checkpoints_of_a_waiting_and_of_a_dead_job(raftq: 
 
 
 async def test_show_has_a_line_for_each_of_several_messages(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(CancelMessage.since))
     await raftq("queues", "create", "jobs", "--result-seconds", "1h")
     await raftq("enqueue", "jobs", "a", "b")
     await raftq("lease", "jobs")
@@ -255,7 +250,6 @@ async def test_show_has_a_line_for_each_of_several_messages(raftq: Raftq) -> Non
 
 
 async def test_show_finds_a_redriven_message_by_its_first_id(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(CancelMessage.since))
     await raftq("queues", "create", "jobs", "--result-seconds", "1h", "--dead-letter-queue", "dead")
     await raftq("enqueue", "jobs", "a")
     await raftq("lease", "jobs")
@@ -268,7 +262,6 @@ async def test_show_finds_a_redriven_message_by_its_first_id(raftq: Raftq) -> No
 
 
 async def test_show_tells_what_has_happened_wherever_the_message_is(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(CancelMessageBy.since))
     await raftq("queues", "create", "jobs", "--dead-letter-queue", "dead", "--max-failures", "1")
     await raftq("enqueue", "jobs", "a")
     await raftq("lease", "jobs")
@@ -287,7 +280,6 @@ async def test_show_tells_what_has_happened_wherever_the_message_is(raftq: Raftq
 
 
 async def test_show_says_how_a_message_has_ended(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(CancelMessage.since))
     assert (await raftq("queues", "create", "jobs", "--result-seconds", "1h")).code == 0
     await raftq("enqueue", "jobs", "a", "b", "c")
     await raftq("lease", "jobs")

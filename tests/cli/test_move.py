@@ -13,7 +13,7 @@ from raftq.queues import commands as c
 from raftq.queues import message_format
 from raftq.queues.features import queue_moves
 from raftq.queues.features.queue_export import CopyReads
-from raftq.replication.commands import SetVersion, Void
+from raftq.replication.commands import Void
 from tests.cli.conftest import Raftq
 from tests.queues.conftest import QUEUE, blob
 
@@ -24,7 +24,6 @@ def quarantined(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue_moves, "STEP_MESSAGES_MAX", 2)
     part = c.EnqueuePart(0, None, blob(b"6"))
     for command in (
-        SetVersion(c.VERSION_MAX),
         c.DefineQueue(QUEUE, c.QueueSettings(paused=True, dead_letter_queue="default/dead"), partitions=1),
         c.DefineQueue("default/source", c.QueueSettings(dead_letter_queue=QUEUE), partitions=2),
         c.DefineTopic("default/news"),

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from raftq.node.exit_codes import Exit
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion, Void
+from raftq.replication.commands import Void
 from tests.cli.conftest import Raftq
 
 
 async def test_the_command_that_why_prints_lifts_the_quarantine(raftq: Raftq) -> None:
     assert await raftq("quarantine", "list") == (0, "nothing is quarantined\n", "")
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
     raftq.node.replica.apply(Void(48, "topic default/news", "KeyError", "topics.py:7", "0.5.0"))
     assert "KeyError at topics.py:7" in (await raftq("quarantine", "list")).out
     why = await raftq("why")

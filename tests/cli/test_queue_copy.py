@@ -47,7 +47,6 @@ from raftq.queues.features.topics.topics import SubscriptionRecord
 from raftq.queues.machine import Machine
 from raftq.queues.records import QueueRecord
 from raftq.queues.views.view import PeekedMessage
-from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Ended, Raftq
 from tests.storage.test_formats import MADE
 
@@ -167,11 +166,10 @@ class Scene:
 
 @pytest.fixture
 async def scene(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Scene]:
-    now = float(int(time.time()))
+    now = 1_800_000_000.0
     monkeypatch.setattr(time, "time", lambda: now)
     monkeypatch.setattr(time, "time_ns", lambda: int(now) * 10**9)
     raftq.node.replica.clock_ms = int(now) * 1000
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
     async with AsyncClient(raftq.node.url) as client:
         yield Scene(raftq, client, monkeypatch)
 

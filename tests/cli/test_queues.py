@@ -13,17 +13,11 @@ from raftq import __version__
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound, Unavailable
 from raftq.node.exit_codes import Exit
-from raftq.queues import versions
 from raftq.queues.commands import (
-    CancelMessage,
-    DefineScheduleWithRepeat,
     DeleteQueue,
-    PauseQueueBy,
-    PauseSchedule,
     PurgeQueue,
     Redrive,
 )
-from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
 
 
@@ -48,7 +42,8 @@ async def test_queues_are_listed_with_their_counts(raftq: Raftq) -> None:
     await raftq("enqueue", "other", "a")
     assert (await raftq("queues", "pause", "jobs")).out == "jobs is paused\n"
     head, row = (await raftq("queues", "list", "--prefix", "j")).out.splitlines()
-    assert (head.split()[:2], row.split()[:3]) == (["queue", "ready"], ["jobs", "(paused)", "2"])
+    assert head.split()[:2] == ["queue", "ready"]
+    assert re.match(r"jobs \(paused by [^)]+\) +2 ", row), row
     assert [queue["name"] for queue in (await raftq("queues", "list", "--json")).json["queues"]] == ["jobs", "other"]
     assert (await raftq("lease", "jobs")).code == Exit.NOT_ALL
     await raftq("queues", "resume", "jobs")
@@ -76,7 +71,6 @@ async def test_activity_shows_who_did_what(raftq: Raftq) -> None:
 
 
 async def test_a_timed_pause_shows_its_operator_and_its_end(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(PauseQueueBy.since))
     await raftq("queues", "create", "jobs")
     out = (await raftq("queues", "pause", "jobs", "--for", "30m")).out
     assert out.startswith("jobs is paused until 2")
@@ -109,7 +103,6 @@ async def test_stats_say_that_a_queue_is_paused(raftq: Raftq) -> None:
 )
 async def test_a_script_must_confirm_with_yes(raftq: Raftq, command: str) -> None:
     """Nothing is deleted without --yes."""
-    raftq.node.replica.apply(SetVersion(CancelMessage.since))
     await raftq("enqueue", "jobs", "a")
     await raftq("topics", "create", "t")
     await raftq("schedules", "set", "s", "hi", "--every", "5", "--queue", "jobs")
@@ -122,7 +115,6 @@ async def test_a_script_must_confirm_with_yes(raftq: Raftq, command: str) -> Non
 
 
 async def test_leases_of_a_worker_that_hangs_are_ended(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(8))
     await raftq("enqueue", "jobs", "a", "b", "c")
     await raftq("lease", "jobs", "--max", "3")
     head, row = (await raftq("queues", "consumers", "jobs")).out.splitlines()
@@ -143,7 +135,6 @@ async def test_leases_of_a_worker_that_hangs_are_ended(raftq: Raftq) -> None:
 
 
 async def test_groups_show_which_worker_blocks_them(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(8))
     await raftq("queues", "create", "jobs", "--max-leased-per-group", "1")
     assert (await raftq("queues", "groups", "jobs")).error == "no message of jobs has a group key\n"
     for group in ("stuck", "stuck", "free"):
@@ -195,7 +186,6 @@ async def test_a_redrive_that_is_followed_until_the_cluster_is_lost_may_have_had
 async def test_a_redrive_fails_when_its_target_is_deleted(raftq: Raftq) -> None:
     await raftq("enqueue", "dead", "a", "b")
     await raftq("queues", "create", "jobs")
-    raftq.node.replica.apply(SetVersion(versions.AWS))
     following = asyncio.create_task(raftq("queues", "redrive", "dead", "--to", "jobs", "--rate", "1"))
     while not isinstance(raftq.node.replica.applied[-1], Redrive):
         await asyncio.sleep(0.01)
@@ -267,7 +257,6 @@ async def test_a_schedule(raftq: Raftq) -> None:
 
 
 async def test_a_schedule_that_ends_shows_how_many_ticks_are_left(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(DefineScheduleWithRepeat.since))
     made = await raftq("schedules", "set", "some", "hi", "--every", "60", "--queue", "reports", "--repeat", "2")
     assert re.search(r"^next +\S+ \S+, 2 left$", made.out, re.MULTILINE), made
     raftq.node.replica.later(61)
@@ -277,7 +266,6 @@ async def test_a_schedule_that_ends_shows_how_many_ticks_are_left(raftq: Raftq) 
 
 
 async def test_a_paused_schedule_stays_paused_when_it_is_set_again(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(PauseSchedule.since))
     definition = ("schedules", "set", "pulse", "ping", "--every", "60", "--queue", "reports", "--json")
     await raftq(*definition)
     assert await raftq("schedules", "pause", "pulse") == (0, "pulse is paused\n", "")

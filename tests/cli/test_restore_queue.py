@@ -14,9 +14,7 @@ from raftq.cli.backups import restore_queue
 from raftq.cli.common.table_output import format_utc
 from raftq.node.exit_codes import Exit
 from raftq.queues import message_format
-from raftq.queues.commands import VERSION_MAX
 from raftq.queues.views.view import PeekedMessage, QueueInfo
-from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
 from tests.storage.test_formats import MADE
 
@@ -37,7 +35,6 @@ async def test_a_queue_has_its_settings_and_messages_again(
     raftq: Raftq, monkeypatch: pytest.MonkeyPatch, queue: str
 ) -> None:
     monkeypatch.setattr(queue_copy, "PAGE_MESSAGES", 3)
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
     namespace = ["--namespace", "other"] if queue == "orders" else []
     key = f"{namespace[-1] if namespace else 'default'}/{queue}"
     with restore_queue.open_backup(BACKUP) as view:
@@ -63,7 +60,6 @@ async def test_a_queue_has_its_settings_and_messages_again(
 
 @pytest.mark.parametrize("queue", ["jobs", "parted"])
 async def test_a_restored_queue_that_was_purged_can_be_restored_again(raftq: Raftq, queue: str) -> None:
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
     counts = []
     for _ in range(2):
         assert (await raftq("restore", str(BACKUP), "--queue", queue, "--add")).code == 0
@@ -75,7 +71,6 @@ async def test_a_restored_queue_that_was_purged_can_be_restored_again(raftq: Raf
 
 
 async def test_a_restore_that_is_resumed_after_six_days_adds_nothing_twice(raftq):
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
     counts = []
     for _ in range(2):
         assert (await raftq("restore", str(BACKUP), "--queue", "jobs", "--add")).code == 0
@@ -85,7 +80,6 @@ async def test_a_restore_that_is_resumed_after_six_days_adds_nothing_twice(raftq
 
 
 async def test_a_partition_is_not_restored_as_a_plain_queue_of_its_name(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
     restore = ("restore", str(BACKUP), "--queue")
     ended = await raftq(*restore, "parted.0", "--add")
     assert (ended.code, "--queue parted." in ended.error, "--as NAME" in ended.error) == (Exit.REFUSED, True, True)
@@ -128,7 +122,6 @@ def test_the_queue_is_in_the_namespace_of_the_request(given: str | None, token: 
     "how", [["--queue", "jobs"], ["--data", "new"], ["--data", "n1", "--node-id", "n1", "--cluster-id", "c2"]]
 )
 async def test_every_restore_prints_the_time_of_the_backup_and_a_warning(raftq: Raftq, how: list[str]) -> None:
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
     with restore_queue.open_backup(BACKUP) as view:
         when = format_utc(view.wall_ms)
     ended = await raftq("restore", str(BACKUP), *how)

@@ -17,8 +17,7 @@ from raftq.api.monitoring.causes.cause_types import TEMPLATES, Finding, make_fin
 from raftq.cli import commands
 from raftq.cli.common.suggested_commands import complete_commands, suggest
 from raftq.cli.monitoring import why_stuck
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion, Void
+from raftq.replication.commands import Void
 from tests.cli.conftest import Raftq
 from tests.client.fake_nodes import running
 
@@ -81,7 +80,6 @@ async def test_the_commands_of_every_cause_change_only_the_users_namespace_and_c
     raftq: Raftq, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = raftq.node.url
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
     for namespace in ("default", "shop"):
         facts = await _fill(url, namespace)
         for line in (

@@ -16,8 +16,6 @@ from raftq.node import cluster_secrets, first_token, secret_file
 from raftq.node.certificate_authority import CertificateAuthority
 from raftq.node.certificates import Certificates, TlsFiles
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.queues.commands import CreateToken
-from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
 from tests.client.fake_nodes import Node, running
 from tests.replication import certificates
@@ -30,7 +28,6 @@ def admin(node: Node, tmp_path: Path) -> str:
     """Let the node require tokens, and return one with all rights."""
     text, kept = first_token.generate()
     secret_file.write(tmp_path / "first", kept)
-    node.replica.apply(SetVersion(CreateToken.since))
     node.replica.apply(first_token.read(tmp_path / "first"))
     node.tokens_required = True
     return text

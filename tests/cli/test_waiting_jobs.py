@@ -5,13 +5,10 @@ from __future__ import annotations
 import pytest
 
 from raftq import AsyncClient, NewMessage, NextMessage
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 
 
 @pytest.fixture
 async def client(raftq):
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
     async with AsyncClient(raftq.environment["RAFTQ_URL"]) as client:
         await client.define_queue("crm", {"max_leased_per_group": 1, "fair": True})
         yield client

@@ -11,8 +11,6 @@ from raftq.api.monitoring.causes.cause_types import TEMPLATES, CauseType
 from raftq.cli import commands
 from raftq.cli.monitoring import why_stuck
 from raftq.node.exit_codes import Exit
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
 
 
@@ -78,7 +76,6 @@ async def test_many_queues_with_the_same_cause_are_one(raftq: Raftq) -> None:
 
 
 async def test_a_type_is_muted_for_one_queue(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(VERSION_MAX))
     for queue in ("jobs", "other"):
         await raftq("enqueue", queue, "a")
         await raftq("queues", "pause", queue)

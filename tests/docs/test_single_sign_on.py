@@ -20,8 +20,6 @@ from aiohttp.test_utils import RawTestServer
 from raftq.api.http import token_format
 from raftq.free_ports import free_port
 from raftq.node.certificate_authority import CertificateAuthority
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client
 from tests.api.fake_node import LocalNode
 from tests.api.token_helpers import ALL, made
@@ -57,7 +55,6 @@ async def browser(tmp_path: Path) -> AsyncIterator[aiohttp.ClientSession]:
     serving.load_cert_chain(*files)
     node, port, site = LocalNode(), free_port(), BLOCKS["nginx"]
     await node.start(serving)
-    node.replica.apply(SetVersion(VERSION_MAX))
     node.tokens_required = True
     connector = aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=authority.certificate), force_close=True)
     async with (

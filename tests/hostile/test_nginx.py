@@ -21,8 +21,6 @@ from aiohttp.test_utils import RawTestServer
 
 from raftq.free_ports import free_port
 from raftq.node.certificate_authority import CertificateAuthority
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.api.fake_node import LocalNode
 from tests.docs import blocks
 
@@ -184,7 +182,6 @@ async def test_queue_urls_lead_to_the_proxy(
 ) -> None:
     for node in nodes:
         node.replica.machine = nodes[0].replica.machine
-    nodes[0].replica.apply(SetVersion(VERSION_MAX))
     for _ in nodes:
         form = {"Action": "CreateQueue", "QueueName": "jobs"}
         async with session.post(proxy, data=form) as answer:

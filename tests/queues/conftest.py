@@ -15,6 +15,7 @@ from raftq.queues.commands import Ack, Command, Enqueue, EnqueuePart, Lease, Slo
 from raftq.queues.machine import Machine
 from raftq.queues.replies import Effect, Leased, Reply
 from raftq.replication.state_machine import Meta
+from tests import machine_version
 
 QUEUE = "default/jobs"
 
@@ -40,15 +41,16 @@ class Driver:
     Audits the tables after each entry.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, version: int | None = None) -> None:
         self.txn = MemoryTxn()
         self.machine = Machine(self.txn)
-        self.index = 0
         self.lease_ms = 1_000
         self.wall_ms = 1_700_000_000_000
+        self.index = machine_version.start(self.machine, version, self.lease_ms, self.wall_ms)
         self.effects: list[Effect] = []
 
     def do(self, command: Command) -> Any:
+        machine_version.refuse_downgrade(self.machine, command)
         return self.together(command)[0]
 
     def next_meta(self) -> Meta:

@@ -16,7 +16,6 @@ import pytest
 
 from raftq.queues import message_format
 from raftq.queues.commands import (
-    VERSION_MAX,
     Ack,
     Command,
     DefineQueue,
@@ -38,7 +37,6 @@ from raftq.queues.commands import (
     Transact,
 )
 from raftq.queues.replies import Refused
-from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver
 
 MANY = 50
@@ -136,7 +134,6 @@ def cases() -> Iterator[Any]:
 
 @pytest.mark.parametrize(("define", "make"), [*cases()])
 def test_the_weight_of_a_command_is_near_its_work(driver: Driver, define: Command, make: Any) -> None:
-    driver.do(SetVersion(VERSION_MAX))
     driver.do(define)
     command = make(driver)
     weight = driver.machine.weight_of(command)
@@ -152,7 +149,7 @@ def test_a_publish_weighs_its_bodies_if_a_filter_reads_them(driver: Driver) -> N
         TOPIC,
         [EnqueuePart(0, None, message_format.pack([message_format.pack_message(b"[" + b"1," * 250_000 + b"1]")]))],
     )
-    for command in (SetVersion(VERSION_MAX), PLAIN, DefineTopic(TOPIC), Subscribe(TOPIC, QUEUE, b'{"a":["b"]}')):
+    for command in (PLAIN, DefineTopic(TOPIC), Subscribe(TOPIC, QUEUE, b'{"a":["b"]}')):
         driver.do(command)
     assert driver.machine.weight_of(large) < 10
     driver.do(Subscribe(TOPIC, QUEUE, b'{"$body":{"a":["b"]}}'))

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftq.queues import keys, message_format, retries
+from raftq.queues import keys, message_format, retries, versions
 from raftq.queues.commands import (
     Backoff,
     DefineQueue,
@@ -193,6 +193,7 @@ def test_a_nack_without_a_delay_waits_for_the_backoff(driver: Driver) -> None:
     assert driver.info().ready == 2
 
 
+@pytest.mark.machine_version(versions.MESSAGE_AGES - 1)
 def test_retention_is_judged_while_a_message_is_ready(driver: Driver) -> None:
     define(driver, retention_ms=1_000, dead_letter_queue=DEAD)
     driver.enqueue(b"leased", b"ready")

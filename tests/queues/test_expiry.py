@@ -18,6 +18,7 @@ from raftq.queues.commands import (
     Slots,
 )
 from raftq.queues.replies import Expired, LeasedRange, QueueReady
+from raftq.queues.reply_cache import SHARED_MS_MAX
 from tests.queues.conftest import QUEUE, Driver, blob
 
 
@@ -89,7 +90,11 @@ def test_dedup_ids_and_requests_are_forgotten(driver: Driver) -> None:
 def test_the_remains_of_a_deleted_queue_are_removed_in_steps(driver: Driver) -> None:
     for at in range(4):
         driver.do(
-            Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"x", b"y"), None, [f"{at}", None])], RequestKey(f"{at}", 60_000))
+            Enqueue(
+                QUEUE,
+                [EnqueuePart(0, 0, blob(b"x", b"y"), None, [f"{at}", None])],
+                RequestKey(f"{at}", SHARED_MS_MAX + 1),
+            )
         )
         driver.enqueue(b"late", delay_ms=1_000)
     leased = driver.lease(3)

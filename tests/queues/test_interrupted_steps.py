@@ -30,11 +30,10 @@ def _small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def old(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> Driver:
+def old(monkeypatch: pytest.MonkeyPatch) -> Driver:
     """A machine in version 10, with an audit that accepts what those rules leave."""
     monkeypatch.setattr(table_audit, "check", partial(table_audit.check, from_version_10=True))
-    driver.do(SetVersion(10))
-    return driver
+    return Driver(10)
 
 
 def enqueue(driver: Driver, keys: str, priority: int = 0) -> int:
@@ -61,7 +60,6 @@ def empty_a_stale_group(driver: Driver, change: c.Command = LIMIT_CHANGES[0], pr
 
 @pytest.mark.parametrize("change", LIMIT_CHANGES)
 def test_a_group_that_is_emptied_during_a_change_of_limits_loses_its_turn(driver: Driver, change: c.Command) -> None:
-    driver.do(SetVersion(11))
     empty_a_stale_group(driver, change)
     assert len(driver.keys(ROTATION)) == 3
     assert consume(driver) == "abc"
@@ -90,10 +88,12 @@ def test_a_surplus_turn_gives_no_higher_priority_after_the_switch(old: Driver, v
 def test_surplus_turns_lose_no_message_after_the_group_limit_is_removed(old: Driver, later: str, switch: str) -> None:
     empty_a_stale_group(old)
     old.together(*[c.DeleteMessage(QUEUE, old.info().number, 0, number) for number in (1, 2, 3)])
-    old.do(SetVersion(11 if switch == "before" else 10))
+    if switch == "before":
+        old.do(SetVersion(11))
     old.do(c.DefineQueue(QUEUE, c.QueueSettings()))
     assert bool(turns(old)) == (switch != "before")
-    old.do(SetVersion(11 if switch == "after" else 10))
+    if switch == "after":
+        old.do(SetVersion(11))
     enqueue(old, later)
     assert sorted(consume(old)) == sorted(later)
     assert turns(old) == []
@@ -115,8 +115,8 @@ def delete_letters_between_steps(driver: Driver) -> None:
     assert driver.info("default/dead0").ready == 0
 
 
+@pytest.mark.machine_version(11)
 def test_a_batch_is_forgotten_before_the_counts_of_its_dead_letters(driver: Driver) -> None:
-    driver.do(SetVersion(11))
     delete_letters_between_steps(driver)
     assert driver.keys(BATCH) == []
     driver.restart()

@@ -20,7 +20,6 @@ from raftq.queues.commands import (
     Slots,
 )
 from raftq.queues.replies import DONE, GONE, Leased, LeasedRange, QueueReady
-from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver
 
 BODIES = [b"%d" % at for at in range(10)]
@@ -154,7 +153,6 @@ def test_nack_counts_a_failure_and_release_none(driver: Driver) -> None:
 
 @pytest.mark.parametrize("kind", [Nack, ReleaseLater])
 def test_a_message_with_a_delay_returns_later_in_its_position(driver: Driver, kind: type) -> None:
-    driver.do(SetVersion(ReleaseLater.since))
     driver.enqueue(*BODIES[:3])
     driver.settle(driver.lease(2), 0, kind=kind, delay_ms=500)
     assert driver.effects == []

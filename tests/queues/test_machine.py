@@ -15,19 +15,20 @@ def test_an_entry_is_never_applied_twice(driver: Driver) -> None:
     driver.enqueue(b"a")
     driver.restart()
     driver.index -= 1
-    with pytest.raises(InvariantBroken, match="entry 1 after 1"):
+    with pytest.raises(InvariantBroken, match="entry 2 after 2"):
         driver.enqueue(b"a")
 
 
 def test_an_entry_must_be_ended(driver: Driver) -> None:
-    driver.machine.run(Meta(1, 0, 1, 0, 0), DefineQueue(QUEUE, QueueSettings()))
+    driver.machine.run(driver.next_meta(), DefineQueue(QUEUE, QueueSettings()))
     with pytest.raises(InvariantBroken, match="is open"):
-        driver.machine.run(Meta(2, 0, 1, 0, 0), DefineQueue(QUEUE, QueueSettings()))
+        driver.machine.run(driver.next_meta(), DefineQueue(QUEUE, QueueSettings()))
 
 
 def test_an_entry_without_commands_changes_nothing(driver: Driver) -> None:
+    before = dict(driver.txn.values)
     driver.machine.end_entry(Meta(7, 0, 1, 0, 0))
-    assert driver.txn.values == {}
+    assert driver.txn.values == before
 
 
 def test_a_message_freed_twice_ends_the_process(driver: Driver) -> None:

@@ -36,6 +36,8 @@ from tests.queues.conftest import QUEUE, Driver, blob
 
 BODIES = [b"%d" % at * 50 for at in range(100)]
 
+pytestmark = pytest.mark.machine_version(1)
+
 
 @pytest.fixture
 def two(driver: Driver) -> Driver:
@@ -66,7 +68,7 @@ def test_the_version_is_kept_and_never_goes_back(driver: Driver) -> None:
     driver.restart()
     assert driver.machine.version == 2
     for version in (2, 1, 0, -1):
-        assert driver.do(SetVersion(version)) == VersionSet(2, changed=False)
+        assert driver.together(SetVersion(version)) == [VersionSet(2, changed=False)]
 
 
 def test_a_version_that_the_node_does_not_know_stops_it(driver: Driver) -> None:

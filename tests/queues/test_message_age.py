@@ -28,8 +28,7 @@ RETENTION_MS = 3_000
 KINDS = pytest.mark.parametrize("kind", ["plain", "grouped", "fair", "fair and grouped", "partitioned"])
 
 
-def define(driver: Driver, kind: str = "plain", version: int = versions.MESSAGE_AGES, **settings: Any) -> None:
-    driver.do(SetVersion(version))
+def define(driver: Driver, kind: str = "plain", **settings: Any) -> None:
     given = QueueSettings(retention_ms=RETENTION_MS, max_leased_per_group=1 if "grouped" in kind else None, **settings)
     options: dict[str, int | None] = {"fair": 1} if "fair" in kind else {}
     driver.do(DefineQueueWithOptions(QUEUE, given, partitions=2 if kind == "partitioned" else None, options=options))
@@ -115,7 +114,6 @@ def test_a_message_that_is_made_ready_early_ages_from_then(driver: Driver) -> No
 
 
 def test_a_retention_that_is_set_later_counts_from_the_end_of_the_delay(driver: Driver) -> None:
-    driver.do(SetVersion(versions.MESSAGE_AGES))
     driver.enqueue(b"a", delay_ms=10_000)
     wait(driver, 11_000)
     driver.do(DefineQueue(QUEUE, QueueSettings(retention_ms=RETENTION_MS)))
@@ -131,8 +129,9 @@ def test_the_age_of_a_group_does_not_include_the_delay(driver: Driver) -> None:
 
 
 @KINDS
+@pytest.mark.machine_version(versions.MESSAGE_AGES - 1)
 def test_messages_that_an_older_version_stored_follow_the_rule_after_the_upgrade(driver: Driver, kind: str) -> None:
-    define(driver, kind, versions.MESSAGE_AGES - 1)
+    define(driver, kind)
     driver.do(Enqueue(QUEUE, [part(b"reminder", delay_ms=10_000)]))
     wait(driver, 8_000)
     driver.do(Enqueue(QUEUE, [part(b"now")]))
@@ -143,8 +142,9 @@ def test_messages_that_an_older_version_stored_follow_the_rule_after_the_upgrade
     assert driver.bodies(driver.lease()) == [b"reminder"]
 
 
+@pytest.mark.machine_version(versions.MESSAGE_AGES - 1)
 def test_older_versions_still_count_from_the_enqueue(driver: Driver) -> None:
-    define(driver, version=versions.MESSAGE_AGES - 1)
+    define(driver)
     driver.enqueue(b"a", delay_ms=10_000)
     wait(driver, 10_000)
     assert (counts(driver), driver.keys(AGE), driver.keys(DELAY_END)) == ((1, 0, 10_000), [], [])
@@ -152,9 +152,10 @@ def test_older_versions_still_count_from_the_enqueue(driver: Driver) -> None:
     assert counts(driver) == (0, 1, None)
 
 
+@pytest.mark.machine_version(versions.MESSAGE_AGES - 1)
 def test_the_upgrade_indexes_a_bounded_number_of_messages(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftq.queues.waiting_messages.INDEXED_MAX", 3)
-    define(driver, "grouped", versions.MESSAGE_AGES - 1)
+    define(driver, "grouped")
     for delay_ms in (10_000, 0, 0, 0, 0):
         driver.do(Enqueue(QUEUE, [part(b"a", delay_ms=delay_ms)]))
     driver.do(SetVersion(versions.MESSAGE_AGES))

@@ -94,6 +94,7 @@ from raftq.queues.features.topics.topics import SubscriptionRecord, TopicRecord
 from raftq.queues.features.unique_jobs import PREFIXES
 from raftq.queues.records import MessagePosition
 from raftq.queues.replies import Expired, Leased, LeasedRange, Reply
+from raftq.queues.versions import VERSION_MAX
 from raftq.queues.views.view import View
 from raftq.replication import entries
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
@@ -265,7 +266,7 @@ class MachineModel(
     @initialize(
         counts=st.lists(st.integers(1, 9), min_size=1, max_size=4),
         lease_ms=DURATIONS,
-        version=st.sampled_from([1, 2, 3, 6, 7, 8, 9, 10, 10]),
+        version=st.sampled_from([1, 2, 3, 6, 7, 8, 9, 10, VERSION_MAX, VERSION_MAX, VERSION_MAX]),
         settings=st.one_of(st.just(QueueSettings()), SETTINGS),
     )
     def some_are_leased(self, counts: list[int], lease_ms: int, version: int, settings: QueueSettings) -> None:

@@ -29,16 +29,9 @@ from raftq.queues.commands import (
     Transact,
 )
 from raftq.queues.replies import OperationFailure, Refused, Transacted
-from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver, blob
 
 DEAD = "default/dead"
-
-
-@pytest.fixture
-def driver(driver: Driver) -> Driver:
-    driver.do(SetVersion(NackWithReason.since))
-    return driver
 
 
 def fail(driver: Driver, *slots: int, reason: str = "no answer", count: int = 1_000) -> None:

@@ -7,10 +7,9 @@ from typing import Any
 import pytest
 
 from raftq.queues import commands
-from raftq.queues.commands import VERSION_MAX, CheckedSlots, Slots
+from raftq.queues.commands import CheckedSlots, Slots
 from raftq.queues.receipt_checks import check_of
 from raftq.queues.replies import DONE, GONE, Leased, LeasedRange
-from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver
 
 SETTLEMENTS = [kind for kind in commands.COMMANDS if issubclass(kind, commands.Settle)]
@@ -19,7 +18,6 @@ SETTLEMENTS = [kind for kind in commands.COMMANDS if issubclass(kind, commands.S
 @pytest.fixture
 def leased(driver: Driver) -> Leased:
     """A lease of the messages 1 to 3, which are stored in two blocks."""
-    driver.do(SetVersion(VERSION_MAX))
     driver.enqueue(b"a", b"b")
     driver.enqueue(b"c")
     return driver.lease(lease_ms=1_000)

@@ -15,73 +15,68 @@ MINUTE_MS = 60_000
 DAY_MS = 24 * 60 * MINUTE_MS
 
 
-@pytest.fixture
-def newest(driver: Driver) -> Driver:
-    driver.do(SetVersion(10))
-    return driver
-
-
 def enqueue(request_id: str, keep_ms: int = 5 * MINUTE_MS) -> Enqueue:
     return Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"x"))], RequestKey(request_id, keep_ms))
 
 
-def test_the_requests_of_an_entry_share_a_record(newest: Driver) -> None:
-    first, second, again = newest.together(enqueue("a"), enqueue("b"), enqueue("a"))
+def test_the_requests_of_an_entry_share_a_record(driver: Driver) -> None:
+    first, second, again = driver.together(enqueue("a"), enqueue("b"), enqueue("a"))
     assert not first.repeated
     assert again.repeated
-    assert len(newest.keys(keys.REQUEST)) == 1
-    repeated = newest.do(enqueue("b"))
+    assert len(driver.keys(keys.REQUEST)) == 1
+    repeated = driver.do(enqueue("b"))
     assert (repeated.repeated, repeated.queue_numbers) == (True, second.queue_numbers)
-    assert newest.machine.view().queue(QUEUE).ready == 2
+    assert driver.machine.view().queue(QUEUE).ready == 2
 
 
-def test_a_retry_reads_few_other_replies(newest: Driver) -> None:
+def test_a_retry_reads_few_other_replies(driver: Driver) -> None:
     """After the loss of a leader, all clients of an entry repeat their requests at once."""
-    newest.together(*[enqueue(str(at)) for at in range(100)])
-    assert [len(decode_shared(newest.txn.values[key]).replies) for key in newest.keys(keys.REQUEST)] == [32, 32, 32, 4]
-    assert all(reply.repeated for reply in newest.together(*[enqueue(str(at)) for at in range(100)]))
+    driver.together(*[enqueue(str(at)) for at in range(100)])
+    assert [len(decode_shared(driver.txn.values[key]).replies) for key in driver.keys(keys.REQUEST)] == [32, 32, 32, 4]
+    assert all(reply.repeated for reply in driver.together(*[enqueue(str(at)) for at in range(100)]))
 
 
-def test_requests_are_known_after_a_restart(newest: Driver) -> None:
-    newest.together(enqueue("a"), enqueue("long", DAY_MS))
-    newest.machine = Machine(newest.txn)
-    assert newest.do(enqueue("a")).repeated
-    assert newest.do(enqueue("long", DAY_MS)).repeated
+def test_requests_are_known_after_a_restart(driver: Driver) -> None:
+    driver.together(enqueue("a"), enqueue("long", DAY_MS))
+    driver.machine = Machine(driver.txn)
+    assert driver.do(enqueue("a")).repeated
+    assert driver.do(enqueue("long", DAY_MS)).repeated
 
 
 @pytest.mark.parametrize("keeps", [(1, 9), (9, 1), (1, 1), (1, DAY_MS // MINUTE_MS), (DAY_MS // MINUTE_MS, 1)])
 def test_a_request_that_is_repeated_after_its_expiry_takes_effect_and_is_kept_again(
-    newest: Driver, keeps: tuple[int, int]
+    driver: Driver, keeps: tuple[int, int]
 ) -> None:
     before, after = (minutes * MINUTE_MS for minutes in keeps)
-    newest.do(enqueue("other", 10 * MINUTE_MS))
-    newest.do(enqueue("a", before))
-    newest.wall_ms += before - 1
-    assert newest.do(enqueue("a", after)).repeated
-    newest.wall_ms += 1
-    assert not newest.do(enqueue("a", after)).repeated
-    newest.wall_ms += after - 1
-    assert newest.do(enqueue("a")).repeated
+    driver.do(enqueue("other", 10 * MINUTE_MS))
+    driver.do(enqueue("a", before))
+    driver.wall_ms += before - 1
+    assert driver.do(enqueue("a", after)).repeated
+    driver.wall_ms += 1
+    assert not driver.do(enqueue("a", after)).repeated
+    driver.wall_ms += after - 1
+    assert driver.do(enqueue("a")).repeated
 
 
-def test_shared_records_are_removed_once_a_second(newest: Driver) -> None:
-    newest.wall_ms += 1
-    newest.do(enqueue("a", MINUTE_MS))
-    newest.wall_ms += 1
-    newest.do(enqueue("b", MINUTE_MS))
-    due_ms = newest.wall_ms + MINUTE_MS + 998
-    assert newest.machine.next_due()[1] == due_ms
-    newest.wall_ms = due_ms
-    assert newest.do(Expire()).records_removed == 2
-    assert newest.keys(keys.REQUEST) == newest.keys(keys.CLEANUP_TIMER) == []
+def test_shared_records_are_removed_once_a_second(driver: Driver) -> None:
+    driver.wall_ms += 1
+    driver.do(enqueue("a", MINUTE_MS))
+    driver.wall_ms += 1
+    driver.do(enqueue("b", MINUTE_MS))
+    due_ms = driver.wall_ms + MINUTE_MS + 998
+    assert driver.machine.next_due()[1] == due_ms
+    driver.wall_ms = due_ms
+    assert driver.do(Expire()).records_removed == 2
+    assert driver.keys(keys.REQUEST) == driver.keys(keys.CLEANUP_TIMER) == []
 
 
-def test_a_purge_keeps_the_first_replies(newest: Driver) -> None:
-    newest.do(enqueue("a"))
-    newest.do(PurgeQueue(QUEUE))
-    assert newest.do(enqueue("a")).repeated
+def test_a_purge_keeps_the_first_replies(driver: Driver) -> None:
+    driver.do(enqueue("a"))
+    driver.do(PurgeQueue(QUEUE))
+    assert driver.do(enqueue("a")).repeated
 
 
+@pytest.mark.machine_version(1)
 def test_requests_from_before_the_version_are_known(driver: Driver) -> None:
     driver.do(enqueue("a"))
     driver.do(SetVersion(10))

@@ -14,7 +14,6 @@ import pytest
 
 from raftq.queues import message_format, records
 from raftq.queues.commands import (
-    VERSION_MAX,
     Ack,
     AppliedOption,
     Command,
@@ -41,7 +40,6 @@ from raftq.queues.commands import (
 from raftq.queues.features.message_ttl import Expires
 from raftq.queues.features.unique_jobs import PREFIXES
 from raftq.queues.replies import Refused
-from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver, blob
 
 OTHER = "default/other"
@@ -65,7 +63,6 @@ class Scene(Driver):
         self.limit, self.options, self.one_group = KINDS[kind]
 
     def start(self) -> Scene:
-        self.do(SetVersion(VERSION_MAX))
         self.do(DefineQueueWithOptions(OTHER, QueueSettings()))
         settings = QueueSettings(max_leased_per_group=self.limit, dead_letter_queue=OTHER)
         self.do(DefineQueueWithOptions(QUEUE, settings, options=self.options))

@@ -19,6 +19,7 @@ from raftq.queues.blocks import OUTLINE
 from raftq.queues.features.unique_jobs import PREFIXES
 from raftq.queues.replies import Leased, Refused
 from raftq.replication.commands import SetVersion
+from tests import machine_version
 from tests.queues.conftest import QUEUE
 from tests.queues.swarm import limits
 from tests.queues.test_scaling import KINDS, OTHER, STEPS, Scene
@@ -61,14 +62,13 @@ class LargeScene(Scene):
 
     def __init__(self, kind, version=c.VERSION_MAX):
         super().__init__(kind, COUNT)
-        self.txn, self.version = CopyingTxn(), version
+        self.txn = CopyingTxn()
         self.restart()
+        self.index = machine_version.start(self.machine, version, self.lease_ms, self.wall_ms)
         self.start()
 
     def do(self, command):
-        if isinstance(command, SetVersion):
-            command = SetVersion(self.version)
-        elif isinstance(command, c.Enqueue):
+        if isinstance(command, c.Enqueue):
             command = replace(command, parts=[large for part in command.parts for large in self._enlarged(part)])
         return super().do(command)
 

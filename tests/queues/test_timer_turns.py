@@ -45,21 +45,23 @@ BACKLOGS = {
 @pytest.mark.parametrize("backlog", BACKLOGS)
 @pytest.mark.parametrize("other", [[delayed(OTHER, 900)], lease_expires(OTHER, 900)], ids=["delay", "lease"])
 def test_a_backlog_of_timers_delays_another_queue_by_at_most_one_step(driver, backlog, other):
-    driver.together(SetVersion(versions.TIMER_TURNS), *BACKLOGS[backlog])
+    driver.together(*BACKLOGS[backlog])
     driver.wall_ms += driver.info().settings.dedup_window_ms
     driver.together(*other)
     assert steps_until_ready(driver, OTHER) <= 2
 
 
+@pytest.mark.machine_version(versions.TIMER_TURNS - 1)
 def test_earlier_versions_run_timers_strictly_by_time(driver):
-    driver.together(SetVersion(versions.TIMER_TURNS - 1), *BACKLOGS["in bulk"], delayed(OTHER, 900))
+    driver.together(*BACKLOGS["in bulk"], delayed(OTHER, 900))
     assert steps_until_ready(driver, OTHER) == 11
     assert driver.keys(TIMER_BY_QUEUE) == driver.keys(TIMER_TURNS) == []
 
 
+@pytest.mark.machine_version(versions.TIMER_TURNS - 1)
 def test_timers_from_before_an_upgrade_are_listed_in_steps_and_take_turns(driver, monkeypatch):
     monkeypatch.setattr(timer_turns, "SCANNED_MAX", 30)
-    driver.together(SetVersion(versions.TIMER_TURNS - 1), *BACKLOGS["with different times"], delayed(OTHER, 900))
+    driver.together(*BACKLOGS["with different times"], delayed(OTHER, 900))
     driver.do(SetVersion(versions.TIMER_TURNS))
     listed = [len(driver.keys(TIMER_BY_QUEUE))]
     while driver.machine.next_due()[1] == 0:
@@ -82,15 +84,13 @@ def test_timers_from_before_an_upgrade_are_listed_in_steps_and_take_turns(driver
 def test_the_next_step_continues_with_the_queues_that_had_no_turn(driver, monkeypatch, module, limit, value, steps):
     monkeypatch.setattr(module, limit, value)
     queues = [f"default/q{at}" for at in range(8)]
-    driver.together(
-        SetVersion(versions.TIMER_TURNS), *[delayed(queue, 100 + at, 50) for at, queue in enumerate(queues)]
-    )
+    driver.together(*[delayed(queue, 100 + at, 50) for at, queue in enumerate(queues)])
     assert steps_until_ready(driver, *queues) == steps
 
 
 def test_the_delays_of_a_queue_end_in_order_and_leave_no_record(driver):
     delays = [100 + at * 7 % 20 for at in range(20)]
-    driver.together(SetVersion(versions.TIMER_TURNS), delayed(OTHER, 50, 30), *[delayed(QUEUE, ms) for ms in delays])
+    driver.together(delayed(OTHER, 50, 30), *[delayed(QUEUE, ms) for ms in delays])
     driver.wall_ms += 1_000
     ended, more = [], True
     while more:

@@ -15,10 +15,7 @@ from raftq.api.monitoring import activity_log as kept_activity
 from raftq.api.monitoring.activity_log import ACTIONS_MAX, ActivityLog, query_last_pauses
 from raftq.api.route_table import ROUTES
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
-from raftq.queues import versions
-from raftq.queues.commands import CancelMessage
 from raftq.queues.machine import Machine
-from raftq.replication.commands import SetVersion
 from raftq.replication.replica import PeerStatus
 from tests.api.conftest import Client, Serve
 from tests.api.request.test_auth import name_of
@@ -103,7 +100,6 @@ async def test_each_change_of_a_queue_has_its_word_and_its_settings(client: Clie
 
 
 async def test_a_cancel_says_who_and_counts_once(client: Client) -> None:
-    client.replica.apply(SetVersion(CancelMessage.since))
     [leased, waits] = await client.enqueue(1, 2)
     await client.lease()
     with capture_logs() as logs:
@@ -114,7 +110,6 @@ async def test_a_cancel_says_who_and_counts_once(client: Client) -> None:
 
 
 async def test_a_row_of_cancels_names_only_its_first_messages(client: Client) -> None:
-    client.replica.apply(SetVersion(CancelMessage.since))
     ids = await client.enqueue(*range(7))
     for message in ids:
         await client("POST", f"/v1/queues/jobs/messages/{message}/cancel", {})
@@ -122,7 +117,6 @@ async def test_a_row_of_cancels_names_only_its_first_messages(client: Client) ->
 
 
 async def test_topics_schedules_tokens_and_nodes_have_their_words(client: Client) -> None:
-    client.replica.apply(SetVersion(versions.READ_SCOPE))
     every = {"queue": "jobs", "interval_seconds": 5, "message": {"body": 1}}
     await client("PUT", "/v1/topics/news")
     await client("PUT", "/v1/topics/news/subscriptions/jobs", {"filter": {"a": [1]}})

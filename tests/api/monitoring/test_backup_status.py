@@ -7,7 +7,7 @@ import pytest
 from raftq.api.monitoring.causes import backup_rules
 from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES
-from raftq.queues.commands import VERSION_MAX, ExpectNightlyBackups, RecordBackup
+from raftq.queues.commands import ExpectNightlyBackups, RecordBackup
 from raftq.replication.commands import Incarnate, SetVersion
 from tests.api.request.test_auth import ask
 from tests.api.token_helpers import bearer, guarded
@@ -15,13 +15,6 @@ from tests.api.token_helpers import bearer, guarded
 PATH = "/v1/cluster/backups"
 HOUR = 3600
 VOTERS = ["n1", "n2", "n3"]
-
-
-@pytest.fixture
-async def client(serve):
-    client = await serve()
-    client.replica.apply(SetVersion(VERSION_MAX))
-    return client
 
 
 def missed(replica, voters=VOTERS):
@@ -68,9 +61,9 @@ async def test_a_new_node_and_a_restored_cluster_get_a_night_after_their_deploym
     assert missed(replica) == []
 
 
+@pytest.mark.machine_version(15)
 async def test_the_scope_and_the_records_wait_for_the_upgrade_of_all_nodes(serve):
     client = await guarded(serve)
-    client.replica.apply(SetVersion(15))
     admin = bearer(client, "admin:*", namespace="*")
     token = {"name": "b", "namespace": "*", "grants": [{"scope": "backup", "names": "*"}]}
     assert not (await client("GET", PATH, headers=admin)).json["supported"]

@@ -14,9 +14,8 @@ from raftq.api.monitoring.causes import cause_finder, queue_rules
 from raftq.api.monitoring.causes.cause_types import Finding
 from raftq.api.state import consumer_records
 from raftq.api.state.consumer_records import ConsumerTracker, usual_wait
-from raftq.queues.commands import VERSION_MAX, DefineQueueWithOptions, QueueSettings
+from raftq.queues.commands import DefineQueueWithOptions, QueueSettings
 from raftq.queues.views.view import Delivery
-from raftq.replication.commands import SetVersion
 from raftq.replication.replica import OutcomeUnknown
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer, guarded
@@ -142,7 +141,6 @@ async def test_a_paused_queue_with_messages_says_so(client: Client) -> None:
 
 
 async def test_a_muted_cause_is_not_listed(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client.enqueue("a")
     await client("POST", "/v1/queues/jobs/pause", {})
     reply = await client("PUT", "/v1/queues/jobs/muted", {"types": ["paused"]})
@@ -155,7 +153,6 @@ async def test_a_muted_cause_is_not_listed(client: Client) -> None:
 
 
 async def test_a_type_that_is_muted_for_a_partitioned_queue_is_muted_for_each_partition(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"partitions": 2})
     await client.enqueue("a")
     await client("POST", "/v1/queues/jobs/pause", {})
@@ -179,7 +176,6 @@ async def test_the_next_of_many_delayed_messages_is_found(client: Client) -> Non
 
 
 async def test_a_queue_at_its_rate_limit_says_so_while_messages_wait(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client.enqueue("a", "b")
     options = {"rate": 1, "rate_ms": 1_500}
     client.replica.apply(DefineQueueWithOptions("default/jobs", QueueSettings(), options=options))
@@ -205,7 +201,6 @@ async def test_a_queue_at_its_rate_limit_says_so_while_messages_wait(client: Cli
 
 
 async def test_a_queue_at_max_leased_says_so_instead_of_lacking_workers(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased": 1})
     await client.enqueue("a", "b")
     await client.lease(lease_seconds=3600)
@@ -218,7 +213,6 @@ async def test_a_queue_at_max_leased_says_so_instead_of_lacking_workers(client: 
 
 
 async def test_a_partition_that_waits_for_the_leases_of_another_does_not_lack_workers(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": 2})
     await client.enqueue("a")
     await client.enqueue("b")
@@ -227,7 +221,6 @@ async def test_a_partition_that_waits_for_the_leases_of_another_does_not_lack_wo
 
 
 async def test_a_partition_lacks_workers_after_another_has_left_room_under_max_leased(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": 2})
     await client.enqueue("a")
     await client.enqueue("b")
@@ -239,7 +232,6 @@ async def test_a_partition_lacks_workers_after_another_has_left_room_under_max_l
 
 
 async def test_a_queue_whose_groups_are_at_their_rate_limit_says_so(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     settings = QueueSettings(max_leased_per_group=9)
     options = {"group_rate": 2, "rate_ms": 60_000}
     client.replica.apply(DefineQueueWithOptions("default/jobs", settings, options=options))
@@ -257,7 +249,6 @@ async def test_a_full_queue_says_so(client: Client) -> None:
 
 
 async def test_a_message_that_fails_again_and_again_deserves_a_look(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     [message] = await client.enqueue("a")
     for _ in range(10):
         assert await types(client) == []
@@ -269,7 +260,6 @@ async def test_a_message_that_fails_again_and_again_deserves_a_look(client: Clie
 
 
 async def test_a_queue_says_that_its_messages_wait_for_one_that_has_failed(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased_per_group": 1})
     for at in range(3):
         await client("POST", "/v1/queues/jobs/messages", {"body": at, "group": "ada"})
@@ -320,7 +310,6 @@ async def test_group_keys_and_ids_need_the_scope_read(serve: Serve) -> None:
 
 
 async def test_a_worker_that_hangs_is_silent_until_it_extends(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client.enqueue(*range(5))
     headers = {"Raftq-Worker": "worker-3"}
     leased = await client("POST", "/v1/queues/jobs/lease", {"max": 5, "lease_seconds": 600}, headers=headers)
@@ -338,7 +327,6 @@ async def test_a_worker_that_hangs_is_silent_until_it_extends(client: Client) ->
 
 async def test_a_worker_that_is_alive_and_takes_much_longer_than_others_is_named(client: Client) -> None:
     """The worker's handler may hang while its client library keeps extending the lease."""
-    client.replica.apply(SetVersion(VERSION_MAX))
     for _ in range(3):
         await client.enqueue("short")
         await client("POST", "/v1/queues/jobs/ack", {"receipts": [(await client.lease())[0]["receipt"]]})
@@ -370,7 +358,6 @@ async def test_a_worker_that_is_alive_and_takes_much_longer_than_others_is_named
 
 
 async def test_a_worker_that_hangs_in_the_first_minute_of_a_queue_is_named(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     history = client.node.api.shared.history
     await history.sample_queues()
     await client.enqueue(*range(20))
@@ -389,7 +376,6 @@ async def test_a_worker_that_hangs_in_the_first_minute_of_a_queue_is_named(clien
 
 
 async def test_a_queue_names_the_group_that_waits_its_message_and_worker(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased_per_group": 1})
     await client("POST", "/v1/queues/jobs/messages", {"messages": [{"body": 1, "group": "ada"}] * 3})
     await client("POST", "/v1/queues/jobs/lease", {}, headers={"Raftq-Worker": "worker-3"})
@@ -399,7 +385,6 @@ async def test_a_queue_names_the_group_that_waits_its_message_and_worker(client:
 
 
 async def test_a_job_of_an_hour_that_extends_its_lease_is_no_cause(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased_per_group": 1})
     for at in range(3):
         await client("POST", "/v1/queues/jobs/messages", {"body": at, "group": "ada"})
@@ -412,7 +397,6 @@ async def test_a_job_of_an_hour_that_extends_its_lease_is_no_cause(client: Clien
 
 
 async def test_a_silent_worker_blocks_the_group_of_its_message(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased_per_group": 1})
     for at in range(3):
         await client("POST", "/v1/queues/jobs/messages", {"body": at, "group": "customer-4711"})
@@ -438,7 +422,6 @@ async def test_consumers_may_have_asked_a_node_that_does_not_answer(
     serve: Serve, away_seconds: float | None, found: list[str]
 ) -> None:
     leader, other = await serve(), await serve()
-    leader.replica.apply(SetVersion(VERSION_MAX))
     await leader.enqueue("a")
     await leader.enqueue("b", queue="exports")
     await leader.lease("exports", lease_seconds=800)
@@ -500,7 +483,6 @@ def test_the_queue_that_was_asked_least_recently_is_forgotten(monkeypatch: pytes
 async def test_a_long_job_may_hang_only_if_its_progress_stands_still(
     client: Client, settings: dict[str, int], kind: str
 ) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", settings)
     await client("POST", "/v1/queues/jobs/messages", {"messages": [{"body": 1, "group": "a"}] * 2})
     [message] = (await client("POST", "/v1/queues/jobs/lease", {"lease_seconds": 200})).json["messages"]
@@ -524,7 +506,6 @@ async def test_more_workers_are_not_advised_for_a_full_queue_at_its_limit(client
         [text] = [cause["help"] for cause in (await client("GET", CAUSES)).json["causes"] if cause["type"] == "full"]
         return str(text)
 
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_messages": 3, limit: 1})
     await client("POST", "/v1/queues/jobs/messages", {"messages": [{"body": 1, "group": "a"}] * 3})
     assert f"That helps only up to the queue's `{limit}`." in await advice()
@@ -549,7 +530,6 @@ async def test_a_message_that_was_acked_at_last_is_not_reported_as_failing(clien
 
 
 async def test_a_rate_limited_group_is_found_among_many_running_groups(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     settings, options = QueueSettings(max_leased_per_group=9), {"group_rate": 1, "rate_ms": 60_000}
     client.replica.apply(DefineQueueWithOptions("default/jobs", settings, options=options))
     groups = [*map(str, range(60)), "zoe", "zoe"]

@@ -8,8 +8,6 @@ import pytest
 
 from raftq.api.monitoring import failure_reasons
 from raftq.api.monitoring.failure_reasons import normalize
-from raftq.queues.commands import NackWithReason
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer, guarded
 
@@ -18,7 +16,6 @@ JOBS = "/v1/queues/jobs"
 
 @pytest.fixture
 async def client(client: Client) -> Client:
-    client.replica.apply(SetVersion(NackWithReason.since))
     await client("PUT", JOBS, {"dead_letter_queue": "dead", "max_failures": 1})
     return client
 

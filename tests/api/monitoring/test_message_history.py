@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from raftq.queues import message_format, versions
-from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer, guarded
@@ -17,9 +16,7 @@ JOBS, DEAD = "/v1/queues/jobs", "/v1/queues/dead"
 
 @pytest.fixture
 async def client(serve: Serve) -> Client:
-    client = await guarded(serve)
-    client.replica.apply(SetVersion(versions.MESSAGE_HISTORY))
-    return client
+    return await guarded(serve)
 
 
 class Someone:
@@ -133,6 +130,7 @@ async def test_an_unknown_message_has_no_history(client: Client) -> None:
         assert reply.status == 404, reply
 
 
+@pytest.mark.machine_version(versions.MESSAGE_HISTORY - 1)
 async def test_messages_name_no_sender_until_every_node_knows_message_history(serve: Serve) -> None:
     """Older nodes would drop the sender's name when they move a message."""
     client = await guarded(serve)
@@ -161,7 +159,6 @@ async def test_a_signed_message_is_leased_like_any_other(client: Client, body: s
 
 
 async def test_holds_and_next_steps_name_only_what_the_token_may_see(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     ops = Someone(client)
     await ops("PUT", JOBS, {"max_leased_per_group": 1})
     await ops("PUT", "/v1/batches/import", {})
@@ -185,7 +182,6 @@ async def test_the_leased_messages_of_one_worker_can_be_listed(client: Client) -
 
 
 async def test_the_holds_in_a_dead_letter_queue_need_a_scope_on_that_queue(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     ops = Someone(client)
     await ops("PUT", JOBS, {"dead_letter_queue": "dead", "result_seconds": 60})
     [sent] = (await ops("POST", f"{JOBS}/messages", {"body": 1}))["messages"]

@@ -16,9 +16,9 @@ from raftq.api.monitoring import metric_families, metrics
 from raftq.api.state import oldest_message
 from raftq.node.metrics import METRICS
 from raftq.queues import commands
-from raftq.queues.commands import VERSION_MAX, Enqueue, EnqueuePart
+from raftq.queues.commands import Enqueue, EnqueuePart
 from raftq.queues.message_format import pack, pack_message
-from raftq.replication.commands import SetVersion, Void
+from raftq.replication.commands import Void
 from raftq.replication.replica import NotLeader, PeerStatus
 from tests.api.conftest import Client, Reply, Serve
 from tests.api.routes.messages.test_leases import until
@@ -94,9 +94,9 @@ async def test_requests_raft_and_the_metrics_of_the_node(client: Client) -> None
     assert value(found, "raftq_requests_in_flight") == 1
     assert value(found, "raftq_role", node="n1", role="leader") == 1
     assert value(found, "raftq_raft_term") == 3
-    assert value(found, "raftq_raft_applied_index") == 1
+    assert value(found, "raftq_raft_applied_index") == 2
     assert value(found, "raftq_raft_log_bytes") == 100
-    assert value(found, "raftq_raft_peer_lag_entries", peer="n2") == 1
+    assert value(found, "raftq_raft_peer_lag_entries", peer="n2") == 2
     assert value(found, "raftq_raft_peer_lag_seconds_count", peer="n2") == 1
     assert value(found, "raftq_raft_peer_lag_seconds_bucket", peer="n2", le="0.001") == 0
     assert value(found, "raftq_raft_peer_reachable", peer="n2") == 0
@@ -286,7 +286,6 @@ async def test_alerts_use_existing_metrics(client: Client, rule: dict[str, Any])
     """Each alert uses metrics that its job scrapes."""
     client.replica.members = [standby()]
     await client.enqueue("a")
-    client.replica.apply(SetVersion(VERSION_MAX))
     client.replica.apply(Void(1, "topic default/news", "KeyError", ""))
     named = re.findall(r'(raftq_\w+){job="([\w-]+)"', rule["expr"])
     assert len(named) == len(re.findall(r"raftq_\w+", rule["expr"]))

@@ -7,16 +7,9 @@ from typing import Any
 import pytest
 
 from raftq.api.monitoring import workers
-from raftq.replication.commands import SetVersion
 from raftq.replication.replica import PeerStatus
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer, guarded
-
-
-@pytest.fixture
-def eight(client: Client) -> Client:
-    client.replica.apply(SetVersion(8))
-    return client
 
 
 async def take(client: Client, queue: str, worker: str, **fields: Any) -> None:
@@ -34,16 +27,16 @@ async def names(client: Client, **options: Any) -> list[tuple[str, str]]:
     return [(one["worker"], one["queue"]) for one in (await listed(client, **options))["consumers"]]
 
 
-async def test_the_workers_of_all_queues_are_listed_with_what_they_hold(eight: Client) -> None:
-    await eight.enqueue(1, 2, 3, queue="mail")
-    await eight.enqueue(1, queue="images")
-    begun_ms = eight.replica.clock_ms
-    await take(eight, "mail", "w1", max=2)
-    eight.replica.clock_ms += 1_000
-    await take(eight, "mail", "w1")
-    await take(eight, "images", "w2")
-    await take(eight, "images", "w3")
-    found = await listed(eight)
+async def test_the_workers_of_all_queues_are_listed_with_what_they_hold(client: Client) -> None:
+    await client.enqueue(1, 2, 3, queue="mail")
+    await client.enqueue(1, queue="images")
+    begun_ms = client.replica.clock_ms
+    await take(client, "mail", "w1", max=2)
+    client.replica.clock_ms += 1_000
+    await take(client, "mail", "w1")
+    await take(client, "images", "w2")
+    await take(client, "images", "w3")
+    found = await listed(client)
     assert [(one["worker"], one["queue"], one["holds"], one["holds_since_ms"]) for one in found["consumers"]] == [
         ("w1", "mail", 3, begun_ms),
         ("w2", "images", 1, begun_ms + 1_000),
@@ -52,29 +45,28 @@ async def test_the_workers_of_all_queues_are_listed_with_what_they_hold(eight: C
     assert found["complete"]
 
 
-async def test_silent_workers_come_first(eight: Client) -> None:
-    await eight.enqueue(1, queue="mail")
-    await eight.enqueue(1, queue="slow")
-    await eight.enqueue(1, queue="fresh")
-    await take(eight, "slow", "careful", lease_seconds=3600)  # this worker extends its lease only after 20 minutes
-    await take(eight, "mail", "hung", lease_seconds=700)
-    eight.replica.clock_ms += 400_000
-    await take(eight, "fresh", "busy")
-    found = (await listed(eight))["consumers"]
+async def test_silent_workers_come_first(client: Client) -> None:
+    await client.enqueue(1, queue="mail")
+    await client.enqueue(1, queue="slow")
+    await client.enqueue(1, queue="fresh")
+    await take(client, "slow", "careful", lease_seconds=3600)  # this worker extends its lease only after 20 minutes
+    await take(client, "mail", "hung", lease_seconds=700)
+    client.replica.clock_ms += 400_000
+    await take(client, "fresh", "busy")
+    found = (await listed(client))["consumers"]
     assert [(one["worker"], one["silent"]) for one in found] == [("hung", True), ("careful", False), ("busy", False)]
 
 
-async def test_a_worker_that_still_asks_for_messages_is_not_silent(eight: Client) -> None:
-    await eight.enqueue(1, queue="mail")
-    await take(eight, "mail", "w1", lease_seconds=700)
-    eight.replica.clock_ms += 400_000
-    await take(eight, "mail", "w1")
-    assert [one["silent"] for one in (await listed(eight))["consumers"]] == [False]
+async def test_a_worker_that_still_asks_for_messages_is_not_silent(client: Client) -> None:
+    await client.enqueue(1, queue="mail")
+    await take(client, "mail", "w1", lease_seconds=700)
+    client.replica.clock_ms += 400_000
+    await take(client, "mail", "w1")
+    assert [one["silent"] for one in (await listed(client))["consumers"]] == [False]
 
 
 async def test_workers_of_all_nodes_are_joined(serve: Serve) -> None:
     follower, leader = await serve(), await serve()
-    leader.replica.apply(SetVersion(8))
     follower.node.follow(leader.node.url, leader.node)
     follower.replica.members.append(PeerStatus("n2", leader.node.url, "y:1", "leader", True, True, 0, 0, "0"))
     await leader.enqueue("a", "b")
@@ -85,18 +77,17 @@ async def test_workers_of_all_nodes_are_joined(serve: Serve) -> None:
         assert [(one["worker"], one["leased"], one["holds"]) for one in found["consumers"]] == [("w1", 2, 2)]
 
 
-async def test_a_worker_is_not_called_silent_while_a_node_does_not_answer(eight: Client) -> None:
-    await eight.enqueue(1, queue="mail")
-    await take(eight, "mail", "w1", lease_seconds=700)
-    eight.replica.clock_ms += 400_000
-    eight.replica.members.append(PeerStatus("n2", "http://y:1", "y:1", "follower", True, False, 0, 0, "0"))
-    found = await listed(eight)
+async def test_a_worker_is_not_called_silent_while_a_node_does_not_answer(client: Client) -> None:
+    await client.enqueue(1, queue="mail")
+    await take(client, "mail", "w1", lease_seconds=700)
+    client.replica.clock_ms += 400_000
+    client.replica.members.append(PeerStatus("n2", "http://y:1", "y:1", "follower", True, False, 0, 0, "0"))
+    found = await listed(client)
     assert ([one["silent"] for one in found["consumers"]], found["silent_nodes"]) == ([False], ["n2"])
 
 
 async def test_a_token_sees_the_workers_of_its_queues_only(serve: Serve) -> None:
     client = await guarded(serve)
-    client.replica.apply(SetVersion(8))
     everything = bearer(client, "produce:*", "consume:*", "admin:*")
     other = bearer(client, "produce:*", "consume:*", "admin:*", namespace="team")
     for queue, headers in (("mail.in", everything), ("secret", everything), ("mail.out", other)):
@@ -107,29 +98,29 @@ async def test_a_token_sees_the_workers_of_its_queues_only(serve: Serve) -> None
     assert await names(client, headers=bearer(client, "read:*", namespace="team")) == [("w1", "mail.out")]
 
 
-async def test_the_workers_of_partitions_are_those_of_their_queue(eight: Client) -> None:
-    await eight("PUT", "/v1/queues/whole", {"partitions": 2})
-    await eight(
+async def test_the_workers_of_partitions_are_those_of_their_queue(client: Client) -> None:
+    await client("PUT", "/v1/queues/whole", {"partitions": 2})
+    await client(
         "POST", "/v1/queues/whole/messages", {"messages": [{"body": 1, "group": "a"}, {"body": 2, "group": "b"}]}
     )
-    await take(eight, "whole", "w1", max=10)
-    [found] = (await listed(eight))["consumers"]
+    await take(client, "whole", "w1", max=10)
+    [found] = (await listed(client))["consumers"]
     assert (found["queue"], found["worker"]) == ("whole", "w1")
     assert found["holds"] == found["leased"] > 0
 
 
-async def test_the_workers_of_a_deleted_queue_are_not_listed(eight: Client) -> None:
-    await eight.enqueue(1)
-    await take(eight, "jobs", "w1")
-    await eight("DELETE", "/v1/queues/jobs")
-    assert await names(eight) == []
+async def test_the_workers_of_a_deleted_queue_are_not_listed(client: Client) -> None:
+    await client.enqueue(1)
+    await take(client, "jobs", "w1")
+    await client("DELETE", "/v1/queues/jobs")
+    assert await names(client) == []
 
 
-async def test_a_list_that_was_cut_says_so(eight: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    await eight.enqueue(*range(4))
+async def test_a_list_that_was_cut_says_so(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    await client.enqueue(*range(4))
     for worker in ("w1", "w2", "w3"):
-        await take(eight, "jobs", worker)
-        eight.replica.clock_ms += 1_000
+        await take(client, "jobs", worker)
+        client.replica.clock_ms += 1_000
     monkeypatch.setattr(workers, "_WORKERS_MAX", 2)
-    found = await listed(eight)
+    found = await listed(client)
     assert ([one["worker"] for one in found["consumers"]], found["complete"]) == (["w1", "w2"], False)

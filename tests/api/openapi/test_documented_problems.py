@@ -7,8 +7,6 @@ import re
 import pytest
 
 from raftq.api.route_table import ROUTES
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client
 
 #: Deletions come last, so that the other routes find the queue.
@@ -17,7 +15,6 @@ QUEUE_ROUTES = sorted((route for route in ROUTES if "{queue}" in route.pattern),
 
 @pytest.mark.parametrize("queue", ["plain", "split", "split.0", "missing"])
 async def test_each_route_of_a_queue_responds_as_documented(client: Client, queue: str) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     assert (await client("PUT", "/v1/queues/split", {"partitions": 2})).status == 201
     await client("PUT", "/v1/topics/news", {})
     [message_id] = await client.enqueue("hello", queue="plain")

@@ -15,8 +15,6 @@ from raftq.api.http import token_format
 from raftq.api.request import audit
 from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES
-from raftq.queues import commands
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 from tests.api.request.test_auth import BODIES, ask, name_of, open_stream
 from tests.api.streams.test_stream_handler import put
@@ -88,7 +86,6 @@ async def test_the_line_of_a_new_token_has_its_rights_but_not_its_secret(client:
 )
 async def test_a_line_has_the_old_and_the_new_value_of_each_changed_setting(serve, lines, path, old, new, rest):
     client = await serve()
-    client.replica.apply(SetVersion(commands.VERSION_MAX))
     for settings in old, new, new:
         assert (await client("PUT", path, settings | rest)).status < 300
     _, changed, unchanged = told(lines)
@@ -98,7 +95,6 @@ async def test_a_line_has_the_old_and_the_new_value_of_each_changed_setting(serv
 
 async def test_a_changed_value_cannot_put_a_secret_or_a_line_break_into_the_log(serve: Serve, lines: Lines) -> None:
     client, token = await serve(), token_format.new()
-    client.replica.apply(SetVersion(commands.VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased_per_group": 1})
     await client("POST", "/v1/queues/jobs/pause", {"group": f"{token_format.text(token)}\u2028x"})
     assert told(lines)[-1]["changes"] == {"group": f"rq_{token.id}_***\\u2028x"}

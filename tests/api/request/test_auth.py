@@ -14,7 +14,6 @@ from raftq.api.request import open_websockets
 from raftq.api.request.routing import Permission, Route
 from raftq.api.route_table import ROUTES
 from raftq.queues import commands
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Reply, Serve
 from tests.api.routes.messages.test_leases import until
 from tests.api.streams.test_stream_handler import Sent, put, settle, take
@@ -158,7 +157,6 @@ async def test_each_route_refuses_a_request_without_a_valid_token(client: Client
 async def test_each_route_refuses_a_token_without_the_right_grant(client: Client, route: Route) -> None:
     if route.needs is Permission.NOTHING:
         return
-    client.replica.apply(SetVersion(commands.VERSION_MAX))
     grants, namespace = ENOUGH[route.needs]
     lacking = [bearer(client, *lacks, namespace=of) for lacks, of in LACKING.get(route.needs, [])]
     lacking.append(bearer(client, *ALL) | {"Raftq-Namespace": "other"})
@@ -184,7 +182,6 @@ async def test_each_route_refuses_a_token_without_the_right_grant(client: Client
 
 @each_route
 async def test_each_route_accepts_a_token_with_just_the_right_grant(client: Client, route: Route) -> None:
-    client.replica.apply(SetVersion(commands.VERSION_MAX))
     grants, namespace = ENOUGH.get(route.needs, ((), ""))
     grants += tuple(BESIDE.get(name_of(route), ()))
     tokens = [{}] if route.needs is Permission.NOTHING else [bearer(client, *grants, namespace=namespace)]
@@ -303,7 +300,6 @@ async def test_the_target_of_a_redrive_needs_produce_on_it(client: Client) -> No
 
 async def test_a_move_needs_admin_on_both_queues_and_produce_on_the_target(client: Client) -> None:
     client.replica.apply(commands.DefineQueue("default/jobs", commands.QueueSettings()))
-    client.replica.apply(SetVersion(commands.MoveMessages.since))
     needed = {"admin:jobs", "admin:new", "produce:new"}
     for lacking in [*sorted(needed), ""]:
         headers = bearer(client, *sorted(needed - {lacking}))
@@ -643,7 +639,7 @@ async def test_without_tokens_requests_from_pages_of_other_origins_are_refused(s
     for path in ("/v1/stream", "/v1/events"):
         with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
             await client.session.ws_connect(client.node.url + path, origin=origin)
-    assert client.replica.index == 0
+    assert client.replica.applied == []
 
 
 async def test_without_tokens_pages_of_other_sites_cannot_load_images(serve: Serve) -> None:
@@ -679,4 +675,4 @@ async def test_the_documentation_page_of_a_follower_works(serve: Serve) -> None:
     assert (await follower("POST", "/q/jobs", data=b"x", headers=page)).status == 201
     foreign = page | {"Origin": leader.node.url}
     assert (await follower("POST", "/q/jobs", data=b"x", headers=foreign)).status == 403
-    assert leader.replica.index == 2
+    assert len(leader.replica.applied) == 2

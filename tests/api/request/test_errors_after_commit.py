@@ -7,8 +7,8 @@ from typing import Any, NoReturn
 import pytest
 
 from raftq.api.route_table import ROUTES
-from raftq.queues.commands import VERSION_MAX, SaveReplayState
-from raftq.replication.commands import SetVersion, Void
+from raftq.queues.commands import SaveReplayState
+from raftq.replication.commands import Void
 from raftq.replication.replica import NotLeader, Overloaded, ReplicaError, Stopping
 from tests.api.archive.conftest import Cluster, cluster  # noqa: F401 - a fixture
 from tests.api.conftest import Client
@@ -129,7 +129,6 @@ def test_all_routes_that_commit_commands_are_tested() -> None:
 async def test_an_error_after_a_commit_never_says_that_nothing_was_applied(
     client: Client, monkeypatch: pytest.MonkeyPatch, route: str, error: ReplicaError
 ) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     values = {"{queue}": "jobs", "{topic}": "jobs", "{schedule}": "jobs", "{batch}": "jobs"}
     if route != f"PUT {QUEUE}":
         [_, values["{id}"]] = await client.enqueue(1, 2)

@@ -21,7 +21,6 @@ PROXY = {"Raftq-Forward": "proxy"}
 
 @pytest.fixture
 async def leader(client: Client) -> Client:
-    client.replica.apply(SetVersion(commands.VERSION_MAX))
     assert (await client("PUT", JOBS, {"result_seconds": 60})).status == 201
     return client
 
@@ -62,6 +61,7 @@ async def test_an_empty_follower_keeps_the_reason_of_a_nack(leader: Client, foll
     assert leader.replica.applied[-1].reason == "timeout"
 
 
+@pytest.mark.machine_version(1)
 async def test_a_stream_that_was_opened_before_an_upgrade_keeps_results(client: Client, follower: Client) -> None:
     lag = Lag(follower.node, client.node)
     async with follower.session.ws_connect(f"{follower.node.url}/v1/stream") as socket:

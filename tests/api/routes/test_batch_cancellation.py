@@ -8,8 +8,7 @@ import pytest
 
 from raftq.api.route_table import ROUTES
 from raftq.api.routes import batch_cancellation
-from raftq.queues.commands import VERSION_MAX, CancelBatch
-from raftq.replication.commands import SetVersion
+from raftq.queues.commands import CancelBatch
 from tests.api.conftest import Client, Serve
 from tests.api.monitoring.causes.test_batch_rules import causes
 from tests.api.routes.test_quarantines import LIFT, quarantine
@@ -17,12 +16,6 @@ from tests.api.token_helpers import ALL, bearer, guarded
 
 BATCH = "/v1/batches/import-7"
 JOBS = "/v1/queues/jobs"
-
-
-@pytest.fixture
-def client(client: Client) -> Client:
-    client.replica.apply(SetVersion(VERSION_MAX))
-    return client
 
 
 @pytest.fixture
@@ -132,9 +125,9 @@ async def test_a_bad_request_cancels_nothing(client: Client) -> None:
     assert (await client("GET", BATCH)).json["cancelled_by"] is None
 
 
+@pytest.mark.machine_version(CancelBatch.since - 1)
 async def test_an_older_cluster_refuses_the_cancellation_and_the_scope(serve: Serve) -> None:
     client = await serve()
-    client.replica.apply(SetVersion(CancelBatch.since - 1))
     await fill(client, 1)
     token = {"name": "web", "grants": [{"scope": "read", "names": "*"}, {"scope": "cancel", "names": "*"}]}
     for path, body, subject in ((f"{BATCH}/cancel", {}, "of batches"), ("/v1/tokens", token, "scope cancel")):
@@ -150,7 +143,6 @@ async def test_an_older_cluster_refuses_the_cancellation_and_the_scope(serve: Se
 )
 async def test_who_may_cancel(serve: Serve, scope: str, message_status: int, batch_status: int) -> None:
     client = await guarded(serve)
-    client.replica.apply(SetVersion(VERSION_MAX))
     first, _ = await fill(client, 2, headers=bearer(client, *ALL))
     for path, granted, status in (
         (f"{JOBS}/messages/{first}", "jobs", message_status),
@@ -164,7 +156,6 @@ async def test_who_may_cancel(serve: Serve, scope: str, message_status: int, bat
 
 async def test_the_scope_cancel_permits_no_other_route(serve: Serve) -> None:
     client = await guarded(serve)
-    client.replica.apply(SetVersion(VERSION_MAX))
     headers = bearer(client, "cancel:*", namespace="*")
     for route in ROUTES:
         if route.needs.name not in ("NOTHING", "TOKEN", "HEALTH", "EACH", "CANCEL_MESSAGE", "CANCEL_BATCH"):

@@ -5,20 +5,12 @@ from typing import Any
 
 import pytest
 
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from raftq.replication.replica import DiskReserve
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import guarded, header, made
 
 BATCH = "/v1/batches/import"
 JOBS = "/v1/queues/jobs"
-
-
-@pytest.fixture
-def client(client: Client) -> Client:
-    client.replica.apply(SetVersion(VERSION_MAX))
-    return client
 
 
 async def create(client: Client, **fields: Any) -> Any:
@@ -211,7 +203,6 @@ async def test_expired_results_are_not_shown_as_none(client: Client) -> None:
 
 async def test_to_create_a_batch_needs_produce_for_its_name_and_for_what_follows(serve: Serve) -> None:
     client = await guarded(serve)
-    client.replica.apply(SetVersion(VERSION_MAX))
     token = header(made(client, "produce:import"))
     reply = await client("PUT", BATCH, {"then": [{"queue": "publish", "body": 7}]}, headers=token)
     assert (reply.status, "publish" in reply.json["detail"]) == (403, True)

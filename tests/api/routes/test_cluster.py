@@ -53,12 +53,12 @@ async def test_a_node_is_added_as_a_learner_and_removed(client: Client) -> None:
     reply = await client("POST", NODES, N4 | {"replaces": "n2"})
     assert (reply.status, reply.json) == (
         202,
-        {"index": 1, "node": {**N4, "role": "learner", "voter": False, "replaces": "n2"}},
+        {"index": 2, "node": {**N4, "role": "learner", "voter": False, "replaces": "n2"}},
     )
     [_, added] = (await client("GET", "/v1/cluster")).json["nodes"]
     assert (added["id"], added["role"], added["voter"], added["peer_address"]) == ("n4", "learner", False, "h:1")
     reply = await client("DELETE", f"{NODES}/n4")
-    assert (reply.status, reply.json) == (200, {"index": 2})
+    assert (reply.status, reply.json) == (200, {"index": 3})
     assert client.replica.asked == [("add", "n4", "h:1", "n2"), ("remove", "n4")]
     reply = await client("DELETE", f"{NODES}/n4")
     assert (reply.status, reply.json["type"].rpartition("/")[2]) == (404, "unknown-node")
@@ -144,9 +144,9 @@ async def test_a_backup_is_streamed_by_any_node(client: Client, monkeypatch: pyt
     client.node.follow(None)
     for _ in range(2):  # the connection can be reused afterwards
         reply = await client("GET", "/v1/cluster/snapshot")
-        assert (reply.status, reply.headers["Raftq-Index"], reply.headers["Content-Length"]) == (200, "1", "1234567")
+        assert (reply.status, reply.headers["Raftq-Index"], reply.headers["Content-Length"]) == (200, "2", "1234567")
         assert reply.headers["Content-Type"] == "application/octet-stream"
-        assert reply.headers["Content-Disposition"] == 'attachment; filename="c1-1.snapshot"'
+        assert reply.headers["Content-Disposition"] == 'attachment; filename="c1-2.snapshot"'
         assert reply.data == client.node.backup_body
         assert client.node.backups == 0
 
@@ -176,7 +176,7 @@ async def test_an_incomplete_backup_breaks_the_connection(client: Client) -> Non
 
 async def test_digest(client: Client) -> None:
     reply = await client("GET", "/v1/cluster/digest")
-    assert reply.json == {"index": 0, "nodes": {"n1": "abc", "n2": None}}
+    assert reply.json == {"index": 1, "nodes": {"n1": "abc", "n2": None}}
 
 
 async def test_a_node_that_still_copies_the_data_is_not_ready(client: Client) -> None:

@@ -7,18 +7,10 @@ from typing import Any
 import pytest
 
 from raftq.queues.commands import PauseGroup
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer
 
 QUEUE = "/v1/queues/jobs"
-
-
-@pytest.fixture
-async def client(serve: Serve) -> Client:
-    client = await serve()
-    client.replica.apply(SetVersion(PauseGroup.since))
-    return client
 
 
 async def start(client: Client, groups: str, **settings: Any) -> None:
@@ -67,9 +59,9 @@ async def test_what_is_refused(client: Client, limit: int | None, route: str, bo
     assert len(await lease(client)) == 1
 
 
+@pytest.mark.machine_version(PauseGroup.since - 1)
 async def test_an_operator_is_refused_before_the_upgrade(serve: Serve) -> None:
     client = await serve()
-    client.replica.apply(SetVersion(PauseGroup.since - 1))
     await start(client, "a")
     assert (await client("POST", f"{QUEUE}/pause", {"group": "a"})).status == 409
 

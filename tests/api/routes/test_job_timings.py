@@ -7,10 +7,8 @@ from unittest.mock import patch
 
 import pytest
 
-from raftq.queues.commands import VERSION_MAX
 from raftq.queues.views import job_timings
 from raftq.queues.views.job_timings import JobTimings
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client
 from tests.api.observed_machine import restart
 
@@ -19,7 +17,6 @@ from tests.api.observed_machine import restart
 def _newest_version(client: Client) -> None:
     restart(client)
     client.replica.clock_ms = 1_800_000_000_000
-    client.replica.apply(SetVersion(VERSION_MAX))
 
 
 async def timings(client: Client, path: str = "/v1/queues/jobs/stats") -> tuple[Any, Any]:

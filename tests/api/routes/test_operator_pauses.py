@@ -8,19 +8,11 @@ import pytest
 
 from raftq.queues.commands import PauseQueue, ResumeSchedule
 from raftq.queues.replies import Refused
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 from tests.api.routes.test_schedules import GIVEN, SCHEDULE, put
 from tests.api.token_helpers import ALL, guarded, header, made
 
 QUEUE = "/v1/queues/jobs"
-
-
-@pytest.fixture
-async def client(serve: Serve) -> Client:
-    client = await serve()
-    client.replica.apply(SetVersion(PauseQueue.since))
-    return client
 
 
 @pytest.mark.parametrize("settings", [{}, {"partitions": 2}, {"fair": True}])
@@ -92,9 +84,9 @@ async def test_a_schedule_is_not_resumed_with_a_tick_of_its_former_times(client:
     assert (await client("GET", SCHEDULE)).json["paused"]
 
 
+@pytest.mark.machine_version(PauseQueue.since - 1)
 async def test_the_routes_work_while_older_nodes_run(serve: Serve) -> None:
     client = await serve()
-    client.replica.apply(SetVersion(PauseQueue.since - 1))
     await client("PUT", QUEUE)
     assert (await client("POST", f"{QUEUE}/pause", {})).json["paused"]
     defined = await put(client, repeat=3)

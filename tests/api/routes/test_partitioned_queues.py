@@ -6,8 +6,6 @@ from zlib import crc32
 
 import pytest
 
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from raftq.replication.replica import Overloaded
 from tests.api.conftest import Client
 
@@ -248,7 +246,6 @@ async def test_a_receipt_of_no_possible_queue_is_gone(four: Client) -> None:
 async def test_chosen_messages_of_all_partitions_are_changed_through_the_name(
     four: Client, action: str, left: int
 ) -> None:
-    four.replica.apply(SetVersion(VERSION_MAX))
     [foreign] = await four.enqueue("other", queue="other")
     replies = [await four("POST", f"{QUEUE}/messages", {"body": at, "delay_seconds": 60}) for at in range(COUNT)]
     ids = [reply.json["messages"][0]["id"] for reply in reversed(replies)]
@@ -262,7 +259,6 @@ async def test_chosen_messages_of_all_partitions_are_changed_through_the_name(
 
 
 async def test_a_redrive_to_the_name_is_told_to_name_a_partition(four: Client) -> None:
-    four.replica.apply(SetVersion(VERSION_MAX))
     ids = await four.enqueue("a", queue="dead")
     for path, given in (("redrive", {}), ("messages/redrive", {"ids": ids})):
         reply = await four("POST", f"/v1/queues/dead/{path}", given | {"to": "jobs"})

@@ -6,15 +6,13 @@ from typing import Any
 
 from raftq.api.http import problems
 from raftq.api.sqs import errors
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion, Void
+from raftq.replication.commands import Void
 from tests.api.conftest import Client
 
 LIFT = "/v1/quarantines/queue/jobs"
 
 
 def quarantine(client: Client, owner: str = "queue default/jobs") -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     client.replica.apply(Void(48, owner, "KeyError", "leases.py:7", "0.5.0"))
 
 

@@ -87,7 +87,6 @@ async def test_if_missing_leaves_an_existing_queue_unchanged(client: Client) -> 
 
 async def test_every_setting_can_be_set_kept_and_reset(client: Client) -> None:
     """A setting that is left out gets its default with PUT, and stays with PATCH. null means the default."""
-    client.replica.apply(SetVersion(OPTIONS["max_leased"].since))
     put = await client("PUT", "/v1/queues/jobs", ALL)
     assert put.json == DEFAULTS | ALL
     assert (await client("GET", "/v1/queues/jobs")).json == put.json
@@ -103,6 +102,7 @@ async def test_every_setting_can_be_set_kept_and_reset(client: Client) -> None:
     assert (await client("PUT", "/v1/queues/jobs", {})).json == DEFAULTS
 
 
+@pytest.mark.machine_version(1)
 async def test_a_queue_is_fair_only_once_every_node_knows_turns_and_without_partitions(client: Client) -> None:
     early = await client("PUT", "/v1/queues/jobs", {"fair": True})
     assert (early.status, early.json["reason"], early.json["applied"]) == (409, "version", "no")

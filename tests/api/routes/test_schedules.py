@@ -5,7 +5,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftq.queues import versions
 from raftq.queues.commands import DefineSchedule, DefineScheduleWithRepeat, EnqueuePart, Schedule
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
@@ -275,6 +274,7 @@ async def test_too_many_schedules_are_409(client: Client, monkeypatch: pytest.Mo
     assert (reply.status, reply.json["reason"]) == (409, "too_many_schedules")
 
 
+@pytest.mark.machine_version(1)
 async def test_a_schedule_ends_after_its_ticks(client: Client) -> None:
     refused = await client("PUT", SCHEDULE, GIVEN | {"repeat": 2})
     assert (refused.status, "Schedules with repeat need this version" in refused.json["detail"]) == (409, True)
@@ -295,7 +295,6 @@ async def test_a_schedule_ends_after_its_ticks(client: Client) -> None:
 
 @pytest.mark.parametrize("target", [{}, {"queue": None, "topic": "news"}])
 async def test_a_tick_that_sends_nothing_counts_as_skipped(client: Client, target: dict[str, Any]) -> None:
-    client.replica.apply(SetVersion(versions.DUPLICATE_TICKS))
     await client("PUT", "/v1/topics/news")
     await client("PUT", "/v1/topics/news/subscriptions/jobs")
     first_ms = (await put(client, message={"body": 1, "dedup_until": "done"}, repeat=2, **target))["next_at_ms"]

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.queues.commands import PauseQueueBy
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Serve
 
 QUEUE = "/v1/queues/jobs"
@@ -17,7 +15,6 @@ async def test_settings_that_are_sent_back_keep_the_pause_and_its_end(
     serve: Serve, method: str, pause: dict[str, int]
 ) -> None:
     client = await serve()
-    client.replica.apply(SetVersion(PauseQueueBy.since))
     await client("PUT", QUEUE, {})
     settings = (await client("POST", f"{QUEUE}/pause", pause)).json | {"max_failures": 5}
     del settings["name"]

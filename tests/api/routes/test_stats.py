@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client
 
 STATS = "/v1/queues/jobs/stats"
@@ -43,7 +42,6 @@ async def test_followers_measure_rates_too(client: Client) -> None:
 
 
 async def test_the_totals_include_deleted_queues(client: Client) -> None:
-    client.replica.apply(SetVersion(2))
     await client.enqueue(1, 2)
     await client.enqueue(3, queue="other")
     await client("DELETE", "/v1/queues/jobs")

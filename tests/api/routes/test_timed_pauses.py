@@ -8,18 +8,10 @@ import pytest
 
 from raftq import AsyncClient, Release
 from raftq.queues.commands import PauseQueueBy
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer
 
 QUEUE = "/v1/queues/jobs"
-
-
-@pytest.fixture
-async def client(serve: Serve) -> Client:
-    client = await serve()
-    client.replica.apply(SetVersion(PauseQueueBy.since))
-    return client
 
 
 @pytest.mark.parametrize("settings", [{}, {"partitions": 2}])
@@ -43,9 +35,9 @@ async def test_an_invalid_length_pauses_nothing(client: Client, seconds: Any) ->
     assert not (await client("GET", QUEUE)).json["paused"]
 
 
+@pytest.mark.machine_version(PauseQueueBy.since - 1)
 async def test_a_pause_with_an_end_is_refused_before_the_upgrade(serve: Serve) -> None:
     client = await serve()
-    client.replica.apply(SetVersion(PauseQueueBy.since - 1))
     await client("PUT", QUEUE)
     assert (await client("POST", f"{QUEUE}/pause", {"seconds": 60})).status == 409
     assert not (await client("GET", QUEUE)).json["paused"]

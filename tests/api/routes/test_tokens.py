@@ -133,6 +133,7 @@ async def test_names_of_grants(client: Client, cluster: dict[str, str], names: s
 
 
 @pytest.mark.parametrize(("version", "scope"), [(1, "produce"), (3, "read")])
+@pytest.mark.machine_version(1)
 async def test_tokens_need_every_node_upgraded(serve: Serve, version: int, scope: str) -> None:
     client = await serve()
     client.replica.apply(SetVersion(version))

@@ -6,8 +6,6 @@ import msgspec
 import pytest
 
 from raftq.api.interfaces import Limits
-from raftq.queues import versions
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 
 TOPIC = "/v1/topics/news"
@@ -69,7 +67,6 @@ async def test_each_queue_gets_the_messages_that_its_filter_matches(news: Client
 
 
 async def test_a_filter_selects_by_the_body(client: Client) -> None:
-    client.replica.apply(SetVersion(versions.BODY_FILTERS))
     await client("PUT", TOPIC)
     given = {"$body": {"order": {"total": [{"numeric": [">", 5]}]}}, "size": [{"wildcard": "l*"}]}
     reply = await client("PUT", f"{TOPIC}/subscriptions/large", {"filter": given})

@@ -11,8 +11,6 @@ import pytest
 from botocore.config import Config
 
 from raftq.api.interfaces import Limits
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.api.fake_node import LocalNode
 
 #: One session for all tests, because each session reads and parses AWS's descriptions of the services again.
@@ -28,7 +26,7 @@ def aws_client(service: str, url: str, keys: tuple[str, str] = ("any", "any"), c
 class Served:
     """A node in a thread of its own, so that AWS's blocking client can ask it."""
 
-    def __init__(self, version: int = VERSION_MAX) -> None:
+    def __init__(self, version: int | None = None) -> None:
         self._version = version
         self.loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self.loop.run_forever)
@@ -37,9 +35,8 @@ class Served:
         self.url = self.node.url
 
     async def _start(self) -> LocalNode:
-        node = LocalNode(limits=Limits())
+        node = LocalNode(limits=Limits(), machine_version=self._version)
         node.replica.clock_ms = round(time.time() * 1000)  # signatures name the time
-        node.replica.apply(SetVersion(self._version))
         await node.start()
         return node
 

@@ -14,7 +14,6 @@ from raftq.api.http import token_format
 from raftq.queues import commands, message_format
 from raftq.queues.commands import DefineQueue, Enqueue, EnqueuePart, EnqueueSingles, Grant, QueueSettings, RequestKey
 from raftq.queues.replies import Refused
-from raftq.replication.commands import SetVersion
 from raftq.replication.replica import NotLeader, OutcomeUnknown, Overloaded, Quarantined, TokenRefused
 from tests.api.conftest import Client, Connect, Serve
 from tests.api.raw_http_client import GET, Answered, Raw
@@ -45,9 +44,9 @@ FIELDS: dict[str, list[Any]] = {
 }
 
 
-async def started(serve: Serve, version: int = EnqueueSingles.since) -> Client:
+async def started(serve: Serve) -> Client:
     client = await serve()
-    for command in (SetVersion(version), *DEFINITIONS):
+    for command in DEFINITIONS:
         client.replica.apply(command)
     for name, (token, names) in TOKENS.items():
         digest = token_format.digest(token.secret)
@@ -238,8 +237,9 @@ async def test_a_crowd_does_not_wait_for_a_slow_commit(serve: Serve) -> None:
     await asyncio.gather(*futures)
 
 
+@pytest.mark.machine_version(EnqueueSingles.since - 1)
 async def test_no_shared_command_is_proposed_while_a_node_may_not_know_it(serve: Serve) -> None:
-    client = await started(serve, EnqueueSingles.since - 1)
+    client = await started(serve)
     await asyncio.gather(*propose_together(client, 5))
     assert client.replica.applied == list(map(single, range(5)))
 

@@ -21,7 +21,7 @@ from raftq.api.streams import coalescing, subscriptions, websocket
 from raftq.api.streams.frames import FORMATS, InvalidOperation, Settlement
 from raftq.api.streams.stream_handler import Stream as ServedStream
 from raftq.queues import commands
-from raftq.replication.commands import SetVersion, Void
+from raftq.replication.commands import Void
 from raftq.replication.replica import Committed, NotLeader, OutcomeUnknown, Overloaded, ReplicaError
 from tests.api.conftest import Client, Serve
 from tests.api.fake_node import LocalReplica
@@ -404,7 +404,6 @@ async def test_credit_may_follow_subscribe_in_the_same_frame(client: Client, con
 
 
 async def test_subscriptions_take_turns_under_max_leased(client: Client, connect: Open) -> None:
-    client.replica.apply(SetVersion(commands.VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased": 2})
     await client.enqueue(*range(9))
     first, second = await connect(client), await connect(client)
@@ -429,7 +428,6 @@ async def test_a_subscription_outlasts_a_quarantine(
 
     monkeypatch.setattr(subscriptions.Subscription, "wait", wait)
     await client.enqueue("a")
-    client.replica.apply(SetVersion(commands.VERSION_MAX))
     client.replica.apply(Void(1, "queue default/jobs", "KeyError", ""))
     stream = await connect(client)
     subscribe = {"id": "s", "op": "subscribe", "queue": "jobs", "credit": 1}
@@ -501,7 +499,7 @@ def leasing(client: Client, error: ReplicaError | None) -> list[float]:
     propose = LocalReplica.propose
 
     def refusing(command: Any, *_: object) -> asyncio.Future[Committed]:
-        if type(command) is not commands.Lease or error is None:
+        if not isinstance(command, commands.Lease) or error is None:
             return propose(client.replica, command)
         tried.append(asyncio.get_running_loop().time())
         if not isinstance(error, OutcomeUnknown):

@@ -19,8 +19,6 @@ from raftq.client.errors import LeaseLost, NotFound, OutcomeUnknown, Refused, Un
 from raftq.client.models import LeasedMessage, NewMessage
 from raftq.client.transactions import Enqueue
 from raftq.queues import commands
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.client.fake_nodes import Node, client_of
 
 QUEUE = "jobs"
@@ -179,7 +177,6 @@ async def test_messages_that_the_program_asked_to_prefetch_are_kept(
 async def test_nothing_is_prefetched_from_a_queue_with_a_rate_limit(
     node: Node, client: AsyncClient, prefetch: int | None
 ) -> None:
-    node.replica.apply(SetVersion(VERSION_MAX))
     await filled(client, 100)
     set_rate(node, 1000)
     async with Consumer(client, QUEUE, prefetch=prefetch) as consumer:
@@ -197,7 +194,6 @@ async def test_a_consumer_keeps_no_spare_messages_once_the_queue_gets_max_leased
     node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(consumer_module, "IDLE_SECONDS", 3600)
-    node.replica.apply(SetVersion(VERSION_MAX))
     await filled(client, 1)
     async with Consumer(client, QUEUE, prefetch=50) as consumer:
         await (await anext(consumer)).ack()

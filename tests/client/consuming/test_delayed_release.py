@@ -12,17 +12,9 @@ from raftq.client.models import LeasedMessage
 from raftq.client.sync import SyncDelivery
 from raftq.client.transactions import Release
 from raftq.client.worker.worker import Worker
-from raftq.queues.commands import ReleaseLater
-from raftq.replication.commands import SetVersion
 from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
-
-
-@pytest.fixture
-def node(node: Node) -> Node:
-    node.replica.apply(SetVersion(ReleaseLater.since))
-    return node
 
 
 async def by_the_client(client: AsyncClient, message: LeasedMessage) -> None:

@@ -15,18 +15,11 @@ from raftq.client.errors import Refused
 from raftq.client.models import LeasedMessage
 from raftq.client.transactions import Nack
 from raftq.client.worker.worker import Worker
-from raftq.queues.commands import NackWithReason
-from raftq.replication.commands import SetVersion
+from raftq.queues import versions
 from raftq.requests import NackOperation, NackRequest
 from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
-
-
-@pytest.fixture
-def node(node: Node) -> Node:
-    node.replica.apply(SetVersion(NackWithReason.since))
-    return node
 
 
 async def reason(client: AsyncClient, state: str = "ready") -> str | None:
@@ -89,7 +82,30 @@ async def test_a_worker_says_why_its_handler_failed(client: AsyncClient) -> None
     assert await reason(client, "delayed") == "ValueError: no user"
 
 
-async def test_a_message_that_has_failed_too_often_before_is_given_up_with_its_last_reason(
+async def test_a_message_that_has_failed_too_often_before_gets_a_last_attempt_alone(
+    node: Node, client: AsyncClient
+) -> None:
+    await client.define_queue(QUEUE, {"dead_letter_queue": "dead"})
+    await enqueued(client, 1)
+    await client.lease(QUEUE)
+    node.replica.later(31)
+    for _ in range(2):
+        [message] = await client.lease(QUEUE)
+        await client.nack(QUEUE, [message.receipt], reason="no answer")
+    worker = Worker(client)
+
+    @worker.handler(QUEUE, retries=1)
+    def send() -> None:
+        raise ValueError("still no answer")
+
+    await worker.run(signals=False, until_empty=True)
+    [letter] = (await client.peek("dead")).messages
+    assert letter.dead_letter is not None
+    assert letter.dead_letter.reason == "rejected: ValueError: still no answer"
+
+
+@pytest.mark.machine_version(versions.EXPIRY_REASONS - 1)
+async def test_a_message_that_has_failed_too_often_before_is_given_up_with_its_last_reason_by_an_older_cluster(
     node: Node, client: AsyncClient
 ) -> None:
     """For example, since its handler has fewer retries after a deployment."""

@@ -27,8 +27,6 @@ from raftq import (
 from raftq.client.consuming import consumer
 from raftq.client.encoding.codec import MARK
 from raftq.client.errors import JobFailed
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
 from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import IMPATIENT, FaultyTransport, Node
@@ -57,12 +55,6 @@ CODEC = Encrypted(NEW)
 class Letter:
     text: str
     pages: int = 1
-
-
-@pytest.fixture
-def node(node: Node) -> Node:
-    node.replica.apply(SetVersion(VERSION_MAX))
-    return node
 
 
 def client_with(node: Node, codec: Any = CODEC) -> AsyncClient:

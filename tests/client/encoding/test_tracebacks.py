@@ -13,8 +13,7 @@ from raftq import AsyncClient, Delivery, Refused, Reject, Rejected, Worker
 from raftq.client.encoding.codec import MARK, PayloadCodec
 from raftq.client.encoding.tracebacks import traceback_of, truncate
 from raftq.client.models import FailedJob
-from raftq.queues.commands import VERSION_MAX, RejectWithTraceback
-from raftq.replication.commands import SetVersion
+from raftq.queues.commands import RejectWithTraceback
 from raftq.requests import TRACEBACK_BYTES_MAX
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
@@ -23,11 +22,6 @@ from tests.client.worker.test_worker import QUEUE, enqueued
 from tests.pairs.program import Cipher
 
 FRAMES = ["check", "parse", "decode"]
-
-
-@pytest.fixture(autouse=True)
-def upgraded(node: Node, request: pytest.FixtureRequest) -> None:
-    node.replica.apply(SetVersion(getattr(request, "param", VERSION_MAX)))
 
 
 def check() -> None:
@@ -191,7 +185,7 @@ async def test_a_redrive_removes_the_traceback(client: AsyncClient) -> None:
     assert [origin.traceback for origin in await origins(client)] == [None]
 
 
-@pytest.mark.parametrize("upgraded", [RejectWithTraceback.since - 1], indirect=True)
+@pytest.mark.machine_version(RejectWithTraceback.since - 1)
 @pytest.mark.parametrize("verb", ["nack", "reject"])
 async def test_a_cluster_with_older_nodes_stores_only_the_reason(client: AsyncClient, verb: str) -> None:
     await client.define_queue(QUEUE, {"dead_letter_queue": "dead", "max_failures": 1})

@@ -118,7 +118,6 @@ async def attributes_after(client: AsyncClient) -> dict[str, Attribute]:
 
 
 async def test_what_follows_a_batch_is_in_the_trace_that_created_it(node: Node, client: AsyncClient) -> None:
-    node.replica.apply(SetVersion(versions.BATCH_TRACES))
     batch = client.batch("import", then=[after(attributes={"traceparent": "own"}), after(then=after())])
     with web_request() as first:
         await batch.create()
@@ -138,6 +137,7 @@ async def test_what_follows_a_batch_is_in_the_trace_that_created_it(node: Node, 
 @pytest.mark.parametrize(
     ("version", "count"), [(versions.BATCH_TRACES - 1, 0), (versions.BATCH_TRACES, ATTRIBUTES_MAX)]
 )
+@pytest.mark.machine_version(1)
 async def test_a_batch_has_no_trace_next_to_older_nodes_or_without_room(
     node: Node, client: AsyncClient, version: int, count: int
 ) -> None:

@@ -29,10 +29,10 @@ def contents(folder: Path) -> dict[str, bytes]:
 
 
 async def test_a_node_is_added_and_removed(node: Node, client: AsyncClient) -> None:
-    assert await client.add_node("n4", "h:1", replaces="n2") == 1
+    assert await client.add_node("n4", "h:1", replaces="n2") == 2
     [_, added] = (await client.cluster()).nodes
     assert (added.id, added.role, added.voter, added.peer_address) == ("n4", "learner", False, "h:1")
-    assert await client.remove_node("n4") == 2
+    assert await client.remove_node("n4") == 3
     with pytest.raises(NotFound):
         await client.remove_node("n4")
     node.replica.refuse = ChangeRefused("bring back n2 first")
@@ -103,7 +103,7 @@ async def test_a_backup_into_a_file(node: Node, client: AsyncClient, tmp_path: P
     node.backup_body = os.urandom(1_234_567)
     await client.add_node("n4", "h:1")
     saved = await client.backup(tmp_path / "b")
-    assert (saved.index, saved.bytes, saved.url) == (1, 1_234_567, node.url)
+    assert (saved.index, saved.bytes, saved.url) == (2, 1_234_567, node.url)
     assert contents(tmp_path) == {"b": node.backup_body}
     file = io.BytesIO()
     await client.backup(file)

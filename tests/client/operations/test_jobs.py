@@ -18,8 +18,6 @@ from raftq.client.models import NewMessage
 from raftq.client.sync import SyncDelivery
 from raftq.client.transactions import Ack
 from raftq.client.worker.worker import Worker
-from raftq.queues.commands import DefineQueueWithOptions
-from raftq.replication.commands import SetVersion
 from raftq.requests import RESULT_BYTES_MAX
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import QUEUE, enqueued
@@ -32,7 +30,6 @@ class Link:
 
 @pytest.fixture
 async def client(node: Node, client: AsyncClient) -> AsyncClient:
-    node.replica.apply(SetVersion(DefineQueueWithOptions.since))
     await client.queue(QUEUE).define(result_seconds=60)
     return client
 

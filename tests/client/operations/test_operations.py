@@ -8,8 +8,6 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection.transport import Response
 from raftq.client.errors import NotFound, Refused
 from raftq.client.models import NewMessage
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.client.fake_nodes import Node, ScriptedTransport
 
 
@@ -46,7 +44,6 @@ async def test_a_newer_message_replaces_an_older_one(client: AsyncClient) -> Non
 
 
 async def test_the_state_of_a_redrive_with_a_filter_on_the_body_can_be_read(node: Node, client: AsyncClient) -> None:
-    node.replica.apply(SetVersion(VERSION_MAX))
     await client.define_queue("dead", {})
     wanted = {"$body": {"size": ["large"]}}
     assert (await client.redrive("dead", filter=wanted)).filter == wanted
@@ -73,7 +70,6 @@ async def test_redrive(node: Node, client: AsyncClient) -> None:
 
 
 async def test_causes_of_one_queue_and_of_all(node: Node, client: AsyncClient) -> None:
-    node.replica.apply(SetVersion(VERSION_MAX))
     for queue in ("jobs", "other"):
         await client.enqueue(queue, [NewMessage(body=1)])
         await client.pause(queue)

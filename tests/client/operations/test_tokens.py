@@ -20,8 +20,6 @@ from raftq.client.errors import Forbidden, NotApplied, RaftqError, Unauthorized,
 from raftq.client.models import Grant, MadeToken, NewMessage
 from raftq.client.validation import checked_token
 from raftq.node.certificate_authority import CertificateAuthority
-from raftq.queues.commands import CreateToken
-from raftq.replication.commands import SetVersion
 from tests.client.connection.test_request_retries import Clock
 from tests.client.fake_nodes import IMPATIENT, Node, ScriptedTransport, answer, problem, running
 
@@ -219,7 +217,7 @@ async def test_an_untrusted_certificate_is_reported_at_once(served: ssl.SSLConte
         with pytest.raises(Distrusted):
             await transport.connect(f"{node.url}/v1/stream", {}, "raftq.v1.msgpack")
         await transport.close()
-        assert node.replica.index == 0
+        assert node.replica.applied == []
 
 
 @pytest.mark.parametrize(("content", "words"), [(None, "cannot read"), ("nothing", "contains no certificate")])
@@ -234,7 +232,6 @@ def test_a_file_without_authorities_is_refused(tmp_path: Path, content: str | No
 
 
 async def test_tokens_are_made_listed_read_and_revoked(node: Node, client: AsyncClient) -> None:
-    node.replica.apply(SetVersion(CreateToken.since))
     grants = [Grant(scope="produce", names="orders.*"), Grant(scope="consume", names="jobs")]
     made = await client.create_token("app", grants, namespace="billing", expires_seconds=60)
     assert made.token.startswith(f"rq_{made.id}_")

@@ -15,16 +15,9 @@ from raftq.client.errors import Unavailable
 from raftq.client.models import BatchCancellation, BatchState
 from raftq.client.producing.batches import Batch
 from raftq.client.transactions import Enqueue
-from raftq.queues.commands import VERSION_MAX, CancelBatch
-from raftq.replication.commands import SetVersion
+from raftq.queues.commands import CancelBatch
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
-
-
-@pytest.fixture
-def client(node: Node, client: AsyncClient) -> AsyncClient:
-    node.replica.apply(SetVersion(VERSION_MAX))
-    return client
 
 
 @pytest.fixture(params=["node", "recorder"])

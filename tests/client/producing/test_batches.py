@@ -14,8 +14,7 @@ from raftq.api.monitoring import pending_batch_parts
 from raftq.client.encoding import tracing
 from raftq.client.models import Parts
 from raftq.client.worker import queue_setup
-from raftq.queues.commands import VERSION_MAX, AckWithResults
-from raftq.replication.commands import SetVersion
+from raftq.queues.commands import AckWithResults
 from raftq.replication.replica import DiskReserve
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_json_round_trip import Salted
@@ -30,12 +29,6 @@ def resize(picture: str) -> int:
 
 @worker.handler("publish")
 async def publish(number: int) -> None: ...
-
-
-@pytest.fixture
-def client(node: Node, client: AsyncClient) -> AsyncClient:
-    node.replica.apply(SetVersion(VERSION_MAX))
-    return client
 
 
 async def ack_all(client: AsyncClient, queue: str) -> list[object]:

@@ -8,9 +8,6 @@ import pytest
 
 from raftq import AsyncClient, Enqueue, NewMessage, Schedule, Worker
 from raftq.outbox.message_json import build_message, from_json, to_json
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
-from tests.client.fake_nodes import Node
 from tests.client.producing.test_batches import ack_all
 
 worker = Worker()
@@ -21,12 +18,6 @@ def note(text: str) -> None: ...
 
 
 THEN = [note.message("ship"), note.message("apologize", when="failed"), note.message("audit", when="always")]
-
-
-@pytest.fixture
-def client(node: Node, client: AsyncClient) -> AsyncClient:
-    node.replica.apply(SetVersion(VERSION_MAX))
-    return client
 
 
 async def test_a_failed_job_sends_its_error_callbacks_and_stays_failed(client: AsyncClient) -> None:

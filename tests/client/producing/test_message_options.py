@@ -2,20 +2,10 @@
 
 from __future__ import annotations
 
-import pytest
-
 from raftq.client.client import AsyncClient
 from raftq.client.worker.worker import Worker
-from raftq.queues.commands import EnqueueWithOptions
-from raftq.replication.commands import SetVersion
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import QUEUE
-
-
-@pytest.fixture
-def node(node: Node) -> Node:
-    node.replica.apply(SetVersion(EnqueueWithOptions.since))
-    return node
 
 
 async def test_a_message_expires_after_its_own_time(node: Node, client: AsyncClient) -> None:

@@ -14,8 +14,6 @@ from raftq.api.request.context import RequestContext
 from raftq.api.routes.messages.large_json import BodyConverter
 from raftq.client.producing import watch
 from raftq.client.testing import simulated_routes
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
 
@@ -32,7 +30,6 @@ def recorder() -> Iterator[Recorder]:
 @pytest.fixture
 async def client(node: Node, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[AsyncClient]:
     monkeypatch.setattr(watch, "POLL_SECONDS", 0.01)
-    node.replica.apply(SetVersion(VERSION_MAX))
     async with AsyncClient(node.url) as client:
         await client.queue("jobs").define(result_seconds=60)
         yield client

@@ -28,8 +28,6 @@ from raftq import (
 from raftq.client.models import Parts
 from raftq.client.testing import simulated_worker
 from raftq.client.transactions import Ack, Enqueue
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from raftq.requests import When
 from raftq.testing import RecordedMessage, Recorder
 from tests.client.fake_nodes import Node
@@ -122,7 +120,6 @@ async def test_the_recorder_refuses_what_a_node_refuses(recorder: Recorder, node
         await fail(client)
     assert not recorder.messages
     recorder.__exit__(None, None, None)
-    node.replica.apply(SetVersion(VERSION_MAX))
     async with AsyncClient(node.url) as client:
         await fail(client)
     recorder.__enter__()
@@ -447,7 +444,6 @@ async def test_following_failures_calls_the_same_handlers_as_a_worker_with_a_nod
     with Recorder() as recorder:
         worker, recorded = await asyncio.to_thread(start_workflows, NOWHERE)
         await recorder.work(worker, follow_failures=True)
-    node.replica.apply(SetVersion(VERSION_MAX))
     worker, real = await asyncio.to_thread(start_workflows, node.url)
     await worker.run(signals=False, until_empty=True)
     assert sorted(map(repr, recorded)) == sorted(map(repr, real))

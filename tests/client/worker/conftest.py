@@ -10,8 +10,6 @@ import pytest
 from raftq.client.client import AsyncClient
 from raftq.client.models import NewMessage
 from raftq.client.worker.worker import Worker
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.client.fake_nodes import Node
 from tests.client.worker import modes
 
@@ -62,7 +60,6 @@ class Program:
 
 @pytest.fixture
 def program(node: Node, client: AsyncClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Program]:
-    node.replica.apply(SetVersion(VERSION_MAX))
     monkeypatch.chdir(tmp_path)
     program = Program(client, tmp_path, monkeypatch)
     yield program

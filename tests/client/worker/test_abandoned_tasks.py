@@ -18,8 +18,6 @@ from raftq.client.sync import SyncDelivery
 from raftq.client.worker import thread_pool
 from raftq.client.worker.delivery import WorkerLoop
 from raftq.client.worker.worker import Worker
-from raftq.queues.commands import DefineQueueWithOptions
-from raftq.replication.commands import SetVersion
 from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_signals import ended
@@ -120,7 +118,6 @@ def test_an_abandoned_thread_learns_that_its_worker_has_ended() -> None:
 
 
 async def test_a_cancelled_message_gives_its_place_to_the_next_one(node: Node, client: AsyncClient) -> None:
-    node.replica.apply(SetVersion(DefineQueueWithOptions.since))
     worker, free, seen = Worker(client, concurrency=1), asyncio.Event(), list[Delivery]()
 
     @worker.handler(QUEUE, lease_seconds=1)

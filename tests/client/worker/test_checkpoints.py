@@ -38,8 +38,6 @@ from raftq.client.consuming import consumer, progress_record
 from raftq.client.consuming.current_delivery import in_bulk_call
 from raftq.client.models import Job
 from raftq.client.worker import checkpoints
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.client.fake_nodes import Node
 
 QUEUE, DEAD = "orders", "dead"
@@ -53,7 +51,6 @@ class Charge:
 
 @pytest.fixture
 async def client(node: Node, client: AsyncClient) -> AsyncClient:
-    node.replica.apply(SetVersion(VERSION_MAX))
     await client.queue(DEAD).define()
     await client.queue(QUEUE).define(result_seconds=60, dead_letter_queue=DEAD, max_failures=10)
     return client

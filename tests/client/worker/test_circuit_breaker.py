@@ -42,7 +42,6 @@ async def test_failures_in_threads_and_processes_open_the_breaker(
     load: Load,  # noqa: F811 - the imported fixture
     processes: bool,
 ) -> None:
-    node.replica.apply(SetVersion(VERSION_MAX))
     worker = load(f"""
 @worker.handler("jobs", concurrency=1, retries=0, dead_letter_queue="dead", circuit_breaker_seconds=600,
                 process={processes})
@@ -57,6 +56,7 @@ def sync(number: int) -> None:
 
 
 @pytest.mark.parametrize("version", [VERSION_MAX, ReleaseLater.since - 1], ids=["new", "without delayed releases"])
+@pytest.mark.machine_version(1)
 async def test_a_group_keeps_its_order_through_an_outage(
     node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch, version: int
 ) -> None:
@@ -126,6 +126,7 @@ def test_a_recorder_raises_errors_or_follows_a_long_breaker_until_it_expires() -
 
 
 @pytest.mark.parametrize("version", [ReleaseWithReason.since, ReleaseWithReason.since - 1])
+@pytest.mark.machine_version(1)
 async def test_a_failure_behind_an_open_breaker_is_in_the_statistics_and_the_history_but_uses_no_retry(
     node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch, version: int
 ) -> None:

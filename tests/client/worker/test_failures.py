@@ -11,16 +11,8 @@ import pytest
 from raftq import AsyncClient, Delivery, NewMessage, SyncDelivery, Worker
 from raftq.client.lease_guard.guard import SharedLeases
 from raftq.client.producing import dropped_message_warnings
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import QUEUE, enqueued
-
-
-@pytest.fixture
-def node(node: Node) -> Node:
-    node.replica.apply(SetVersion(VERSION_MAX))
-    return node
 
 
 @pytest.mark.parametrize("is_async", [False, True])

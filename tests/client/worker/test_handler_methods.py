@@ -14,8 +14,6 @@ from typing import Any
 import pytest
 
 from raftq import AsyncClient, NewMessage, Refused, Schedule, Worker, outbox
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
 
@@ -27,7 +25,6 @@ class Mail:
 
 @pytest.fixture
 def send(node: Node) -> Any:
-    node.replica.apply(SetVersion(VERSION_MAX))
 
     @Worker(node.url).handler("mails", kind="mail")
     def send(mail: Mail) -> None: ...

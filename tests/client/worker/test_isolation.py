@@ -10,8 +10,6 @@ import pytest
 
 from raftq import AsyncClient, Delivery, Unavailable, Worker
 from raftq.client.worker import isolation
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.client.consuming.test_consumer import until as eventually
 from tests.client.memory_node import URL, MemoryNode
 from tests.client.worker.memory_worker import dead_bodies, with_memory_node
@@ -134,7 +132,6 @@ async def test_an_attempt_beside_an_abandoned_thread_is_not_recorded_as_alone(no
     @worker.handler(QUEUE)
     async def send() -> None: ...
 
-    node.replica.apply(SetVersion(VERSION_MAX))
     monkeypatch.setattr(client, "_send", count_fields)
     await enqueued(client, "suspect")
     await client.lease(QUEUE)

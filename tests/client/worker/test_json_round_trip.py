@@ -27,8 +27,6 @@ from raftq.client.encoding.codec import MARK
 from raftq.client.worker import json_round_trip
 from raftq.client.worker.parameters import BodyConverter
 from raftq.client.worker.type_conversion import result_reader
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.client.fake_nodes import Node
 from tests.client.worker import pydantic_features
 from tests.client.worker.pydantic_features import FIELDS, FRAGILE_FIELDS, MODELS
@@ -173,7 +171,6 @@ def is_lost(value: Any, *, has_codec: bool, is_result: bool) -> bool:
 
 @pytest.fixture(params=[None, Salted()], ids=["plain", "codec"])
 def codec(node: Node, request: pytest.FixtureRequest) -> Any:
-    node.replica.apply(SetVersion(VERSION_MAX))
     return request.param
 
 
@@ -446,7 +443,6 @@ async def test_a_needed_result_that_cannot_be_stored_rejects_the_message(node: N
 
 
 async def test_text_in_a_chain_is_not_decoded_as_base64_unless_it_is_a_result(node: Node, client: AsyncClient) -> None:
-    node.replica.apply(SetVersion(VERSION_MAX))
     worker, received = Worker(client), list[bytes]()
 
     @worker.handler("files")
@@ -462,7 +458,6 @@ async def test_text_in_a_chain_is_not_decoded_as_base64_unless_it_is_a_result(no
 async def test_a_value_returned_after_the_ack_is_reported_as_missing(
     node: Node, client: AsyncClient, caplog: pytest.LogCaptureFixture, method: str
 ) -> None:
-    node.replica.apply(SetVersion(VERSION_MAX))
     worker = Worker(client)
 
     @worker.handler("sums", result_seconds=600)

@@ -15,8 +15,7 @@ from pydantic import BaseModel
 from raftq import AsyncClient, Delivery, Worker
 from raftq.client.models import NewMessage
 from raftq.client.worker import kind_routing as kinds_module
-from raftq.queues.commands import VERSION_MAX, ReleaseLater
-from raftq.replication.commands import SetVersion
+from raftq.queues.commands import ReleaseLater
 from raftq.testing import Recorder
 from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
@@ -43,12 +42,6 @@ class Report(msgspec.Struct):
 
 class Plan(BaseModel):
     price: float
-
-
-@pytest.fixture
-def node(node: Node) -> Node:
-    node.replica.apply(SetVersion(VERSION_MAX))
-    return node
 
 
 def worker_of(client: AsyncClient, got: list[Any], **options: Any) -> tuple[Worker, Any, Any]:

@@ -9,7 +9,6 @@ import pytest
 from raftq import AsyncClient, Client, Delivery, PauseQueue, Refused, Worker
 from raftq.client import pauses
 from raftq.queues.commands import PauseGroup
-from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
 from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
@@ -23,9 +22,8 @@ def _forget_warnings(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pauses, "_log", pauses.RateLimitedLog(pauses.Log("raftq.worker")))
 
 
-async def start(node: Node, client: AsyncClient, groups: str, version: int = PauseGroup.since, **settings: Any) -> None:
+async def start(client: AsyncClient, groups: str, **settings: Any) -> None:
     """Enqueue one message for each letter of `groups`. A space stands for a message without a group key."""
-    node.replica.apply(SetVersion(version))
     await client.define_queue(QUEUE, {"max_leased_per_group": 4} | settings)
     for group in groups:
         await client.queue(QUEUE).enqueue(group, group=group.strip() or None)
@@ -43,7 +41,7 @@ async def test_a_handler_pauses_only_its_group(
     prefix: str,
     process: bool,
 ) -> None:
-    await start(node, client, "aaaaabbb")
+    await start(client, "aaaaabbb")
     worker = load(f"""
 from raftq import Delivery, PauseQueue
 
@@ -62,7 +60,7 @@ from raftq import Delivery, PauseQueue
 
 
 async def test_a_bulk_handler_pauses_only_the_group_for_which_it_raises(node: Node, client: AsyncClient) -> None:
-    await start(node, client, "abab")
+    await start(client, "abab")
     worker, calls = Worker(client), []
 
     @worker.bulk_handler(QUEUE, size=4)
@@ -80,7 +78,7 @@ async def test_a_bulk_handler_pauses_only_the_group_for_which_it_raises(node: No
 async def test_a_bulk_handler_gets_each_group_of_a_split_list_once_however_many_are_paused(
     node: Node, client: AsyncClient
 ) -> None:
-    await start(node, client, keys := "abcdefghijXY")
+    await start(client, keys := "abcdefghijXY")
     worker, calls = Worker(client), []
 
     @worker.bulk_handler(QUEUE, size=len(keys))
@@ -97,7 +95,7 @@ async def test_a_bulk_handler_gets_each_group_of_a_split_list_once_however_many_
 @pytest.mark.parametrize("how", ["client", "stream", "delivery", "block"])
 @pytest.mark.parametrize("partitions", [None, 3])
 async def test_each_release_pauses_the_group(node: Node, client: AsyncClient, how: str, partitions: int | None) -> None:
-    await start(node, client, "aa", partitions=partitions)
+    await start(client, "aa", partitions=partitions)
     async with client.queue(QUEUE).consume(prefetch=0) as consumer:
         delivery = await anext(consumer)
     if how == "client":
@@ -119,11 +117,11 @@ async def test_each_release_pauses_the_group(node: Node, client: AsyncClient, ho
 
 
 @pytest.mark.parametrize(
-    ("groups", "version", "limit", "reason"),
+    ("groups", "limit", "reason"),
     [
-        ("aaa", PauseGroup.since, None, "has no max_leased_per_group"),
-        ("   ", PauseGroup.since, 4, "has no group key"),
-        ("aaa", PauseGroup.since - 1, 4, "before 0.6.0"),
+        ("aaa", None, "has no max_leased_per_group"),
+        ("   ", 4, "has no group key"),
+        pytest.param("aaa", 4, "before 0.6.0", marks=pytest.mark.machine_version(PauseGroup.since - 1)),
     ],
 )
 async def test_a_group_that_cannot_pause_delays_the_message_with_one_warning(
@@ -131,11 +129,10 @@ async def test_a_group_that_cannot_pause_delays_the_message_with_one_warning(
     client: AsyncClient,
     caplog: pytest.LogCaptureFixture,
     groups: str,
-    version: int,
     limit: int | None,
     reason: str,
 ) -> None:
-    await start(node, client, groups, version, max_leased_per_group=limit)
+    await start(client, groups, max_leased_per_group=limit)
     async with client.queue(QUEUE).consume(prefetch=0) as consumer:
         for _ in range(2):
             await (await anext(consumer)).release(pause_seconds=600, pause_group=True)

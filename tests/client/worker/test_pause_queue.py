@@ -75,7 +75,6 @@ async def test_a_handler_pauses_its_queue_without_a_failure(
     prefix: str,
     process: bool,
 ) -> None:
-    node.replica.apply(SetVersion(ReleaseAndPause.since))
     worker = load(f"""
 from raftq import Delivery, PauseQueue
 
@@ -97,6 +96,7 @@ from raftq import Delivery, PauseQueue
 
 @pytest.mark.parametrize("how", ["client", "stream", "transaction", "delivery", "block"])
 @pytest.mark.parametrize("version", [ReleaseAndPause.since, ReleaseLater.since])
+@pytest.mark.machine_version(1)
 async def test_each_release_pauses_the_queue_or_delays_the_message_before_an_upgrade(
     node: Node, client: AsyncClient, how: str, version: int
 ) -> None:
@@ -143,7 +143,6 @@ class _Throttled(PauseQueue):
 async def test_a_subclass_or_a_group_of_only_pauses_pauses_the_queue(
     node: Node, client: AsyncClient, error: Exception, seconds: int | None, in_worker: bool
 ) -> None:
-    node.replica.apply(SetVersion(ReleaseAndPause.since))
     await enqueued(client, 1)
     worker = Worker(client, circuit_breaker_seconds=600)
 
@@ -168,6 +167,7 @@ def test_a_node_that_does_not_know_pauses_gets_a_delay() -> None:
     assert fields_for_older_node(fields, "pause_seconds") == {"receipts": ["1.1.0"], "delay_seconds": 3_600}
 
 
+@pytest.mark.machine_version(1)
 async def test_pauses_neither_open_nor_close_the_circuit_breaker(node: Node, client: AsyncClient) -> None:
     node.replica.apply(SetVersion(ReleaseLater.since))  # without real pauses, the next messages arrive at once
     worker, states = Worker(client), list[bool]()

@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftq import AsyncClient, Worker
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion, Void
+from raftq.replication.commands import Void
 from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import at_work
@@ -25,7 +24,6 @@ async def test_a_queue_that_cannot_be_set_up_does_not_delay_the_others(
     for name in ("broken", "healthy"):
         await client.queue(name).enqueue(name)
         worker.handler(name, dead_letter_queue=f"{name}.dead")(handle)
-    node.replica.apply(SetVersion(VERSION_MAX))
     node.replica.apply(Void(1, "queue default/broken", "KeyError", ""))
     async with at_work(worker):
         await until(lambda: done == ["healthy"])

@@ -21,9 +21,8 @@ from raftq.client.models import Job, NewMessage
 from raftq.client.producing import batches
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.worker import Worker
-from raftq.queues.commands import DefineQueue, DefineQueueWithOptions, DeleteQueue
+from raftq.queues.commands import DefineQueue, DeleteQueue
 from raftq.queues.records import QueueSettings
-from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
 from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
@@ -34,12 +33,6 @@ from tests.client.worker.test_worker import at_work
 class Link:
     url: str
     pages: int = 1
-
-
-@pytest.fixture
-def node(node: Node) -> Node:
-    node.replica.apply(SetVersion(DefineQueueWithOptions.since))
-    return node
 
 
 async def test_the_return_value_is_the_result_with_its_type(node: Node, client: AsyncClient) -> None:

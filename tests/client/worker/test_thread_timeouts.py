@@ -5,8 +5,6 @@ from __future__ import annotations
 import pytest
 
 from raftq import AsyncClient, Worker
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
@@ -35,7 +33,6 @@ async def test_a_timeout_in_threads_under_a_limit_is_reported_at_the_start(
 
     async def in_loop() -> None: ...
 
-    node.replica.apply(SetVersion(VERSION_MAX))
     await client.define_queue(QUEUE, settings)
     await enqueued(client, 1)
     worker = Worker(client)

@@ -27,8 +27,7 @@ from raftq.client.transactions import Enqueue
 from raftq.client.worker import run_loop
 from raftq.client.worker.decision import Retries
 from raftq.client.worker.worker import Worker
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
+from raftq.queues import versions
 from tests.client.consuming.test_consumer import for_ever, until
 from tests.client.fake_nodes import Node, ScriptedTransport, client_of
 
@@ -399,7 +398,13 @@ async def test_the_warning_about_a_missing_dead_letter_queue_says_when_messages_
     assert (await client.stats(QUEUE))["totals"]["discarded"] == 1
 
 
-async def test_a_message_that_kills_workers_is_given_up_without_being_handled(node: Node, client: AsyncClient) -> None:
+@pytest.mark.parametrize(
+    ("outcome", "calls"),
+    [("acked", 1), pytest.param("rejected", 0, marks=pytest.mark.machine_version(versions.EXPIRY_REASONS - 1))],
+)
+async def test_a_message_whose_workers_died_is_given_up_unhandled_only_by_an_older_cluster(
+    node: Node, client: AsyncClient, outcome: str, calls: int
+) -> None:
     await client.define_queue(QUEUE, {"dead_letter_queue": "dead"})
     await enqueued(client, 1)
     for _ in range(3):
@@ -408,8 +413,8 @@ async def test_a_message_that_kills_workers_is_given_up_without_being_handled(no
     worker, called = Worker(client), []
     worker.handler(QUEUE, retries=1)(called.append)
     async with at_work(worker):
-        await until(lambda: worker.counts.ended[QUEUE, "rejected"])
-    assert called == []
+        await until(lambda: worker.counts.ended[QUEUE, outcome])
+    assert len(called) == calls
 
 
 @pytest.mark.parametrize("retries", [1, None])
@@ -480,7 +485,6 @@ async def test_a_message_that_was_nacked_is_not_handled_alone(node: Node, client
 async def test_workers_share_max_leased_instead_of_prefetching(
     node: Node, client: AsyncClient, prefetch: int | None
 ) -> None:
-    node.replica.apply(SetVersion(VERSION_MAX))
     await client.define_queue(QUEUE, {"max_leased": 4})
     first, second, free = Worker(client, concurrency=2), Worker(client, concurrency=2), asyncio.Event()
 

@@ -9,7 +9,6 @@ from raftq.queues.commands import TOO_EARLY, Attempt, CheckAttempts, DeleteQueue
 from raftq.queues.features import attempts
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.replies import AttemptsInvalid, AttemptsValid, QueueDeleted, Refused
-from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE
 
 
@@ -24,20 +23,18 @@ def deletes(driver, *guards):
     return driver.info() is None
 
 
+@pytest.mark.machine_version(15)
 def test_attempts_need_machine_version_16(driver):
-    driver.do(SetVersion(15))
     assert driver.do(CheckAttempts([Attempt(0, 1, 1)])) == Refused("conflict", TOO_EARLY)
 
 
 def test_a_first_attempt_stores_nothing_so_its_id_can_be_used_again(driver):
-    driver.do(SetVersion(16))
     assert deletes(driver, Attempt(0, 1, 0))
     assert deletes(driver, Attempt(0, 1, 0))
     assert driver.keys(attempts.REVOCATION) == []
 
 
 def test_a_repetition_revokes_the_earlier_attempts_of_its_own_id_for_any_length_of_time(driver):
-    driver.do(SetVersion(16))
     assert deletes(driver, Attempt(0, 1, 2))
     driver.wall_ms += 365 * 86_400_000
     driver.do(commands.Expire())
@@ -47,14 +44,12 @@ def test_a_repetition_revokes_the_earlier_attempts_of_its_own_id_for_any_length_
 
 
 def test_an_epoch_of_another_cluster_is_refused(driver):
-    driver.do(SetVersion(16))
     assert not deletes(driver, Attempt(1, 1, 0))
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_revoked_attempt_stays_invalid_when_its_record_is_dropped(driver, monkeypatch, seed):
     monkeypatch.setattr(attempts, "EPOCH_REVOCATIONS_MAX", 3)
-    driver.do(SetVersion(16))
     random, latest, revoked = Random(seed), {}, []
     for count in range(30):
         name = random.randrange(12)

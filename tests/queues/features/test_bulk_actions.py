@@ -19,16 +19,9 @@ from raftq.queues.commands import (
 )
 from raftq.queues.features import bulk_actions
 from raftq.queues.replies import DONE, GONE, LEASED, NO_TARGET, QueueReady, Refused
-from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver
 
 DEAD = "default/dead"
-
-
-@pytest.fixture
-def driver(driver: Driver) -> Driver:
-    driver.do(SetVersion(ManageMessages.since))
-    return driver
 
 
 def manage(driver: Driver, action: Any, *numbers: int, queue: str = QUEUE, **options: Any) -> Any:
@@ -96,9 +89,9 @@ def test_too_many_bytes_are_refused_whole(driver: Driver, monkeypatch: pytest.Mo
     assert manage(driver, "redrive", 1, target=DEAD) == [DONE]
 
 
+@pytest.mark.machine_version(ManageMessages.since - 1)
 def test_older_versions_refuse_the_command() -> None:
     driver = Driver()
-    driver.do(SetVersion(ManageMessages.since - 1))
     driver.do(Enqueue(QUEUE, [EnqueuePart(0, 0, message_format.pack([message_format.pack_message(b"a")]))]))
     assert manage(driver, "delete", 1) == Refused("conflict", TOO_EARLY)
     assert driver.info().ready == 1

@@ -14,7 +14,6 @@ from raftq.queues.commands import (
     RequestKey,
 )
 from raftq.queues.replies import Refused
-from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver, blob
 
 KEEP_MS = 1_000
@@ -22,7 +21,7 @@ KEEP_MS = 1_000
 
 def started(**settings: int) -> Driver:
     driver = Driver()
-    driver.together(SetVersion(EnqueueSingles.since), DefineQueue(QUEUE, QueueSettings(**settings)))
+    driver.do(DefineQueue(QUEUE, QueueSettings(**settings)))
     return driver
 
 

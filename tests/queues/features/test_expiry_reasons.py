@@ -5,15 +5,13 @@ from __future__ import annotations
 import pytest
 
 from raftq.queues import versions
-from raftq.queues.commands import VERSION_MAX, Expire, ExtendAndReport, ExtendWithReason, Release, Slots
+from raftq.queues.commands import Expire, ExtendAndReport, ExtendWithReason, Release, Slots
 from raftq.queues.features.expiry_reasons import EXPIRY_REASON
-from raftq.replication.commands import SetVersion
 from raftq.requests import DIED_ALONE
 from tests.queues.conftest import QUEUE
 
 
 def test_only_an_expired_lease_leaves_its_reason_and_the_progress_stays(driver):
-    driver.do(SetVersion(VERSION_MAX))
     driver.enqueue(b"expires", b"released", b"acked", b"unmarked")
     leased = driver.lease()
 
@@ -35,10 +33,10 @@ def test_only_an_expired_lease_leaves_its_reason_and_the_progress_stays(driver):
 
 
 @pytest.mark.parametrize(
-    ("version", "kept"), [(versions.KEPT_LONE_ATTEMPTS, DIED_ALONE + "jobs"), (versions.KEPT_LONE_ATTEMPTS - 1, None)]
+    "kept",
+    [DIED_ALONE + "jobs", pytest.param(None, marks=pytest.mark.machine_version(versions.KEPT_LONE_ATTEMPTS - 1))],
 )
-def test_a_later_expiry_keeps_only_the_record_of_a_lone_attempt(driver, version, kept):
-    driver.do(SetVersion(version))
+def test_a_later_expiry_keeps_only_the_record_of_a_lone_attempt(driver, kept):
     driver.enqueue(b"ran alone", b"other")
     leased = driver.lease()
     for slot, reason in enumerate([DIED_ALONE + "jobs", "out of memory"]):

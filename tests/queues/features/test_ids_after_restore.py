@@ -57,6 +57,7 @@ def work(cluster: Driver) -> list[Id]:
 
 
 @pytest.mark.parametrize("version", [1, 10, 11])
+@pytest.mark.machine_version(1)
 def test_no_id_is_issued_twice_by_repeated_restores_and_restores_of_restores(driver: Driver, version: int) -> None:
     driver.do(SetVersion(version))
     ids = send(driver)
@@ -74,7 +75,7 @@ def test_no_id_is_issued_twice_by_repeated_restores_and_restores_of_restores(dri
 @pytest.mark.parametrize("made", MADE, ids=[made.name for made in MADE])
 def test_the_first_id_after_the_restore_of_a_backup_of_any_version_is_new(made: Path, tmp_path: Path) -> None:
     head = snapshot.load(made / "backup.raftq", tmp_path / "tables")
-    database, backup = Database(tmp_path / "tables"), Driver()
+    database, backup = Database(tmp_path / "tables"), Driver(1)
     overlay = Overlay(database)
     for key, value in overlay.scan(b"\0", b"\xff"):
         backup.txn.put(key, value)
@@ -94,7 +95,6 @@ def test_a_standby_that_lags_by_hours_reuses_no_id_of_queues_that_it_never_saw(d
         cluster.do(DefineQueue("default/parts", QueueSettings(), partitions=2))
         return work(cluster) + send(cluster, "default/parts.1") + send(cluster, "default/new"), cluster.lease().lease_id
 
-    driver.do(SetVersion(commands.VERSION_MAX))
     send(driver)
     standby = copied(driver)
     driver.wall_ms += 4 * 3_600_000

@@ -19,14 +19,12 @@ from raftq.queues.commands import (
 )
 from raftq.queues.leases import DONE, GONE
 from raftq.queues.replies import Leased
-from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver
 
 
 @pytest.fixture
 def late(driver: Driver) -> Leased:
     """A lease of three messages that has expired."""
-    driver.do(SetVersion(ExtendLate.since))
     driver.enqueue(b"a", b"b", b"c")
     leased = driver.do(LeaseBy(QUEUE, 3, 1_000, worker="w"))
     driver.lease_ms += 1_000

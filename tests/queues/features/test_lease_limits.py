@@ -10,7 +10,6 @@ import pytest
 
 from raftq.queues import message_format
 from raftq.queues.commands import (
-    VERSION_MAX,
     Ack,
     CancelMessage,
     DefineQueueWithOptions,
@@ -35,12 +34,10 @@ from raftq.queues.features.groups.group_limits import GroupLimits
 from raftq.queues.features.lease_limits import LeaseLimits
 from raftq.queues.features.queue_options import OPTIONS
 from raftq.queues.replies import DONE, GONE, Leased, QueueReady, Refused
-from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver, blob
 
 
 def define(driver: Driver, limit: int | None, partitions: int | None = None, **settings: Any) -> Any:
-    driver.do(SetVersion(VERSION_MAX))
     options = {"max_leased": limit}
     return driver.do(DefineQueueWithOptions(QUEUE, QueueSettings(**settings), partitions=partitions, options=options))
 
@@ -166,7 +163,7 @@ def test_an_expired_lease_is_not_revived_above_the_limit(driver: Driver) -> None
     assert driver.settle(expired, 0, kind=ExtendLate, messages=messages) == [DONE]
 
 
+@pytest.mark.machine_version(OPTIONS["max_leased"].since - 1)
 def test_the_limit_is_refused_before_its_version(driver: Driver) -> None:
-    driver.do(SetVersion(OPTIONS["max_leased"].since - 1))
     assert isinstance(driver.do(DefineQueueWithOptions(QUEUE, QueueSettings(), options={"max_leased": 1})), Refused)
     assert driver.info() is None

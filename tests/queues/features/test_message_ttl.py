@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftq.queues import message_format, records, versions
+from raftq.queues import message_format, records
 from raftq.queues.commands import (
     Ack,
     AppliedOption,
@@ -27,7 +27,6 @@ from raftq.queues.commands import (
 from raftq.queues.expiry import OVERDUE_COST
 from raftq.queues.features.message_ttl import EXPIRATION, Expires
 from raftq.queues.replies import Refused
-from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver, blob
 
 DEAD = "default/dead"
@@ -35,7 +34,6 @@ DEAD = "default/dead"
 
 @pytest.fixture
 def driver(driver: Driver) -> Driver:
-    driver.do(SetVersion(EnqueueWithOptions.since))
     driver.do(DefineQueue(QUEUE, QueueSettings(dead_letter_queue=DEAD)))
     return driver
 
@@ -183,7 +181,7 @@ def test_a_step_expires_a_limited_number_of_messages(driver: Driver) -> None:
     sizes = []
     while (reply := driver.do(Expire(4))).dead:
         sizes.append(reply.dead)
-    assert sizes == [4, 4, 2]
+    assert sizes == [4, 2, 2, 2]
     assert [body for body, _ in dead(driver)] == [b"%d" % at for at in range(10)]
 
 
@@ -200,7 +198,6 @@ def test_an_end_before_the_enqueue_is_refused(driver: Driver) -> None:
 
 @pytest.mark.parametrize("way", ["release", "nack", "nack with a delay", "lease expires"])
 def test_a_message_that_returns_after_its_end_is_never_leased_again(driver: Driver, way: str) -> None:
-    driver.do(SetVersion(versions.OVERDUE_MESSAGES))
     expiring = AppliedOption(msgspec.Raw(records.encode(Expires(1_000))), [1, 2, 4])
     driver.do(EnqueueWithOptions(QUEUE, [EnqueuePart(0, 0, blob(b"0", b"1", b"2", b"3", b"4"))], options=[expiring]))
     leased = driver.lease(5, lease_ms=5_000)
@@ -219,7 +216,6 @@ def test_a_message_that_returns_after_its_end_is_never_leased_again(driver: Driv
 
 
 def test_messages_that_expire_during_their_delay_are_not_ready_between_steps(driver: Driver) -> None:
-    driver.do(SetVersion(versions.OVERDUE_MESSAGES))
     enqueue(driver, *[b"1"] * 20, delay_ms=3_000)
     driver.wall_ms += 3_000
     more = True

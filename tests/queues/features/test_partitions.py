@@ -32,6 +32,7 @@ from raftq.queues.commands import (
 )
 from raftq.queues.features.partitions import PARTITIONED
 from raftq.queues.replies import DONE, Enqueued, Leased, Purged, QueueDefined, QueueDeleted, QueueReady
+from raftq.queues.reply_cache import SHARED_MS_MAX
 from tests.queues.conftest import QUEUE, Driver, blob
 
 COUNT = 3
@@ -190,7 +191,7 @@ def test_a_partition_is_not_changed_or_deleted_alone(three: Driver) -> None:
 def test_a_name_can_be_purged_and_deleted(three: Driver) -> None:
     for _ in range(3):
         three.enqueue(b"x", b"y")
-    three.do(Enqueue(QUEUE, [grouped("a")], RequestKey("r", 60_000)))
+    three.do(Enqueue(QUEUE, [grouped("a")], RequestKey("r", SHARED_MS_MAX + 1)))
     three.do(DefineTopic("default/news"))
     three.do(Subscribe("default/news", QUEUE))
     assert three.do(PurgeQueue(QUEUE)) == Purged(7)

@@ -20,7 +20,6 @@ from raftq.queues.commands import (
 )
 from raftq.queues.features.pauses import PAUSE, RESUME_COST, Pause
 from raftq.queues.replies import DONE, GONE, Leased
-from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver
 
 PAUSED = QueueSettings(paused=True)
@@ -29,7 +28,6 @@ RESUME = DefineQueue(QUEUE, QueueSettings(), False, ["paused"])
 
 def start(driver: Driver, **definition: Any) -> Leased:
     """Define the queue, and return a lease of all of its three messages."""
-    driver.do(SetVersion(ReleaseAndPause.since))
     driver.do(DefineQueueWithOptions(QUEUE, **{"settings": QueueSettings()} | definition))
     driver.enqueue(b"a", b"b", b"c")
     leased: Leased = driver.do(LeaseBy(QUEUE, 3, worker="w1"))
@@ -128,7 +126,6 @@ def test_a_purge_keeps_the_pause_and_a_deletion_removes_it(driver: Driver, parti
 
 
 def test_many_pauses_that_end_together_take_several_steps(driver: Driver) -> None:
-    driver.do(SetVersion(PauseQueueBy.since))
     driver.together(*[PauseQueueBy(f"{QUEUE}-{at}", PAUSED, duration_ms=500) for at in range(5)])
     driver.wall_ms += 500
     assert driver.do(Expire(2 * RESUME_COST)).more

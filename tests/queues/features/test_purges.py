@@ -23,6 +23,7 @@ from raftq.queues.commands import (
     RequestKey,
 )
 from raftq.queues.replies import DONE, GONE, Enqueued, Expired, LeasedRange, MessageDeleted, Purged, Refused
+from raftq.queues.reply_cache import SHARED_MS_MAX
 from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver, blob
 
@@ -85,9 +86,9 @@ def test_settings_dedup_ids_and_requests_outlive_a_purge(driver: Driver) -> None
     driver.do(DefineQueue(QUEUE, QueueSettings(lease_ms=7)))
     first = Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"a"), None, ["id"])])
     number = driver.do(first).queue_number
-    request = Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"b"))], RequestKey("r", 60_000))
+    request = Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"b"))], RequestKey("r", SHARED_MS_MAX + 1))
     driver.do(request)
-    lease = Lease(QUEUE, 1, None, RequestKey("r", 60_000))
+    lease = Lease(QUEUE, 1, None, RequestKey("r", SHARED_MS_MAX + 1))
     leased = driver.do(lease)
     for _ in range(2):
         driver.do(PurgeQueue(QUEUE))
@@ -109,7 +110,6 @@ def test_settings_dedup_ids_and_requests_outlive_a_purge(driver: Driver) -> None
 
 
 def test_a_purge_with_ids_forgets_them_and_keeps_the_first_replies(driver: Driver) -> None:
-    driver.do(SetVersion(versions.AWS))
     same = Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"a"), None, ["id"])])
     sent = Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"b"), None, ["other"])], RequestKey("r", 60_000))
     first, [_, place, _] = driver.do(sent), driver.do(same).positions[0]
@@ -123,7 +123,6 @@ def test_a_purge_with_ids_forgets_them_and_keeps_the_first_replies(driver: Drive
 
 
 def test_an_empty_queue_forgets_ids_too(driver: Driver) -> None:
-    driver.do(SetVersion(versions.AWS))
     same = Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"a"), None, ["id"])])
     for _ in range(2):
         assert driver.do(same).positions[0][2] is False
@@ -137,7 +136,6 @@ def test_an_empty_queue_forgets_ids_too(driver: Driver) -> None:
 
 
 def test_forgotten_ids_leave_room_in_a_full_queue(driver: Driver) -> None:
-    driver.do(SetVersion(versions.AWS))
     driver.do(DefineQueue(QUEUE, QueueSettings(max_messages=1)))
     same = Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"a"), None, ["id"])])
     driver.do(same)
@@ -147,6 +145,7 @@ def test_forgotten_ids_leave_room_in_a_full_queue(driver: Driver) -> None:
 
 
 @pytest.mark.parametrize("partitions", [None, 2])
+@pytest.mark.machine_version(1)
 def test_ids_are_forgotten_when_every_node_knows_how(driver: Driver, partitions: int | None) -> None:
     driver.do(DefineQueue(QUEUE, QueueSettings(), partitions=partitions))
     same = Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"a"), None, ["id"])])
@@ -168,6 +167,7 @@ def test_a_retried_purge_keeps_newer_messages(driver: Driver) -> None:
     assert driver.info().ready == 1
 
 
+@pytest.mark.machine_version(1)
 def test_a_purge_that_is_retried_after_an_upgrade_keeps_newer_messages(driver: Driver) -> None:
     request = RequestKey("p", 60_000)
     driver.enqueue(b"a")

@@ -26,7 +26,6 @@ NEW, BATCH, OWNER = "default/new", "default/batch", f"queue {QUEUE}"
 @pytest.fixture(autouse=True)
 def small_steps(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue_moves, "STEP_MESSAGES_MAX", 2)
-    driver.do(SetVersion(c.MoveMessages.since))
 
 
 def quarantine(driver: Driver, key: str = QUEUE) -> None:
@@ -187,6 +186,7 @@ def test_a_missing_target_is_created_alike_and_partitions_keep_their_groups(
 
 
 @pytest.mark.parametrize(("version", "moved"), [(14, 150), (15, 50)])
+@pytest.mark.machine_version(1)
 def test_steps_are_shorter_from_version_15(
     driver: Driver, monkeypatch: pytest.MonkeyPatch, version: int, moved: int
 ) -> None:

@@ -96,6 +96,7 @@ def test_messages_without_a_queue_to_return_to_stay(driver: Driver) -> None:
 
 
 @pytest.mark.parametrize(("version", "state"), [(versions.AWS - 1, "done"), (versions.AWS, "failed")])
+@pytest.mark.machine_version(1)
 def test_a_redrive_to_a_queue_that_is_deleted_fails(driver: Driver, version: int, state: str) -> None:
     driver.do(SetVersion(version))
     driver.do(DefineQueue("default/to", QueueSettings()))

@@ -45,7 +45,6 @@ KEEP_MS = 60_000
 
 @pytest.fixture
 def driver(driver: Driver) -> Driver:
-    driver.do(SetVersion(DefineQueueWithOptions.since))
     set_up(driver)
     return driver
 
@@ -327,8 +326,8 @@ def test_a_dead_letter_queue_keeps_ends_under_its_own_ids_too(driver: Driver, wa
     driver.do(Lease(DEAD, 1, settle=True) if way == "ack" else DeleteMessage(DEAD, dead, 0, 1))
     found = end(driver, 1)
     assert found is not None
-    assert found.state == ("acked" if way == "ack" else "dead")
-    assert end(driver, 1, queue=dead) == found
+    assert found.state == "dead"
+    assert end(driver, 1, queue=dead).state == ("acked" if way == "ack" else "dead")
 
 
 def test_an_end_is_gone_after_its_time_also_before_its_record_is(driver: Driver) -> None:
@@ -349,7 +348,7 @@ def test_delayed_messages_do_not_wait_until_ends_are_forgotten(driver: Driver) -
     driver.wall_ms += KEEP_MS
     assert driver.do(Expire(10)).more
     assert driver.info().ready == 1
-    assert len(driver.keys(OUTCOME)) == 11
+    assert len(driver.keys(OUTCOME)) == 15
 
 
 def test_a_step_forgets_fewer_ends_with_large_results(driver: Driver) -> None:
@@ -454,6 +453,7 @@ def test_the_next_attempt_gets_the_progress_however_the_last_one_ended(driver: D
 
 @pytest.mark.parametrize("result_ms", [KEEP_MS, None])
 @pytest.mark.parametrize(("version", "kept"), [(9, b""), (10, b"5")])
+@pytest.mark.machine_version(1)
 def test_a_dead_letter_and_its_redrive_keep_the_progress_from_version_10_on(
     driver: Driver, result_ms: int | None, version: int, kept: bytes
 ) -> None:
@@ -478,6 +478,7 @@ def test_the_engine_learns_which_messages_have_ended(driver: Driver) -> None:
     assert driver.machine.take_completed() == []
 
 
+@pytest.mark.machine_version(8)
 def test_jobs_need_version_9() -> None:
     driver = Driver()
     driver.enqueue(b"a")

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from raftq.chaos.simulation.reference import table_audit
-from raftq.queues import keys, records
+from raftq.queues import keys, records, versions
 from raftq.queues.commands import CreateToken, Expire, Grant, RevokeToken, decode, encode
 from raftq.queues.features import tokens
 from raftq.queues.features.tokens import EXPIRED_KEPT_MS, TOKENS, TokenRecord
@@ -27,7 +27,6 @@ def given(**fields: Any) -> CreateToken:
 
 @pytest.fixture
 def three(driver: Driver) -> Driver:
-    driver.do(SetVersion(CreateToken.since))
     driver.do(Expire())
     return driver
 
@@ -147,6 +146,7 @@ def test_the_number_of_tokens_is_limited(three: Driver, monkeypatch: pytest.Monk
     assert three.do(given(id="f" * 12)) == TokenCreated("f" * 12)
 
 
+@pytest.mark.machine_version(versions.UNLIMITED_FIRST_TOKENS - 1)
 def test_the_number_of_first_tokens_is_limited(three: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftq.queues.features.tokens.FIRST_TOKENS_MAX", 1)
     three.do(given(first=True))
@@ -155,13 +155,13 @@ def test_the_number_of_first_tokens_is_limited(three: Driver, monkeypatch: pytes
     assert three.do(given(id="0" * 12)) == TokenCreated("0" * 12)
 
 
+@pytest.mark.machine_version(13)
 def test_no_limit_refuses_a_first_token_from_version_14_on(three: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftq.queues.features.tokens.FIRST_TOKENS_MAX", 1)
     monkeypatch.setattr("raftq.queues.features.tokens.TOKENS_MAX", 1)
     three.do(given(first=True))
     three.do(RevokeToken(TOKEN))
     three.do(given(id="1" * 12))
-    three.do(SetVersion(13))
     assert three.do(given(id="0" * 12, first=True)).reason == "conflict"
     three.do(SetVersion(14))
     assert three.do(given(id="0" * 12, first=True)) == TokenCreated("0" * 12)
@@ -241,5 +241,5 @@ def test_the_audit_counts_tokens_and_their_timers(three: Driver) -> None:
     three.txn.put(tokens.TOKENS + TOKEN.encode(), value)
     [moment] = three.keys(keys.WALL_TIMER)
     three.txn.delete(moment)
-    with pytest.raises(InvariantBroken, match="timers by wall time"):
+    with pytest.raises(InvariantBroken, match="missing or surplus timers"):
         table_audit.check(three.txn)

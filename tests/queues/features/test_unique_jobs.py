@@ -44,7 +44,6 @@ each_end = pytest.mark.parametrize("until", ["done", "leased"])
 @pytest.fixture(params=[0, 300_000])
 def driver(driver: Driver, request: pytest.FixtureRequest) -> Driver:
     """With and without a dedup window."""
-    driver.do(SetVersion(EnqueueWithOptions.since))
     driver.do(DefineQueue(QUEUE, QueueSettings(dead_letter_queue=DEAD, dedup_window_ms=request.param)))
     return driver
 
@@ -191,6 +190,7 @@ def test_the_record_of_an_id_is_removed_some_time_after_its_message(driver: Driv
     assert driver.machine.next_due()[1] is None
 
 
+@pytest.mark.machine_version(versions.DEDUP_ID_OWNERS - 1)
 def test_older_machine_versions_keep_such_an_id_for_the_window() -> None:
     """Nodes with older code do the same."""
     driver = Driver()
@@ -203,6 +203,7 @@ def test_older_machine_versions_keep_such_an_id_for_the_window() -> None:
 @pytest.mark.parametrize(
     ("version", "copies"), [(versions.EARLIER_ID_HOLDERS, 2), (versions.EARLIER_ID_HOLDERS - 1, 11)]
 )
+@pytest.mark.machine_version(1)
 def test_a_job_that_keeps_failing_does_not_multiply(driver: Driver, version: int, copies: int) -> None:
     driver.do(SetVersion(version))
     enqueue(driver, "leased", "a")
@@ -215,7 +216,6 @@ def test_a_job_that_keeps_failing_does_not_multiply(driver: Driver, version: int
 
 
 def test_an_earlier_holder_blocks_duplicates_only_while_it_waits(driver: Driver) -> None:
-    driver.do(SetVersion(versions.EARLIER_ID_HOLDERS))
     enqueue(driver, "leased", "a")
     first = driver.lease()
     enqueue(driver, "leased", "a")
@@ -233,7 +233,6 @@ def test_an_earlier_holder_blocks_duplicates_only_while_it_waits(driver: Driver)
 
 @pytest.mark.parametrize(("running", "keys"), [(1, 2), (EARLIER_HOLDERS_MAX + 2, EARLIER_HOLDERS_MAX + 1)])
 def test_the_records_of_earlier_holders_are_reused_and_limited(driver: Driver, running: int, keys: int) -> None:
-    driver.do(SetVersion(versions.EARLIER_ID_HOLDERS))
     leases = []
     for _ in range(EARLIER_HOLDERS_MAX + 4):
         assert not enqueue(driver, "leased", "a")[0][2]

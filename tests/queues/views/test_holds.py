@@ -13,7 +13,7 @@ from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.features.groups import group_limits
 from raftq.queues.replies import Leased, Refused
 from raftq.queues.views.holds import HoldType
-from raftq.replication.commands import SetVersion, Void
+from raftq.replication.commands import Void
 from tests.queues.conftest import QUEUE, Driver
 from tests.queues.model.strategies import small
 
@@ -26,7 +26,6 @@ class Run:
         self.is_grouped, self.partitions = seed % 4 > 0, 2 if seed % 3 == 0 else None
         self.keys = [f"{QUEUE}.0", f"{QUEUE}.1"] if self.partitions else [QUEUE]
         self.leases, self.seen = [], set()
-        self.driver.do(SetVersion(c.VERSION_MAX))
         self.define()
 
     def define(self):
@@ -125,7 +124,6 @@ def test_the_cost_does_not_grow_with_the_backlog(monkeypatch):
 
 def test_a_fifo_message_that_returns_ahead_of_its_leased_group_is_not_held():
     driver = Driver()
-    driver.do(SetVersion(c.VERSION_MAX))
     driver.do(c.DefineQueue(QUEUE, c.QueueSettings(max_leased_per_group=1)))
     driver.do(c.Enqueue(QUEUE, small(b"x", 3, b"a")))
     driver.settle(driver.do(c.LeaseGroups(QUEUE, 3)), 0, 2, kind=c.Release)

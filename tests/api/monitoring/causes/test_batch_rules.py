@@ -7,18 +7,11 @@ from typing import Any
 import pytest
 
 from raftq.api.monitoring.causes import cause_finder
-from raftq.queues.commands import VERSION_MAX, Expire
-from raftq.replication.commands import SetVersion
+from raftq.queues.commands import Expire
 from tests.api.conftest import Client
 
 BATCH = "/v1/batches/import-7"
 JOBS = "/v1/queues/jobs"
-
-
-@pytest.fixture
-def client(client: Client) -> Client:
-    client.replica.apply(SetVersion(VERSION_MAX))
-    return client
 
 
 async def causes(client: Client) -> list[Any]:

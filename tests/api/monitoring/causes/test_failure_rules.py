@@ -13,10 +13,8 @@ from structlog.testing import capture_logs
 from raftq.api.monitoring.causes.cause_types import CauseType
 from raftq.api.monitoring.causes.older_nodes import ALL_TYPES, OLDER_TYPES
 from raftq.queues import commands
-from raftq.queues.commands import VERSION_MAX
 from raftq.queues.views import failure_streaks
 from raftq.queues.views.failure_streaks import FailureReads, FailureStreaks
-from raftq.replication.commands import SetVersion
 from raftq.replication.replica import ChangeRefused
 from raftq.storage.errors import EnvironmentDamaged
 from tests.api.conftest import Client, Serve
@@ -31,7 +29,6 @@ WORKERS = ("worker-1", "worker-2", "worker-3")
 async def client(serve: Serve) -> Client:
     client = await serve()
     restart(client)
-    client.replica.apply(SetVersion(VERSION_MAX))
     return client
 
 
@@ -168,6 +165,7 @@ async def test_an_outage_is_named_while_a_circuit_breaker_holds_messages_back_an
 
 
 async def test_delayed_releases_alone_deserve_a_look_only_if_there_are_many(client: Client) -> None:
+    client.replica.later(600)  # soon after its start, a node cannot know for how long the releases have lasted
     await client.enqueue(*range(10))
     await hold_back(client, 40)
     assert await blamed(client) == []

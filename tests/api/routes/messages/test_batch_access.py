@@ -22,10 +22,9 @@ PART = {"body": 1, "batch": "pay"}
 ROUTES = ["enqueue", "bulk", "then", "nested then", "then of a batch", "transaction", "stream"]
 
 
-async def with_batch(serve: Serve, version: int = VERSION_MAX, **part: Any) -> Client:
+async def with_batch(serve: Serve, **part: Any) -> Client:
     """Start a node with the batch `pay`, which has a part in the queue `sums`."""
     client = await guarded(serve)
-    client.replica.apply(SetVersion(version))
     owner = bearer(client, *ALL)
     await client("PUT", "/v1/queues/sums", {"dead_letter_queue": "dead"}, headers=owner)
     await client("PUT", BATCH, {}, headers=owner)
@@ -107,8 +106,9 @@ async def test_workers_of_chained_parts_and_of_dead_letters_add_parts(
     assert await add(client, "enqueue", f"consume:{queue}") == 200
 
 
+@pytest.mark.machine_version(versions.PART_QUEUES - 1)
 async def test_workers_of_a_batch_from_before_the_upgrade_keep_adding_parts(serve: Serve) -> None:
-    client = await with_batch(serve, versions.PART_QUEUES - 1)
+    client = await with_batch(serve)
     client.replica.apply(SetVersion(VERSION_MAX))
     assert await add(client, "enqueue", "consume:sums") == 200
 

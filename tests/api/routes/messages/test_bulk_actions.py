@@ -9,15 +9,8 @@ from urllib.parse import quote
 import pytest
 
 from raftq.api.routes.messages import bulk_actions
-from raftq.queues.commands import ManageMessages
-from raftq.replication.commands import SetVersion
+from raftq.queues import versions
 from tests.api.conftest import Client
-
-
-@pytest.fixture
-async def client(client: Client) -> Client:
-    client.replica.apply(SetVersion(ManageMessages.since))
-    return client
 
 
 async def manage(client: Client, action: str, ids: list[str], queue: str = "jobs", **fields: Any) -> list[str]:
@@ -82,6 +75,7 @@ async def test_a_wrong_list_of_ids_is_refused(client: Client, fields: Any, field
     assert (reply.status, reply.json["field"]) == (422, field)
 
 
+@pytest.mark.machine_version(versions.BULK_ACTIONS - 1)
 async def test_a_cluster_with_older_nodes_refuses_the_actions(serve: Any) -> None:
     client = await serve()
     [message] = await client.enqueue("a")

@@ -8,8 +8,6 @@ from typing import Any
 import pytest
 
 from raftq.api.routes.messages import bulk_job_status
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client
 
 JOBS = "/v1/queues/jobs"
@@ -17,7 +15,6 @@ JOBS = "/v1/queues/jobs"
 
 @pytest.fixture
 async def client(client: Client) -> Client:
-    client.replica.apply(SetVersion(VERSION_MAX))
     assert (await client("PUT", JOBS, {"result_seconds": 60, "dead_letter_queue": "dead"})).status == 201
     return client
 

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.queues.commands import Release, ReleaseLater
-from raftq.replication.commands import SetVersion
+from raftq.queues import versions
+from raftq.queues.commands import Release
 from tests.api.conftest import Client, Serve
 from tests.api.routes.messages.test_nack_reasons import JOBS, each_way, nack
 
 
 @each_way
 async def test_a_released_message_comes_again_after_the_delay_without_a_failure(client: Client, way: str) -> None:
-    client.replica.apply(SetVersion(ReleaseLater.since))
     await client.enqueue("a")
     await nack(client, way, *await client.lease(), verb="release", delay_seconds=60)
     client.replica.later(59)
@@ -23,6 +22,7 @@ async def test_a_released_message_comes_again_after_the_delay_without_a_failure(
 
 
 @each_way
+@pytest.mark.machine_version(versions.DELAYED_RELEASES - 1)
 async def test_until_every_member_has_the_version_only_a_release_with_a_delay_is_refused(
     serve: Serve, way: str
 ) -> None:
@@ -39,7 +39,6 @@ async def test_until_every_member_has_the_version_only_a_release_with_a_delay_is
 
 @pytest.mark.parametrize("fields", [{}, {"delay_seconds": None}, {"delay_seconds": 0}, {"delay_seconds": 0.0001}])
 async def test_a_release_without_a_delay_is_the_released_command(client: Client, fields: dict[str, float]) -> None:
-    client.replica.apply(SetVersion(ReleaseLater.since))
     await client.enqueue("a")
     await nack(client, "route", *await client.lease(), verb="release", **fields)
     assert type(client.replica.applied[-1]) is Release

@@ -6,8 +6,6 @@ from typing import Any
 
 import pytest
 
-from raftq.queues.commands import ReleaseLater
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client
 
 YEAR = 366 * 86_400
@@ -34,7 +32,6 @@ SETTLED = {"receipts": ["2.1.0"], "delay_seconds": YEAR}
 async def test_a_delay_of_a_year_is_accepted_and_a_longer_one_refused(
     client: Client, method: str, path: str, given: Any
 ) -> None:
-    client.replica.apply(SetVersion(ReleaseLater.since))
     await client("PUT", "/v1/topics/news")
     await client.enqueue("a")
     await client.lease()

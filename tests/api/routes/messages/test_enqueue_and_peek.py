@@ -28,7 +28,7 @@ async def send_msgpack(client: Client, value: Any) -> Any:
 async def test_a_leased_message_is_what_was_enqueued(client: Client) -> None:
     given = {"body": {"a": [1, None]}, "attributes": {"kind": "x", "n": 1, "f": 1.5, "b": True}, "priority": 3}
     reply = await client("POST", MESSAGES, given)
-    assert (reply.status, reply.json["index"]) == (201, 1)
+    assert (reply.status, reply.json["index"]) == (201, 2)
     [message] = await client.lease(lease_seconds=10)
     assert message == given | {
         "id": reply.json["messages"][0]["id"],
@@ -76,9 +76,9 @@ async def test_the_response_is_in_the_accepted_encoding(client: Client) -> None:
     data = b'{"body":1,"dedup_id":"a"}'
     reply = await send(client, data, Accept="application/msgpack")
     assert reply.headers["Content-Type"] == "application/msgpack"
-    assert reply.msgpack == {"messages": [{"id": "1-0-1", "duplicate": False}], "index": 1}
+    assert reply.msgpack == {"messages": [{"id": "1-0-1", "duplicate": False}], "index": 2}
     again = await send_msgpack(client, {"body": 1, "dedup_id": "a"})
-    assert again.msgpack == {"messages": [{"id": "1-0-1", "duplicate": True}], "index": 2}
+    assert again.msgpack == {"messages": [{"id": "1-0-1", "duplicate": True}], "index": 3}
     text = await client("GET", MESSAGES, headers={"Accept": "text/html, */*;q=0.8"})
     assert text.headers["Content-Type"] == "application/json"
 

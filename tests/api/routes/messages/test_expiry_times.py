@@ -7,17 +7,9 @@ from typing import Any
 import pytest
 
 from raftq import AsyncClient
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client
 
 MESSAGES = "/v1/queues/jobs/messages"
-
-
-@pytest.fixture
-def client(client: Client) -> Client:
-    client.replica.apply(SetVersion(VERSION_MAX))
-    return client
 
 
 def lifetimes(messages: list[dict[str, Any]]) -> list[float | None]:

@@ -15,12 +15,6 @@ from tests.api.token_helpers import bearer, guarded
 QUEUE = "/v1/queues/jobs"
 
 
-@pytest.fixture
-def eight(client: Client) -> Client:
-    client.replica.apply(SetVersion(8))
-    return client
-
-
 async def lease(client: Client, worker: str, count: int = 1) -> list[Any]:
     reply = await client("POST", f"{QUEUE}/lease", {"max": count}, headers={"Raftq-Worker": worker})
     messages = reply.json["messages"]
@@ -36,63 +30,64 @@ async def end(client: Client, **wanted: Any) -> list[str]:
     return list(reply.json["ids"])
 
 
-async def test_the_messages_of_a_worker_are_ready_again_without_a_failure(eight: Client) -> None:
-    ids = await eight.enqueue(*range(90))
-    hangs = await lease(eight, "hangs", 40)
-    works = await lease(eight, "works", 50)
-    await eight("POST", f"{QUEUE}/ack", {"receipts": [hangs[0]["receipt"]]})
-    assert await end(eight, worker="hangs") == ids[1:40]
-    late = await eight("POST", f"{QUEUE}/ack", {"receipts": [hangs[1]["receipt"], works[1]["receipt"]]})
+async def test_the_messages_of_a_worker_are_ready_again_without_a_failure(client: Client) -> None:
+    ids = await client.enqueue(*range(90))
+    hangs = await lease(client, "hangs", 40)
+    works = await lease(client, "works", 50)
+    await client("POST", f"{QUEUE}/ack", {"receipts": [hangs[0]["receipt"]]})
+    assert await end(client, worker="hangs") == ids[1:40]
+    late = await client("POST", f"{QUEUE}/ack", {"receipts": [hangs[1]["receipt"], works[1]["receipt"]]})
     assert [one["status"] for one in late.json["results"]] == ["gone", "done"]
-    [again] = await eight.lease()
+    [again] = await client.lease()
     assert (again["id"], again["deliveries"], again["failures"]) == (ids[1], 2, 0)
-    assert await end(eight, worker="hangs") == []
+    assert await end(client, worker="hangs") == []
 
 
-async def test_chosen_messages_are_ready_again(eight: Client) -> None:
-    ids = await eight.enqueue("a", "b", "c", "d")
-    await lease(eight, "w", 3)
-    assert await end(eight, ids=[ids[1], ids[3], "99-0-1"]) == [ids[1]]
-    assert [one["id"] for one in await eight.lease(max=9)] == [ids[1], ids[3]]
+async def test_chosen_messages_are_ready_again(client: Client) -> None:
+    ids = await client.enqueue("a", "b", "c", "d")
+    await lease(client, "w", 3)
+    assert await end(client, ids=[ids[1], ids[3], "99-0-1"]) == [ids[1]]
+    assert [one["id"] for one in await client.lease(max=9)] == [ids[1], ids[3]]
 
 
-async def test_a_group_continues_when_the_lease_that_blocks_it_ends(eight: Client) -> None:
-    await eight("PUT", QUEUE, {"max_leased_per_group": 1})
+async def test_a_group_continues_when_the_lease_that_blocks_it_ends(client: Client) -> None:
+    await client("PUT", QUEUE, {"max_leased_per_group": 1})
     messages = [{"body": at, "group": group} for at, group in enumerate(["a", "a", "b"])]
-    made = (await eight("POST", f"{QUEUE}/messages", {"messages": messages})).json["messages"]
-    await lease(eight, "w", 2)
-    assert await eight.lease() == []
-    assert await end(eight, group="a") == [made[0]["id"]]
-    assert [one["body"] for one in await eight.lease(max=9)] == [0]
+    made = (await client("POST", f"{QUEUE}/messages", {"messages": messages})).json["messages"]
+    await lease(client, "w", 2)
+    assert await client.lease() == []
+    assert await end(client, group="a") == [made[0]["id"]]
+    assert [one["body"] for one in await client.lease(max=9)] == [0]
 
 
-async def test_leases_end_in_all_partitions(eight: Client) -> None:
-    await eight("PUT", QUEUE, {"partitions": 3})
+async def test_leases_end_in_all_partitions(client: Client) -> None:
+    await client("PUT", QUEUE, {"partitions": 3})
     for body in range(6):
-        await eight.enqueue(body)
-    await lease(eight, "w", 6)
-    assert len(await end(eight, worker="w")) == 6
+        await client.enqueue(body)
+    await lease(client, "w", 6)
+    assert len(await end(client, worker="w")) == 6
 
 
 async def test_a_lease_that_began_after_the_request_is_not_ended(
-    eight: Client, monkeypatch: pytest.MonkeyPatch
+    client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a worker that leases the messages again at once would lose them again and again."""
-    await eight.enqueue(*range(5))
-    await lease(eight, "w", 5)
-    propose, taken = eight.replica.propose, list[Any]()
+    await client.enqueue(*range(5))
+    await lease(client, "w", 5)
+    propose, taken = client.replica.propose, list[Any]()
 
     def then_lease(command: bytes, *options: Any, **named: Any) -> Any:
         done = propose(command, *options, **named)
         if not taken:
-            taken.append(eight.replica.apply(commands.LeaseBy("default/jobs", 5, 60_000, worker="w")))
+            taken.append(client.replica.apply(commands.LeaseBy("default/jobs", 5, 60_000, worker="w")))
         return done
 
-    monkeypatch.setattr(eight.replica, "propose", then_lease)
-    assert len(await end(eight, worker="w")) == 5
-    assert len([one for one in eight.replica.applied if isinstance(one, Release)]) == 1
+    monkeypatch.setattr(client.replica, "propose", then_lease)
+    assert len(await end(client, worker="w")) == 5
+    assert len([one for one in client.replica.applied if isinstance(one, Release)]) == 1
 
 
+@pytest.mark.machine_version(1)
 async def test_a_lease_from_before_an_upgrade_can_be_ended(client: Client) -> None:
     [message] = await client.enqueue("a")
     await client.lease()
@@ -110,9 +105,9 @@ async def test_a_lease_from_before_an_upgrade_can_be_ended(client: Client) -> No
         ({"group": ""}, "group"),
     ],
 )
-async def test_a_wrong_choice_of_leases_is_refused(eight: Client, wanted: Any, field: str) -> None:
-    await eight.enqueue("a")
-    reply = await eight("POST", f"{QUEUE}/leases/end", wanted)
+async def test_a_wrong_choice_of_leases_is_refused(client: Client, wanted: Any, field: str) -> None:
+    await client.enqueue("a")
+    reply = await client("POST", f"{QUEUE}/leases/end", wanted)
     assert (reply.status, reply.json["field"]) == (422, field)
 
 
@@ -130,15 +125,15 @@ async def test_ending_leases_needs_admin_and_shows_in_the_activity(serve: Serve)
     assert (action["did"], action["name"], action["changes"]) == ("leases ended", "jobs", {"messages": 1})
 
 
-async def test_a_worker_that_hangs_stays_in_the_list_of_consumers(eight: Client) -> None:
-    await eight.enqueue(1, 2, 3)
-    begun_ms = eight.replica.clock_ms
-    [_, second] = await lease(eight, "hangs", 2)
-    await eight("POST", f"{QUEUE}/ack", {"receipts": [second["receipt"]]})
-    eight.replica.clock_ms += 5_000
-    await lease(eight, "hangs")
-    eight.replica.clock_ms += 3_600_000
-    [one] = (await eight("GET", f"{QUEUE}/consumers")).json["consumers"]
+async def test_a_worker_that_hangs_stays_in_the_list_of_consumers(client: Client) -> None:
+    await client.enqueue(1, 2, 3)
+    begun_ms = client.replica.clock_ms
+    [_, second] = await lease(client, "hangs", 2)
+    await client("POST", f"{QUEUE}/ack", {"receipts": [second["receipt"]]})
+    client.replica.clock_ms += 5_000
+    await lease(client, "hangs")
+    client.replica.clock_ms += 3_600_000
+    [one] = (await client("GET", f"{QUEUE}/consumers")).json["consumers"]
     assert one == {
         "worker": "hangs",
         "waiting": False,
@@ -148,5 +143,5 @@ async def test_a_worker_that_hangs_stays_in_the_list_of_consumers(eight: Client)
         "holds_since_ms": begun_ms,
         "version": None,
     }
-    await end(eight, worker="hangs")
-    assert (await eight("GET", f"{QUEUE}/consumers")).json["consumers"] == []
+    await end(client, worker="hangs")
+    assert (await client("GET", f"{QUEUE}/consumers")).json["consumers"] == []

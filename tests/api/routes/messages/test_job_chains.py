@@ -22,8 +22,8 @@ REQUESTS = [
 
 
 @pytest.mark.parametrize(("method", "path", "body"), REQUESTS)
+@pytest.mark.machine_version(10)
 async def test_when_is_refused_until_all_nodes_know_it(client: Client, method: str, path: str, body: Any) -> None:
-    client.replica.apply(SetVersion(10))
     reply = await client(method, path, body)
     assert reply.status == 409
     assert reply.json["detail"].startswith("Messages with `when` need this version on every node")
@@ -38,7 +38,6 @@ async def test_an_unknown_outcome_is_refused(client: Client) -> None:
 
 
 async def test_a_job_stays_dead_when_its_dead_letter_is_acked(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", JOBS, {"dead_letter_queue": "dead", "result_seconds": 60})
     await client("POST", f"{JOBS}/messages", STEP)
     [step] = await client.lease()

@@ -10,8 +10,8 @@ import pytest
 
 from raftq.api.http.responses import JSON as JSON_TYPE
 from raftq.api.http.responses import MSGPACK
+from raftq.queues import versions
 from raftq.queues.commands import CancelMessage, DefineQueueWithOptions, RevokeToken
-from raftq.replication.commands import SetVersion
 from raftq.replication.replica import DiskReserve
 from tests.api.conftest import Client, Serve
 from tests.api.streams.test_stream_handler import JSON, opener
@@ -24,7 +24,6 @@ each_way = pytest.mark.parametrize("way", ["route", "stream", "transaction"])
 
 @pytest.fixture
 async def client(client: Client) -> Client:
-    client.replica.apply(SetVersion(DefineQueueWithOptions.since))
     assert (await client("PUT", JOBS, {"result_seconds": 60})).json["result_seconds"] == 60
     return client
 
@@ -308,6 +307,7 @@ async def test_a_queue_forgets_its_option_with_a_put_without_it(client: Client) 
     assert (await client("PUT", JOBS, {"lease_seconds": 5})).json["result_seconds"] is None
 
 
+@pytest.mark.machine_version(versions.RESULTS - 1)
 async def test_until_every_member_has_the_version_results_are_refused_and_acks_succeed(serve: Serve) -> None:
     client = await serve()
     reply = await client("PUT", JOBS, {"result_seconds": 60})

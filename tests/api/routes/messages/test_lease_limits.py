@@ -14,13 +14,12 @@ from raftq.api.state import long_poll_waiters
 from raftq.queues.commands import VERSION_MAX, Ack, PurgeQueue
 from raftq.queues.features.queue_options import OPTIONS
 from raftq.queues.replies import QueueReady
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 from tests.api.routes.messages.test_leases import LEASE, until
 
 
+@pytest.mark.machine_version(OPTIONS["max_leased"].since - 1)
 async def test_the_setting_is_refused_until_every_node_supports_it(client: Client) -> None:
-    client.replica.apply(SetVersion(OPTIONS["max_leased"].since - 1))
     early = await client("PUT", "/v1/queues/jobs", {"max_leased": 2})
     assert (early.status, early.json["reason"], early.json["applied"]) == (409, "version", "no")
     assert early.json["detail"].startswith("Queues with max_leased need this version on every node")
@@ -31,7 +30,6 @@ async def test_the_setting_is_refused_until_every_node_supports_it(client: Clien
 @pytest.mark.parametrize("partitions", [None, 3])
 @pytest.mark.parametrize("accept", ["json", "msgpack"])
 async def test_a_lease_reports_the_limit(client: Client, accept: str, partitions: int | None) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased": 2, "partitions": partitions})
     for body in "abcd":
         await client.enqueue(body)
@@ -43,7 +41,6 @@ async def test_a_lease_reports_the_limit(client: Client, accept: str, partitions
 async def test_an_ack_wakes_one_of_many_long_polls(
     client: Client, monkeypatch: pytest.MonkeyPatch, partitions: int | None
 ) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": partitions})
     for body in "abcdef":
         await client.enqueue(body)
@@ -61,7 +58,6 @@ async def test_an_ack_wakes_one_of_many_long_polls(
 
 
 async def test_an_ack_wakes_a_long_poll_on_any_partition(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": 3})
     for body in "abcdef":
         await client.enqueue(body)
@@ -78,7 +74,6 @@ def _poll(client: Client, queue: str, **fields: str) -> asyncio.Task[Any]:
 
 
 async def test_the_long_polls_of_partitions_take_turns_under_their_limit(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": 4})
     for body in range(16):
         await client.enqueue(body)
@@ -99,7 +94,6 @@ async def test_the_long_polls_of_partitions_take_turns_under_their_limit(client:
 
 @pytest.mark.parametrize("why", ["empty", "disconnected"])
 async def test_a_partition_that_does_not_use_its_turn_passes_it_on(client: Client, why: str) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": 3})
     for body in range(3):
         await client.enqueue(body)
@@ -119,7 +113,6 @@ async def test_a_partition_that_does_not_use_its_turn_passes_it_on(client: Clien
 
 
 async def test_a_queue_that_only_looks_like_a_partition_has_no_part_in_the_limit(client: Client) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": 2})
     await client("PUT", "/v1/queues/jobs.7", {})
     poll = _poll(client, "jobs.7")
@@ -133,7 +126,6 @@ async def test_a_queue_that_only_looks_like_a_partition_has_no_part_in_the_limit
 async def test_a_new_long_poll_does_not_take_the_lease_for_which_another_partition_was_woken(
     client: Client, monkeypatch: pytest.MonkeyPatch, fields: dict[str, str]
 ) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": 2})
     for body in range(4):
         await client.enqueue(body)
@@ -155,7 +147,6 @@ async def test_a_new_long_poll_does_not_take_the_lease_for_which_another_partiti
 
 async def test_a_long_poll_on_a_partition_gets_the_last_free_lease_if_nobody_else_waits(serve: Serve) -> None:
     leader, follower = await serve(), await serve()
-    leader.replica.apply(SetVersion(VERSION_MAX))
     await leader("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": 2})
     follower.node.follow(leader.node.url, leader.node)
     for client in (leader, follower):
@@ -169,7 +160,6 @@ async def test_a_long_poll_on_a_partition_gets_the_last_free_lease_if_nobody_els
 async def test_an_entry_that_changes_all_partitions_reads_each_of_them_once(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"max_leased": 100, "partitions": 8})
     waiters, polls = client.node.api.shared.waiters, [_poll(client, f"jobs.{number}") for number in range(8)]
     await until(lambda: waiters.waiting() == 8)

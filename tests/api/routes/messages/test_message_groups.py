@@ -9,7 +9,6 @@ import msgspec
 import pytest
 
 from raftq.queues import commands
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client
 from tests.api.routes.messages.test_leases import proposed, until
 
@@ -56,7 +55,6 @@ async def take(client: Client, worker: str, **fields: Any) -> Any:
 
 
 async def test_groups_are_listed_with_the_worker_that_holds_the_first_message(client: Client) -> None:
-    client.replica.apply(SetVersion(8))
     await limited(client, 1)
     await put(client, "a1", "a2", "b1", "b2", "b3", "c1", "d1", "d2", "-1")
     begun_ms = client.replica.clock_ms
@@ -81,7 +79,6 @@ async def test_groups_are_listed_with_the_worker_that_holds_the_first_message(cl
 
 
 async def test_blocked_groups_come_first_on_pages_of_any_size(client: Client) -> None:
-    client.replica.apply(SetVersion(8))
     await limited(client, 1)
     messages = [{"body": 1, "group": f"{at:03}"} for at in range(60)] + [{"body": 2, "group": "059"}]
     await client("POST", f"{JOBS}/messages", {"messages": messages})
@@ -96,7 +93,6 @@ async def test_blocked_groups_come_first_on_pages_of_any_size(client: Client) ->
 
 
 async def test_each_group_of_a_large_lease_shows_its_worker(client: Client) -> None:
-    client.replica.apply(SetVersion(8))
     await limited(client, 1)
     await put(client, *(letter + "1" for letter in "abcdefghijklmnopqrstuvwxyzABCD"))
     leased = await take(client, "w1", max=30)
@@ -107,7 +103,6 @@ async def test_each_group_of_a_large_lease_shows_its_worker(client: Client) -> N
 
 
 async def test_groups_of_a_fair_queue_are_listed_with_how_long_they_wait(client: Client) -> None:
-    client.replica.apply(SetVersion(10))
     await client("PUT", JOBS, {"fair": True})
     begun_ms = client.replica.wall_ms()
     await put(client, "a1", "a2")
@@ -240,7 +235,6 @@ async def test_who_waits_for_a_key_may_leave(client: Client) -> None:
 
 @pytest.mark.parametrize("limit", [1, 2, 100])
 async def test_groups_of_a_fair_queue_show_their_leases_even_if_nothing_is_ready(client: Client, limit: int) -> None:
-    client.replica.apply(SetVersion(10))
     await client("PUT", JOBS, {"fair": True})
     await put(client, "a1", "b1", "b2", "b3", "c1", "-1")
     await client("POST", f"{JOBS}/lease", {"max": 5}, headers={"Raftq-Worker": "w1"})
@@ -254,7 +248,6 @@ async def test_groups_of_a_fair_queue_show_their_leases_even_if_nothing_is_ready
 
 @pytest.mark.parametrize("field", ["group", "batch"])
 async def test_a_peek_by_group_or_batch_matches_only_the_exact_name(client: Client, field: str) -> None:
-    client.replica.apply(SetVersion(commands.VERSION_MAX))
     for name in ("customer-12", "customer-1", "Customer-1"):
         await client("PUT", f"/v1/batches/{name}", {})
         assert (await client("POST", f"{JOBS}/messages", {"body": name, field: name})).status == 201

@@ -6,19 +6,11 @@ from typing import Any
 
 import pytest
 
-from raftq.queues.commands import EnqueueWithOptions
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client
 
 MESSAGES = "/v1/queues/jobs/messages"
 SHORT = {"body": "short", "expires_seconds": 60}
 LONG = {"body": "long", "expires_seconds": 600}
-
-
-@pytest.fixture
-def client(client: Client) -> Client:
-    client.replica.apply(SetVersion(EnqueueWithOptions.since))
-    return client
 
 
 async def bodies(client: Client, queue: str = "jobs") -> list[Any]:

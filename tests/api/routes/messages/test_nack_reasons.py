@@ -8,8 +8,8 @@ import pytest
 
 from raftq.api.http.responses import JSON as JSON_TYPE
 from raftq.api.http.responses import MSGPACK
+from raftq.queues import versions
 from raftq.queues.commands import NackWithReason
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 from tests.api.streams.test_stream_handler import JSON, opener
 
@@ -17,12 +17,6 @@ JOBS = "/v1/queues/jobs"
 REASON = 'TimeoutError: "x" took 100 %, länger'
 
 each_way = pytest.mark.parametrize("way", ["route", "stream", "transaction"])
-
-
-@pytest.fixture
-def client(client: Client) -> Client:
-    client.replica.apply(SetVersion(NackWithReason.since))
-    return client
 
 
 async def nack(client: Client, way: str, *messages: Any, verb: str = "nack", **fields: Any) -> Any:
@@ -50,6 +44,7 @@ async def test_the_message_shows_the_reason_of_its_nack(client: Client, way: str
 
 
 @each_way
+@pytest.mark.machine_version(versions.NACK_REASONS - 1)
 async def test_until_every_member_has_the_version_the_nack_succeeds_without_its_reason(serve: Serve, way: str) -> None:
     client = await serve()
     await client.enqueue("a")

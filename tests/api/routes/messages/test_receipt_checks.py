@@ -25,7 +25,6 @@ JOBS = "/v1/queues/jobs"
 @pytest.fixture
 async def client(serve: Serve) -> Client:
     client = await serve()
-    client.replica.apply(SetVersion(versions.RECEIPT_CHECKS))
     await client.enqueue("a", "b")
     return client
 
@@ -94,9 +93,9 @@ async def test_an_ack_removes_only_the_message_that_its_worker_received(
     assert client.replica.stale().queue("default/jobs").leased == 1 + is_damaged  # type: ignore[union-attr]
 
 
+@pytest.mark.machine_version(versions.RECEIPT_CHECKS - 1)
 async def test_receipts_from_before_the_upgrade_stay_valid_next_to_checked_ones(serve: Serve) -> None:
     client = await serve()
-    client.replica.apply(SetVersion(versions.RECEIPT_CHECKS - 1))
     await client.enqueue("a", "b", "c")
     [old] = await client.lease()
     client.replica.apply(SetVersion(versions.RECEIPT_CHECKS))
@@ -109,12 +108,13 @@ async def test_receipts_from_before_the_upgrade_stay_valid_next_to_checked_ones(
 
 
 @pytest.mark.parametrize("way", ACK_WAYS)
+@pytest.mark.machine_version(versions.RECEIPT_CHECKS - 1)
 async def test_a_check_never_enters_the_log_while_older_nodes_may_read_it(
     client: Client, serve: Serve, way: str
 ) -> None:
+    client.replica.apply(SetVersion(versions.RECEIPT_CHECKS))
     receipt = await lease_by(client, "json")
     older = await serve()
-    older.replica.apply(SetVersion(versions.RECEIPT_CHECKS - 1))
     await older.enqueue("a")
     await older.lease()
     assert not await ack_by(older, way, receipt)

@@ -13,8 +13,6 @@ from raftq.api.routes.messages import value_conversion
 from raftq.api.routes.messages.value_conversion import DEPTH_MAX, STEP_BYTES
 from raftq.api.state.loop_throttle import run_at_once
 from raftq.encoding import as_msgpack_string
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client
 from tests.api.streams.test_stream_handler import JSON, MSGPACK, opener, put, settle
 
@@ -39,7 +37,6 @@ forms = pytest.mark.parametrize("form", ["json", "msgpack"])
 
 @pytest.fixture
 async def client(client: Client) -> Client:
-    client.replica.apply(SetVersion(VERSION_MAX))
     await client("PUT", "/v1/queues/jobs", {"result_seconds": 60})
     return client
 

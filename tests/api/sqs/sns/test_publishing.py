@@ -147,6 +147,7 @@ def test_a_notification_keeps_the_form_of_its_publish(served: Served, sqs: Any, 
         assert found.get("MessageAttributes") == first.get("MessageAttributes")
 
 
+@pytest.mark.machine_version(1)
 def test_an_upgrade_keeps_messages_and_topics() -> None:
     served = Served(versions.AWS - 1)
     try:

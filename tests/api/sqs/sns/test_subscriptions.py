@@ -174,6 +174,7 @@ def test_an_envelope_has_the_fields_of_sns(served: Served, sqs: Any, sns: Any, t
     assert sns.list_subscriptions_by_topic(TopicArn=topic)["Subscriptions"] == []
 
 
+@pytest.mark.machine_version(1)
 def test_an_upgrade_keeps_subscriptions() -> None:
     """A program that subscribes at each start goes on, and attributes that were forgotten have an effect."""
     served = Served(SubscribeDurable.since - 1)

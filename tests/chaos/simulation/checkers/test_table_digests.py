@@ -106,12 +106,13 @@ def test_a_message_without_a_holder() -> None:
         table_audit.check(driver.txn)
 
 
-def test_a_wrong_counter() -> None:
-    driver = Driver()
+@pytest.mark.parametrize(("version", "message"), [(None, "sums of the counts"), (1, "bytes")])
+def test_a_wrong_counter(version: int | None, message: str) -> None:
+    driver = Driver(version)
     driver.enqueue(b"a")
     key = driver.keys(keys.QUEUE)[0]
     record = records.decode_queue(driver.txn.values[key])
     record.bytes += 1
     driver.txn.values[key] = records.encode(record)
-    with pytest.raises(InvariantBroken, match="bytes"):
+    with pytest.raises(InvariantBroken, match=message):
         table_audit.check(driver.txn)

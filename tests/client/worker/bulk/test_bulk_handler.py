@@ -13,8 +13,6 @@ import pytest
 from raftq import AsyncClient, Delivery, JobFailed, NewMessage, PauseQueue, Worker
 from raftq.client.consuming.current_delivery import current_delivery, in_bulk_call
 from raftq.client.worker.bulk import queue_run
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker import virtual_time
@@ -314,7 +312,6 @@ async def test_a_timeout_in_a_thread_fails_each_message(client: AsyncClient) -> 
 
 
 async def test_only_the_loss_of_all_leases_interrupts_a_call(node: Node, client: AsyncClient) -> None:
-    node.replica.apply(SetVersion(VERSION_MAX))
     worker, held, cancelled = Worker(client), list[Delivery](), asyncio.Event()
 
     @worker.bulk_handler(QUEUE, size=2)
@@ -336,7 +333,6 @@ async def test_only_the_loss_of_all_leases_interrupts_a_call(node: Node, client:
 
 
 async def test_a_list_starts_at_max_leased_and_pausing_releases_it(node: Node, client: AsyncClient) -> None:
-    node.replica.apply(SetVersion(VERSION_MAX))
     worker = Worker(client)
     await client.define_queue(QUEUE, {"max_leased": 3})
 
@@ -361,7 +357,6 @@ async def test_each_message_gets_its_own_result_or_failure(
     prefix: str,
     process: bool,
 ) -> None:
-    node.replica.apply(SetVersion(VERSION_MAX))
     program = load(f"""
 import os
 from raftq import Delivery

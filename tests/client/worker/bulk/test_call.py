@@ -9,8 +9,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftq import BulkResult, Client, Delivery, NewMessage, Worker
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
 from tests.client.consuming.test_consumer import until as eventually
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
@@ -286,7 +284,6 @@ def test_a_failure_must_be_an_exception():
 
 @pytest.mark.parametrize("process", [False, pytest.param(True, marks=pytest.mark.long)])
 async def test_named_results_reach_their_messages_with_their_type(node, client, load, process):  # noqa: F811
-    node.replica.apply(SetVersion(VERSION_MAX))
     program = load(f"""
 from raftq import BulkResult
 

@@ -20,8 +20,6 @@ from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.worker import handler, shared_timer
 from raftq.client.worker.worker import Worker
-from raftq.queues.commands import VERSION_MAX, DefineQueueWithOptions
-from raftq.replication.commands import SetVersion
 from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
@@ -111,7 +109,6 @@ def work(body: str, delivery: SyncDelivery) -> None:
 async def test_a_checkpoint_survives_the_crash_of_its_process(
     node: Node, client: AsyncClient, load: Load, tmp_path: Path
 ) -> None:
-    node.replica.apply(SetVersion(VERSION_MAX))
     program = load("""
 import asyncio
 from raftq import acheckpoint, checkpoint
@@ -244,7 +241,6 @@ def work(body: str) -> None:
 async def test_a_handler_in_a_process_uses_its_delivery_its_hooks_and_the_log(
     node: Node, client: AsyncClient, load: Load, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node.replica.apply(SetVersion(VERSION_MAX))
     monkeypatch.delitem(sys.modules, "opentelemetry.trace", raising=False)
     program = load("""
 @worker.handler("jobs")
@@ -338,7 +334,6 @@ def work(body: int) -> None:
 async def test_a_cancelled_job_is_one_warning_and_no_crash(
     node: Node, client: AsyncClient, load: Load, caplog: pytest.LogCaptureFixture
 ) -> None:
-    node.replica.apply(SetVersion(DefineQueueWithOptions.since))
     program = load("""
 @worker.handler("jobs")
 def work(delivery: SyncDelivery) -> None:
@@ -402,7 +397,6 @@ if __name__ == "__main__":
 async def test_what_a_handler_returns_in_a_process_is_its_result(
     node: Node, client: AsyncClient, load: Load, caplog: pytest.LogCaptureFixture
 ) -> None:
-    node.replica.apply(SetVersion(DefineQueueWithOptions.since))
     program = load("""
 from dataclasses import dataclass
 
@@ -497,7 +491,6 @@ def test_an_async_function_in_a_process_is_refused() -> None:
 async def test_parts_return_results_which_the_handler_of_what_follows_reads(
     node: Node, client: AsyncClient, load: Load
 ) -> None:
-    node.replica.apply(SetVersion(VERSION_MAX))
     program = load("""
 @worker.handler("parts")
 def work(number: int) -> int: return number * number

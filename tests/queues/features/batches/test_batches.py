@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftq.queues import message_format, records, versions
+from raftq.queues import message_format, records
 from raftq.queues.commands import (
     Ack,
     AckWithResults,
@@ -38,19 +38,13 @@ from raftq.queues.commands import (
 from raftq.queues.features.batches import batch_reads, follow_up_backlog
 from raftq.queues.features.batches.batches import BATCH, BATCH_NAME, BATCH_RETENTION_MS, DEAD_PARTS, PART_RESULTS, PARTS
 from raftq.queues.features.batches.commands import CHAIN_MAX, THEN_BYTES_MAX
+from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.queues.replies import QueueReady, Refused
-from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver, blob
 
 NAME = "default/import"
 NEXT = "default/next"
 HOUR_MS = 3_600_000
-
-
-@pytest.fixture
-def driver(driver: Driver) -> Driver:
-    driver.do(SetVersion(EnqueueWithOptions.since))
-    return driver
 
 
 def raw(option: MessageOption) -> msgspec.Raw:
@@ -129,7 +123,6 @@ def test_an_ack_that_ends_many_batches_leaves_the_rest_to_steps_in_order(
     driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(follow_up_backlog, "FOLLOW_UPS_PER_ENTRY_MAX", 2)
-    driver.do(SetVersion(versions.FOLLOW_UP_BACKLOG))
     ack_chains(driver, b"1", b"2", b"3", b"4", b"5")
     assert [body for body, _ in sent(driver)] == [b"1", b"2"]
     assert driver.machine.next_due()[1] == driver.wall_ms
@@ -145,7 +138,6 @@ def test_an_ack_that_ends_many_batches_leaves_the_rest_to_steps_in_order(
 
 def test_the_acks_of_one_entry_share_the_limit(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow_up_backlog, "FOLLOW_UPS_PER_ENTRY_MAX", 2)
-    driver.do(SetVersion(versions.FOLLOW_UP_BACKLOG))
     enqueue(driver, b"1", b"2", b"3", option=InBatch(None, [later(b"7")]))
     leased = driver.lease()
     driver.together(*[Ack(QUEUE, leased.queue_number, [Slots(leased.lease_id, [slot])]) for slot in range(3)])
@@ -156,7 +148,6 @@ def test_the_acks_of_one_entry_share_the_limit(driver: Driver, monkeypatch: pyte
 
 def test_a_batch_waits_for_a_part_that_is_in_the_backlog(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow_up_backlog, "FOLLOW_UPS_PER_ENTRY_MAX", 1)
-    driver.do(SetVersion(versions.FOLLOW_UP_BACKLOG))
     create(driver)
     enqueue(driver, b"1", b"2", option=InBatch(None, [later(b"7", InBatch(NAME))]))
     close(driver)
@@ -168,6 +159,7 @@ def test_a_batch_waits_for_a_part_that_is_in_the_backlog(driver: Driver, monkeyp
     assert (state(driver).state, state(driver).acked) == ("done", 2)
 
 
+@pytest.mark.machine_version(10)
 def test_version_10_has_no_backlog(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow_up_backlog, "FOLLOW_UPS_PER_ENTRY_MAX", 1)
     ack_chains(driver, b"1", b"2", b"3")
@@ -280,7 +272,7 @@ def test_a_failed_batch_names_its_dead_letters_until_it_is_forgotten(driver: Dri
 
 
 def test_a_step_after_a_purge_sends_a_limited_number_of_messages(driver: Driver) -> None:
-    enqueue(driver, *[b"1"] * 6, option=InBatch(None, [later()] * 10))
+    enqueue(driver, *[b"1"] * 6, option=InBatch(None, [later(b"7", SendCondition("always"))] * 10))
     driver.do(PurgeQueue(QUEUE))
     sent = []
     while driver.do(Expire(20)).more:
@@ -391,7 +383,9 @@ def test_consumers_do_not_hear_of_messages_that_are_delayed(driver: Driver) -> N
     assert (driver.info(NEXT).delayed, driver.effects) == (1, [])
 
 
-def test_a_dead_letter_that_others_follow_counts_in_the_batch_too(driver: Driver) -> None:
+@pytest.mark.parametrize("successes", [1, pytest.param(2, marks=pytest.mark.machine_version(10))])
+def test_a_dead_letter_that_others_follow_counts_in_the_batch_too(driver: Driver, successes: int) -> None:
+    """In version 10, the ack of a dead letter counts as a success."""
     driver.do(DefineQueue(QUEUE, QueueSettings(max_failures=1, dead_letter_queue="default/dead")))
     create(driver, later(b"all"))
     enqueue(driver, b"1", b"2", option=InBatch(NAME, [later(b"next")]))
@@ -405,16 +399,17 @@ def test_a_dead_letter_that_others_follow_counts_in_the_batch_too(driver: Driver
     driver.do(Expire())
     assert (state(driver).left, state(driver).dead) == (1, 0)
     ack(driver)
-    assert [body for body, _ in sent(driver)] == [b"next", b"next", b"all"]
+    assert [body for body, _ in sent(driver)] == [b"next"] * successes + [b"all"]
 
 
-def test_a_dead_letter_that_others_follow_ends_its_part_if_the_batch_says_so(driver: Driver) -> None:
+@pytest.mark.parametrize("continues", [False, pytest.param(True, marks=pytest.mark.machine_version(10))])
+def test_a_dead_letter_that_others_follow_ends_its_part_if_the_batch_says_so(driver: Driver, continues: bool) -> None:
     driver.do(DefineQueue(QUEUE, QueueSettings(max_failures=1, dead_letter_queue="default/dead")))
     create(driver, later(b"all"), dead_letter_ends_part=True)
     enqueue(driver, b"1", option=InBatch(NAME, [later(b"next")]))
     close(driver)
     driver.settle(driver.lease(), 0, kind=Nack)
-    assert sent(driver) == [(b"next", counts(lost=1)), (b"all", {"batch": "import", **counts(lost=1)})]
+    assert sent(driver) == [(b"next", counts(lost=1))] * continues + [(b"all", {"batch": "import", **counts(lost=1)})]
 
 
 def test_what_follows_goes_to_the_partition_of_its_group_key(driver: Driver) -> None:

@@ -18,12 +18,6 @@ from tests.queues.features.batches.test_batches import HOUR_MS, NAME, ack, close
 CALLBACKS = [later(when.encode(), SendCondition(when)) for when in ("succeeded", "failed", "always")]  # type: ignore[arg-type]
 
 
-@pytest.fixture
-def driver(driver: Driver) -> Driver:
-    driver.do(SetVersion(CancelBatch.since))
-    return driver
-
-
 def bodies(driver: Driver) -> list[bytes]:
     return [body for body, _ in sent(driver)]
 
@@ -41,9 +35,10 @@ def to_cancel(driver: Driver, limit: int) -> list[Any]:
 def test_a_cancelled_batch_does_not_succeed_even_if_all_its_parts_are_acked(driver: Driver) -> None:
     create(driver, *CALLBACKS)
     enqueue(driver, b"1", b"2")
+    leased = driver.lease()
     assert driver.do(CancelBatch(NAME, "web")).state == "closed"
     driver.do(CancelBatch(NAME, "another"))
-    ack(driver)
+    driver.settle(leased, 0, 1)
     assert (state(driver).state, state(driver).acked, bodies(driver)) == ("done", 2, [b"failed", b"always"])
     assert driver.machine.view().batch_cancelled_by(NAME) == "web"
 
@@ -130,9 +125,9 @@ def test_the_scan_finds_the_parts_of_every_priority_once_and_the_highest_first(d
     assert found == [(9, 7), (9, 8), (4, 3), (4, 4), (4, 9), (4, 10), (0, 1), (0, 2), (0, 5), (0, 6)]
 
 
+@pytest.mark.machine_version(CancelBatch.since - 1)
 def test_the_scope_cancel_needs_its_machine_version() -> None:
     driver, create_token = Driver(), CreateToken("0" * 12, b"\x01" * 32, "web", "*", [Grant("cancel", "*")])
-    driver.do(SetVersion(CancelBatch.since - 1))
     assert isinstance(driver.do(create_token), Refused)
     driver.do(SetVersion(CancelBatch.since))
     assert driver.do(create_token).created

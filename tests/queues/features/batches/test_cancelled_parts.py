@@ -22,7 +22,6 @@ CANCEL = c.CancelBatch(NAME, "web")
 
 @pytest.fixture
 def driver(driver):
-    driver.do(SetVersion(versions.CANCELLED_PARTS))
     create(driver)
     return driver
 
@@ -61,10 +60,10 @@ def test_a_lease_contains_no_part_of_a_cancelled_batch(driver, settle, restarts)
     assert (state(driver).state, state(driver).cancelled, driver.info(NEXT)) == ("done", 5, None)
 
 
+@pytest.mark.machine_version(versions.CANCELLED_PARTS - 1)
 def test_an_older_cluster_leases_the_parts_and_its_leader_removes_them_after_the_upgrade():
     driver = Driver()
     elect(driver)
-    driver.do(SetVersion(versions.CANCELLED_PARTS - 1))
     create(driver)
     enqueue(driver, b"1", b"2")
     driver.do(CANCEL)
@@ -171,6 +170,7 @@ def test_only_the_finished_parts_of_a_cancelled_batch_keep_their_dedup_ids(drive
 @pytest.mark.parametrize(
     ("version", "counts", "expected"), [(16, True, "done"), (16, False, "closed"), (15, True, "closed")]
 )
+@pytest.mark.machine_version(1)
 def test_a_batch_that_counts_dead_letters_does_not_wait_for_a_dead_chain(version, counts, expected):
     driver = Driver()
     driver.do(SetVersion(version))

@@ -22,16 +22,9 @@ from raftq.queues.commands import (
 )
 from raftq.queues.features.batches import follow_up_backlog
 from raftq.queues.features.batches.batches import PART_RESULTS
-from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver
 from tests.queues.features.batches.test_batches import NAME, ack, close, counts, create, enqueue, later, sent
 from tests.queues.features.batches.test_follow_ups import ALWAYS, DEAD, FAILED, chain
-
-
-@pytest.fixture
-def driver(driver: Driver, request: pytest.FixtureRequest) -> Driver:
-    driver.do(SetVersion(getattr(request, "param", versions.FAILED_JOB_ATTRIBUTE)))
-    return driver
 
 
 def settle(driver: Driver, kind: Any, reason: str, count: int = 1) -> None:
@@ -107,7 +100,7 @@ def test_postponed_callbacks_name_their_own_jobs(driver: Driver, monkeypatch: py
     assert sent(driver) == [(b"7", counts(lost=1) | failure(position, "rejected: no")) for position in positions]
 
 
-@pytest.mark.parametrize("driver", [versions.FAILED_JOB_ATTRIBUTE - 1], indirect=True)
+@pytest.mark.machine_version(versions.FAILED_JOB_ATTRIBUTE - 1)
 def test_an_older_machine_version_names_no_job(driver: Driver) -> None:
     chain(driver, later(b"1", FAILED))
     settle(driver, Reject, "no")

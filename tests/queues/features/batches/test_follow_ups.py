@@ -29,6 +29,7 @@ from raftq.queues.features.batches import follow_up_backlog
 from raftq.queues.features.batches.batches import BATCH
 from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.replication.commands import SetVersion
+from raftq.requests import FAILURE_ATTRIBUTE
 from tests.queues.conftest import QUEUE, Driver
 from tests.queues.features.batches.test_batches import (
     HOUR_MS,
@@ -48,12 +49,6 @@ DEAD = "default/dead"
 SUCCEEDED, FAILED, ALWAYS = SendCondition("succeeded"), SendCondition("failed"), SendCondition("always")
 #: The bodies 1 and 2 are sent after a success, 3 after a failure, and 4 after both.
 ALL_KINDS = [later(b"1"), later(b"2", SUCCEEDED), later(b"3", FAILED), later(b"4", ALWAYS)]
-
-
-@pytest.fixture
-def driver(driver: Driver, request: pytest.FixtureRequest) -> Driver:
-    driver.do(SetVersion(getattr(request, "param", versions.FOLLOW_UP_OUTCOMES)))
-    return driver
 
 
 def chain(driver: Driver, *then: FollowUp, batch: str | None = None) -> tuple[int, int, int]:
@@ -105,7 +100,10 @@ def test_a_step_that_fails_sends_only_failure_messages(driver: Driver, failure: 
     FAILURES[failure](driver, chain(driver, *ALL_KINDS))
     driver.do(Expire())
     told = counts(cancelled=1) if failure == "cancelled" else counts(lost=1)
-    assert sent(driver) == [(b"3", told), (b"4", told)]
+    messages = sent(driver)
+    for _, attributes in messages:
+        assert (attributes.pop(FAILURE_ATTRIBUTE, None) is None) == (failure in ("purged", "queue deleted"))
+    assert messages == [(b"3", told), (b"4", told)]
     assert not driver.keys(BATCH)
 
 
@@ -204,13 +202,13 @@ def test_a_purge_sends_and_drops_a_bounded_number_of_messages_in_each_step(drive
     assert max(after - before for before, after in pairwise(totals)) <= follow_up_backlog.FOLLOW_UPS_PER_ENTRY_MAX
 
 
-@pytest.mark.parametrize("driver", [10], indirect=True)
+@pytest.mark.machine_version(10)
 def test_version_10_refuses_when(driver: Driver) -> None:
     assert enqueue(driver, b"0", option=InBatch(None, ALL_KINDS)).reason == "conflict"
     assert create(driver, later(b"1", InBatch(None, ALL_KINDS))).reason == "conflict"
 
 
-@pytest.mark.parametrize("driver", [10], indirect=True)
+@pytest.mark.machine_version(10)
 def test_stored_chains_follow_the_new_rule_from_the_upgrade_on(driver: Driver) -> None:
     chain(driver, later(b"1"))
     chain(driver, later(b"2"))

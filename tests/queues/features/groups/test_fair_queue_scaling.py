@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftq.queues import message_format
+from raftq.queues import message_format, versions
 from raftq.queues.commands import (
     Ack,
     Command,
@@ -70,7 +70,7 @@ def operations_of_leases(folder: Path, count: int, group_of: Callable[[int], byt
         machine.end_entry(meta)
         return reply
 
-    do(SetVersion(10))
+    do(SetVersion(versions.VERSION_MAX))
     do(DefineQueueWithOptions(QUEUE, QueueSettings(), options={"fair": 1}))
     for first in range(0, count, AT_ONCE):
         messages = [message_format.pack_message(b"1", group=group_of(at)) for at in range(first, first + AT_ONCE)]

@@ -45,12 +45,6 @@ from tests.queues.conftest import QUEUE, Driver
 FAIR = {"fair": 1}
 
 
-@pytest.fixture
-def driver(driver: Driver) -> Driver:
-    driver.do(SetVersion(10))
-    return driver
-
-
 def set_up(driver: Driver, settings: QueueSettings = QueueSettings(), **options: Any) -> Any:  # noqa: B008
     return driver.do(DefineQueueWithOptions(QUEUE, settings, options=FAIR | options))
 
@@ -275,9 +269,9 @@ def test_a_lease_of_whole_groups_is_one_turn(driver: Driver) -> None:
     assert driver.bodies(reply) == [b"a", b"a", b"a", b"b"]
 
 
+@pytest.mark.machine_version(9)
 def test_older_versions_and_partitioned_queues_cannot_be_fair() -> None:
     driver = Driver()
-    driver.do(SetVersion(9))
     assert set_up(driver).reason == "conflict"
     driver.do(SetVersion(10))
     assert driver.do(DefineQueueWithOptions(QUEUE, QueueSettings(), partitions=2, options=FAIR)).reason == "invalid"

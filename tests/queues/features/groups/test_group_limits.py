@@ -112,7 +112,6 @@ def take_whole(driver: Driver, count: int = 1_000, **options: Any) -> tuple[Leas
 
 
 def test_messages_before_the_leased_ones_return_to_leases_of_whole_groups(one: Driver) -> None:
-    one.do(SetVersion(versions.AWS))
     put(one, "a1", "a2", "b1", "a3", "a4")
     leased, first = take_whole(one, 3)
     assert first == ["a1", "a2", "a3"]
@@ -141,6 +140,7 @@ def test_messages_before_the_leased_ones_return_to_leases_of_whole_groups(one: D
 
 
 @pytest.mark.parametrize(("version", "expected"), [(versions.AWS - 1, []), (versions.AWS, ["a1"])])
+@pytest.mark.machine_version(1)
 def test_messages_return_early_when_every_node_knows_how(driver: Driver, version: int, expected: list[str]) -> None:
     driver.do(SetVersion(version))
     limited(driver, 1)
@@ -155,7 +155,6 @@ def test_messages_return_early_when_every_node_knows_how(driver: Driver, version
 
 
 def test_a_resumed_queue_announces_messages_for_leases_of_whole_groups(one: Driver) -> None:
-    one.do(SetVersion(versions.AWS))
     put(one, "a1", "a2")
     leased, _ = take_whole(one)
     limited(one, 1, paused=True)
@@ -629,7 +628,6 @@ def test_at_a_limit_of_1_acks_come_in_the_order_of_enqueue(steps: list[tuple[str
 def test_leases_of_whole_groups_overtake_nothing(steps: list[tuple[str, int]]) -> None:
     """A message is leased only when no earlier one of its key is leased or ready."""
     driver = Driver()
-    driver.do(SetVersion(versions.AWS))
     limited(driver, 1)
     held: list[tuple[Leased, int, str]] = []
     ready: set[str] = set()

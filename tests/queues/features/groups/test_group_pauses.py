@@ -23,13 +23,11 @@ from raftq.queues.commands import (
 from raftq.queues.features.groups.tables import GROUP_PAUSE
 from raftq.queues.features.pauses import Pause
 from raftq.queues.replies import Leased, Refused
-from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver
 from tests.queues.model.strategies import small
 
 
 def start(driver: Driver, limit: int | None = 4, **definition: Any) -> None:
-    driver.do(SetVersion(PauseGroup.since))
     driver.do(DefineQueueWithOptions(QUEUE, QueueSettings(max_leased_per_group=limit), **definition))
     enqueue(driver)
 

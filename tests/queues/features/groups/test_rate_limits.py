@@ -11,7 +11,6 @@ import pytest
 from raftq.chaos.simulation.reference import table_audit
 from raftq.queues import message_format
 from raftq.queues.commands import (
-    VERSION_MAX,
     Ack,
     DefineQueue,
     DefineQueueWithOptions,
@@ -31,16 +30,9 @@ from raftq.queues.commands import (
 from raftq.queues.features.groups import group_limits, tables
 from raftq.queues.features.groups.tables import RATE_WINDOW, RETURNED_HEAD
 from raftq.queues.replies import QueueDefinedWithOptions, QueueReady, Refused
-from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver
 
 GROUPED = QueueSettings(max_leased_per_group=5)
-
-
-@pytest.fixture
-def driver(driver: Driver) -> Driver:
-    driver.do(SetVersion(VERSION_MAX))
-    return driver
 
 
 def set_up(driver: Driver, settings: QueueSettings = QueueSettings(), **options: int | None) -> Any:  # noqa: B008
@@ -313,7 +305,6 @@ def test_any_window_keeps_the_rates_after_any_commands_and_restarts(seed: int) -
     leases: list[Any] = []
     options = {"rate": rate, "rate_ms": window_ms, "group_rate": group_rate}
     for one in (driver, other):
-        one.do(SetVersion(VERSION_MAX))
         set_up(one, settings, **options)
     for _ in range(200):
         driver.lease_ms += draw.choice([0, 1, 7, 60])

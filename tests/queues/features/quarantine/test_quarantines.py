@@ -12,7 +12,7 @@ from raftq.queues.features.quarantine.parked_timers import PARKED, RESTORE
 from raftq.queues.features.quarantine.quarantines import holding_queue
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.replies import QueueReady, Refused, Ticked
-from raftq.replication.commands import Incarnate, SetVersion, Void
+from raftq.replication.commands import Incarnate, Void
 from raftq.replication.replica import Quarantined
 from tests.queues.conftest import QUEUE, Driver, blob
 
@@ -24,7 +24,6 @@ REFUSED = Refused("quarantined", OWNER)
 @pytest.fixture
 def driver() -> Driver:
     driver = Driver()
-    driver.do(SetVersion(c.VERSION_MAX))
     driver.do(c.DefineQueue(QUEUE, c.QueueSettings()))
     return driver
 

@@ -217,7 +217,6 @@ def test_the_commands_are_what_they_were() -> None:
 
 
 def test_a_schedule_ends_after_ticks_that_enqueued_its_message(driver: Driver) -> None:
-    driver.do(SetVersion(DefineScheduleWithRepeat.since))
     define = DefineScheduleWithRepeat(NAME, given(), FIRST, 2)
     assert driver.do(define) == ScheduleWithRepeatDefined(True, ScheduleState(FIRST), 2)
     assert driver.do(Tick(NAME, FIRST, FIRST + STEP, None, 1)) == Ticked(1)  # missed
@@ -236,8 +235,8 @@ def test_a_schedule_ends_after_ticks_that_enqueued_its_message(driver: Driver) -
     assert driver.do(define).left == 2
 
 
+@pytest.mark.machine_version(DefineScheduleWithRepeat.since - 1)
 def test_schedules_that_end_need_the_new_version(driver: Driver) -> None:
-    driver.do(SetVersion(DefineScheduleWithRepeat.since - 1))
     assert driver.do(DefineScheduleWithRepeat(NAME, given(), FIRST, 2)).reason == "conflict"
     driver.do(SetVersion(DefineScheduleWithRepeat.since))
     for repeat in (0, -1, 1 << 62):

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from raftq.queues import keys, message_format, records, versions
+from raftq.queues import keys, message_format, records
 from raftq.queues.commands import (
     DEAD_LETTERS,
     AppliedOption,
@@ -35,7 +35,7 @@ from raftq.queues.features.topics import publishing
 from raftq.queues.features.topics.topics import SUBSCRIPTION, SUBSCRIPTIONS_MAX
 from raftq.queues.features.unique_jobs import PREFIXES
 from raftq.queues.replies import Published, QueueReady, Refused, TopicDefined, TopicDefinedWithMetadata, TopicDeleted
-from raftq.replication.commands import SetVersion
+from raftq.queues.reply_cache import SHARED_MS_MAX
 from tests.queues.conftest import Driver, blob
 
 TOPIC = "default/news"
@@ -86,7 +86,7 @@ def test_a_subscription_creates_its_queue_and_takes_another_filter(driver: Drive
     assert driver.info(A).ready == 0
     assert driver.do(Subscribe(TOPIC, A, b'{ "color": ["red"] }')) == TopicDefined(created=False)
     [(key, subscription)] = driver.machine.view().subscriptions(TOPIC)
-    assert (key, subscription.filter, subscription.created_index) == (A, b'{"color":["red"]}', 2)
+    assert (key, subscription.filter, subscription.created_index) == (A, b'{"color":["red"]}', driver.index - 1)
 
 
 @pytest.mark.parametrize("given", [b"", b'{"color":"red"}'])
@@ -187,7 +187,6 @@ def test_the_limit_of_copies_counts_their_cost(
 
 
 def test_options_of_published_messages_count(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
-    driver.do(SetVersion(PublishWithOptions.since))
     driver.do(DefineTopic(TOPIC))
     driver.do(Subscribe(TOPIC, A))
     parts = [EnqueuePart(0, None, blob(b"1", b"2", b"3"), None, [PREFIXES["done"] + "a", "b", None])]
@@ -245,7 +244,7 @@ def test_a_retried_publish_repeats_its_first_reply(news: Driver) -> None:
 
 
 def test_deleting_a_topic_removes_its_subscriptions_and_requests(news: Driver) -> None:
-    command = Publish(TOPIC, [colored("red")], RequestKey("r", 60_000))
+    command = Publish(TOPIC, [colored("red")], RequestKey("r", SHARED_MS_MAX + 1))
     news.do(command)
     assert news.do(DeleteTopic(TOPIC)) == TopicDeleted(2)
     assert news.info(A).ready == 1
@@ -270,7 +269,6 @@ def test_a_queue_can_be_unsubscribed(news: Driver) -> None:
 
 
 def test_queues_with_the_note_get_messages_without_some_attributes(news: Driver) -> None:
-    news.do(SetVersion(versions.AWS))
     for queue, notes in ((B, {"raw": ""}), (C, {"raw": ""})):
         news.do(DefineQueueWithMetadata(queue, QueueSettings(), metadata=dict(notes)))
     news.do(Subscribe(TOPIC, C))
@@ -290,14 +288,12 @@ def test_queues_with_the_note_get_messages_without_some_attributes(news: Driver)
 
 
 def test_a_publish_is_repeated_by_a_later_command(news: Driver) -> None:
-    news.do(SetVersion(versions.AWS))
     given = TOPIC, [colored("red")], RequestKey("r", 1_000)
     assert news.do(Publish(*given)) == Published([2], [])
     assert news.do(PublishStripped(*given, "raw", "color")) == Published([2], [], repeated=True)
 
 
 def test_a_topic_keeps_its_notes_until_they_are_changed(driver: Driver) -> None:
-    driver.do(SetVersion(versions.AWS))
     assert driver.do(DefineTopicWithMetadata(TOPIC, metadata={"a": "1"}, create=False)).reason == "unknown_topic"
     driver.do(DefineTopic(TOPIC))
     assert driver.do(DefineTopicWithMetadata(TOPIC, metadata={"b": "2", "a": "1"})) == TopicDefinedWithMetadata(
@@ -350,7 +346,6 @@ def test_a_publish_counts_as_adding_messages() -> None:
 @pytest.mark.long
 def test_subscriptions_without_a_queue_make_room_for_others(driver: Driver) -> None:
     """A program may create, subscribe and delete a queue at each start, for years."""
-    driver.do(SetVersion(SubscribeDurable.since))
     driver.do(DefineTopic(TOPIC))
     driver.do(DefineQueue("default/dead", QueueSettings()))
     noted: dict[str, str | None] = {"Protocol": "sqs"}
