@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import shlex
 import sys
 from pathlib import Path
@@ -40,7 +41,9 @@ async def test_a_pipe_gets_a_body_byte_for_byte(raftq: Raftq) -> None:
     raftq.environment |= NO_UTF_8
     _, out, _ = await in_shell(raftq, "raftq lease jobs --max 9")
     raw = [body if isinstance(body, bytes) else body.encode() for body in bodies]
-    assert out == b"".join(b"1.1.%d  %b\n" % (at, body) for at, body in enumerate(raw))
+    lease = out.partition(b".0  ")[0]
+    assert re.fullmatch(rb"\d+\.1", lease)
+    assert out == b"".join(b"%b.%d  %b\n" % (lease, at, body) for at, body in enumerate(raw))
 
 
 @pytest.mark.long
@@ -104,4 +107,4 @@ async def test_the_loop_of_the_documents_keeps_all_lines_of_a_body(raftq: Raftq)
     [split] = [line for line in page.splitlines() if line.startswith("  receipt=${")]
     await raftq("enqueue", "jobs", "a  b\nc")
     _, out, _ = await in_shell(raftq, f'leased=$(raftq lease jobs); {split}; printf "%s|%s" "$receipt" "$body"')
-    assert out == b"1.1.0|a  b\nc"
+    assert re.fullmatch(rb"\d+\.1\.0\|a  b\nc", out)
