@@ -125,7 +125,7 @@ def test_a_recorder_raises_errors_or_follows_a_long_breaker_until_it_expires() -
     assert len(recorder.enqueued("dead")) == 6
 
 
-@pytest.mark.parametrize("version", [ReleaseWithReason.since, ReleaseWithReason.since - 1])
+@pytest.mark.parametrize("version", [VERSION_MAX, ReleaseWithReason.since - 1])
 @pytest.mark.machine_version(1)
 async def test_a_failure_behind_an_open_breaker_is_in_the_statistics_and_the_history_but_uses_no_retry(
     node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch, version: int
@@ -142,6 +142,6 @@ async def test_a_failure_behind_an_open_breaker_is_in_the_statistics_and_the_his
     async with at_work(worker):
         await until(lambda: worker.counts.ended[QUEUE, "released"])
     [message] = (await client.peek(QUEUE, state="delayed")).messages
-    totals, is_upgraded = (await client.stats(QUEUE))["totals"], version == ReleaseWithReason.since
+    totals, is_upgraded = (await client.stats(QUEUE))["totals"], version == VERSION_MAX
     assert (message.failures, totals["nacked"], totals["released"]) == (0, is_upgraded, not is_upgraded)
     assert ("ConnectionError: 503" in str(await client.story(message.id))) == is_upgraded

@@ -15,7 +15,8 @@ import pytest
 from raftq import AsyncClient, Delivery, PauseQueue, Release, Worker
 from raftq.client.transactions import fields_for_older_node
 from raftq.client.worker.circuit_breaker import FAILURES_TO_OPEN
-from raftq.queues.commands import ReleaseAndPause, ReleaseLater
+from raftq.queues.commands import ReleaseLater
+from raftq.queues.versions import VERSION_MAX
 from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
 from tests.client.consuming.test_consumer import until
@@ -95,7 +96,7 @@ from raftq import Delivery, PauseQueue
 
 
 @pytest.mark.parametrize("how", ["client", "stream", "transaction", "delivery", "block"])
-@pytest.mark.parametrize("version", [ReleaseAndPause.since, ReleaseLater.since])
+@pytest.mark.parametrize("version", [VERSION_MAX, ReleaseLater.since])
 @pytest.mark.machine_version(1)
 async def test_each_release_pauses_the_queue_or_delays_the_message_before_an_upgrade(
     node: Node, client: AsyncClient, how: str, version: int
@@ -117,7 +118,7 @@ async def test_each_release_pauses_the_queue_or_delays_the_message_before_an_upg
         with pytest.raises(PauseQueue):
             async with delivery:
                 raise PauseQueue(86_400)
-    stats, is_upgraded = await client.stats(QUEUE), version == ReleaseAndPause.since
+    stats, is_upgraded = await client.stats(QUEUE), version == VERSION_MAX
     assert (stats["paused"], stats["delayed"]) == (is_upgraded, not is_upgraded)
     node.replica.later(3_000)
     assert await client.lease(QUEUE) == []
@@ -167,9 +168,8 @@ def test_a_node_that_does_not_know_pauses_gets_a_delay() -> None:
     assert fields_for_older_node(fields, "pause_seconds") == {"receipts": ["1.1.0"], "delay_seconds": 3_600}
 
 
-@pytest.mark.machine_version(1)
+@pytest.mark.machine_version(ReleaseLater.since)  # without real pauses, the next messages arrive at once
 async def test_pauses_neither_open_nor_close_the_circuit_breaker(node: Node, client: AsyncClient) -> None:
-    node.replica.apply(SetVersion(ReleaseLater.since))  # without real pauses, the next messages arrive at once
     worker, states = Worker(client), list[bool]()
     steps = ["pause"] * FAILURES_TO_OPEN + ["fail"] * FAILURES_TO_OPEN + ["pause", "succeed"]
 
