@@ -86,6 +86,8 @@ class Delivery:
     #: True if the handler's circuit breaker was open, or protected or spared this message, when the job began. If the
     #: job then raises, its message is released without counting a failure. Only the worker reads this.
     circuit_breaker_open = False
+    #: Limits the delay of that release. The circuit breaker sets it.
+    _release_seconds_max = math.inf
     #: True while the program has the message and has done nothing that might settle it. If the delivery is garbage
     #: collected in this state, a warning is logged.
     _is_open = False

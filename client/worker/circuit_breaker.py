@@ -9,9 +9,9 @@ stays *protected* until several jobs have succeeded since its last failure. Only
 poison message.
 
 A queue with few messages, or with few ordered groups, cannot open the breaker before its messages have used up their
-retries. So a message is also *spared* while no job at all has succeeded since its first failure: nothing shows yet that
-the message is at fault. Sparing leaves the breaker closed. Otherwise one poison message in a quiet queue would make it
-expire, and the next real outage would find it without effect.
+retries. So retries are also *spared* while no job at all has succeeded since a message first failed: nothing shows yet
+that the messages are at fault. Sparing leaves the breaker closed. Otherwise one poison message in a quiet queue would
+make it expire, and the next real outage would find it without effect.
 """
 
 from __future__ import annotations
@@ -86,7 +86,8 @@ class CircuitBreaker:
         #: Id of each message that has failed -> `_successes` and `_unpaused_time` at its first failure. Oldest first.
         self._first_failures: OrderedDict[str, tuple[int, float]] = OrderedDict()
         self._succeeded_at = self._spared_logged_at = self._spares_until = -math.inf
-        self._paused_seconds = 0.0
+        #: The `_unpaused_time` of the earliest first failure since the last success.
+        self._failing_since, self._paused_seconds = math.inf, 0.0
         #: When the outage began. The failures of protected messages open the breaker again without changing this time.
         self._opened_at, self._opening_error = -math.inf, ""
         self._is_reopened = False
@@ -184,6 +185,8 @@ class CircuitBreaker:
             self._first_failures[delivery.id] = self._successes - has_success_since, self._unpaused_time()
             if not has_success_since:
                 self._spares_until = self._unpaused_time() + self._seconds
+            if not has_success_since and not delivery.failures:
+                self._failing_since = min(self._failing_since, self._unpaused_time())
             if len(self._first_failures) > RELEASED_MAX:
                 self._first_failures.popitem(last=False)
 
@@ -217,6 +220,8 @@ class CircuitBreaker:
             return False
         if self._is_spared(delivery):
             self._log_spared(error)
+            # The usual delay grows with the deliveries, which an earlier outage may have driven up.
+            delivery._release_seconds_max = max(round(self._suspected_seconds(delivery)), 1)
             return True
         self._released[delivery.id] = self._successes
         if len(self._released) > RELEASED_MAX:
@@ -245,11 +250,17 @@ class CircuitBreaker:
         )
 
     def _is_spared(self, delivery: Delivery) -> bool:
-        """Return whether this is a retry, and no job has succeeded since its message first failed."""
-        if not delivery.failures or self._state != "closed" or delivery.id not in self._first_failures:
-            return False
+        """Return whether this is a retry, and no job has succeeded since its message or another one first failed."""
+        is_retry = delivery.failures > 0 and delivery.id in self._first_failures
+        return is_retry and self._state == "closed" and 0 <= self._suspected_seconds(delivery) < self._seconds
+
+    def _suspected_seconds(self, delivery: Delivery) -> float:
+        """Return for how long an outage could explain the failure of this retry. Negative if none could."""
         successes, failed_at = self._first_failures[delivery.id]
-        return successes == self._successes and self._unpaused_time() < failed_at + self._seconds
+        if successes == self._successes:
+            return self._unpaused_time() - failed_at
+        # Wait a little for a success. In a busy queue, it follows the failure of another message at once.
+        return self._unpaused_time() - self._failing_since - ASSUMED_BACKOFF_SECONDS
 
     def _log_spared(self, error: BaseException) -> None:
         if (
@@ -277,7 +288,7 @@ class CircuitBreaker:
         if self._state != "closed" and not self._is_unlogged:
             _log.info("%s is closed: a job has succeeded after %.0f s", self, self._clock() - self._opened_at)
         self._state, self._successes = "closed", self._successes + 1
-        self._succeeded_at, self._spares_until = self._clock(), -math.inf
+        self._succeeded_at, self._spares_until, self._failing_since = self._clock(), -math.inf, math.inf
         self._has_last_job_failed = False
         self._failures.clear()
         self._postponed.clear()

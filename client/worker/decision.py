@@ -54,6 +54,7 @@ class Attempt(Protocol):
 
     deliveries: int
     failures: int
+    _release_seconds_max: float
 
 
 class Decision(NamedTuple):
@@ -103,4 +104,4 @@ def decide(
 
 def release_seconds(attempt: Attempt) -> float:
     """Return the delay for a message whose job has failed during an outage."""
-    return min(2.0 ** min(attempt.deliveries - 1, 64), RELEASE_SECONDS_MAX)
+    return min(2.0 ** min(attempt.deliveries - 1, 64), RELEASE_SECONDS_MAX, attempt._release_seconds_max)

@@ -63,3 +63,11 @@ async def test_a_lone_bad_message_dies_after_the_time_of_the_breaker_which_still
         await asyncio.sleep(30)
     assert worker.counts.ended[QUEUE, "acked"] == 1
     assert sum("suspects an outage" in line for line in caplog.messages) == 1
+
+
+@with_memory_node
+async def test_a_success_between_two_outages_does_not_make_the_messages_of_the_first_look_bad(client):
+    await client.queue(QUEUE).define(max_leased_per_group=1, dead_letter_queue="dead")
+    await client.enqueue(QUEUE, [NewMessage(body=number, group=str(number % 3)) for number in range(9)])
+    await drain(worker_with(client, lambda number: number != 2 and now() < 20))
+    assert await dead_bodies(client) == []

@@ -27,5 +27,5 @@ DEAD = {"dead_letter_queue": "dead"}
     ],
 )
 def test_each_outcome_has_its_settlement(error, failures, settings, is_outage, expected):
-    attempt = SimpleNamespace(deliveries=4, failures=failures)
+    attempt = SimpleNamespace(_release_seconds_max=30, deliveries=4, failures=failures)
     assert decide(error, attempt, Retries(2), settings, is_outage=is_outage) == expected
