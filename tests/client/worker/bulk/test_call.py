@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from raftq import BulkResult, Client, Delivery, NewMessage, Worker
+from raftq import BulkResult, Client, Delivery, NewMessage, PauseQueue, Worker
 from raftq.testing import Recorder
 from tests.client.consuming.test_consumer import until as eventually
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
@@ -300,3 +300,18 @@ def double(rows: list[int], deliveries: list[Delivery]) -> BulkResult[tuple[int,
     await drain(program.worker)
     assert await program.double.aresults([sent.messages[0].id, sent.messages[2].id]) == [(3, 6), (2, 4)]
     assert await dead_bodies(client) == [1]
+
+
+@with_memory_node
+async def test_the_rest_of_a_split_list_waits_for_the_end_of_a_pause(client):
+    worker, calls = Worker(client), []
+
+    @worker.bulk_handler(QUEUE, size=4)
+    async def send(rows: list[int]) -> None:
+        calls.append((rows, round(asyncio.get_running_loop().time())))
+        if len(calls) < 3:
+            raise ValueError if len(calls) == 1 else PauseQueue(5)
+
+    await enqueued(client, *range(4))
+    await drain(worker)
+    assert calls == [([0, 1, 2, 3], 0), ([0, 1], 0), ([0, 1, 2, 3], 5)]

@@ -1,0 +1,35 @@
+"""Requests that carry several messages lose none of them, and none of their results."""
+
+from __future__ import annotations
+
+import asyncio
+
+from raftq import OutcomeUnknown
+from tests.client.worker.memory_worker import with_memory_node
+from tests.client.worker.test_worker import QUEUE, enqueued
+
+
+@with_memory_node
+async def test_a_consumer_gets_the_messages_of_a_lease_whose_outcome_was_unknown(client, monkeypatch):
+    lease, errors = client.lease, [OutcomeUnknown("timeout")]
+
+    async def lose_first_response(*arguments, **options):
+        messages = await lease(*arguments, **options)
+        if errors:
+            raise errors.pop()
+        return messages
+
+    await enqueued(client, 1)
+    monkeypatch.setattr(client, "lease", lose_first_response)
+    async with client.queue(QUEUE).consume() as consumer, await anext(consumer) as delivery:
+        assert (errors, delivery.deliveries, delivery.failures) == ([], 1, 0)
+
+
+@with_memory_node
+async def test_acks_with_and_without_a_result_share_a_request(client):
+    await client.queue(QUEUE).define(result_seconds=60)
+    await enqueued(client, 0, 1, 2)
+    async with client.queue(QUEUE).consume() as consumer:
+        deliveries = [await anext(consumer) for _ in range(3)]
+        await asyncio.gather(*(each.ack_with_others(result=each.body or None) for each in deliveries))
+    assert [job.result for job in await client.jobs(QUEUE, [each.id for each in deliveries])] == [None, 1, 2]
