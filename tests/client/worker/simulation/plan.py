@@ -13,7 +13,9 @@ from typing import Any
 GRACE_SECONDS, TIMEOUT_SECONDS, PAUSE_SECONDS, BACKOFF_SECONDS, EXPIRES_SECONDS = 3.0, 5.0, 1.0, 0.5, 2.0
 #: The duration of a slow job, which is longer than the short leases.
 SLOW_SECONDS = 8.0
-#: Faults begin before this time.
+#: The durations of long jobs, and the lease of their queues. Lists take only minutes, since their calls poll.
+LONG_SECONDS, HOURS_SECONDS, LONG_LEASE_SECONDS = [70.0, 200.0, 500.0], 7200.0, [30.0, 120.0]
+#: Faults begin before this time, unless they wait for a lone attempt.
 FAULT_SECONDS = 10.0
 
 #: Option -> the feature that switches it on (None: always on), and its values. A handler gets the options that its
@@ -27,18 +29,25 @@ HANDLER_OPTIONS = {
     "circuit_breaker_seconds": ("breaker", [60.0]),
     "prefetch": ("prefetch", [0, 10]),
     "wait_seconds": ("wait", [0.5, 2.0]),
-    "result_seconds": ("results", [600.0]),
+    "result_seconds": ("results", [86_400.0]),
 }
 QUEUE_SETTINGS = {
     "dead_letter_queue": (None, ["dead"]),
     "max_leased": ("max-leased", range(1, 9)),
     "max_leased_per_group": ("ordered", [1]),
     "rate_limit": ("rate", [20]),
+    "result_seconds": ("results", [86_400.0]),
 }
 SHAPES = {
     "bulk": "the handlers take lists",
     "returns": "bulk handlers return their exceptions",
+    "named": "with `returns`, bulk handlers return a BulkResult",
     "two-queues": "each worker serves two queues",
+    "two-clusters": "each worker serves two queues, in different clusters",
+    "long": "a few jobs take minutes or hours",
+    "processes": "the handler of the first queue runs in child processes",
+    "slow-start": "child processes take seconds or minutes to start",
+    "recycle": "child processes are replaced after a few jobs",
     "two-workers": "two workers run",
     "total": "the workers have a total_concurrency",
     "late-queue": "the workers start before their queues exist",
@@ -59,18 +68,18 @@ KINDS = {
     "acks": "is acked by the handler",
     "nacks": "is nacked by the handler",
     "transacts": "is acked in a transaction",
-    "poison": "kills the worker",
+    "poison": "kills the worker, or its child process",
     "expires": "has expires_seconds",
 }
 #: Each fault strikes twice. See `faults.py`.
 FAULTS = (
     "lossy", "unanswered", "silent-node", "outage", "partition", "kill", "stop", "stop-twice", "pause", "cancel",
-    "cancel-batch", "delete", "dependency",
+    "cancel-batch", "delete", "dependency", "suspension", "child-dies", "failed-start",
 )  # fmt: skip
 #: The faults that may make any lease expire.
-LOSES_LEASES = frozenset({"kill", "partition", "unanswered", "silent-node"})
+LOSES_LEASES = frozenset({"kill", "partition", "unanswered", "silent-node", "suspension"})
 #: The faults that keep a worker from learning news in time.
-DELAYS_RESPONSES = frozenset({"lossy", "unanswered", "silent-node", "outage", "partition"})
+DELAYS_RESPONSES = frozenset({"lossy", "unanswered", "silent-node", "outage", "partition", "suspension"})
 
 FEATURES = {*SHAPES, *KINDS, *FAULTS} | {name for name, _ in (HANDLER_OPTIONS | QUEUE_SETTINGS).values() if name}
 
@@ -78,7 +87,8 @@ FEATURES = {*SHAPES, *KINDS, *FAULTS} | {name for name, _ in (HANDLER_OPTIONS | 
 def features_of(seed):
     """Each feature has its own random number, so that a new row changes few seeds."""
     share = Random(seed).choice([0.1, 0.2, 0.35])
-    shares = {"bulk": 0.5, "returns": 0.5}
+    shares = {"bulk": 0.5, "returns": 0.5, "named": 0.5, "long": share / 3, "two-clusters": share / 2}
+    shares |= dict.fromkeys(("slow-start", "recycle", "child-dies", "failed-start"), 0.5)  # they need `processes`
     return {name for name in FEATURES if Random(f"{seed}/{name}").random() < shares.get(name, share)}
 
 
@@ -94,13 +104,19 @@ class Message:
     cancelled_at: float | None = None
     has_paused: bool = False
     has_checkpoint: bool = False
-    #: At the message's first nack: how many good messages of its queue could still have opened a circuit breaker.
-    untried: int = 0
+    #: If not 0, the duration of its job.
+    long_seconds: float = 0.0
+    started_at: float | None = None
     successes: int = 0
     crashes: int = 0
     #: Receipt -> the verb that has ended this lease. None: the lease is open, or has expired.
     leases: dict[str, str | None] = field(default_factory=dict)
     was_leased: asyncio.Event = field(default_factory=asyncio.Event, repr=False)
+
+    @property
+    def result(self):
+        """Some jobs have no result, so that acks with and without one share a request."""
+        return self.number if self.number % 3 else None
 
     def count(self, *verbs):
         return sum(verb in verbs for verb in self.leases.values())
@@ -117,6 +133,8 @@ class QueuePlan:
     batch: str | None
     messages: list[Message] = field(default_factory=list, repr=False)
     calls: int = 0
+    #: The number of child processes of each worker, or 0 if the handler runs in the event loop.
+    processes: int = 0
 
 
 class Plan:
@@ -125,7 +143,7 @@ class Plan:
         #: All messages, by number.
         self.messages = []
         self.total_concurrency = Random(seed).randint(1, 4) if "total" in features else None
-        self.queues = [self._queue(name) for name in "ab"[: 1 + ("two-queues" in features)]]
+        self.queues = [self._queue(name) for name in "ab"[: 1 + bool(features & {"two-queues", "two-clusters"})]]
 
     def add(self, queue, kind):
         self.messages.append(message := Message(len(self.messages), kind))
@@ -147,7 +165,21 @@ class Plan:
             message.has_follow_up = "chain" in features and index % 3 == 0
             message.batch = None if message.has_follow_up else batch
             message.may_be_removed = message.kind == "expires"
+        if name == "a" and "processes" in features:
+            queue.processes = rng.randint(1, 3)
+        if "long" in features and "hangs" not in features:
+            self._make_long(queue, rng)
         return queue
+
+    def _make_long(self, queue, rng):
+        queue.options["lease_seconds"] = rng.choice(LONG_LEASE_SECONDS)
+        poison = [message for message in queue.messages if message.kind == "poison"]
+        good = [message for message in queue.messages if message.kind == "good"]
+        for message in [*poison[: rng.randrange(2)], *good[:1], *rng.sample(good, min(len(good), 1))]:
+            message.long_seconds = rng.choice(LONG_SECONDS[: 1 if queue.size or message.kind == "poison" else None])
+        is_cheap = not self._features & {"bulk", "breaker", "processes", "poison", "two-queues", "two-clusters"}
+        if good and is_cheap and queue.options["lease_seconds"] == LONG_LEASE_SECONDS[-1]:
+            good[0].long_seconds = HOURS_SECONDS
 
     def _choose(self, queue, table):
         return {

@@ -1,8 +1,9 @@
-"""Simulated processes, and the network between them and the node."""
+"""Simulated processes, and the network between them and the clusters."""
 
 from __future__ import annotations
 
 import asyncio
+import heapq
 import itertools
 import random
 import sys
@@ -14,7 +15,9 @@ from raftq import AsyncClient
 from raftq.chaos.simulation.event_loop import Clock, NodeLoop
 from raftq.client.connection.transport import Lost, NotSent
 from raftq.client.errors import OutcomeUnknown, Unavailable
+from raftq.client.worker.processes import pool  # noqa: F401 - imported before its clocks are replaced
 from tests.client.memory_node import EPOCH_SECONDS, URL, MemoryConnection
+from tests.client.worker.simulation.child_processes import SimulatedChild
 
 #: A second address of the node, which stands for the rest of the cluster while `URL` is silent.
 OTHER_URL = "http://y"
@@ -31,6 +34,24 @@ class Process(NodeLoop):
         self.world, self.name, self.worker, self.partitioned_until = world, name, None, 0.0
         #: Queue -> the number of running calls, and its maximum.
         self.running, self.peak = Counter(), Counter()
+        #: The child processes that were started, and the time until which they fail to start.
+        self.children, self.starts_fail_until = [], 0.0
+        self.suspended_seconds, self.is_suspended = 0.0, False
+
+    async def suspend(self, seconds):
+        """Like a laptop's sleep: nothing runs, and the clock of the event loop stands still."""
+        heap = self._scheduler._heap
+        for index, (when, sequence, event) in enumerate(heap):
+            if event.loop is self:
+                heap[index] = when + seconds, sequence, event
+        heapq.heapify(heap)
+        self.pause()
+        self.clock.drift(1e-12)
+        self.is_suspended = True
+        await asyncio.sleep(seconds - 0.001)
+        self.suspended_seconds, self.is_suspended = self.suspended_seconds + seconds, False
+        self.clock.drift(1.0)
+        self.resume()
 
     def _reap_tasks(self):
         """Report the exceptions that nobody retrieves. The caller of a task that has just failed still may."""
@@ -39,19 +60,26 @@ class Process(NodeLoop):
                 self.call_later(0.01, lambda task=task: task._log_traceback and self._on_error(task.exception()))
         self._tasks = [task for task in self._tasks if not task.done()]
 
-    def client(self, **options):
+    def client(self, cluster, **options):
         urls = [URL, OTHER_URL] if "silent-node" in self.world.features else URL
-        return AsyncClient(urls, transport=Network(self), **options)
+        return AsyncClient(urls, transport=Network(self, cluster), **options)
+
+
+class Cluster:
+    """One node, in the process `server`."""
+
+    server = node = None
+    down_until = 0.0
 
 
 class Network:
-    """The transport of one process."""
+    """The transport from one process to one cluster."""
 
-    def __init__(self, process):
-        self._process, self._world = process, process.world
+    def __init__(self, process, cluster):
+        self._process, self._world, self._cluster = process, process.world, cluster
 
     async def send(self, exchange):
-        world, server, connection = self._world, self._world.server, MemoryConnection()
+        world, server, connection = self._world, self._cluster.server, MemoryConnection()
         if self._is_down() or self._strikes(world.lossy_until, 0.1):
             await asyncio.sleep(0.001)
             raise NotSent("refused") if self._is_down() else Lost("reset")
@@ -75,7 +103,7 @@ class Network:
 
     async def _serve(self, exchange, connection, future):
         world, process = self._world, self._process
-        response = await world.node.send(exchange, connection)
+        response = await self._cluster.node.send(exchange, connection)
         world.safety.on_response(process, exchange, response)
         if self._is_silent(exchange) or (process.worker and self._strikes(world.unanswered_until, 0.05)):
             world.trace(process.name, "never gets the response of", exchange.url)
@@ -83,7 +111,7 @@ class Network:
             process.deliver(world.now + world.latency(), lambda: future.done() or future.set_result(response))
 
     def _is_down(self):
-        return self._world.now < max(self._process.partitioned_until, self._world.down_until)
+        return self._world.now < max(self._process.partitioned_until, self._cluster.down_until)
 
     def _is_silent(self, exchange):
         return self._process.worker and self._world.now < self._world.silent_until and exchange.url.startswith(URL)
@@ -97,6 +125,10 @@ async def persist(request, *arguments, **options):
     while True:
         with suppress(Unavailable, OutcomeUnknown):
             return await request(*arguments, **options)
+
+
+def _suspended_seconds():
+    return getattr(asyncio.get_running_loop(), "suspended_seconds", 0.0)  # other tests have other event loops
 
 
 def deterministic(scheduler):
@@ -123,6 +155,9 @@ def deterministic(scheduler):
         # Small steps let leases run while the parts of a cancelled batch are being removed.
         "raftq.api.routes.batch_cancellation.PAGE_PARTS": 2,
         "raftq.api.routes.batch_cancellation.PAGES_MAX": 1,
+        "raftq.client.consuming.leases.suspended_seconds": _suspended_seconds,
+        "raftq.client.worker.processes.pool.ChildProcess": SimulatedChild,
+        "raftq.client.worker.processes.pool.WorkerLocation.of": lambda worker: worker,
         "secrets.token_bytes": random.randbytes,
         # An abandoned task is never freed, and would keep the whole run in memory.
         "raftq.client.worker.thread_pool._abandon": lambda task, _name: task.cancel(),

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any
 
 from raftq import (
+    BulkResult,
     Delivery,
     Enqueue,
     NewMessage,
@@ -17,7 +19,9 @@ from raftq import (
     Worker,
     acheckpoint,
 )
+from raftq.client.worker.processes.messages import NotStarted
 from tests.client.worker.simulation import plan
+from tests.client.worker.simulation.child_processes import current_child
 from tests.client.worker.simulation.processes import persist
 
 #: The duration of the jobs that test whether all slots are free.
@@ -59,16 +63,23 @@ async def enqueue(client, queue, messages):
 async def work(process):
     world = process.world
     try:
-        async with process.client() as client:
+        async with AsyncExitStack() as stack:
+            clients = [await stack.enter_async_context(process.client(cluster)) for cluster in world.clusters]
             process.worker = Worker(
-                client,
+                clients[0],
+                processes=world.plan.queues[0].processes or None,
+                max_jobs_per_process=7 if "recycle" in world.features else None,
                 total_concurrency=world.plan.total_concurrency,
                 grace_seconds=plan.GRACE_SECONDS,
                 dead_letter_queue=None if "late-queue" in world.features else "dead",
             )
             for queue in world.plan.queues:
                 Handler(process, queue).register()
+            if len(clients) > 1:  # as for a second backend of Django
+                process.worker._bindings[1] = process.worker._bindings[1]._replace(client=clients[1])
             await process.worker.run(signals=False)
+    except NotStarted as error:  # a worker refuses to start without its first processes
+        world.check(not process.peak, "worker-raised", error)
     except (Exception, asyncio.CancelledError) as error:
         world.check(process.is_closed(), "worker-raised", error)
     world.restart(process)
@@ -79,17 +90,25 @@ class Handler:
         self._process, self._queue, self._world = process, queue, process.world
 
     def register(self):
-        async def one(body: Any, delivery: Delivery) -> None:
-            await self._call([body], [delivery])
+        async def one(body: Any, delivery: Delivery) -> Any:
+            [result] = await self._call([body], [delivery])
+            return result
 
         async def many(bodies: list[Any], deliveries: list[Delivery]) -> Any:
-            return await self._call(bodies, deliveries)
+            entries = await self._call(bodies, deliveries)
+            if "named" not in self._world.features:
+                return entries
+            result = BulkResult()
+            for body, entry in reversed(list(zip(bodies, entries, strict=True))):
+                (result.fail if isinstance(entry, Exception) else result.succeed)(body, entry)
+            return result
 
         queue, worker = self._queue, self._process.worker
         decorator, function = (worker.bulk_handler, many) if queue.size else (worker.handler, one)
         accepted = inspect.signature(decorator).parameters
         options = {name: value for name, value in (queue.options | {"size": queue.size}).items() if name in accepted}
         decorator(queue.name, **options)(function)
+        worker._bindings[-1].handlers[0].process = bool(queue.processes)  # the decorator refuses it for a coroutine
 
     async def _call(self, bodies, deliveries):
         world, safety = self._world, self._world.safety
@@ -110,7 +129,7 @@ class Handler:
             settle = {"acks": delivery.ack, "nacks": delivery.nack, "transacts": transact}.get(message.kind)
             if error is None and settle is not None:
                 await self._request(delivery, settle())
-        return errors
+        return [error or message.result for (message, _), error in zip(jobs, errors, strict=True)]
 
     async def _do_work(self, jobs):
         world, queue = self._world, self._queue
@@ -119,11 +138,15 @@ class Handler:
         kinds = {message.kind for message, delivery in jobs if message.kind != "hangs" or not delivery.failures}
         slow_seconds = plan.TIMEOUT_SECONDS - 1 if "hangs" in world.features else plan.SLOW_SECONDS
         seconds = {"hangs": 1e6, "probe": PROBE_SECONDS, "slow": slow_seconds}
-        await asyncio.sleep(max(seconds.get(kind, queue.call_seconds) for kind in kinds | {"good"}))
+        longest = max(message.long_seconds for message, _ in jobs)
+        await asyncio.sleep(max(longest, *(seconds.get(kind, queue.call_seconds) for kind in kinds | {"good"})))
         world.check(queue.size or not jobs[0][1].lost, "runs-without-lease", jobs[0][0])
         if "poison" in kinds:
-            next(message for message, _ in jobs if message.kind == "poison").crashes += 1
-            world.restart(self._process)
+            if child := current_child.get():
+                child.die()
+            else:
+                next(message for message, _ in jobs if message.kind == "poison").crashes += 1
+                world.restart(self._process)
             await self._process.create_future()
 
     async def _save_checkpoint(self, message, delivery):

@@ -9,14 +9,14 @@ from collections import Counter
 from tests.client.worker.simulation import plan, program
 
 
-async def check_drain(world, client):
+async def check_drain(world):
     """Wait until the queues are empty. Return False if that takes too long."""
     queues = world.plan.queues
     calls_in_outage = [queue.calls * ("dependency" in world.features) for queue in queues]
     until, pause_seconds = world.now + _seconds_max(world), 0.3
     while True:
-        await asyncio.sleep(pause_seconds := min(pause_seconds * 1.5, 10))
-        stats = [await client.stats(queue.name) for queue in queues]
+        await asyncio.sleep(pause_seconds := min(pause_seconds * 1.5, 10 + world.now / 20))
+        stats = [await world.client_of(queue).stats(queue.name) for queue in queues]
         left = [(state, each[state]) for each in stats for state in ("ready", "delayed", "leased") if each[state]]
         if not left or world.now > until:
             break
@@ -56,14 +56,27 @@ def _seconds_max(world):
         seconds += (kinds["hangs"] + kinds["slow"]) * plan.SLOW_SECONDS * 8 + kinds["poison"] * attempts * 35
         backoff_seconds = plan.BACKOFF_SECONDS * 2**attempts if "ordered" in world.features else 1
         seconds += (kinds.total() - kinds["good"]) * backoff_seconds
+        if long_seconds := sum(message.long_seconds for message in queue.messages):
+            # Each crash repeats the long jobs, and so does the search of a list.
+            crashes = 1 + attempts * sum(message.kind == "poison" for message in world.plan.messages)
+            seconds += (long_seconds + queue.options["lease_seconds"]) * (crashes + 2 + 8 * bool(queue.size))
+        if queue.processes:
+            start_seconds = 80 if "slow-start" in world.features else 0.1
+            seconds += 30 + start_seconds * (2 + calls / 7 + (kinds["poison"] + kinds["hangs"]) * 8)
     return seconds
 
 
 async def check_slots(world, client, queue):
     """With enough slow messages, each worker must reach its concurrency again."""
     await client.queue(queue.name).define(dead_letter_queue="dead")
+    world.is_probing = True
     await asyncio.sleep(1.5)  # a worker that has just ended starts again
     workers, wanted = world.workers(), min(queue.options["concurrency"], world.plan.total_concurrency or math.inf)
+    if queue.processes:
+        wanted = min(queue.options["concurrency"], queue.processes)
+        until = world.now + 120  # the longest start, and the longest pause between two starts
+        while any(each.worker.counts.processes.ready_count < wanted for each in workers) and world.now < until:
+            await asyncio.sleep(1)
     for process in workers:
         process.peak.clear()
     count = max(queue.size, 2) if queue.options.get("wait_seconds", 0) > 0.5 else 2  # a full list does not wait

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections import Counter
 from contextlib import contextmanager
 
 from msgspec.msgpack import decode
 
-from raftq.client.worker.circuit_breaker import FAILURES_TO_OPEN
 from raftq.requests import DIED_ALONE
 from tests.client.worker.simulation import plan
 
 #: A call may still begin this long after the cancellation of one of its messages, and this long after the expiry.
 CANCELLED_SECONDS, EXPIRED_SECONDS = 1.2, 0.2
+#: From the manual: how long a lone attempt without a settlement stops other clusters and its own, and the default
+#: `max_failures`.
+OTHER_CLUSTERS_SECONDS, OWN_CLUSTER_SECONDS, FAILURES_MAX = 10, 300, 20
 
 
 class Safety:
@@ -29,8 +32,24 @@ class Safety:
         self._latest = {}
         #: Cancelled batch -> the id of the last lease before the cancellation.
         self._last_leases = {}
-        #: The receipts of messages that have crashed a worker alone. The expiry of such a lease erases that record.
+        #: The receipts of messages that have crashed a worker alone.
         self._proven = set()
+        #: The receipts whose expiry would prove a crash, and the future for the queue of the next such receipt.
+        self._lone, self._next_lone = set(), None
+        #: Process -> its latest lone attempt, until the cluster responds to its settlement: receipt, cluster, start.
+        self._unsettled = {}
+        #: The receipts of messages without failures, and message number -> process, queue, time of its first failure.
+        self._first_attempts, self._first_failures = set(), {}
+        #: The numbers of the rejected messages that no circuit breaker could tell from bad ones.
+        self._looked_bad = set()
+
+    def next_lone_attempt(self):
+        self._next_lone = self._next_lone or asyncio.get_running_loop().create_future()
+        return self._next_lone
+
+    def on_child_death(self, receipts):
+        if len(receipts) == 1:
+            self.verdicts[receipts[0]] = "unknown"
 
     @contextmanager
     def call(self, process, queue, jobs):
@@ -45,10 +64,15 @@ class Safety:
         self._running.update(held)
         check(len(jobs) <= max(queue.size, 1), "limit", "size")
         check(process.running[queue.name] <= queue.options["concurrency"], "limit", "concurrency")
-        check(process.running.total() <= (world.plan.total_concurrency or math.inf), "limit", "total_concurrency")
-        check(all(self._running[key] == 1 for key in held), "runs-twice-at-once", held)
+        in_loop = sum(process.running[each.name] for each in world.plan.queues if not each.processes)
+        check(in_loop <= (world.plan.total_concurrency or math.inf), "limit", "total_concurrency")
+        # A job that began before a suspension runs on until the next check of its lease.
+        check(
+            "suspension" in self._features or all(self._running[key] == 1 for key in held), "runs-twice-at-once", held
+        )
+        self._check_alone(process, queue, jobs)
         for message, delivery in jobs:
-            self._check_start(message, delivery)
+            self._check_start(queue, message, delivery)
             # A message whose lease has expired gets an extra attempt.
             is_last = delivery.failures >= max(queue.options["retries"] + (delivery.nack_reason is None), 1)
             check(len(jobs) == 1 or not is_last, "last-attempt-in-a-list", message)
@@ -60,19 +84,36 @@ class Safety:
             process.running[queue.name] -= 1
             self._running.subtract(held)
 
-    def _check_start(self, message, delivery):
+    def _check_alone(self, process, queue, jobs):
+        world, (message, delivery) = self._world, jobs[0]
+        if delivery.receipt in self._lone:
+            self._check(process.running.total() == len(jobs) == 1, "lone-attempt-not-alone", message)
+            self._unsettled[process] = delivery, world.cluster_of(queue), process.time()
+        elif process in self._unsettled:
+            lone, cluster, began = self._unsettled[process]
+            seconds = OWN_CLUSTER_SECONDS if cluster is world.cluster_of(queue) else OTHER_CLUSTERS_SECONDS
+            is_gone = self._features & {"delete", "suspension"}  # the worker then knows that the lease has ended
+            self._check(process.time() >= began + seconds or is_gone, "job-before-lone-settlement", (message, lone))
+
+    def _check_start(self, queue, message, delivery):
         world, check = self._world, self._check
-        check(not delivery.lost, "runs-without-lease", message)
+        message.started_at = world.now
+        check(not delivery.lost and delivery.receipt == next(reversed(message.leases)), "runs-without-lease", message)
         check(delivery.receipt not in self._proven or message.may_be_removed, "runs-proven-poison", message)
         if not self._features & {*plan.DELAYS_RESPONSES, "delete"}:
             check(world.now < (message.cancelled_at or math.inf) + CANCELLED_SECONDS, "runs-cancelled", message)
             expires_at_ms = delivery.expires_at_ms or math.inf
-            check(world.node.replica.wall_ms() < expires_at_ms + 1000 * EXPIRED_SECONDS, "runs-expired", message)
+            check(
+                world.cluster_of(queue).node.replica.wall_ms() < expires_at_ms + 1000 * EXPIRED_SECONDS,
+                "runs-expired",
+                message,
+            )
 
     def on_verdict(self, message, delivery, has_failed):
         self.verdicts[delivery.receipt] = "failed" if has_failed else "succeeded"
         message.successes += not has_failed
-        if message.group is not None and not delivery.lost and not message.may_be_removed:
+        receipt_is_current = delivery.receipt == next(reversed(message.leases))
+        if message.group is not None and not delivery.lost and not message.may_be_removed and receipt_is_current:
             self._check(message.number >= self._latest.get(message.group, 0), "order", message)
             self._latest[message.group] = message.number
 
@@ -80,12 +121,14 @@ class Safety:
         """Called with each response of the node, even if the network loses it."""
         world = self._world
         *_, name, verb = exchange.url.partition("?")[0].split("/")
+        queue = next((each for each in world.plan.queues if each.name == name), None)
         self._check(response.status != 500, "node-error", response.body)
         if verb == "transactions" and response.status < 300:
             [receipt] = decode(exchange.body)["operations"][0]["ack"]["receipts"]
             self._leased[receipt].leases[receipt] = "ack"
+            self._on_lease_end(process, receipt)
         if verb == "cancel" and "/batches/" in exchange.url and response.status < 300:
-            self._last_leases.setdefault(name, world.node.replica.machine._state.cluster.last_lease)
+            self._last_leases.setdefault(name, world.cluster_of(queue).node.replica.machine._state.cluster.last_lease)
         if response.status != 200 or verb not in ("lease", "ack", "nack", "reject", "release", "extend"):
             world.trace(process.name, exchange.method, exchange.url, response.status)
             return
@@ -93,10 +136,16 @@ class Safety:
         for item in items:
             if verb == "lease":
                 self._on_lease(item)
-            elif item["status"] == "done" and verb != "extend":
-                self._on_settlement(
-                    next(each for each in world.plan.queues if each.name == name), item["receipt"], verb
-                )
+            elif verb != "extend" or item["status"] != "done":
+                self._on_lease_end(process, item["receipt"])
+                if item["status"] == "done":
+                    self._on_settlement(process, queue, item["receipt"], verb)
+            elif b"expiry_reason" in exchange.body and decode(exchange.body).get("expiry_reason"):
+                world.trace(process.name, "records a lone attempt")
+                self._lone.add(item["receipt"])
+                if (waiter := self._next_lone) is not None:
+                    self._next_lone = None
+                    waiter.set_result(queue)
         if world.is_traced:
             detail = "failures" if verb == "lease" else "status"
             world.trace(
@@ -107,32 +156,48 @@ class Safety:
         self._leased[item["receipt"]] = message = self._world.plan.messages[item["body"]["number"]]
         message.leases.setdefault(item["receipt"], None)
         message.was_leased.set()
+        if not item.get("failures"):
+            self._first_attempts.add(item["receipt"])
         if DIED_ALONE in (item.get("nack_reason") or ""):
             self._proven.add(item["receipt"])
         self._check(item["fence"] <= self._last_leases.get(message.batch, math.inf), "cancelled-part-leased", message)
 
-    def _on_settlement(self, queue, receipt, verb):
+    def _looks_bad(self, process, queue, message):
+        """Return whether the message had failed before this outage, in which no new message has failed here yet."""
+        since = self._world.dependency_down_since
+        *_, failed_at = self._first_failures.get(message.number, [-math.inf])
+        return failed_at < since + 0.1 and not any(
+            where is process and which is queue and since + 0.1 <= at < message.started_at - 0.5
+            for where, which, at in self._first_failures.values()
+        )
+
+    def _on_lease_end(self, process, receipt):
+        if process in self._unsettled and self._unsettled[process][0].own_receipt == receipt:
+            del self._unsettled[process]
+
+    def _on_settlement(self, process, queue, receipt, verb):
         message, verdict = self._leased[receipt], self.verdicts.get(receipt)
-        if verb == "nack" and not message.count("nack"):
-            good = [each for each in queue.messages if each.kind == "good" and each.id]
-            untried = [
-                each for each in good if not (each.successes or each.may_be_removed or each.count("nack", "reject"))
-            ]
-            message.untried = len({each.group or each.number for each in untried})
+        if verdict in ("failed", "unknown") and verb != "ack" and receipt in self._first_attempts:
+            self._first_failures.setdefault(message.number, (process, queue, self._world.now))
+        if verb == "reject" and self._looks_bad(process, queue, message):
+            self._looked_bad.add(message.number)
         message.leases[receipt] = verb
         self._check(verb != "ack" or verdict in ("succeeded", "unknown"), "acked-without-success", message)
         has_failed = verdict in ("failed", "unknown") or (verdict, message.kind) == ("started", "hangs")
         is_suspect = verb == "reject" and message.count(None)
         self._check(verb in ("ack", "release") or has_failed or is_suspect, "blamed-without-failure", message)
 
-    async def check_ends(self, client):
+    async def check_ends(self):
         """Called when the queues are empty."""
         check, features = self._check, self._features
-        dead = Counter(each.body["number"] for each in (await client.peek("dead", limit=500)).messages)
-        sent = Counter(each.body for each in (await client.peek("out", limit=500)).messages)
         stops = features & {"stop", "stop-twice"}
         may_expire = features & {*plan.LOSES_LEASES, "poison"} or (stops and "outage" in features)
         for queue in self._world.plan.queues:
+            client = self._world.client_of(queue)
+            dead = Counter(each.body["number"] for each in (await client.peek("dead", limit=500)).messages)
+            sent = Counter(each.body for each in (await client.peek("out", limit=500)).messages)
+            if "results" in features:
+                await self._check_results(client, queue)
             totals = (await client.stats(queue.name))["totals"]
             expired = [each for each in queue.messages if each.count(None)]
             check(may_expire or not totals["expired"], "needless-expiry", expired[:2])
@@ -144,20 +209,36 @@ class Safety:
                 check(ends == 1 or (message.may_be_removed and not ends), "ends-once", message)
                 check(sent[f"after {message.number}"] == acks * message.has_follow_up, "follow-up", message)
                 check(sent[f"with {message.number}"] == acks * (message.kind == "transacts"), "transaction", message)
-                may_repeat = may_expire or stops or features & {"outage", "delete"}
+                may_repeat = may_expire or stops or features & {"outage", "delete", "child-dies", "failed-start"}
                 check(message.successes < 2 or may_repeat, "succeeded-twice", message)
                 self._check_attempts(message, queue.options["retries"], is_dead=dead[message.number])
 
+    async def _check_results(self, client, queue):
+        acked = [each for each in queue.messages if each.count("ack") and not each.may_be_removed]
+        for message, job in zip(acked, await client.jobs(queue.name, [each.id for each in acked]), strict=True):
+            result = None if message.kind in ("acks", "transacts") else message.result
+            self._check((job.state, job.result) == ("acked", result), "wrong-result", (job.result, message))
+
     def _check_attempts(self, message, retries, is_dead):
-        check, features = self._check, self._features
+        check = self._check
         check(message.count("nack") <= retries, "too-many-attempts", message)
-        erased = sum(verb is None and receipt in self._proven for receipt, verb in message.leases.items())
-        check(message.crashes <= retries + 2 + erased, "too-many-crashes", message)
+        check(message.crashes <= retries + 2, "too-many-crashes", message)
         if is_dead and message.kind not in ("rejected", "expires"):
             check(message.count("nack", "reject", None) > retries, "too-few-attempts", message)
-        has_failed_request = "unknown" in map(self.verdicts.get, message.leases)
-        if is_dead and message.kind == "good" and not features & plan.LOSES_LEASES and not has_failed_request:
-            # The dependency fails twice, a breaker opens only after some failures, and a new worker's is closed.
-            has_breaker = "breaker" in features and retries >= 2 and not features & {"stop", "stop-twice", "poison"}
-            can_open = message.untried >= FAILURES_TO_OPEN * (1 + ("two-workers" in features))
-            check("dependency" in features and not (has_breaker and can_open), "good-message-dead", message)
+        if is_dead and message.kind == "good":
+            check(self._may_die(message, retries), "good-message-dead", message)
+
+    def _may_die(self, message, retries):
+        """The only ways in which a good message becomes a dead letter, according to docs/retries.md."""
+        features = self._features
+        if any(verb is None and receipt in self._lone for receipt, verb in message.leases.items()):
+            return True  # the lease of its lone attempt has expired
+        if message.count("nack", None) >= FAILURES_MAX:
+            return True
+        last = next((receipt for receipt, verb in message.leases.items() if verb == "reject"), None)
+        if self.verdicts.get(last) == "unknown":
+            return True  # its last job has failed, since its own request failed or its child process died
+        # Even with a circuit breaker, an outage of the dependency may cost one retry.
+        others = message.count(None) + sum(self.verdicts.get(each) == "unknown" for each in message.leases)
+        is_protected = "breaker" in features and retries - others >= 1 and message.number not in self._looked_bad
+        return self.verdicts.get(last) == "failed" and "dependency" in features and not is_protected

@@ -13,16 +13,19 @@ import pytest
 @pytest.mark.parametrize(
     "arguments",
     [
-        "0 60",
-        "60 120",
-        "0 20 --features bulk,kill",
-        "0 10 --features bulk,flaky,returns",
-        "0 20 --features poison,two-queues",
-        "0 15 --features breaker,dependency",
+        "0 45",
+        "45 90",
+        "0 15 --features bulk,kill",
+        "0 10 --features bulk,flaky,returns,named,results",
+        "0 15 --features poison,two-clusters,outage",
+        "0 15 --features breaker,dependency,ordered",
         "0 15 --features bulk,cancel-batch",
         "0 10 --features bulk,wait,cancel,expires",
-        *(pytest.param(f"{first} {first + 120}", marks=pytest.mark.extended) for first in range(120, 600, 120)),
-        "0 5 --twice --features batch,chain,checkpoints,flaky,bad,kill,silent-node",
+        "0 5 --features long,poison,two-queues",
+        "0 10 --features processes,child-dies,failed-start,slow-start,poison",
+        "0 10 --features suspension,two-workers,prefetch",
+        *(pytest.param(f"{first} {first + 120}", marks=pytest.mark.extended) for first in range(90, 570, 120)),
+        "0 5 --twice --features batch,chain,checkpoints,flaky,bad,kill,silent-node,processes,child-dies",
     ],
 )
 def test_workers_are_safe_and_make_progress(arguments, pytestconfig):

@@ -1,4 +1,4 @@
-"""`World`: one run of the simulation, with a node, workers, and a director that produces, injects faults and checks."""
+"""`World`: one run of the simulation, with nodes, workers, and a director that produces, injects faults and checks."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from tests.client.memory_node import MemoryNode
 from tests.client.worker.simulation import program, progress
 from tests.client.worker.simulation.faults import Fault
 from tests.client.worker.simulation.plan import FAULTS, Plan
-from tests.client.worker.simulation.processes import Process, deterministic
+from tests.client.worker.simulation.processes import Cluster, Process, deterministic
 from tests.client.worker.simulation.safety import Safety
 
-STEPS_MAX, SECONDS_MAX = 500_000, 5_000
+STEPS_MAX, SECONDS_MAX = 1_000_000, 50_000
 
 
 class World:
@@ -24,8 +24,15 @@ class World:
         #: Rule -> its violation. The run ends at the first.
         self.violations = {}
         self._processes = []
-        self.down_until = self.lossy_until = self.unanswered_until = self.silent_until = 0.0
-        self.dependency_down_until = 0.0
+        self.clusters = [Cluster() for _ in range(1 + ("two-clusters" in features))]
+        #: Cluster -> the director's client.
+        self._clients = {}
+        #: The tasks in which faults enqueue further messages.
+        self.enqueues = []
+        #: True during the last check, of free slots.
+        self.is_probing = False
+        self.lossy_until = self.unanswered_until = self.silent_until = 0.0
+        self.dependency_down_since = self.dependency_down_until = 0.0
         rng = self.scheduler.rng_for("network")
         self.latency = partial(rng.uniform, 0.0005, rng.choice([0.002, 0.02]))
 
@@ -43,6 +50,12 @@ class World:
             self.violations.setdefault(rule, f"at {self.now:.1f} s: {detail!r}")
             self.scheduler.stopped = True
 
+    def cluster_of(self, queue):
+        return self.clusters[-1 if queue.name == "b" else 0]
+
+    def client_of(self, queue):
+        return self._clients[self.cluster_of(queue)]
+
     def workers(self):
         return [process for process in self._processes if process.worker and not process.is_closed()]
 
@@ -57,7 +70,8 @@ class World:
         scheduler = self.scheduler
         self.trace(sorted(self.features), self.plan.total_concurrency, self.plan.queues)
         with deterministic(scheduler):
-            self.server = self._spawn("node", self._serve)
+            for cluster in self.clusters:
+                cluster.server = self._spawn("node", partial(self._serve, cluster))
             while not scheduler.stopped and scheduler.steps < STEPS_MAX and self.now < SECONDS_MAX:
                 scheduler.run(self.now + 5)
             self.check(scheduler.stopped, "does-not-end", scheduler.steps)
@@ -71,13 +85,15 @@ class World:
         process.create_task(main(process))
         return process
 
-    async def _serve(self, _process):
-        self.node = MemoryNode()
-        self._spawn("director", self._direct)
+    async def _serve(self, cluster, _process):
+        cluster.node = MemoryNode()
+        if all(each.node for each in self.clusters):
+            self._spawn("director", self._direct)
 
     async def _direct(self, process):
+        self._clients = {each: process.client(each, batching=Batching(messages_max=50)) for each in self.clusters}
         try:
-            await self._run_scenario(process.client(batching=Batching(messages_max=50)))
+            await self._run_scenario()
         except Exception as error:
             self.check(False, "director", error)
         for each in self._processes:
@@ -85,20 +101,25 @@ class World:
         await asyncio.sleep(0.02)
         self.scheduler.stopped = True
 
-    async def _run_scenario(self, client):
-        await client.queue("out").define()
+    async def _run_scenario(self):
+        for index, client in enumerate(self._clients.values()):
+            for name in ["out", *(f"unused{number}" for number in range(8 * index))]:  # the clusters' receipts differ
+                await client.queue(name).define()
         for _ in range(1 + ("two-workers" in self.features)):
             self._spawn("worker", program.work)
         faults = [
-            Fault(self, client, self.scheduler.rng_for(f"{name}{count}")).strike(name)
+            Fault(self, self.scheduler.rng_for(f"{name}{count}")).strike(name)
             for name in FAULTS
             if name in self.features
             for count in range(2)
         ]
-        await asyncio.gather(*(program.produce(self, client, queue) for queue in self.plan.queues), *faults)
+        await asyncio.gather(
+            *(program.produce(self, self.client_of(queue), queue) for queue in self.plan.queues), *faults
+        )
+        await asyncio.gather(*self.enqueues)
         self.trace("the faults have ended")
-        if await progress.check_drain(self, client):
+        if await progress.check_drain(self):
             await asyncio.sleep(0.1)  # the node sends follow-up messages
-            await self.safety.check_ends(client)
+            await self.safety.check_ends()
             for queue in self.plan.queues:
-                await progress.check_slots(self, client, queue)
+                await progress.check_slots(self, self.client_of(queue), queue)
