@@ -64,3 +64,8 @@ async def test_a_large_value_that_msgpack_cannot_hold_is_shown_as_text(monkeypat
         "body": text.decode(),
         "encoding": "json",
     }
+
+
+@pytest.mark.parametrize("value", [list(range(40_000)), {"rows": [0.25] * 40_000, "total": 5102}], ids=["list", "dict"])
+def test_the_last_number_of_a_large_value_keeps_its_last_digit(value: Any) -> None:
+    assert msgspec.msgpack.decode(converted(msgspec.json.encode(value))) == value
