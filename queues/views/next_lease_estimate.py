@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from heapq import merge
 from typing import Final
 
+import structlog
+
 from raftq.queues import keys, records
 from raftq.queues.command_base import decode_reply
 from raftq.queues.features.groups.fair_queues import FairQueues
@@ -16,6 +18,7 @@ from raftq.queues.features.groups.group_limits import GroupLimits
 from raftq.queues.features.groups.rate_limits import RateLimits
 from raftq.queues.features.lease_limits import LeaseLimits
 from raftq.queues.features.queue_options import QueueOptions
+from raftq.queues.invariants import OBSERVER_BUGS
 from raftq.queues.leases import Lease, Leased, leasable
 from raftq.queues.records import Head, QueueRecord
 from raftq.queues.state import State
@@ -25,6 +28,8 @@ from raftq.queues.state import State
 _SMALL_BYTES: Final = 1 << 20
 #: A run of messages: (first sequence number, number of messages, total bytes).
 _RangeSize = tuple[int, int, int]
+
+_log = structlog.get_logger("raftq.queues")
 
 
 class Lookahead:
@@ -57,7 +62,8 @@ class Lookahead:
             largest = self._largest
             self._bytes = largest.bytes
             self.average = largest.bytes // max(largest.ready + largest.leased + largest.delayed, 1)
-        self._range_sizes = self._ready_sizes()
+        #: The ready messages that are not in the totals below. None until they are needed.
+        self._range_sizes: Iterator[_RangeSize] | None = None
         #: Running totals of the ready messages read so far, in delivery order: the first `_counts[i]` messages have
         #: `_sizes[i]` bytes together.
         self._counts, self._sizes = [0], [0]
@@ -84,15 +90,18 @@ class Lookahead:
         return size if size <= bytes_max else max(self._size_of_first(skipped + 1) - before, bytes_max)
 
     def count(self, skipped: int, size: int) -> int:
-        """Estimate how many messages fit into `size` bytes, after earlier leases have taken `skipped` messages."""
+        """Estimate how many messages fit into `size` bytes, after earlier leases have taken `skipped` messages.
+
+        The earlier leases may expect more messages than are left. The result is then 0.
+        """
         if self._bytes <= _SMALL_BYTES:
             return size // (self.average or 1)
         counts, sizes, end = self._counts, self._sizes, self._size_of_first(skipped) + size
         offset = bisect_right(sizes, end) - 1
         if offset == len(sizes) - 1:
-            return counts[offset] - skipped
+            return max(counts[offset] - skipped, 0)
         average = (sizes[offset + 1] - sizes[offset]) // (counts[offset + 1] - counts[offset])
-        return counts[offset] + (end - sizes[offset]) // average - skipped
+        return max(counts[offset] + (end - sizes[offset]) // (average or 1) - skipped, 0)
 
     def replayed_size(self, lease: Lease) -> int:
         """Return the size of the messages that an earlier lease with the same request id holds."""
@@ -109,7 +118,7 @@ class Lookahead:
         """Return the total size of the first `count` messages. Counting may stop early once it reaches `bytes_max`."""
         counts, sizes = self._counts, self._sizes
         while counts[-1] < count and sizes[-1] < bytes_max:
-            _, more, size = next(self._range_sizes, (0, 0, 0))
+            _, more, size = self._next_range()
             if not more:
                 break
             counts.append(counts[-1] + more)
@@ -120,29 +129,40 @@ class Lookahead:
         average = (sizes[offset + 1] - sizes[offset]) // (counts[offset + 1] - counts[offset])
         return sizes[offset] + (count - counts[offset]) * average
 
-    def _ready_sizes(self) -> Iterator[_RangeSize]:
-        queue = self._largest
-        if queue is None:
-            return
-        is_round_robin = queue.settings.max_leased_per_group is None and self._state.component(Rotation).is_active(
-            queue
-        )
-        for head in queue.heads:
-            if is_round_robin:
-                yield from ((0, 1, size) for size in self._state.component(FairQueues).sizes(queue, head))
-                continue
-            found = [self._table_sizes(keys.RETURNED, queue, head)] if head.returned else []
-            if head.unread:
-                found.append(self._state.blocks.sizes_from_head(queue.number, head))
-            for feature in self._state.hooks.by_queue[queue.number]:
-                owned = feature.ready_ranges(queue, head.priority, 0)
-                found.append((message_range.first, message_range.count, message_range.bytes) for message_range in owned)
-            yield from merge(*found)
+    def _next_range(self) -> _RangeSize:
+        """Return the next run of ready messages, which is empty at the end.
 
-    def _table_sizes(self, table: bytes, queue: QueueRecord, head: Head) -> Iterator[_RangeSize]:
-        for _, value in self._state.txn.scan(*keys.priority_bounds(table, queue.number, head.priority)):
-            message_range = records.decode_range(value)
-            yield message_range.first, message_range.count, message_range.bytes
+        A defect in reading them only ends the estimate early, because an estimate must not fail a request.
+        """
+        if self._range_sizes is None:
+            self._range_sizes = iter(()) if self._largest is None else _ready_sizes(self._state, self._largest)
+        try:
+            return next(self._range_sizes, (0, 0, 0))
+        except OBSERVER_BUGS:
+            _log.exception("the size of a lease could not be estimated: please report it", queue=self._key)
+            return 0, 0, 0
+
+
+def _ready_sizes(state: State, queue: QueueRecord) -> Iterator[_RangeSize]:
+    """Yield the queue's ready messages in delivery order. As a method, this would form a reference cycle."""
+    is_round_robin = queue.settings.max_leased_per_group is None and state.component(Rotation).is_active(queue)
+    for head in queue.heads:
+        if is_round_robin:
+            yield from ((0, 1, size) for size in state.component(FairQueues).sizes(queue, head))
+            continue
+        found = [_returned_sizes(state, queue, head)] if head.returned else []
+        if head.unread:
+            found.append(state.blocks.sizes_from_head(queue.number, head))
+        for feature in state.hooks.by_queue[queue.number]:
+            owned = feature.ready_ranges(queue, head.priority, 0)
+            found.append((message_range.first, message_range.count, message_range.bytes) for message_range in owned)
+        yield from merge(*found)
+
+
+def _returned_sizes(state: State, queue: QueueRecord, head: Head) -> Iterator[_RangeSize]:
+    for _, value in state.txn.scan(*keys.priority_bounds(keys.RETURNED, queue.number, head.priority)):
+        message_range = records.decode_range(value)
+        yield message_range.first, message_range.count, message_range.bytes
 
 
 def count_leasable(

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from structlog.testing import capture_logs
 
 from raftq.queues import keys
+from raftq.queues.blocks import BlockStore
 from raftq.queues.commands import (
     Ack,
     DefineQueue,
@@ -312,3 +314,22 @@ def test_a_repeated_nack_request_repeats_its_reply(driver: Driver) -> None:
     for _ in range(2):
         assert driver.settle(leased, 0, kind=Nack, request=RequestKey("r", 1_000)) == [DONE]
     assert driver.info().nacked == 1
+
+
+@pytest.mark.parametrize("skipped", [0, 3, 4, 1000])
+def test_leases_that_expect_more_messages_than_are_left_get_an_estimate_of_none(driver: Driver, skipped: int) -> None:
+    for _ in range(9):
+        driver.enqueue(b"x" * 250_000)
+    driver.lease(6)
+    lookahead = driver.machine.view().lookahead(QUEUE)
+    assert lookahead.count(skipped, lookahead.size(skipped, 4, 1 << 30)) == max(3 - skipped, 0)
+
+
+def test_a_defect_in_the_estimate_is_logged_and_fails_no_lease(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
+    for _ in range(9):
+        driver.enqueue(b"x" * 250_000)
+    monkeypatch.setattr(BlockStore, "sizes_from_head", lambda *_: 1 / 0)
+    lookahead = driver.machine.view().lookahead(QUEUE)
+    with capture_logs() as lines:
+        assert (lookahead.size(0, 4, 1 << 30), lookahead.count(0, 1000)) == (0, 0)
+    assert [line["log_level"] for line in lines] == ["error"]
