@@ -89,7 +89,9 @@ class BufferedRequest(Struct):
     @property
     def remote(self) -> str | None:
         transport = self._connection.transport
-        return None if transport is None else transport.get_extra_info("peername")[0]
+        # A TLS transport forgets its peer one iteration of the event loop before it reports the lost connection.
+        peer = None if transport is None else transport.get_extra_info("peername")
+        return None if peer is None else peer[0]
 
 
 Request: TypeAlias = BaseRequest | BufferedRequest

@@ -17,6 +17,7 @@ from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES
 from tests.api.conftest import Client, Serve
 from tests.api.request.test_auth import BODIES, ask, name_of, open_stream
+from tests.api.routes.messages.test_leases import until
 from tests.api.streams.test_stream_handler import put
 from tests.api.token_helpers import ALL, bearer, guarded, header, made
 
@@ -207,3 +208,16 @@ async def test_a_line_does_not_show_the_namespace_of_the_previous_request(client
     await client("GET", "/v1/cluster", headers=bearer(client, *ALL, namespace="team"))
     await client("GET", "/v1/cluster")
     assert told(lines, "refused")[0]["namespace"] == "default"
+
+
+async def test_an_operation_is_logged_even_if_its_connection_has_forgotten_the_peer(serve, lines, monkeypatch):
+    """uvloop's TLS transport does that before it reports the lost connection."""
+    client = await serve()
+    client.replica.gate = asyncio.Event()
+    request = asyncio.create_task(client("PUT", "/v1/queues/jobs", {}))
+    await until(lambda: client.replica.withheld)
+    [connection] = client.node.api.listener.open.all
+    monkeypatch.setitem(connection.transport._extra, "peername", None)
+    client.replica.gate.set()
+    assert (await request).status == 201
+    assert [line["remote"] for line in told(lines)] == ["127.0.0.1"]
