@@ -44,6 +44,7 @@ from raftq.api.request.routing import RequestPlan, Router, plan_request
 from raftq.api.route_table import ROUTES
 from raftq.api.sqs import route as sqs
 from raftq.queues.replies import Effect
+from raftq.reference_cycles import drop_tracebacks
 from raftq.replication.replica import ForwardLimitReached, Halted, NotLeader, ReplicaError
 from raftq.storage.errors import EnvironmentDamaged
 
@@ -161,6 +162,7 @@ class Api:
             response = await ctx.run_handler(handler)
         except Exception as error:
             response = await self._error_response(ctx, error)
+            drop_tracebacks(error)
         finally:
             ctx.finish()
             connection.end_request()

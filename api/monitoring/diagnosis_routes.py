@@ -33,6 +33,7 @@ from raftq.api.request.reads import local_view, require_queue
 from raftq.queues import commands, replies
 from raftq.queues.features.tokens import TokenRecord
 from raftq.queues.views.view import View
+from raftq.reference_cycles import drop_tracebacks
 from raftq.replication.replica import ChangeRefused, ReplicaError
 
 #: How long a follower waits for the leader's diagnosis. The leader's first search through 100,000 queues takes minutes
@@ -143,7 +144,8 @@ async def query_leader(node: Node, name: str, data: bytes) -> bytes | None:
         while not request.done() and node.replica.status().leader == leader:
             await asyncio.wait([request], timeout=_LEADER_POLL_SECONDS)
         return request.result() if request.done() else None
-    except ReplicaError:
+    except ReplicaError as error:
+        drop_tracebacks(error)
         return None
     finally:
         request.cancel()

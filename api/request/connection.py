@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from functools import partial
 from math import inf
 from typing import Any, cast
+from weakref import WeakMethod
 
 from aiohttp import StreamReader, hdrs
 from aiohttp.web_protocol import RequestHandler
@@ -25,6 +26,7 @@ from raftq.api.http.fast_parser import BufferedRequest
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import NO_STORE, SMALL_BYTES, Response
 from raftq.api.request.open_connections import OpenConnections
+from raftq.reference_cycles import drop_tracebacks
 
 #: Maximum pipelined bytes that are buffered while a request is in flight. Beyond this, reading from the socket pauses.
 _PIPELINE_BYTES_MAX = 64 * 1024
@@ -136,7 +138,7 @@ class Connection(asyncio.Protocol):
         timeout.
         """
         cast("HttpProtocol", self._http).connection_lost(exc)
-        self.transport = self._http = None
+        self.transport = self._http = self._body = self.on_memory_limit = None
 
     def eof_received(self) -> None:
         self._closed = True
@@ -414,6 +416,12 @@ class HttpProtocol(RequestHandler):
     __slots__ = ("connection",)
     connection: Connection
 
+    def set_parser(self, parser: Any, data_received_cb: Callable[[], None] | None = None) -> None:
+        """aiohttp never drops the callback, a method of the WebSocket. That cycle would keep the socket's buffers."""
+        if data_received_cb is not None:
+            data_received_cb = partial(_call_if_alive, WeakMethod(data_received_cb))
+        super().set_parser(parser, data_received_cb)
+
     def handle_error(
         self,
         request: BaseRequest,
@@ -422,7 +430,13 @@ class HttpProtocol(RequestHandler):
         message: str | None = None,
     ) -> StreamResponse:
         if status == 400:
+            drop_tracebacks(exc)
             return cast("Any", self.connection.malformed(message or ""))  # type: ignore[no-any-return]
         response = super().handle_error(request, status, exc, message)
         response.headers[hdrs.CACHE_CONTROL] = NO_STORE
         return response
+
+
+def _call_if_alive(reference: WeakMethod[Callable[[], None]]) -> None:
+    if (method := reference()) is not None:
+        method()

@@ -30,6 +30,7 @@ from raftq.api.request.routing import Handler, Route
 from raftq.api.request.shared_state import SharedState
 from raftq.queues.features.attempts import Attempt
 from raftq.queues.features.tokens import TokenRecord
+from raftq.reference_cycles import drop_tracebacks
 from raftq.replication.replica import ReplicaError
 
 T = TypeVar("T")
@@ -159,8 +160,10 @@ class RequestContext:
         try:
             return await handler(self)
         except (Problem, ReplicaError) as error:
+            if not self.changed:
+                raise
             problem = error if isinstance(error, Problem) else problems.from_replica_error(error)
-            if not self.changed or problem.applied is not None:
+            if problem.applied is not None:
                 raise
             raise problems.partially_applied(problem) from error
 
@@ -201,7 +204,7 @@ class RequestContext:
         """Delay the response if it refuses the request for overload, since the client may retry at once."""
         if problem.fields.get("limit") in (REQUESTS_LIMIT, WAITS_LIMIT):
             self.release_permit()
-            problem.__traceback__ = None  # the traceback would keep the request in memory meanwhile
+            drop_tracebacks(problem)  # the traceback would keep the request in memory meanwhile
             await self.shared.admission.delay_refusal()
 
     def memory_limit_problem(self, *, close: bool = False) -> Problem:

@@ -12,6 +12,7 @@ from typing import TypeVar
 
 from raftq.api.request import leader_redirect
 from raftq.api.request.context import RequestContext
+from raftq.reference_cycles import drop_tracebacks
 from raftq.replication.replica import NotLeader
 
 T = TypeVar("T")
@@ -38,17 +39,22 @@ async def retry(ctx: RequestContext, operation: Callable[[], Awaitable[T]], erro
     A client that can follow a redirect is redirected instead, unless the request has already changed something.
     """
     seconds = ctx.leader_wait_seconds
-    if seconds is None or (not seconds and not ctx.changed and leader_redirect.should_redirect(ctx)):
+    drop_tracebacks(error)
+    try:
+        if seconds is None or (not seconds and not ctx.changed and leader_redirect.should_redirect(ctx)):
+            raise error
+        deadline = asyncio.get_running_loop().time() + (LEADER_WAIT_SECONDS if ctx.changed else seconds)
+        immediately = ctx.node.replica.accepts_commands()
+        while immediately or await _wait_for_leader(ctx, deadline):
+            immediately = False
+            try:
+                return await operation()
+            except NotLeader as retry_error:
+                drop_tracebacks(retry_error)
+                error = retry_error
         raise error
-    deadline = asyncio.get_running_loop().time() + (LEADER_WAIT_SECONDS if ctx.changed else seconds)
-    immediately = ctx.node.replica.accepts_commands()
-    while immediately or await _wait_for_leader(ctx, deadline):
-        immediately = False
-        try:
-            return await operation()
-        except NotLeader as retry_error:
-            error = retry_error
-    raise error
+    finally:
+        del error  # a raised error refers to this frame, and some callers suppress it
 
 
 async def _wait_for_leader(ctx: RequestContext, deadline: float) -> bool:

@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 
 from raftq.api.sqs.errors import SqsError
 from raftq.api.sqs.shapes import BatchResultErrorEntry, Entry
+from raftq.reference_cycles import drop_tracebacks
 
 _ENTRIES_MAX: Final = 10
 _ID: Final = re.compile("[A-Za-z0-9_-]{1,80}")
@@ -45,6 +46,7 @@ def prepare_entries(
         try:
             prepared.append((entry.Id, prepare(entry)))
         except SqsError as error:
+            drop_tracebacks(error)
             failed.append((entry.Id, error))
     return prepared, failed
 

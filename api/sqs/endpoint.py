@@ -41,6 +41,7 @@ from raftq.api.sqs.request import TARGET_HEADER, SqsRequest
 from raftq.api.sqs.sns import operations as sns
 from raftq.api.sqs.sns.operations import SNS_OPERATIONS
 from raftq.queues.views.view import View
+from raftq.reference_cycles import drop_tracebacks
 from raftq.replication.replica import NotLeader, ReplicaError
 
 _TARGET_PREFIX: Final = "AmazonSQS."
@@ -244,6 +245,7 @@ async def handle(ctx: RequestContext) -> Response:
         response = protocol.respond(result)
     except SqsError as error:
         response = protocol.respond_error(error)
+        drop_tracebacks(error)
     except (Problem, ReplicaError) as error:
         problem = error if isinstance(error, Problem) else problems.from_replica_error(error)
         await ctx.throttle_refusal(problem)
@@ -253,6 +255,7 @@ async def handle(ctx: RequestContext) -> Response:
             wait = [("Retry-After", str(problem.retry_after)), ("x-amz-retry-after", str(milliseconds))]
             response.headers = [*response.headers, *wait]
         response.close = problem.close
+        drop_tracebacks(error)
     except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
         response = protocol.respond_error(_decode_error(error))
     else:

@@ -17,6 +17,7 @@ from raftq.api.request.context import RequestContext
 from raftq.api.state.loop_throttle import wake
 from raftq.api.streams.frames import FrameFormat
 from raftq.api.streams.websocket import WebSocket
+from raftq.reference_cycles import drop_tracebacks
 from raftq.replication.replica import Halted, NotLeader, ReplicaError, Stopping
 from raftq.storage.errors import EnvironmentDamaged
 
@@ -57,7 +58,12 @@ class StreamWriter(WebSocket):
                 abandon()
 
     def to_problem(self, error: BaseException) -> Problem:
-        """Return the Problem to send for an operation that raised `error`."""
+        """Return the Problem to send for an operation that raised `error`, which counts as handled afterwards."""
+        problem = self._problem_for(error)
+        drop_tracebacks(error)
+        return problem
+
+    def _problem_for(self, error: BaseException) -> Problem:
         match error:
             case Problem():
                 return error
@@ -71,7 +77,7 @@ class StreamWriter(WebSocket):
                 return problems.from_replica_error(error)
             case ConnectionError():
                 # The operation was a long poll, and was aborted because the stream is closing.
-                return self.to_problem(Stopping() if self.node.stopping else NotLeader(None))
+                return self._problem_for(Stopping() if self.node.stopping else NotLeader(None))
             case EnvironmentDamaged():
                 self.node.fail(error)
                 return problems.internal_error(error)
@@ -101,9 +107,8 @@ class StreamWriter(WebSocket):
             await self._wait_for_flush()
 
     async def _wait_for_flush(self) -> None:
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._flush_waiters.append(future)
-        await future
+        self._flush_waiters.append(asyncio.get_running_loop().create_future())
+        await self._flush_waiters[-1]  # a variable would form a reference cycle with the future's exception
 
     async def write(self) -> None:
         """Write frames until the stream is closing and every operation has got its response."""

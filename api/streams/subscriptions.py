@@ -9,6 +9,7 @@ retried after the problem's Retry-After.
 from __future__ import annotations
 
 import asyncio
+import weakref
 from contextlib import suppress
 
 from raftq.api.http import identifiers, problems
@@ -72,10 +73,17 @@ class Subscription:
 
 class Subscriptions:
     def __init__(self, stream: StreamWriter) -> None:
-        self._stream = stream
+        #: Weak, because the stream owns this object. Each task that uses it holds the stream through its context.
+        self._owner = weakref.ref(stream)
         self._all: dict[int | str, Subscription] = {}
         #: Receipt -> the subscription that pushed its message, the oldest first.
         self._pushed: dict[str, Subscription] = {}
+
+    @property
+    def _stream(self) -> StreamWriter:
+        stream = self._owner()
+        assert stream is not None
+        return stream
 
     async def subscribe(self, payload: Subscribe) -> dict[str, int]:
         """Start a subscription, and return its credit. Raises Problem or ReplicaError."""
@@ -156,7 +164,9 @@ class Subscriptions:
             stream.send([stream.format.item(subscription.id, b"ended", stream.format.encode(problem.document()))])
         finally:
             self._all.pop(subscription.id, None)
-            if not stream.ending:
+            if stream.ending:
+                self._pushed.clear()  # each subscription refers to the stream
+            else:
                 self._pushed = {receipt: item for receipt, item in self._pushed.items() if item is not subscription}
 
     async def _lease_and_push(self, subscription: Subscription) -> None:

@@ -22,6 +22,7 @@ from raftq.api.http.responses import NO_STORE, Response
 from raftq.api.interfaces import ClientConnection
 from raftq.api.request.context import RequestContext
 from raftq.api.streams.frames import FORMATS
+from raftq.reference_cycles import drop_tracebacks
 
 #: A client that was silent for this long gets a ping, and has half this time to respond.
 HEARTBEAT_SECONDS = 20.0
@@ -152,6 +153,7 @@ class WebSocket:
             case _:
                 _log.error("a WebSocket failed", **problems.log_fields(error))
                 self.end(WSCloseCode.INTERNAL_ERROR, problems.internal_error(error).detail)
+        drop_tracebacks(error)
 
     async def wait_for_end(self) -> tuple[int, str]:
         """Wait until `end` is called, and return its close code and reason."""
@@ -160,4 +162,7 @@ class WebSocket:
     async def close(self) -> None:
         """Send the close frame, with the code and reason that were passed to `end`."""
         code, reason = await self._end
-        await self.socket.close(code=code, message=reason.encode()[:_REASON_BYTES_MAX])
+        try:
+            await self.socket.close(code=code, message=reason.encode()[:_REASON_BYTES_MAX])
+        finally:
+            drop_tracebacks(self.socket.exception())

@@ -17,6 +17,7 @@ import os
 import random
 import socket
 import time
+import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from contextvars import Context
@@ -43,7 +44,7 @@ from raftq.client.connection.transport import (
     Socket,
     Transport,
 )
-from raftq.client.errors import Busy, OutcomeUnknown, Refused, Unavailable, error_for_refusal
+from raftq.client.errors import Busy, OutcomeUnknown, RaftqError, Refused, Unavailable, error_for_refusal
 from raftq.client.lease_guard.guard import ClusterAccess
 from raftq.client.log import Log
 from raftq.client.models import Cluster
@@ -243,6 +244,9 @@ class _RetryState:
             self.reason = failure.reason
         self._untrusted_count = self._untrusted_count + 1 if failure.untrusted else 0
 
+    def forget_failure(self) -> None:
+        self._last_failure = None
+
     def raise_if_exhausted(self, nodes: int) -> None:
         """Raise the operation's final error if no further attempt is allowed. `nodes` is the number of known nodes."""
         self.raise_if_unsafe()
@@ -353,6 +357,11 @@ class RequestSender:
         attempt_id = self._attempt_ids.take(request.lease_request_id) if is_revocable else None
         try:
             return await self._send_with_retries(request, attempts, attempt_id)
+        except RaftqError as error:
+            # The frames of the attempts refer to the error. That cycle would keep the request's body in memory.
+            traceback.clear_frames(error.__traceback__)
+            attempts.forget_failure()
+            raise
         finally:
             if attempt_id is not None:
                 self._attempt_ids.give_back(attempt_id, request.lease_request_id if request.wait_seconds else None)

@@ -199,10 +199,10 @@ class Stream(SettleOperations):
         async with self._in_flight_limit:
             if self._close_error is not None:
                 raise self._close_error
-            future = self._pending[name] = asyncio.get_running_loop().create_future()
+            self._pending[name] = asyncio.get_running_loop().create_future()
             self._unsent[name] = operation
             self._has_unsent.set()
-            response = await future
+            response = await self._pending[name]  # a variable would form a reference cycle with an error
         try:
             return self._coding.decode(msgspec.msgpack.decode(response, type=kind))
         except msgspec.DecodeError as error:
@@ -210,8 +210,8 @@ class Stream(SettleOperations):
 
     async def close(self) -> None:
         """Close the connection."""
-        for task in self._tasks:
-            task.cancel()
+        while self._tasks:  # a cancelled task refers to the stream through its traceback
+            self._tasks.pop().cancel()
         self._fail("the stream was closed")
         await self._socket.close()
 

@@ -55,7 +55,7 @@ def test_only_public_members_of_aiohttp_are_used() -> None:
     lines = [(path.name, line) for path in sorted(folder.rglob("*.py")) for line in path.read_text().splitlines()]
     assert [found for found in lines if private.search(found[1])] == []
     ours = {name for name in vars(connection.HttpProtocol) if not name.startswith("__")} - {"connection"}
-    assert ours == {"handle_error"}
+    assert ours == {"handle_error", "set_parser"}
 
 
 # Request heads
