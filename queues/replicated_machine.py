@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftq.queues import commands, replies, versions
+from raftq.queues import clock_entries, commands, replies, versions
 from raftq.queues.archive.recorder import Recorder, Sink
 from raftq.queues.command_base import Effect, QueueCommand
 from raftq.queues.commands import VERSION_MAX, Command, Guarded
@@ -196,11 +196,15 @@ class QueueMachine(Machine, StateMachine[View]):
 
     def due(self, clocks: Clocks, *, has_room: bool) -> DueWork:
         work = self._due_commands.due(clocks, has_room)
-        cancellations, next_ms = self._part_canceller.due(clocks.lease_ms)
-        if next_ms is None:
-            return work
-        lease_ms = next_ms if work.lease_ms is None else min(next_ms, work.lease_ms)
-        return DueWork([*work.commands, *cancellations], lease_ms, work.wall_ms)
+        cancellations, cancellation_ms = self._part_canceller.due(clocks.lease_ms)
+        found, clock_ms = [*work.commands, *cancellations], clock_entries.next_due_ms(self._state, clocks.lease_ms)
+        if not found and _is_past(clock_ms, clocks.lease_ms):
+            found.append(Expire())
+        times = [ms for ms in (work.lease_ms, cancellation_ms, clock_ms) if ms is not None]
+        return DueWork(found, min(times, default=None), work.wall_ms)
+
+    def before_stop(self) -> Expire | None:
+        return Expire() if clock_entries.is_time_needed(self._state) else None
 
 
 #: Minimum interval between two `Expire` commands, because each needs a log entry. It does not apply if the previous

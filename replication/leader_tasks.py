@@ -32,6 +32,10 @@ class LeaderTasks:
         #: Monotonic time at which to poll the state machine for due commands again.
         self.next_poll_at = NEVER
 
+    @property
+    def is_idle(self) -> bool:
+        return not self._in_flight
+
     def propose(self, command: Any, weight: int) -> None:
         self._in_flight += 1
         self._proposals.add(commands.encode(command), weight, LocalProposal(command, None))

@@ -205,12 +205,24 @@ class RaftReplica(Cycle[View]):
             not ((applier.proposals.idle and applier.forwarder.idle) or self._closed) and self._monotonic() < deadline
         ):
             await asyncio.sleep(0.005)
+        await self._store_time(within=1.0)
         await self._leadership.hand_over(within=1.0)
         if not self._closed:
             with suppress(TimeoutError, SnapshotError):  # without this checkpoint, the next start replays the log
                 async with asyncio.timeout(1.0):
                     await self._checkpoint_now()
         await self.close()
+
+    async def _store_time(self, within: float) -> None:
+        """Leader: commit a last entry if timers depend on the time that has passed since the previous one."""
+        applier, raft, deadline = self._applier, self._raft, self._monotonic() + within
+        if not applier.can_append() or (command := applier.machine.before_stop()) is None:
+            return
+        applier.leader_tasks.propose(command, weight=1)
+        while not applier.leader_tasks.is_idle and self._monotonic() < deadline:
+            if raft.majority() > 1 and raft.most_advanced() is None:
+                return  # all nodes stop at once
+            await asyncio.sleep(0.005)
 
     async def close(self) -> None:
         """Shut down immediately, as in a crash, but close sockets and threads.

@@ -213,3 +213,6 @@ class StateMachine(Generic[View]):
         This is called again only after they are applied.
         """
         return DueWork()
+
+    def before_stop(self) -> Any:
+        """Return a command that a stopping leader commits so that the log has the current time, or None."""

@@ -8,6 +8,7 @@ import pytest
 
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands
+from raftq.queues.clock_entries import INTERVAL_MS
 from raftq.queues.commands import (
     VERSION_MAX,
     CreateToken,
@@ -134,3 +135,30 @@ def test_schedules_do_not_tick_while_a_disk_is_full() -> None:
     [tick] = leader.later(1_000)
     assert isinstance(tick, Tick)
     assert not leader.queues.due(leader.clocks, has_room=False).commands
+
+
+@pytest.mark.parametrize("timer", ["open lease", "rate window"])
+def test_a_quiet_leader_stores_the_time_while_a_timer_depends_on_it(timer: str) -> None:
+    leader, has_rate = Leader(), timer == "rate window"
+    options = {"rate": 1, "rate_ms": 60_000} if has_rate else {}
+    leader.do(commands.DefineQueueWithOptions(QUEUE, commands.QueueSettings(), options=options))
+    leader.do(enqueue(b"1"))
+    assert leader.do(commands.LeaseBy(QUEUE, 1, 60_000, settle=has_rate, worker="w")).ranges
+    for _ in range(3):
+        assert leader.queues.due(leader.clocks, has_room=True).lease_ms == leader.clocks.lease_ms + INTERVAL_MS
+        assert leader.later(INTERVAL_MS - 1) == []
+        assert leader.later(1) == [Expire()]
+        leader.do(Expire())
+    assert INTERVAL_MS < 10_000
+    assert leader.queues.before_stop() == Expire()
+
+
+def test_a_quiet_leader_writes_nothing_for_settled_leases() -> None:
+    leader = Leader()
+    leader.do(enqueue(b"1", b"2"))
+    leased = leader.do(commands.LeaseBy(QUEUE, 1, 3_600_000, worker="w"))
+    leader.do(commands.Ack(QUEUE, leased.queue_number, [commands.Slots(leased.lease_id, [0])]))
+    while leader.later(600_000):  # the compaction of the block
+        leader.do(Expire())
+    assert leader.queues.due(leader.clocks, has_room=True).lease_ms == 3_601_000
+    assert leader.queues.before_stop() is None

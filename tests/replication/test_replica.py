@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import structlog.testing
 
-from raftq.queues import commands, message_format
+from raftq.queues import clock_entries, commands, message_format
 from raftq.queues.commands import VERSION_MAX, Enqueue, EnqueuePart
 from raftq.replication import health_checks
 from raftq.replication.commands import UnknownCommand
@@ -172,6 +172,24 @@ async def test_a_stopping_node_answers_what_is_in_flight_and_hands_over(tmp_path
             leader.propose(enqueue(b"late"))
         await stopping
         assert len(await drain(await cluster.leader())) == 10
+
+
+@pytest.mark.parametrize("size", [1, 3])
+async def test_a_clean_stop_keeps_the_time_that_a_quiet_leader_has_led(tmp_path: Path, monkeypatch, size: int) -> None:
+    monkeypatch.setattr(clock_entries, "INTERVAL_MS", 1 << 40)
+    async with replicas(tmp_path, size=size) as cluster:
+        leader = await cluster.leader()
+        await leader.propose(enqueue(b"1"))
+        await leader.propose(commands.LeaseBy(QUEUE, 1, 7_200_000, worker="w"))
+        leased_ms = leader.stale().lease_ms
+        leader._clock._led_from_ms += 3_600_000
+        names = sorted(cluster.running, key=lambda name: name != leader.config.node_id)
+        for name in names:
+            await cluster.stop(name)
+        for name in names:
+            await cluster.start(name)
+        view = await (await cluster.leader()).read()
+        assert view.lease_ms >= leased_ms + 3_600_000
 
 
 async def test_closed_tables_cannot_be_read(tmp_path: Path) -> None:
