@@ -20,6 +20,9 @@ PERMANENT: Final = 1 << 62
 #: Advice that is appended to the message about a removed node.
 ADD_AGAIN: Final = "To add it again, empty its data folder, start it with join, and run: raftq cluster add"
 _HELP: Final = "Restore its newest folder, or replace it: raftq cluster replace"
+#: Stands in place of `_HELP` for a rollback. A node that was paused may read a handshake that was true when it was
+#: sent. Only the refused node can tell, so it gives the advice when it exits.
+_UNLESS_DELAYED: Final = ", unless this handshake was delayed"
 #: Part of the reason for refusing a folder that is not the member's. All releases send these words.
 _OTHER_FOLDER: Final = "has another data folder than before"
 
@@ -40,6 +43,11 @@ def is_member(hello: Hello, configuration: Configuration) -> bool:
     """
     member = configuration.members.get(hello.node_id)
     return member is not None and member.uuid in (None, hello.node_uuid) and member.void != hello.node_uuid
+
+
+def confirmed_reason(refusal: Refusal) -> str:
+    """Return the reason of a refusal as the refused node reports it, once it has found the refusal to be right."""
+    return refusal.reason.replace(_UNLESS_DELAYED, f". {_HELP}")
 
 
 def is_other_folder(refusal: Refusal) -> bool:
@@ -127,7 +135,7 @@ def _check_rollback(hello: Hello, known: RosterEntry | None) -> Refusal | None:
         return None
     if seen := _describe_rollback(hello, known):
         return Refusal(
-            f"node {hello.node_id} has an old copy of its data folder (start {hello.boot}, {seen}). {_HELP}",
+            f"node {hello.node_id} has an old copy of its data folder (start {hello.boot}, {seen}){_UNLESS_DELAYED}",
             final=True,
             config_index=PERMANENT,
         )
@@ -135,8 +143,8 @@ def _check_rollback(hello: Hello, known: RosterEntry | None) -> Refusal | None:
     # overtaken by later acknowledgements, so its log would wrongly seem too short.
     if hello.last_index < known.match and hello.lane == "main":
         return Refusal(
-            f"the log of node {hello.node_id} ends at {hello.last_index}, but it had acknowledged {known.match}. "
-            f"{_HELP}",
+            f"the log of node {hello.node_id} ends at {hello.last_index}, but it had acknowledged {known.match}"
+            f"{_UNLESS_DELAYED}",
             final=True,
             config_index=PERMANENT,
             acknowledged=known.match,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftq.replication.members.peer_admission import ADD_AGAIN, PERMANENT, is_other_folder
+from raftq.replication.members.peer_admission import ADD_AGAIN, PERMANENT, confirmed_reason, is_other_folder
 from raftq.replication.network.wire import Refusal
 from raftq.replication.raft.journal import FIRST_INDEX
 from raftq.replication.raft.membership import Configuration
@@ -73,7 +73,7 @@ class SelfFencing:
         if is_credible and is_empty and self.on_empty_folder is not None:
             self.on_empty_folder()
         elif is_credible or refusal.config_index == PERMANENT:
-            self._on_fenced(f"{node} says: {refusal.reason}")
+            self._on_fenced(f"{node} says: {confirmed_reason(refusal)}")
 
     def _is_removed(self) -> bool:
         """Return whether the active configuration excludes this node's data folder.

@@ -31,9 +31,11 @@ _DELAYED_SECONDS = 1.0
 _SAMPLE_AGE_MAX = 5.0
 #: Minimum seconds between a follower's comparisons with the leader's clock, since the leader sends many messages.
 _COMPARE_INTERVAL = 0.02
-#: A follower trusts its measured clock skew only after it has heard from leaders for this many seconds. Delayed
-#: messages arrive in one short burst, and their old timestamps would look like skew.
+#: A follower trusts its measured clock skew only after it has heard from leaders for `_CONFIRM_SECONDS`, without a gap
+#: of more than `_GAP_MAX`. Messages that have waited for a slow disk or a paused process come in a burst after such a
+#: gap, and their old timestamps would look like skew. A shorter gap cannot make them look too far off.
 _CONFIRM_SECONDS = 1.0
+_GAP_MAX = 0.9 * OFFSET_MS_MAX / 1000
 
 
 class ClusterClock:
@@ -126,7 +128,7 @@ class ClusterClock:
         now = self._monotonic()
         if wall_ms and now - self._leader_contact[1] >= _COMPARE_INTERVAL:
             since, last = self._leader_contact
-            self._leader_contact = (since if now - last <= _SAMPLE_AGE_MAX else now, now)
+            self._leader_contact = (since if now - last <= _GAP_MAX else now, now)
             self._compared_at = now
             own = (self._wall() - now) * 1000
             sample = wall_ms - now * 1000

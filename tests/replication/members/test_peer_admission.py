@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftq.replication.members.peer_admission import PERMANENT, ActiveConfiguration, check_hello
+from raftq.replication.members.peer_admission import PERMANENT, ActiveConfiguration, check_hello, confirmed_reason
 from raftq.replication.members.peer_roster import Roster
 from raftq.replication.network.wire import Hello, Refusal
 from raftq.replication.raft.membership import Configuration, Member
@@ -146,6 +146,9 @@ def test_an_old_copy_of_a_folder_is_refused_permanently(uuid: str | None) -> Non
         by_boot, by_match = roster.refusal(boot=2), roster.refusal(boot=4, last_index=6)
         assert "an old copy of its data folder (start 2, seen 3)" in by_boot.reason
         assert "the log of node n2 ends at 6, but it had acknowledged 7" in by_match.reason
+        for refusal in (by_boot, by_match):  # a thawed node may be reading an old handshake of a healthy peer
+            assert "Restore" not in refusal.reason
+            assert ". Restore its newest folder" in confirmed_reason(refusal)
         for refusal in (by_boot, by_match):  # no later configuration changes that
             assert (refusal.final, refusal.config_index) == (True, PERMANENT)
         assert (by_boot.acknowledged, by_match.acknowledged) == (

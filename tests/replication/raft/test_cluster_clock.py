@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raftq.replication.entries import Clocks
 from raftq.replication.raft.cluster_clock import ClusterClock
 
@@ -232,9 +234,8 @@ def test_one_delayed_message_does_not_keep_a_node_from_leading() -> None:
     hands.pass_(2)
     clock.on_leader_time(late, 0)
     assert not clock.is_skewed
-    hands.pass_(0.1)
     hands.wall += 2
-    clock.on_leader_time(late, 0)
+    hear(hands, clock, -2000)
     assert clock.is_skewed
 
 
@@ -342,3 +343,16 @@ def test_a_former_leader_sends_no_time_of_its_earlier_term() -> None:
     assert clock.now() is None
     clock.on_elected(Clocks(5000, 0), quorum=1)
     assert clock.now() == Clocks(5000, wall_ms(hands))
+
+
+@pytest.mark.parametrize("pause_seconds", [0.8, 1.2, 3, 4.9, 20])
+def test_messages_that_wait_for_a_slow_disk_or_a_paused_process_never_look_like_skew(pause_seconds: float) -> None:
+    hands = Hands()
+    clock = hands.clock()
+    hear(hands, clock)
+    for _ in range(20):
+        sent = [wall_ms(hands, ms) for ms in (0, 50)]
+        hands.pass_(pause_seconds)
+        for late in sent:
+            clock.on_leader_time(late, 0)
+            assert not clock.is_skewed
