@@ -168,3 +168,5 @@ DEAD_CHAINS: Final = 16
 
 #: The expiry of a lease keeps the reason that records a crash in a lone attempt. Before, it removed every reason.
 KEPT_LONE_ATTEMPTS: Final = 17
+#: Before a member gives a retried SQS receive its messages, it revokes the release of the abandoned attempt.
+REVOKED_RELEASES: Final = 17

@@ -12,6 +12,8 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Final
 
+from xxhash import xxh3_64_intdigest
+
 from raftq.api.http import problems
 from raftq.api.http.headers import ATTEMPT
 from raftq.api.http.responses import Response
@@ -31,6 +33,12 @@ def parse(text: str) -> Attempt:
     if (match := _FORMAT.fullmatch(text)) is None:
         raise problems.invalid(ATTEMPT, "give an epoch, 16 hexadecimal digits and a number, as 0-5f2c9a01d4e7b368-0")
     return Attempt(int(match[1]), int(match[2], 16), int(match[3]))
+
+
+def named(ctx: RequestContext, name: str, number: int) -> Attempt:
+    """Return an attempt of the current epoch, for a client that sends no `Rq-Attempt`. Raises NotLeader."""
+    epoch = max(ctx.shared.attempt_epoch, ctx.node.replica.stale().attempt_epoch())
+    return Attempt(epoch, xxh3_64_intdigest(name.encode(errors="replace")), number)
 
 
 async def run_repetition(handler: Handler, ctx: RequestContext) -> Response:

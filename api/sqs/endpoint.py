@@ -30,6 +30,7 @@ from raftq.api.sqs import (
     query_protocol,
     queue_operations,
     receiving,
+    sdk_attempts,
     sending,
     shapes,
     signature,
@@ -100,6 +101,8 @@ OPERATIONS: Final = {
 }
 #: Operations that are not about an existing queue. AWS refuses them at a queue's URL.
 _ACCOUNT_OPERATIONS: Final = ("CreateQueue", "ListQueues")
+#: A late attempt of these could undo a later call. Late sends are deduplicated, and late deletions change nothing.
+_VISIBILITY_OPERATIONS: Final = ("ReceiveMessage", "ChangeMessageVisibility", "ChangeMessageVisibilityBatch")
 _DECODERS: Final = {
     name: msgspec.json.Decoder(operation.input_type, strict=False) for name, operation in OPERATIONS.items()
 }
@@ -241,7 +244,10 @@ async def handle(ctx: RequestContext) -> Response:
         # must first catch up with the leader.
         if operation.audit is not None:
             await up_to_date_view(ctx)
-        result = await operation.handler(request, decoded)
+        if operation.audit is not None or protocol.operation in _VISIBILITY_OPERATIONS:
+            result = await sdk_attempts.run_revocable(operation, request, decoded)
+        else:
+            result = await operation.handler(request, decoded)
         response = protocol.respond(result)
     except SqsError as error:
         response = protocol.respond_error(error)

@@ -127,6 +127,7 @@ async def _renew(request: SqsRequest, command: commands.WorkerLease, leased: Com
     if not held:
         return False
     reply = leased.reply
+    await leases.claim_for_retry(request.ctx, command, reply)
     extend = commands.Extend(
         command.queue, reply.queue_number, [receipt_checks.of_lease(request.ctx, reply, held)], command.lease_ms
     )

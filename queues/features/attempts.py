@@ -111,6 +111,9 @@ def check(state: State, _meta: Meta, command: CheckAttempts) -> tuple[AttemptsVa
 class AttemptReads(Reads):
     __slots__ = ()
 
+    def attempt_epoch(self) -> int:
+        return self._state.component(Revocations).epoch
+
     def is_attempt_current(self, attempt: Attempt) -> bool:
         """Return whether the attempt is valid, and the attempts that it repeats are revoked."""
         revocations = self._state.component(Revocations)
