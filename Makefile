@@ -16,6 +16,11 @@ INSTALLED := .venv/.installed
 DEVELOP := .venv/.installed-dev
 LOWEST := .venv/lowest
 DJANGO := .venv/django
+# The quick tests also run on the Python of the Docker image, which is Debian 12's, and on the newest supported one.
+IMAGE := .venv/image
+IMAGE_PYTHON := 3.11.2
+NEWEST := .venv/newest
+NEWEST_PYTHON := 3.14
 TOOLS := server,chaos,examples,dev
 # uv installs in a third of pip's time. pip is the fallback: it may be configured with a package index that uv is not.
 UV := $(or $(shell command -v uv),.venv/bin/uv)
@@ -70,7 +75,10 @@ overlay = $(UV) pip install --quiet --python .venv/bin/python --target .venv/$(1
 with_celery = $(call overlay,celery-$(1),'celery==$(1).*' 'kombu==$(1).*') $(PYTEST) tests/celery
 
 # CONTRIBUTING.md says what each suite tests.
-suite.quick = $(PYTEST) $(BY_FILE) -p tests.cpu_report -m "$(QUICK)"
+quick_tests = $(1)/bin/pytest $(BY_FILE) -p tests.cpu_report -m "$(QUICK)"
+suite.quick = $(call quick_tests,.venv)
+suite.image = $(call quick_tests,$(IMAGE))
+suite.newest = $(call quick_tests,$(NEWEST))
 suite.slow = $(PYTEST) $(BY_GROUP) -m "$(SLOW) and not extended"
 suite.extended = $(PYTEST) $(BY_GROUP) -m "$(SLOW) and extended"
 suite.lowest = $(LOWEST)/bin/pytest $(BY_FILE) tests/api --ignore tests/api/test_event_loop_blocking.py \
@@ -88,6 +96,8 @@ suite.upgrades = UPGRADE_TESTS=all $(PYTEST) tests/released/test_upgrade.py
 suite.openapi = OPENAPI_TESTS=all $(PYTEST) tests/cluster/test_openapi.py
 suite.compared = .venv/bin/python -m tests.cluster.features $(ONLY)
 needs.lowest := $(LOWEST)/.installed
+needs.image := $(IMAGE)/.installed
+needs.newest := $(NEWEST)/.installed
 needs.django := $(DJANGO)/.installed
 needs.browser := $(INSTALLED)-browser
 needs.site := site
@@ -102,6 +112,20 @@ $(LOWEST)/.installed: $(DEVELOP)
 	.venv/bin/uv venv --quiet --clear --python .venv/bin/python $(LOWEST)
 	.venv/bin/uv pip compile --quiet --resolution lowest-direct --extra server pyproject.toml --output-file $(LOWEST)/versions.txt
 	.venv/bin/uv pip install --quiet --python $(LOWEST) --constraints $(LOWEST)/versions.txt -e '.[$(TOOLS)]'
+	@touch $@
+
+$(IMAGE)/.installed: $(DEVELOP) deploy/requirements.lock
+	.venv/bin/uv venv --quiet --clear --python $(IMAGE_PYTHON) $(IMAGE) || { echo "use Debian 12, or put Python $(IMAGE_PYTHON) on the PATH"; exit 1; }
+	.venv/bin/uv pip install --quiet --python $(IMAGE) --require-hashes -r deploy/requirements.lock
+	.venv/bin/uv pip install --quiet --python $(IMAGE) --constraints deploy/requirements.lock -e '.[$(TOOLS)]'
+	@touch $@
+
+# uv finds or downloads the interpreter. If it can do neither, the interpreter comes from conda-forge.
+$(NEWEST)/.installed: $(DEVELOP)
+	.venv/bin/uv venv --quiet --clear --python $(NEWEST_PYTHON) $(NEWEST) || { \
+		micromamba create --quiet --yes --prefix "$(CURDIR)/$(NEWEST)-python" --channel conda-forge python=$(NEWEST_PYTHON) && \
+		.venv/bin/uv venv --quiet --clear --python $(NEWEST)-python/bin/python $(NEWEST); }
+	.venv/bin/uv pip install --quiet --python $(NEWEST) -e '.[$(TOOLS)]'
 	@touch $@
 
 # uv does not look into pyenv's folders by itself.

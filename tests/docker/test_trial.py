@@ -7,9 +7,9 @@ import time
 
 import pytest
 
-from raftq import Client
+from raftq import Client, defects
 from raftq.node.exit_codes import Exit
-from tests.docker.composed import IMAGE, Composed
+from tests.docker.composed import IMAGE, ROOT, Composed
 
 
 def docker(*arguments: str) -> str:
@@ -27,6 +27,7 @@ def test_a_trial_serves_published_ports_and_other_containers() -> None:
             client.queue("jobs").enqueue("hello")
         host = docker("inspect", "--format", "{{.NetworkSettings.IPAddress}}", trial)
         assert "hello" in docker("run", "--rm", "--env", f"RAFTQ_URL=http://{host}:7701", IMAGE, "lease", "jobs")
+        assert defects.in_log(docker("logs", trial)) == []
         docker("stop", trial)
         assert docker("inspect", "--format", "{{.State.ExitCode}}", trial) == str(int(Exit.STOPPED))
     finally:
@@ -36,3 +37,8 @@ def test_a_trial_serves_published_ports_and_other_containers() -> None:
 def test_a_container_without_settings_does_not_start_a_trial(cluster: Composed) -> None:
     ended = subprocess.run(["docker", "run", "--rm", IMAGE], capture_output=True, text=True, check=False)
     assert (ended.returncode, "node_id is not set" in ended.stderr) == (Exit.CONFIG, True), ended.stderr
+
+
+def test_the_quick_tests_run_on_the_python_of_the_image(cluster: Composed) -> None:
+    version = cluster.do("exec", "-T", "n1", "python", "--version").split()[1]
+    assert f"IMAGE_PYTHON := {version}\n" in (ROOT / "Makefile").read_text()
