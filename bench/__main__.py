@@ -16,6 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from raftq import defects
 from raftq.bench import (
     archive,
     broker_comparison,
@@ -99,8 +100,9 @@ def main(arguments: list[str] | None = None) -> int:
             f"other programs use {machine.busy_cores:.1f} of {machine.cores} cores: the figures will say little"
         )
     try:
-        outcome = run(options.data, **values)
-    except BenchmarkError as error:
+        with defects.forbid():
+            outcome = run(options.data, **values)
+    except (BenchmarkError, defects.DefectsLogged) as error:
         print(f"no figures: {error}", file=sys.stderr)
         return 1
     flags = [f"--{name} {value}" for name, value in values.items() if value != ""]

@@ -21,6 +21,7 @@ from typing import Any, Final
 import msgspec
 
 import raftq
+from raftq import defects
 from raftq.chaos.alarms import find_alarms
 from raftq.chaos.checkers import get_workload, standby
 from raftq.chaos.checkers.workload import Op, OpResult, Script
@@ -49,7 +50,7 @@ SAMPLE_SECONDS: Final = 0.5
 PAUSE_SECONDS: Final = (0.5, 2.5)
 
 _LONG_TIMEOUTS = Patience(timeout_seconds=30.0, attempt_seconds=3.0, look_seconds=0.5)
-_DEFECT = re.compile(rb"Traceback|should not have happened|never retrieved|never awaited")
+_DEFECT = re.compile(rb"Traceback|please report it|should not have happened|never retrieved|never awaited")
 # Matches what a node logs during a shutdown: from "stopping" to "stopped", or to the next start or the end of the log
 # if the node was killed meanwhile.
 _STOP = re.compile(rb"event=stopping.*?(event=stopped|event=started|\Z)", re.DOTALL)
@@ -60,15 +61,16 @@ async def run(plan: Plan, folder: Path, log: Callable[[str], None]) -> Path:
     """Run the plan in the existing `folder`, and return the path of the history. Raises Unsupported and ValueError."""
     check_names(plan)
     cluster = _cluster(plan, folder)
-    try:
-        check_supported(plan, cluster)
-        await cluster.set_up()
-        path = folder / "history.jsonl"
-        with closing(Writer(path)) as history:
-            await Runner(plan, cluster, folder, history, log).run()
-        return path
-    finally:
-        await cluster.close()
+    with defects.collect() as take_defects:
+        try:
+            check_supported(plan, cluster)
+            await cluster.set_up()
+            path = folder / "history.jsonl"
+            with closing(Writer(path)) as history:
+                await Runner(plan, cluster, folder, history, log, take_defects).run()
+            return path
+        finally:
+            await cluster.close()
 
 
 def _cluster(plan: Plan, folder: Path) -> Cluster:
@@ -94,8 +96,17 @@ def _cluster(plan: Plan, folder: Path) -> Cluster:
 class Runner:
     """Drives a chaos run through its phases: setup, faults, healing, drain, and final comparison."""
 
-    def __init__(self, plan: Plan, cluster: Cluster, folder: Path, history: Writer, log: Callable[[str], None]) -> None:
-        """folder: contains the files that clients copy."""
+    def __init__(
+        self,
+        plan: Plan,
+        cluster: Cluster,
+        folder: Path,
+        history: Writer,
+        log: Callable[[str], None],
+        take_defects: Callable[[], list[str]] = list,
+    ) -> None:
+        """folder: contains the files that clients copy. take_defects: see `defects.collect`."""
+        self._take_defects = take_defects
         self.plan, self._cluster, self._folder, self._history, self._log = plan, cluster, folder, history, log
         self._workload = get_workload(plan.workload, plan.messages)
         #: Number of messages that clients have enqueued successfully so far. Each line of a copied file counts as one.
@@ -363,7 +374,8 @@ class Runner:
         self._history.write(LastLine(digests=digests, replicas=replicas, stats=stats, errors=errors))
 
     def _defects(self) -> Iterator[str]:
-        """Yield the first defects and unexpected alarms in each node's log."""
+        """Yield the first defects and unexpected alarms in each node's log, and the defects of the programs."""
+        yield from self._take_defects()[:_LINES_MAX]
         for node in self._all_nodes:
             log = self._cluster.log(node).read_bytes()
             for line in find_defects(log, older=self.plan.upgrade_from is not None):

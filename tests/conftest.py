@@ -12,6 +12,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from tests import machine_version
+from tests.defects import no_defects, take_defects  # noqa: F401 - fixtures of every test
 
 # Examples have no deadline: they must not fail on a busy machine. The seed of pyproject.toml draws them.
 # Where CI is set, Hypothesis would refuse it.

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 
+from raftq import defects
 from raftq.bench.connection import BenchmarkError
 from raftq.bench.cost import baseline
 from raftq.bench.cost.cluster import CountedCluster
@@ -69,6 +70,7 @@ def main() -> int:
         path = Path("build", f"secure-{path.name}")
     before = baseline.read(path)
     with (
+        defects.forbid(),
         tempfile.TemporaryDirectory() as folder,
         closing(
             CountedCluster(Path(folder), options.port, by_function=options.functions, secure=options.secure)
@@ -90,5 +92,5 @@ def main() -> int:
 if __name__ == "__main__":
     try:
         sys.exit(main())
-    except BenchmarkError as failure:
+    except (BenchmarkError, defects.DefectsLogged) as failure:
         sys.exit(str(failure))

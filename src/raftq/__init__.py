@@ -6,11 +6,15 @@ them. The modules next to this file are helpers that the client, the nodes and t
 
 from __future__ import annotations
 
+import os
 from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 __version__ = "0.8.0"
+
+if os.environ.get("DEFECTS_OF_RAFTQ"):  # set by raftq's own tests, benchmarks and chaos runs
+    import_module("raftq.defects").install()
 
 if TYPE_CHECKING:
     from raftq.client.exports import *  # noqa: F403

@@ -13,6 +13,7 @@ from unittest.mock import patch
 
 from playwright.sync_api import Page, sync_playwright
 
+from raftq import defects
 from raftq.client.errors import RaftqError
 from raftq.client.sync import Client
 from tests.browser.busy_hour import QUEUES, live_through, work
@@ -95,4 +96,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with defects.forbid():
+        main()

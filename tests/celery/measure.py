@@ -16,7 +16,7 @@ from pathlib import Path
 
 from celery import Celery
 
-from raftq import Client
+from raftq import Client, defects
 from raftq.bench import cluster, system_stats, workers
 from raftq.bench.cluster import running_process, wait_until
 from raftq.celery.broker import close_brokers
@@ -100,6 +100,6 @@ def faults(nodes, stack, url, tasks=10_000, seconds=80):
 
 if __name__ == "__main__":
     measure = {"rate": rate, "idle": idle, "faults": faults}[sys.argv[1]]
-    with cluster.running(Path(tempfile.gettempdir())) as started, ExitStack() as resources:
+    with defects.forbid(), cluster.running(Path(tempfile.gettempdir())) as started, ExitStack() as resources:
         resources.callback(close_brokers)
         measure(started, resources, started.leader().api_url.replace("http:", "raftq:"), *map(int, sys.argv[2:]))

@@ -18,6 +18,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+from raftq import defects
 from raftq.free_ports import free_port, free_port_range
 from raftq.node.local_cluster import PEER_PORT_OFFSET, LocalCluster
 
@@ -96,4 +97,5 @@ def main(words: list[str]) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    with defects.forbid():
+        sys.exit(main(sys.argv[1:]))

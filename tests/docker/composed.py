@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from raftq import defects
 from tests.docker import base
 from tests.docker.engine import Missing
 
@@ -94,6 +95,7 @@ def up(folder: Path) -> Iterator[Composed]:
         composed.do("up", "-d", "--build")  # an image of an earlier run may be there
         composed.wait_healthy("n1", "n2", "n3")
         yield composed
+        assert defects.in_log(composed.do("--profile", "five", "logs")) == []
     finally:
         composed.do("--profile", "five", "down", "--volumes", "--timeout", "5")
 

@@ -125,3 +125,4 @@ def drill(tmp_path):
         yield Drill(network)
     finally:
         network.close()
+    assert [line for host in network.servers.values() for line in host.defects] == []

@@ -15,6 +15,7 @@ import tempfile
 import zlib
 from pathlib import Path
 
+from raftq import defects
 from raftq.node.polling import wait_until
 from tests.docs.blocks import ROOT
 
@@ -85,6 +86,8 @@ class Host:
         self.disk = disk
         self._cgroup = _own_cgroup() / f"raftq-drill-{os.getpid()}-{disk.name}"
         self._process: subprocess.Popen[bytes] | None = None
+        #: The defects that raftq has logged, as of the last `power_off`.
+        self.defects: list[str] = []
 
     def power_on(self) -> None:
         env = {"PATH": PATH, "DISK": str(self.disk), "IMAGE": str(system_image()), "PREPARE": _PREPARE}
@@ -110,6 +113,7 @@ class Host:
 
     def power_off(self) -> None:
         if self._process is not None:
+            self.defects += defects.in_log(self.attempt("sudo journalctl --boot --output=cat --unit='raftq*'").stdout)
             self._process.communicate()
             self._process = None
             for cgroup, _, _ in os.walk(self._cgroup, topdown=False):

@@ -10,6 +10,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
+from raftq import defects
 from raftq.bench import report
 from tests.hostile import decoding, peers
 from tests.hostile.campaign import FAMILIES, GUARDED, Tally, attacked, run
@@ -63,4 +64,5 @@ def _came(answers: Counter[str]) -> str:
 
 
 if __name__ == "__main__":
-    main()
+    with defects.forbid():
+        main()

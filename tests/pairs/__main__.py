@@ -7,6 +7,7 @@ import os
 import sys
 import time
 
+from raftq import defects
 from tests.pairs import plan, runner
 from tests.pairs.tables import PLAIN
 
@@ -43,4 +44,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    with defects.forbid():
+        sys.exit(main())

@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from raftq import defects
 from raftq.chaos.simulation.reference.data_folder_check import verify
 from raftq.free_ports import free_port_range
 from raftq.node.exit_codes import Fatal
@@ -172,4 +173,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    with defects.forbid():
+        sys.exit(main())
