@@ -20,6 +20,7 @@ client tries the ports of the other two nodes.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Container, Sequence
 
 from raftq.client.log import Log, RateLimitedLog
@@ -50,6 +51,8 @@ class Discovery:
         self.term = 0
         self._probe = probe
         self._known: list[str] = []
+        #: URLs that may lead to any node: one that several members advertise, or an only seed that none advertises.
+        self.proxies = set(self.seeds) if len(self.seeds) == 1 else set()
         #: Whether the last response from `/v1/cluster` had a URL for every member.
         self._is_list_complete = False
         #: Whether spreading requests over followers pays off. Followers of raftq 0.1 only proxy requests, which adds to
@@ -262,6 +265,10 @@ class Discovery:
         advertised = {node.id: node_url(node.api_url) for node in cluster.nodes if node.api_url}
         urls = {node: url for node, url in advertised.items() if self._is_allowed(url)}
         self._known = list(urls.values()) or self._known
+        counts = Counter(urls.values())
+        self.proxies = {url for url, count in counts.items() if count > 1}
+        if len(self.seeds) == 1 and len(cluster.nodes) > 1:
+            self.proxies |= set(self.seeds) - counts.keys()
         self._is_list_complete = len(advertised) == len(cluster.nodes)
         self._can_spread = not any((node.version or "").startswith("0.1.") for node in cluster.nodes)
         self._failed_at = {url: at for url, at in self._failed_at.items() if url in self.nodes()}

@@ -164,7 +164,7 @@ class FailureDetector:
                 view = await self._ask_witness(witness)
         except TimeoutError:
             return False
-        if not _can_serve(view) or _leads_elsewhere(view, node.url):
+        if not can_serve(view) or _leads_elsewhere(view, node.url):
             return False
         await asyncio.sleep(ends - now())
         return True
@@ -182,12 +182,12 @@ class FailureDetector:
             await asyncio.wait([probe], timeout=round_seconds)
             for number, witness in enumerate(itertools.cycle(witnesses), 1):
                 round_ends = now() + (round_seconds if number <= ROUNDS_MAX else self._interval_seconds)
-                if not _can_serve(_result(probe)):
+                if not can_serve(_result(probe)):
                     if witness not in questions:
                         questions[witness] = asyncio.ensure_future(self._ask_witness(witness))
                     await asyncio.wait([questions[witness]], timeout=round_seconds)
                 own_view = _result(probe)
-                if _can_serve(own_view):
+                if can_serve(own_view):
                     node.term, node.has_passed_as_leader = own_view.term, not _leads_elsewhere(own_view, node.url)
                     return
                 if node.quiet_since != quiet_since or (number > ROUNDS_MAX and not node.attempts):
@@ -248,13 +248,13 @@ def _result(probe: asyncio.Future[Cluster | None]) -> Cluster | None:
     return probe.result() if probe.done() else None
 
 
-def _can_serve(view: Cluster | None) -> TypeGuard[Cluster]:
+def can_serve(view: Cluster | None) -> TypeGuard[Cluster]:
     return view is not None and view.leader is not None and view.ready
 
 
 def _newest_view(views: Iterable[Cluster | None]) -> Cluster | None:
     """Of the views of nodes that can serve, return the one with the highest term."""
-    return max(filter(_can_serve, views), key=lambda view: view.term, default=None)
+    return max(filter(can_serve, views), key=lambda view: view.term, default=None)
 
 
 def _why_silent_node_failed(node: _Node, view: Cluster, silent_rounds: int) -> str | None:

@@ -21,6 +21,7 @@ import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from contextvars import Context
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
@@ -32,6 +33,7 @@ from raftq.client.connection.attempt_ids import ATTEMPT_HEADER, AttemptId, Attem
 from raftq.client.connection.discovery import Discovery
 from raftq.client.connection.event_loop_binding import EventLoopBinding
 from raftq.client.connection.failure_detector import Abandoned, FailureDetector, WatchedSocket
+from raftq.client.connection.proxy_watch import ProxiedSocket, ProxyWatch
 from raftq.client.connection.shared_probes import SharedProbes
 from raftq.client.connection.transport import (
     AiohttpTransport,
@@ -40,6 +42,7 @@ from raftq.client.connection.transport import (
     Headers,
     Lost,
     NotSent,
+    PingableSocket,
     Response,
     Socket,
     Transport,
@@ -296,6 +299,7 @@ class RequestSender:
         self._probe = SharedProbes(self._probe_now)
         self.discovery = Discovery(seeds, self._probe, has_token=token is not None)
         self._detector = FailureDetector(self.discovery, self._probe_now, self._probe, patience.look_seconds)
+        self._proxy_watches: dict[str, ProxyWatch] = {}
         self._transport = transport
         # Nodes show the `Raftq-Worker` name in their list of a queue's consumers.
         self._headers = Headers({"Accept": MSGPACK, "Raftq-Worker": f"{socket.gethostname()}:{os.getpid()}"})
@@ -324,6 +328,7 @@ class RequestSender:
         self._attempt_ids = AttemptIds()  # a forked child must not use the ids of its parent
         self._probe.reset()
         self._detector.reset()
+        self._proxy_watches = {}
         self._in_flight = 0
 
     async def close(self) -> None:
@@ -332,6 +337,13 @@ class RequestSender:
             discovery_task.cancel()
             await asyncio.wait([discovery_task])
         await self._detector.close()
+        for watch in list(self._proxy_watches.values()):
+            await watch.close()
+
+    def _proxy_watch(self, url: str) -> ProxyWatch:
+        if url not in self._proxy_watches:
+            self._proxy_watches[url] = ProxyWatch(partial(self._probe_now, url), self.patience.look_seconds)
+        return self._proxy_watches[url]
 
     def access(self, ca_file: str | Path | None) -> ClusterAccess:
         """Return the URLs, headers and CA file for the helper process that extends leases while this process is
@@ -492,9 +504,10 @@ class RequestSender:
                         break
                     url = self.discovery.choose()
                     try:
-                        found = await self._detector.watch(
-                            url, self._transport.connect(url + path, self._headers, protocol)
-                        )
+                        connecting = self._transport.connect(url + path, self._headers, protocol)
+                        if url in self.discovery.proxies:
+                            connecting = self._proxy_watch(url).watch(connecting)
+                        found = await self._detector.watch(url, connecting)
                         outcome = _classify_response(found, url) if isinstance(found, Response) else found
                     except (NotSent, Lost) as error:
                         outcome = AttemptFailure(str(error), maybe_applied=False, connected=False)
@@ -504,6 +517,8 @@ class RequestSender:
                         self._detector.record_response(url, served=True)
                         if self.discovery.lacks_other_nodes:
                             self._start_discovery()
+                        if url in self.discovery.proxies and isinstance(outcome, PingableSocket):
+                            return WatchedSocket(ProxiedSocket(outcome, self._proxy_watch(url)), url, self._detector)
                         return WatchedSocket(outcome, url, self._detector)
                     if isinstance(outcome, Response):
                         outcome = AttemptFailure(f"{url} answered {outcome.status}", maybe_applied=False)
@@ -551,11 +566,20 @@ class RequestSender:
             headers = Headers({**headers, "Content-Type": request.content_type, "Accept": request.accept})
         exchange = Exchange(request.method, url + request.path, headers, request.body, timeout)
         responses = self._detector.responses(url)
+        is_large = request.body is not None and len(request.body) > LARGE_BYTES
+        sending = (
+            self._send_large(exchange, url, seconds)
+            if is_large and timeout < seconds
+            else self._transport.send(exchange)
+        )
+        if url in self.discovery.proxies and (request.idempotent or request.reply_cache_seconds):
+            # A large request may still be on its way, and sending it again would only delay it.
+            intervals = 3 if is_large else 1
+            sending = self._proxy_watch(url).watch(
+                sending, is_long_poll=bool(request.wait_seconds), intervals=intervals
+            )
         try:
-            if timeout < seconds and request.body is not None and len(request.body) > LARGE_BYTES:
-                response = await self._detector.watch(url, self._send_large(exchange, url, seconds))
-            else:
-                response = await self._detector.watch(url, self._transport.send(exchange))
+            response = await self._detector.watch(url, sending)
         except Abandoned as error:
             return AttemptFailure(f"{url}: {error}", maybe_applied=True, abandoned=True)
         except NotSent as error:
@@ -633,6 +657,8 @@ class RequestSender:
         found = await self._get_cluster(url, seconds)
         if not isinstance(found, Cluster):
             return None
+        if url in self.discovery.proxies:
+            self._proxy_watch(url).observe(found)
         self.releases = {node.version for node in found.nodes if node.version}
         return found
 

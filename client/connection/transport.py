@@ -13,7 +13,7 @@ import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 import aiohttp
 
@@ -83,6 +83,17 @@ class Socket(Protocol):
     async def close(self) -> None: ...
 
 
+@runtime_checkable
+class PingableSocket(Socket, Protocol):
+    async def ping(self) -> None:
+        """Ask the node for a pong. Raises nothing: `receive` reports a broken connection."""
+        ...
+
+    async def receive_or_pong(self) -> bytes:
+        """Like `receive`, but return empty bytes for a pong."""
+        ...
+
+
 class Transport(Protocol):
     async def send(self, exchange: Exchange) -> Response:
         """Send one request and return its response. Raises NotSent or Lost."""
@@ -149,6 +160,7 @@ class AiohttpTransport:
                         headers=headers,
                         protocols=(protocol,),
                         heartbeat=_HEARTBEAT_SECONDS,
+                        autoping=False,
                         max_msg_size=0,
                         ssl=self._ssl(url),
                     )
@@ -238,7 +250,7 @@ async def _close_with_loop(session: aiohttp.ClientSession, sockets: OpenSockets)
 
 
 class _AiohttpSocket:
-    """Implements `Socket` with binary WebSocket frames."""
+    """Implements `PingableSocket` with binary WebSocket frames."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         self._socket = socket
@@ -249,8 +261,21 @@ class _AiohttpSocket:
         except (aiohttp.ClientError, OSError) as error:
             raise Lost(_cause(error)) from error
 
+    async def ping(self) -> None:
+        with suppress(aiohttp.ClientError, OSError):
+            await self._socket.ping()
+
     async def receive(self) -> bytes:
-        message = await self._socket.receive()
+        while not (frame := await self.receive_or_pong()):
+            pass
+        return frame
+
+    async def receive_or_pong(self) -> bytes:
+        while (message := await self._socket.receive()).type is aiohttp.WSMsgType.PING:
+            with suppress(aiohttp.ClientError, OSError):
+                await self._socket.pong(message.data)
+        if message.type is aiohttp.WSMsgType.PONG:
+            return b""
         if message.type is aiohttp.WSMsgType.BINARY:
             data: bytes = message.data
             return data
