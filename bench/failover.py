@@ -95,7 +95,7 @@ def build_table(pauses: dict[str, list[dict[str, float]]]) -> BenchmarkResult:
         f"message about every {STEP_SECONDS * 1e3:.0f} ms, with the default settings. A stream that ends is opened "
         'again. "cluster" is measured with plain HTTP requests to a follower. Proxies cut the network by holding back '
         "all data, and disks are slowed by delaying the syncs of the log. The idle worker gets no message before the "
-        "fault."
+        "fault. Behind nginx and HAProxy, which have the configurations of the manual, programs know only one URL."
     )
     return BenchmarkResult([Table(["longest pause in seconds", *PROGRAMS], rows), text], thresholds, {"pauses": pauses})
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from raftq import outbox
-from raftq.bench import slow_disk_node
+from raftq.bench import proxies, slow_disk_node
 from raftq.bench.cluster import START_SECONDS_MAX
 from raftq.bench.connection import BenchmarkError
 from raftq.chaos.clusters.cluster import CLIENTS
@@ -33,6 +33,7 @@ from raftq.client.errors import RaftqError
 from raftq.client.models import NewMessage
 from raftq.client.sync import Client
 from raftq.client.worker.worker import Worker
+from raftq.free_ports import free_port
 from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay
 from raftq.outbox.schema import TABLE
 from raftq.outbox.table_discovery import open_outbox
@@ -51,6 +52,8 @@ class Fault(NamedTuple):
     inject: Callable[[LocalCluster, str], Awaitable[None]]
     #: The longest acceptable pause.
     seconds_max: float
+    #: The programs know only the URL of this proxy, `nginx` or `haproxy`.
+    proxy: str | None = None
 
 
 async def _unplug(cluster: LocalCluster, leader: str) -> None:
@@ -79,6 +82,8 @@ FAULTS: Final = {
     "disk": Fault("The leader's disk hangs", _hang_disk, 2.5),
     "route": Fault("Only the program's route to the leader fails", _cut_route, 5.0),
     "slow": Fault("Each sync takes 0.5 s, and the leader restarts", _restart_with_slow_disks, 10.0),
+    "nginx": Fault("The leader freezes behind nginx", LocalCluster.pause, 5.0, "nginx"),
+    "haproxy": Fault("The leader freezes behind HAProxy", LocalCluster.pause, 5.0, "haproxy"),
 }
 
 
@@ -88,12 +93,16 @@ class _Setup(NamedTuple):
     urls: list[str]
     follower_url: str
     folder: Path
+    ca_file: Path | None
     record_success: Callable[[], None]
 
 
 async def _plain_requests(queue: str, setup: _Setup) -> None:
     """Show when the cluster serves: enqueue at a follower at a fixed rate, without waiting for responses."""
-    transport, headers = AiohttpTransport(), {**FORWARD_HEADERS, "Content-Type": "application/json"}
+    transport, headers = (
+        AiohttpTransport(ca_file=setup.ca_file),
+        {**FORWARD_HEADERS, "Content-Type": "application/json"},
+    )
     exchange = Exchange("POST", f"{setup.follower_url}/v1/queues/{queue}/messages", headers, b'{"body": 1}', 5.0)
 
     async def send() -> None:
@@ -101,14 +110,17 @@ async def _plain_requests(queue: str, setup: _Setup) -> None:
             if (await transport.send(exchange)).status == 201:
                 setup.record_success()
 
-    async with asyncio.TaskGroup() as group:
-        while True:
-            group.create_task(send())
-            await asyncio.sleep(STEP_SECONDS)
+    try:
+        async with asyncio.TaskGroup() as group:
+            while True:
+                group.create_task(send())
+                await asyncio.sleep(STEP_SECONDS)
+    finally:
+        await transport.close()
 
 
 async def _client(patience: Patience, setup: _Setup) -> None:
-    async with AsyncClient(setup.urls, patience=patience) as client:
+    async with AsyncClient(setup.urls, ca_file=setup.ca_file, patience=patience) as client:
         while True:
             with suppress(RaftqError):
                 await client.queue("client").enqueue(1)
@@ -118,7 +130,7 @@ async def _client(patience: Patience, setup: _Setup) -> None:
 
 async def _worker(queue: str, setup: _Setup) -> None:
     """Handle the messages of `_plain_requests`."""
-    worker = Worker(setup.urls)
+    worker = Worker(AsyncClient(setup.urls, ca_file=setup.ca_file))
 
     @worker.handler(queue)
     async def handle(_body: int) -> None:
@@ -128,7 +140,7 @@ async def _worker(queue: str, setup: _Setup) -> None:
 
 
 async def _stream(setup: _Setup) -> None:
-    async with AsyncClient(setup.urls) as client:
+    async with AsyncClient(setup.urls, ca_file=setup.ca_file) as client:
         while True:
             with suppress(RaftqError):
                 async with client.stream() as stream:
@@ -153,7 +165,7 @@ async def _relay(setup: _Setup) -> None:
     with closing(sqlite3.connect(file)) as database:
         database.executescript(";".join(outbox.statements("sqlite")))
     refill()
-    client = Client(setup.urls, patience=CLIENT_TIMEOUTS)
+    client = Client(setup.urls, ca_file=setup.ca_file, patience=CLIENT_TIMEOUTS)
     relay = Relay(open_outbox(f"sqlite:///{file}"), client)
     relay.start()
     try:
@@ -188,8 +200,21 @@ def measure(parent: Path, fault: Fault) -> dict[str, float]:
 
 
 async def _measure(folder: Path, fault: Fault) -> dict[str, float]:
-    cluster = LocalCluster(folder, 3, command=(sys.executable, "-P", "-m", slow_disk_node.__name__))
-    urls = [cluster.url(node) for node in cluster.nodes]
+    command = (sys.executable, "-P", "-m", slow_disk_node.__name__)
+    if fault.proxy is None:
+        cluster = LocalCluster(folder, 3, command=command)
+        return await _observe(cluster, [cluster.url(node) for node in cluster.nodes], None, folder, fault)
+    port, tls = free_port(), folder / "tls"
+    url = f"https://127.0.0.1:{port}"
+    cluster = LocalCluster(folder, 3, command=command, settings={**proxies.issue_certificate(tls), "api-url": url})
+    addresses = [cluster.direct_url(node).removeprefix("http://") for node in cluster.nodes]
+    with proxies.running(fault.proxy, tls, port, addresses):
+        return await _observe(cluster, [url], tls / "ca.crt", folder, fault)
+
+
+async def _observe(
+    cluster: LocalCluster, urls: list[str], ca_file: Path | None, folder: Path, fault: Fault
+) -> dict[str, float]:
     successes: dict[str, list[float]] = {name: [] for name in PROGRAMS}
     tasks: list[asyncio.Task[None]] = []
 
@@ -206,19 +231,23 @@ async def _measure(folder: Path, fault: Fault) -> dict[str, float]:
 
     try:
         await cluster.set_up()
-        leader = await _leader(urls)
+        leader = await _leader(urls, ca_file)
         follower_url = cluster.url(next(node for node in cluster.nodes if node != leader))
+        if ca_file is not None:
+            follower_url = follower_url.replace("http:", "https:")
         for name, program in PROGRAMS.items():
-            setup = _Setup(urls, follower_url, folder, partial(record_success, name))
+            setup = _Setup(urls, follower_url, folder, ca_file, partial(record_success, name))
             tasks.append(asyncio.create_task(program(setup)))
         now = time.monotonic()
         if not await all_succeed_after(now + random.uniform(2, 3), now + START_SECONDS_MAX, but=IDLE_WORKER):
             raise BenchmarkError("the programs do not work even without a fault")
-        if await _leader(urls) != leader:
+        if await _leader(urls, ca_file) != leader:
             raise BenchmarkError("the leader changed before the fault: the machine is too busy")
         began = time.monotonic()
         await fault.inject(cluster, leader)
-        tasks.append(asyncio.create_task(_plain_requests("idle", _Setup(urls, follower_url, folder, lambda: None))))
+        tasks.append(
+            asyncio.create_task(_plain_requests("idle", _Setup(urls, follower_url, folder, ca_file, lambda: None)))
+        )
         await all_succeed_after(began + OBSERVED_SECONDS_MIN, began + OBSERVED_SECONDS_MAX)
         return {name: longest_pause(times, began) for name, times in successes.items()}
     finally:
@@ -228,8 +257,8 @@ async def _measure(folder: Path, fault: Fault) -> dict[str, float]:
         await cluster.close()
 
 
-async def _leader(urls: list[str]) -> str:
-    async with AsyncClient(urls, patience=Patience(timeout_seconds=START_SECONDS_MAX)) as client:
+async def _leader(urls: list[str], ca_file: Path | None) -> str:
+    async with AsyncClient(urls, ca_file=ca_file, patience=Patience(timeout_seconds=START_SECONDS_MAX)) as client:
         await client.queue("jobs").enqueue(1)
         while (leader := (await client.cluster()).leader) is None:
             await asyncio.sleep(STEP_SECONDS)

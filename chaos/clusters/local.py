@@ -10,6 +10,7 @@ import os
 import shutil
 import signal
 import subprocess
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -59,13 +60,14 @@ class LocalCluster(Cluster):
         with_standby: bool = False,
         older: str | None = None,
         command: tuple[str, ...] = RAFTQ,
+        settings: Mapping[str, str] | None = None,
     ) -> None:
         """Prepare `size` nodes, without starting them.
 
         `with_clocks` allows setting the nodes' clocks, and `with_defects` planting defects. `with_standby` prepares one
         more node, for `start_empty`. `older` is the Python interpreter of an older raftq installation, in which the
         nodes run until they are upgraded. Raises Unsupported if that installation cannot run a node. `command`
-        runs in place of `raftq`.
+        runs in place of `raftq`, and `settings` are added to each node's flags, or replace them.
         """
         if older is not None:
             _check_installation(older)
@@ -78,7 +80,7 @@ class LocalCluster(Cluster):
         self._nodes |= {name: _Node(folder, name, self.network) for name in self.standbys}
         self._with_clocks = with_clocks
         self._defect_file = folder / "defect"
-        self._raftq = command
+        self._raftq, self._own_settings = command, settings or {}
         if with_defects:
             self._raftq = (*RAFTQ[:-1], "raftq.chaos.clusters.defective_node", str(self._defect_file))
             self.set_defect("")
@@ -197,6 +199,7 @@ class LocalCluster(Cluster):
             "peer-listen": f"127.0.0.1:{node.peer_port}",
             "peer-address": node.peer_address,
             "log-format": "logfmt",
+            **self._own_settings,
         }
         return [*(["--join"] if node.joins else []), *(f"--{name}={value}" for name, value in settings.items())]
 

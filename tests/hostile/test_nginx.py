@@ -117,13 +117,15 @@ def proxy(nodes: tuple[LocalNode, LocalNode], authority: CertificateAuthority, t
 
 @contextmanager
 def documented_proxy(upstreams: list[int], authority: CertificateAuthority, tmp_path: Path) -> Iterator[str]:
-    """Start nginx with the documented configuration, and return its URL. Only addresses, files and the rate differ."""
+    """Start nginx with the documented configuration, and return its URL. Its nodes have no TLS."""
     [site] = [block.text for block in blocks.of(blocks.ROOT / "docs" / "security.md") if block.language == "nginx"]
     port = free_port()
     for documented, here in {
-        "server 10.0.0.1:7701;": "".join(f"server 127.0.0.1:{each};" for each in upstreams),
-        "server 10.0.0.2:7701;": "",
-        "server 10.0.0.3:7701;": "",
+        "server 10.0.0.1:7701 fail_timeout=3s;": "".join(f"server 127.0.0.1:{each};" for each in upstreams),
+        "server 10.0.0.2:7701 fail_timeout=3s;": "",
+        "server 10.0.0.3:7701 fail_timeout=3s;": "",
+        "https://raftq": "http://raftq",  # tests/cluster/test_proxies.py has nodes with TLS
+        "/etc/nginx/raftq-ca.crt": str(authority.certificate),
         "rate=200r/s": "rate=1r/s",  # so that a slow machine reaches it
         "listen 443 ssl": f"listen 127.0.0.1:{port} ssl",
         "/etc/nginx/queue.crt": str(authority.certificate_path("queue")),
