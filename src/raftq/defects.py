@@ -92,11 +92,14 @@ def _is_defect(record: logging.LogRecord, error: BaseException | None) -> bool:
     """A worker also logs the exceptions of jobs, so the place of an exception decides."""
     if error is None or record.levelno < logging.WARNING:
         return False
-    modules = [frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)]
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    modules = [frame.f_globals.get("__name__", "") for frame in frames]
     if record.name in ("asyncio", "aiohttp.server"):  # is it a task, a callback or a request of raftq that has failed?
         outermost = next((name for name in modules if not name.startswith(("asyncio", "aiohttp", "uvloop"))), "")
         return outermost.startswith("raftq.")
-    return type(error) in _BUGS and bool(modules) and modules[-1].startswith("raftq.")
+    if not frames or frames[-1].f_code.co_name == "__getattr__":  # explains the caller's mistake
+        return False
+    return type(error) in _BUGS and modules[-1].startswith("raftq.")
 
 
 def _append(text: str, error: BaseException | None) -> None:

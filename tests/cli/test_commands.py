@@ -8,6 +8,7 @@ import sys
 import pytest
 from click.testing import CliRunner
 
+from raftq import defects
 from raftq.cli.commands import COMMANDS, raftq
 from raftq.cli.main import run
 from raftq.node.exit_codes import Exit, Fatal
@@ -28,7 +29,8 @@ def test_the_table_has_the_module_and_the_summary_of_each_command(name: str) -> 
     assert COMMANDS[name].summary in " ".join(result.output.split())
 
 
-def test_help_imports_no_command_and_no_server() -> None:
+def test_help_imports_no_command_and_no_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv(defects.VARIABLE)
     code = """
 import sys
 from raftq.cli.main import run

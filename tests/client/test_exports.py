@@ -10,6 +10,7 @@ import sys
 import pytest
 
 import raftq
+from raftq import defects
 from raftq.client import errors, exports
 
 
@@ -45,7 +46,8 @@ def modules_after(program: str) -> set[str]:
     return set(json.loads(told.stdout))
 
 
-def test_raftq_does_not_import_the_client_nor_the_client_a_server() -> None:
+def test_raftq_does_not_import_the_client_nor_the_client_a_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv(defects.VARIABLE)
     assert "aiohttp" not in modules_after("from raftq import units")
     client = modules_after("from raftq import *")
     assert "raftq.client.client" in client

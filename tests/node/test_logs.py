@@ -15,6 +15,8 @@ from raftq.node import logs
 from raftq.node.polling import wait_until
 from tests.node.conftest import Node, Settings
 
+pytestmark = pytest.mark.plants_defects
+
 
 @pytest.fixture(autouse=True)
 def logging_as_before() -> Iterator[None]:

@@ -167,6 +167,7 @@ async def test_acks_evict_old_acks_but_no_purge_and_age_evicts_both(cluster: Clu
 
 
 @pytest.mark.parametrize(("owner", "method"), [(Recorder, "_add"), (Store, "write"), (segment.Segment, "append")])
+@pytest.mark.plants_defects
 async def test_a_bug_makes_a_gap_and_changes_no_table(cluster: Cluster, owner: type, method: str) -> None:
     await cluster.start()
     await cluster.run_jobs("before")

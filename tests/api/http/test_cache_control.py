@@ -75,6 +75,7 @@ async def test_refusals_of_connections_are_not_stored(serve: Serve, connect: Con
     assert turned_away.head.count(NO_STORE) == 1
 
 
+@pytest.mark.plants_defects
 async def test_defects_are_not_stored(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """If the dispatcher itself fails, aiohttp generates the response."""
     monkeypatch.setattr(client.node.api.shared.audit, "record", None)

@@ -191,6 +191,7 @@ async def test_a_stopping_node_refuses_new_work_and_closes(client: Client) -> No
     assert reply.headers["Retry-After"] == "1"
 
 
+@pytest.mark.plants_defects
 async def test_a_defect_gets_500_and_is_logged(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     async def fail(*_: object) -> None:
         raise ZeroDivisionError

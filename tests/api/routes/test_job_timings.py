@@ -158,6 +158,7 @@ async def test_queues_beyond_the_memory_limit_count_only_in_the_sum(
     assert await timings(client, "/v1/stats") == ([0.01, 0.02], [0.01, 0.02])
 
 
+@pytest.mark.plants_defects
 async def test_a_bug_in_the_measurement_does_not_fail_the_job(client: Client) -> None:
     with patch.object(job_timings, "_spread", side_effect=KeyError("bug")):
         await run_jobs(client, 1, 10, 20)

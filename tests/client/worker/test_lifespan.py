@@ -214,5 +214,5 @@ async def test_only_a_second_signal_ends_a_lifespan_that_hangs_while_it_closes(
 )
 def test_annotations_may_name_types_that_only_type_checkers_import(source: str) -> None:
     names: dict[str, Any] = {"worker": (worker := Worker())}
-    exec(compile(source, "tasks.py", "exec", dont_inherit=True), names)  # noqa: S102
+    exec(compile(source, "tasks.py", "exec", dont_inherit=True), names)  # noqa: S102 - test code
     assert worker._on_start or worker._on_stop or worker._middlewares

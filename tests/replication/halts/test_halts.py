@@ -28,6 +28,8 @@ from tests.replication.halts.faulty_machine import Defects, FaultyMachine, Put
 from tests.replication.replicas import Replicas, free_addresses, until
 from tests.storage.data_folders import SmallSegments
 
+pytestmark = pytest.mark.plants_defects
+
 BAD = "secret body"
 
 

@@ -10,6 +10,8 @@ from tests.replication.halts.faulty_machine import Put
 from tests.replication.halts.test_halts import BAD, cluster_in, voided
 from tests.replication.replicas import steady, until
 
+pytestmark = pytest.mark.plants_defects
+
 
 async def test_the_time_of_a_halt_does_not_count_against_a_lease(tmp_path):
     async with cluster_in(tmp_path) as cluster:

@@ -687,6 +687,7 @@ async def test_what_was_lost_with_a_replaced_connection_is_reported(cluster: Clu
         writer.close()
 
 
+@pytest.mark.plants_defects
 async def test_a_message_over_the_limit_of_a_frame_is_not_sent_and_ends_nothing(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -149,6 +149,7 @@ async def test_a_new_folder_does_not_count_as_a_voter_while_it_replays_the_time_
         assert set(seen) == {False}
 
 
+@pytest.mark.plants_defects
 async def test_a_node_that_alone_fails_at_an_entry_gets_the_data_of_those_that_have_passed_it(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         cluster.plant("n3")

@@ -21,6 +21,8 @@ from tests.replication.replicas import until
 from tests.replication.standby.standby_cluster import StandbyCluster, cluster_with_standby, peer
 from tests.storage.data_folders import SmallSegments, append
 
+pytestmark = pytest.mark.plants_defects
+
 VOTERS = ("n1", "n2", "n3")
 
 

@@ -135,6 +135,7 @@ async def test_a_copy_is_a_witness_once_all_voters_have_agreed(tmp_path):
         await until(lambda: isinstance(cluster.fatal.get("n2"), TablesDiffer))
 
 
+@pytest.mark.plants_defects
 async def test_a_node_and_its_copy_do_not_overrule_a_halted_node(tmp_path):
     async with cluster_in(tmp_path, **SETTINGS) as cluster:
         await copy(cluster, "n1", "n2", Put("other", "x" * 8000))

@@ -188,6 +188,7 @@ async def test_a_digest_that_cannot_look_at_the_disk_is_dropped_and_the_next_one
         assert (await leader._verifier.run()).result == "passed"
 
 
+@pytest.mark.plants_defects
 async def test_a_verification_passes_although_an_entry_is_voided_meanwhile(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
