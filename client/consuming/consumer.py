@@ -329,9 +329,11 @@ class _Prefetcher:
         await self.close_soon()
 
     async def _close(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        if self._task is None:  # nothing was leased, and the client may already be closed
+            self._ready.put_nowait(None)
+            return
+        self._task.cancel()
+        await asyncio.wait([self._task])
         with suppress(Exception):  # on failure, the messages are redelivered after their leases expire
             async with asyncio.timeout(CLOSE_SECONDS):
                 # The cancelled request may have leased messages. Repeat it with the same request id to get their

@@ -222,6 +222,13 @@ async def test_prefetched_messages_are_released_after_a_break(node: Node, client
     assert again == []
 
 
+async def test_an_unused_consumer_can_be_closed_after_its_client(node: Node) -> None:
+    async with client_of(node) as other:
+        consumer = Consumer(other, QUEUE)
+    await consumer.close()
+    assert [delivery async for delivery in consumer] == []
+
+
 async def test_prefetched_messages_are_released_when_the_client_closes(node: Node, client: AsyncClient) -> None:
     await filled(client, 9)
     async with client_of(node) as other:
