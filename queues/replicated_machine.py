@@ -14,11 +14,12 @@ from typing import Any, Final
 
 import msgspec
 
-from raftq.queues import clock_entries, commands, replies, versions
+from raftq.queues import commands, replies, versions
 from raftq.queues.archive.recorder import Recorder, Sink
 from raftq.queues.command_base import Effect, QueueCommand
 from raftq.queues.commands import VERSION_MAX, Command, Guarded
 from raftq.queues.expiry import Expire
+from raftq.queues.features import clock_entries
 from raftq.queues.features.part_canceller import PartCanceller
 from raftq.queues.features.quarantine import blame, refusals
 from raftq.queues.features.quarantine.failed_commands import FailedCommands

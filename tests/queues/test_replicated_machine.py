@@ -8,7 +8,6 @@ import pytest
 
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands
-from raftq.queues.clock_entries import INTERVAL_MS
 from raftq.queues.commands import (
     VERSION_MAX,
     CreateToken,
@@ -22,6 +21,7 @@ from raftq.queues.commands import (
     Schedule,
     Tick,
 )
+from raftq.queues.features.clock_entries import INTERVAL_MS
 from raftq.queues.replicated_machine import EXPIRE_INTERVAL_MS, QueueMachine
 from raftq.replication.commands import SetVersion
 from raftq.replication.entries import Clocks

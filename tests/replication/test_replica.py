@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 import structlog.testing
 
-from raftq.queues import clock_entries, commands, message_format
+from raftq.queues import commands, message_format
 from raftq.queues.commands import VERSION_MAX, Enqueue, EnqueuePart
+from raftq.queues.features import clock_entries
 from raftq.replication import health_checks
 from raftq.replication.commands import UnknownCommand
 from raftq.replication.members.peer_roster import Roster
