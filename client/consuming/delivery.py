@@ -305,6 +305,10 @@ class Delivery:
         """The worker's reject, which is repeated in the background if no node responds."""
         await self._settle("reject", _failure_fields(reason, traceback))
 
+    def _release_after_block(self) -> None:
+        """Let the worker's block end with a release in the background, instead of a nack."""
+        self._settling, self._unanswered = True, ("release", {})
+
     async def extend(self) -> None:
         """Extend the lease now. The client does this periodically, so call it only to confirm the lease before an
         important step. Raises the same errors as `ack`.

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import WorkSpec
-from raftq.client.errors import BatchCancelled, Busy, LeaseLost, RaftqError, Refused
+from raftq.client.errors import BatchCancelled, Busy, LeaseLost, RaftqError, Refused, Unavailable
 from raftq.client.log import Log
 from raftq.client.worker import queue_setup
 from raftq.client.worker.circuit_breaker import release
@@ -153,7 +153,12 @@ class Settler:
         handler, cause = self._handler, Rejected(reason) if error is None else error
         retries = retries or (await handler.options(delivery, context))[0]
         if decide(cause, delivery, retries).action == "dead letter":
-            settings = await self._settings_for_reject(delivery, context.client)
+            try:
+                settings = await self._settings_for_reject(delivery, context.client)
+            except Unavailable:
+                # A nack would exceed the retries, and its reason would replace the record of a lone attempt.
+                delivery._release_after_block()
+                raise
         else:
             settings = await handler.settings.cached(context.client, delivery.queue)
         decision = decide(cause, delivery, retries, settings, jitter=handler.retry_jitter())

@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from raftq import Busy, Delivery, LeaseLost, Refused, Unavailable, Worker
+from raftq.client.worker.settings_cache import SettingsCache
 from raftq.queues.commands import VERSION_MAX, ExtendWithReason
 from raftq.requests import DIED_ALONE
 from tests.client.memory_node import MemoryNode
@@ -225,3 +226,26 @@ async def test_a_proven_poison_message_does_not_run_again_if_a_worker_dies_befor
     await crash(client, 1)
     await drain(worker)
     assert (calls, await dead_bodies(client)) == ([], [1])
+
+
+@with_memory_node
+async def test_an_outage_while_a_message_is_given_up_keeps_the_record_of_its_lone_attempt(client, monkeypatch):
+    worker, calls, read = Worker(client, retries=0, dead_letter_queue="dead"), [], SettingsCache.read
+    errors = [None, Unavailable("no leader")]
+
+    async def fail_before_the_reject(cache, *arguments):
+        if errors and (error := errors.pop(0)):
+            raise error
+        return await read(cache, *arguments)
+
+    @worker.handler(QUEUE)
+    async def resize(body: int) -> None:
+        calls.append(body)
+
+    await enqueued(client, 1)
+    [message] = await client.lease(QUEUE)
+    await client._settle(QUEUE, "extend", [message.receipt], {"lease_seconds": 1, "expiry_reason": DIED_ALONE + QUEUE})
+    await asyncio.sleep(1.1)
+    monkeypatch.setattr(SettingsCache, "read", fail_before_the_reject)
+    await drain(worker)
+    assert (errors, calls, await dead_bodies(client)) == ([], [], [1])

@@ -17,7 +17,7 @@ import pytest
         "45 90",
         "0 15 --features bulk,kill",
         "0 10 --features bulk,flaky,returns,named,results",
-        "0 15 --features poison,two-clusters,outage",
+        "25 40 --features poison,two-clusters,outage",
         "0 15 --features breaker,dependency,ordered",
         "0 15 --features bulk,cancel-batch",
         "0 10 --features bulk,wait,cancel,expires",
