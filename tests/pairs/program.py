@@ -17,7 +17,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from raftq import AsyncClient, Delivery, PauseQueue, Rejected, SyncDelivery, Worker, acheckpoint, checkpoint
+from raftq import AsyncClient, BulkResult, Delivery, PauseQueue, Rejected, SyncDelivery, Worker, acheckpoint, checkpoint
 from raftq.client.worker.processes.worker_import import WorkerLocation
 
 #: Part of bodies, results and failure reasons. With a codec, the cluster must never store it.
@@ -250,7 +250,13 @@ class Program:
 
             if (self.folder / "mode").read_text() == "reject":
                 raise Rejected(SECRET)  # so the list is split
-            return list(map(entry, bodies, deliveries))
+            entries = list(map(entry, bodies, deliveries))
+            if lifespan is None:  # an unrelated row chooses the form, so that the second form needs no more scenarios
+                return entries
+            result = BulkResult()
+            for delivery, each in zip(deliveries, entries, strict=True):
+                (result.fail if isinstance(each, Exception) else result.succeed)(delivery, each)
+            return result
 
         def other(body: Visit) -> None:
             self._record("job", {"body": "a call of the wrong handler"})
