@@ -196,8 +196,9 @@ class Isolation:
         turn = self._turn
         assert turn is not None
         turn.delivery = delivery
+        client, (retries, _) = context.client, await handler.options(delivery, context)
         # Beside an abandoned call, a crash proves nothing. The next worker has no such call, and records its attempt.
-        verdict = "run" if self._has_running_calls() else await _record_lone_attempt(job)
+        verdict = "run" if self._has_running_calls() else await record_lone_attempt(delivery, client, retries.maximum)
         if verdict == "give up":
             return await _give_up(job)
         if verdict == "release" or delivery._expires_at <= self._loop.time():
@@ -242,17 +243,17 @@ class Isolation:
         self._changed.clear()
 
 
-async def _record_lone_attempt(job: Job) -> Literal["run", "give up", "release"]:
+async def record_lone_attempt(
+    delivery: Delivery, client: AsyncClient, retries: int | None
+) -> Literal["run", "give up", "release"]:
     """Record in the cluster that the message is about to run alone. Return what to do with the message."""
-    handler, delivery, context, _ = job
-    retries, _ = await handler.options(delivery, context)
     options = {"lease_seconds": delivery.lease_seconds, "expiry_reason": poison.expiry_reason(delivery.queue)}
     try:
-        return "run" if await context.client.leases.settle(delivery, "extend", options) == "done" else "release"
+        return "run" if await client.leases.settle(delivery, "extend", options) == "done" else "release"
     except Busy:
         return "release"
     except Refused as refusal:
-        return "give up" if poison.gives_up_unrecorded(delivery, refusal, retries.maximum) else "run"
+        return "give up" if poison.gives_up_unrecorded(delivery, refusal, retries) else "run"
     except RaftqError:
         return "release"
 
