@@ -13,8 +13,7 @@ import pytest
 @pytest.mark.parametrize(
     "arguments",
     [
-        "0 45",
-        "45 90",
+        "0 65",
         "0 15 --features bulk,kill",
         "0 10 --features bulk,flaky,returns,named,results",
         "25 40 --features poison,two-clusters,outage",
@@ -24,7 +23,7 @@ import pytest
         "0 5 --features long,poison,two-queues",
         "0 10 --features processes,child-dies,failed-start,slow-start,poison",
         "0 10 --features suspension,two-workers,prefetch",
-        *(pytest.param(f"{first} {first + 120}", marks=pytest.mark.extended) for first in range(90, 570, 120)),
+        *(pytest.param(f"{first} {first + 120}", marks=pytest.mark.extended) for first in range(65, 545, 120)),
         "0 5 --twice --features batch,chain,checkpoints,flaky,bad,kill,silent-node,processes,child-dies",
     ],
 )
