@@ -3,12 +3,15 @@
 Behind one URL, the client cannot tell which node has a request, and `FailureDetector` has no other node to ask. So
 while an attempt has waited for one interval, this module probes through the proxy. It suspects a silent node if:
 
-- a probe reports a new term, or a member that has become unreachable;
-- a probe stays unanswered well after another one has got its response.
+- a probe reports a member that has recently gone silent;
+- a probe stays unanswered for more than an interval after another one has got its response;
+- a probe reports a new term. This may be old news, so it only affects long polls, which lose nothing by a retry.
 
 Each attempt that began before such evidence is abandoned once it has waited for an interval. Its retry most likely
-reaches another node. Probes also serve a proxy without health checks of its own: nginx skips a node at which a probe
-has timed out. So an unanswered probe is not cancelled at once, and attempts are abandoned only afterwards.
+reaches another node, and gets more time, so that an operation on a slow cluster still completes.
+
+Probes also serve a proxy without health checks of its own: nginx skips a node at which a probe has timed out. So an
+unanswered probe is not cancelled at once, and attempts are abandoned only afterwards.
 """
 
 from __future__ import annotations
@@ -27,15 +30,16 @@ T = TypeVar("T")
 
 #: These times are fractions of the interval: between two probes while none has a response, by how much a probe must
 #: lag behind another to count as unanswered, and how long it is awaited after that.
-_ROUND, _LAG, _AFTER_LAG = 0.25, 0.625, 0.625
-#: Nodes may disagree about a member. It counts as newly unreachable only if no node has reported it for this long.
-_KNOWN_SECONDS = 30.0
+_ROUND, _LAG, _AFTER_LAG = 0.25, 1.125, 0.5
+#: A proxy is expected to skip a member that has been silent for this long. If it does not, probes stay unanswered.
+_NOTICE_SECONDS = 4.0
 
 
 class _Attempt(NamedTuple):
     began_at: float
-    #: The attempt is never abandoned before this time. All times are event loop times.
+    #: The attempt is abandoned only between these two times. All times are event loop times.
     suspect_at: float
+    last_retry_at: float
     #: A long poll is silent even if its node works.
     is_long_poll: bool
 
@@ -48,17 +52,20 @@ class ProxyWatch:
         self.interval_seconds = max(interval_seconds, INTERVAL_SECONDS_MIN)
         self._attempts: dict[asyncio.Timeout, _Attempt] = {}
         self._check: asyncio.TimerHandle | asyncio.Task[None] | None = None
-        self._evidence_at = -math.inf
-        #: From the probes: the highest term, the number of voters, and when each member was last unreachable.
+        #: Attempts that began before the first time may wait for a silent node. For long polls, both count.
+        self._evidence_at = self._election_at = -math.inf
+        #: The highest term and the number of voters that probes have shown.
         self._term, self._voters = 0, 3
-        self._unreachable_at: dict[str, float] = {}
 
-    async def watch(self, attempt: Awaitable[T], *, is_long_poll: bool = False, intervals: int = 1) -> T:
+    async def watch(
+        self, attempt: Awaitable[T], *, is_long_poll: bool = False, intervals: int = 1, last_retry_at: float = math.inf
+    ) -> T:
         """Await an attempt that is safe to repeat. Raises Abandoned if it may be waiting for a silent node."""
         now, timeout = _now(), asyncio.Timeout(None)
         try:
             async with timeout:
-                self._attempts[timeout] = _Attempt(now, now + intervals * self.interval_seconds, is_long_poll)
+                suspect_at = now + intervals * self.interval_seconds
+                self._attempts[timeout] = _Attempt(now, suspect_at, last_retry_at, is_long_poll)
                 if self._check is None:
                     self._schedule(now)
                 return await attempt
@@ -73,14 +80,13 @@ class ProxyWatch:
         """Take note of any response to `/v1/cluster` from this URL."""
         if not can_serve(view):
             return
-        now, known = _now(), self._unreachable_at
-        unreachable = [node.id for node in view.nodes if node.silent_seconds and not (node.standby or node.stopping)]
-        has_new = any(known.get(node, -math.inf) < now - _KNOWN_SECONDS for node in unreachable)
-        if self._term and (has_new or view.term > self._term):
-            self._evidence_at = now
+        now = _now()
+        for node in view.nodes:
+            if node.silent_seconds and not (node.standby or node.stopping):
+                self._evidence_at = max(self._evidence_at, now - max(node.silent_seconds - _NOTICE_SECONDS, 0))
+        if view.term > self._term > 0:
+            self._election_at = now
         self._term, self._voters = max(self._term, view.term), sum(node.voter for node in view.nodes)
-        self._unreachable_at = {node.id: known[node.id] for node in view.nodes if node.id in known}
-        self._unreachable_at |= dict.fromkeys(unreachable, now)
 
     async def close(self) -> None:
         check, self._check = self._check, None
@@ -109,21 +115,26 @@ class ProxyWatch:
         began_at = _now()
         self._abandon()
         if suspects := self._suspects():
-            evidence_at, is_overdue = self._evidence_at, not all(attempt.is_long_poll for attempt in suspects.values())
+            is_overdue = not all(attempt.is_long_poll for attempt in suspects.values())
             await self._probe_nodes(self._voters if is_overdue else 1)
-            self._abandon()
-            if self._evidence_at != evidence_at and not is_overdue:
+            if self._abandon() and not is_overdue:
                 await self._probe_nodes(self._voters)  # the retries may have reached the silent node again
                 self._abandon()
         now = _now()
-        pending = [each.suspect_at for each in self._attempts.values() if each.began_at < self._evidence_at]
+        pending = [each.suspect_at for each in self._attempts.values() if self._has_evidence_against(each)]
         self._schedule(max(now, min([began_at + self.interval_seconds, *pending])))
 
-    def _abandon(self) -> None:
-        for timeout, attempt in self._suspects().items():
-            if attempt.began_at < self._evidence_at:
-                del self._attempts[timeout]
-                timeout.reschedule(0)
+    def _has_evidence_against(self, attempt: _Attempt) -> bool:
+        evidence_at = max(self._evidence_at, self._election_at) if attempt.is_long_poll else self._evidence_at
+        return attempt.began_at < evidence_at and _now() < attempt.last_retry_at
+
+    def _abandon(self) -> bool:
+        """Return whether any attempt was abandoned."""
+        abandoned = [timeout for timeout, attempt in self._suspects().items() if self._has_evidence_against(attempt)]
+        for timeout in abandoned:
+            del self._attempts[timeout]
+            timeout.reschedule(0)
+        return bool(abandoned)
 
     async def _probe_nodes(self, count: int) -> None:
         """Send `count` probes at once, which a round robin takes to as many nodes, and more if none gets a response."""

@@ -217,6 +217,8 @@ class _RetryState:
         self._last_failure: AttemptFailure | None = None
         #: Number of consecutive attempts that failed because of an untrusted TLS certificate.
         self._untrusted_count = 0
+        #: Number of attempts that were abandoned because their node seemed silent.
+        self.abandoned = 0
         #: Reason shown in the warning about a slow operation. A reason from a node is preferred to a connection error.
         self.reason: str | None = None
         #: Timer that logs the warning about a slow operation.
@@ -245,6 +247,7 @@ class _RetryState:
             self._last_failure = failure
         if self.reason is None or failure.from_node:
             self.reason = failure.reason
+        self.abandoned += failure.abandoned
         self._untrusted_count = self._untrusted_count + 1 if failure.untrusted else 0
 
     def forget_failure(self) -> None:
@@ -426,7 +429,7 @@ class RequestSender:
             url = await self.discovery.next_node() if request.any_node else self.discovery.choose(spread=spread)
             began_at = time.time()
             if attempt_id is None:
-                outcome = await self._attempt(request, url, attempts.attempt_timeout(), spread=spread)
+                outcome = await self._attempt(request, url, attempts, spread=spread)
             else:
                 outcome = await self._revocable_attempt(request, url, attempts, attempt_id, spread=spread)
             if isinstance(outcome, Response):
@@ -537,7 +540,7 @@ class RequestSender:
         for _ in range(_EPOCH_CORRECTIONS_MAX):
             header = self._attempt_ids.header(attempt_id)
             attempt_id.number += 1  # the attempt counts as abandoned until its outcome is known
-            outcome = await self._attempt(request, url, attempts.attempt_timeout(), spread=spread, attempt=header)
+            outcome = await self._attempt(request, url, attempts, spread=spread, attempt=header)
             if not (isinstance(outcome, AttemptFailure) and outcome.maybe_applied):
                 attempt_id.number -= 1
             if not (isinstance(outcome, Refused) and self._attempt_ids.renew_if_stale(attempt_id, outcome)):
@@ -547,14 +550,15 @@ class RequestSender:
         return AttemptFailure(f"{url} keeps refusing the attempt id", maybe_applied=False, from_node=True)
 
     async def _attempt(
-        self, request: ApiRequest, url: str, seconds: float, *, spread: bool = False, attempt: str | None = None
+        self, request: ApiRequest, url: str, attempts: _RetryState, *, spread: bool = False, attempt: str | None = None
     ) -> Response | Refused | AttemptFailure:
-        """Send the request once. The timeout is the smaller of `seconds` and `Patience.attempt_seconds`.
+        """Send the request once. The timeout is `Patience.attempt_seconds`, or the time that the operation has left.
 
         spread: ask the node to serve the request even if it is not the leader.
         """
         if self._loop.is_closed:
             return _CLOSED
+        seconds = attempts.attempt_timeout()
         timeout = min(self.patience.attempt_seconds + request.wait_seconds + self._lag_allowance_seconds(), seconds)
         headers = self._headers if request.body is None else self._body_headers
         if attempt is not None:
@@ -574,9 +578,9 @@ class RequestSender:
         )
         if url in self.discovery.proxies and (request.idempotent or request.reply_cache_seconds):
             # A large request may still be on its way, and sending it again would only delay it.
-            intervals = 3 if is_large else 1
+            intervals = (3 if is_large else 1) << max(attempts.abandoned - bool(request.wait_seconds), 0)
             sending = self._proxy_watch(url).watch(
-                sending, is_long_poll=bool(request.wait_seconds), intervals=intervals
+                sending, is_long_poll=bool(request.wait_seconds), intervals=intervals, last_retry_at=attempts.last_start
             )
         try:
             response = await self._detector.watch(url, sending)

@@ -24,12 +24,12 @@ class Proxy:
     def __init__(self, kind="nginx", *, advertises_proxy=True, delay=0.001):
         self.kind, self.advertises_proxy, self.delay = kind, advertises_proxy, delay
         self.frozen, self.frozen_at, self.skipped_until = None, math.inf, 0.0
-        self.commit_seconds, self.ready_at = 0.0, math.inf
+        self.commit_seconds, self.leader_delay, self.ready_at = 0.0, 0.0, math.inf
         self.writes, self.probes = [], 0
         self._turns = itertools.cycle(NODES)
 
-    async def client(self):
-        client = AsyncClient(PROXY, transport=self, patience=Patience(attempt_seconds=20))
+    async def client(self, **patience):
+        client = AsyncClient(PROXY, transport=self, patience=Patience(attempt_seconds=20, **patience))
         for _ in range(2):
             await client.enqueue("jobs", HELLO)
             await asyncio.sleep(2)
@@ -45,7 +45,7 @@ class Proxy:
         return next(node for node in self._turns if node != self.frozen or now() >= self.skipped_until)
 
     async def reach(self, node):
-        await asyncio.sleep(self.delay)
+        await asyncio.sleep(self.delay + (self.leader_delay if node == "a" else 0))
         await asyncio.sleep(math.inf if node == self.frozen else 0)
 
     async def send(self, exchange):
@@ -61,7 +61,7 @@ class Proxy:
         self.probes += 1
         node = self.choose()
         if node == self.frozen and self.kind == "nginx":
-            await asyncio.sleep(1)
+            await asyncio.sleep(1.5)
             self.skipped_until, node = math.inf, next(other for other in NODES if other != node)
         await self.reach(node)
         silence = now() - self.frozen_at
@@ -155,6 +155,44 @@ def test_slow_commits_and_slow_routes_cause_no_retry(delay):
             await client.enqueue("jobs", HELLO)
             await client.lease("jobs", wait_seconds=20)
         assert len(proxy.writes) == 2
+
+    run(main())
+
+
+@pytest.mark.parametrize(("leader_delay", "attempts_max"), [(0.7, 1), (1.0, 1), (2, 4)])
+@pytest.mark.parametrize("commit_seconds", [2, 5])
+def test_a_slow_node_does_not_keep_an_operation_from_completing(leader_delay, attempts_max, commit_seconds):
+    async def main():
+        proxy = Proxy()
+        async with await proxy.client() as client:
+            proxy.commit_seconds, proxy.leader_delay = commit_seconds, leader_delay
+            await client.enqueue("jobs", HELLO)
+        assert len(proxy.writes) <= attempts_max
+
+    run(main())
+
+
+@FROZEN
+def test_a_failure_of_long_ago_causes_no_retry(frozen):
+    async def main():
+        proxy = Proxy("health checks")
+        async with await proxy.client() as client:
+            proxy.freeze(frozen)
+            proxy.commit_seconds = 3
+            for _ in range(3):
+                await asyncio.sleep(600)
+                await client.enqueue("jobs", HELLO)
+        assert len(proxy.writes) == 3
+
+    run(main())
+
+
+def test_the_last_attempt_is_not_abandoned():
+    async def main():
+        proxy = Proxy()
+        async with await proxy.client(timeout_seconds=0) as client:
+            proxy.commit_seconds, proxy.leader_delay = 5, 2
+            await client.enqueue("jobs", HELLO)
 
     run(main())
 
