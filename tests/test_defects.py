@@ -63,11 +63,11 @@ def test_the_exception_of_a_job_is_no_defect(job):
 
 async def test_bugs_and_unhandled_exceptions_of_the_client_are_defects():
     namespace = {"__name__": "raftq.client.example"}
-    exec("def bug(): [][0]\nasync def task(): raise ValueError", namespace)  # noqa: S102 - test code
+    exec("def bug(): {}[0]\nasync def task(): raise ValueError", namespace)  # noqa: S102 - test code
     with defects.collect() as take:
         try:
             namespace["bug"]()
-        except IndexError:
+        except KeyError:
             logging.getLogger("raftq.worker").exception("the job failed")
         assert len(take()) == 1
         await asyncio.wait([asyncio.create_task(namespace["task"]())])

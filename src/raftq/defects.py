@@ -16,6 +16,7 @@ import traceback
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import cache
+from opcode import opname
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,8 +25,11 @@ VARIABLE: Final = "DEFECTS_OF_RAFTQ"
 _REPORT_IT: Final = "please report it"
 _PLANTED: Final = re.compile("planted", re.IGNORECASE)
 _LOG_LINE: Final = re.compile(rf'(\bexception|\btraceback)(=|": )|{_REPORT_IT}')
-#: raftq never raises these on purpose to report a mistake of its caller.
-_BUGS: Final = (AssertionError, AttributeError, IndexError, NameError, UnboundLocalError, ZeroDivisionError)
+#: In raftq's code, these are bugs, unless a `raise` statement reports a mistake of the caller with them.
+_BUGS: Final = (
+    *(AttributeError, IndexError, KeyError, NameError, UnboundLocalError),
+    *(RuntimeError, TypeError, ValueError, ZeroDivisionError),
+)
 
 
 class DefectsLogged(Exception):
@@ -92,14 +96,16 @@ def _is_defect(record: logging.LogRecord, error: BaseException | None) -> bool:
     """A worker also logs the exceptions of jobs, so the place of an exception decides."""
     if error is None or record.levelno < logging.WARNING:
         return False
-    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
-    modules = [frame.f_globals.get("__name__", "") for frame in frames]
+    entry, modules, is_raised = error.__traceback__, [], False
+    while entry is not None:
+        modules.append(entry.tb_frame.f_globals.get("__name__", ""))
+        is_raised = opname[entry.tb_frame.f_code.co_code[entry.tb_lasti]] == "RAISE_VARARGS"
+        entry = entry.tb_next
     if record.name in ("asyncio", "aiohttp.server"):  # is it a task, a callback or a request of raftq that has failed?
         outermost = next((name for name in modules if not name.startswith(("asyncio", "aiohttp", "uvloop"))), "")
         return outermost.startswith("raftq.")
-    if not frames or frames[-1].f_code.co_name == "__getattr__":  # explains the caller's mistake
-        return False
-    return type(error) in _BUGS and modules[-1].startswith("raftq.")
+    is_bug = type(error) is AssertionError or (type(error) in _BUGS and not is_raised)
+    return is_bug and bool(modules) and modules[-1].startswith("raftq.")
 
 
 def _append(text: str, error: BaseException | None) -> None:
