@@ -39,9 +39,10 @@ _GAP_MAX = 0.9 * OFFSET_MS_MAX / 1000
 
 
 class ClusterClock:
-    def __init__(self, monotonic: Callable[[], float], wall: Callable[[], float]) -> None:
-        """`monotonic` and `wall` are this node's clocks. Both return seconds."""
+    def __init__(self, monotonic: Callable[[], float], wall: Callable[[], float], heartbeat: float = 0.0) -> None:
+        """`monotonic` and `wall` are this node's clocks. Both return seconds, and `heartbeat` is in seconds too."""
         self._monotonic, self._wall = monotonic, wall
+        self._gap_max = max(_GAP_MAX, 1.5 * heartbeat)
         #: Leader: the timestamps of the last log entry.
         self._last = Clocks(0, 0)
         #: Leader: the readings of the lease clock (the cluster-wide clock that measures lease durations) and of this
@@ -128,7 +129,7 @@ class ClusterClock:
         now = self._monotonic()
         if wall_ms and now - self._leader_contact[1] >= _COMPARE_INTERVAL:
             since, last = self._leader_contact
-            self._leader_contact = (since if now - last <= _GAP_MAX else now, now)
+            self._leader_contact = (since if now - last <= self._gap_max else now, now)
             self._compared_at = now
             own = (self._wall() - now) * 1000
             sample = wall_ms - now * 1000

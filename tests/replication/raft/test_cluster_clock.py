@@ -356,3 +356,12 @@ def test_messages_that_wait_for_a_slow_disk_or_a_paused_process_never_look_like_
         for late in sent:
             clock.on_leader_time(late, 0)
             assert not clock.is_skewed
+
+
+def test_a_wrong_clock_is_noticed_although_heartbeats_are_rare() -> None:
+    hands = Hands()
+    clock = ClusterClock(lambda: hands.monotonic, lambda: hands.wall, heartbeat=2)
+    for _ in range(2):
+        hands.pass_(2)
+        clock.on_leader_time(wall_ms(hands, -3_600_000), 0)
+    assert clock.is_skewed
