@@ -18,6 +18,9 @@ from raftq.replication.reseed.empty_folder import EmptyFolder
 from raftq.storage.errors import EnvironmentDamaged
 from raftq.storage.snapshot import SnapshotError, SnapshotHead
 
+#: A stopping follower stays this long to acknowledge the leader's last entry, in case all nodes stop at once.
+_LAST_ENTRY_SECONDS = 0.25
+
 
 class RaftReplica(Cycle[View]):
     """Implements `replication.replica.Replica` for any state machine."""
@@ -214,14 +217,18 @@ class RaftReplica(Cycle[View]):
         await self.close()
 
     async def _store_time(self, within: float) -> None:
-        """Leader: commit a last entry if timers depend on the time that has passed since the previous one."""
+        """Commit a last entry if timers depend on the time that has passed since the previous one."""
         applier, raft, deadline = self._applier, self._raft, self._monotonic() + within
-        if not applier.can_append() or (command := applier.machine.before_stop()) is None:
+        if not applier.has_tables or applier.halts.active or (command := applier.machine.before_stop()) is None:
+            return
+        if not applier.can_append():
+            if raft.leader is not None and raft.id in raft.voters:
+                await asyncio.sleep(_LAST_ENTRY_SECONDS)
             return
         applier.leader_tasks.propose(command, weight=1)
         while not applier.leader_tasks.is_idle and self._monotonic() < deadline:
             if raft.majority() > 1 and raft.most_advanced() is None:
-                return  # all nodes stop at once
+                return  # no follower is left
             await asyncio.sleep(0.005)
 
     async def close(self) -> None:

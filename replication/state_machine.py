@@ -214,5 +214,7 @@ class StateMachine(Generic[View]):
         """
         return DueWork()
 
+    # Called on a node that stops
+
     def before_stop(self) -> Any:
-        """Return a command that a stopping leader commits so that the log has the current time, or None."""
+        """Return a command that the leader commits so that the log has the current time, or None."""

@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,7 +16,7 @@ import structlog.testing
 from raftq.queues import commands, message_format
 from raftq.queues.commands import VERSION_MAX, Enqueue, EnqueuePart
 from raftq.queues.features import clock_entries
-from raftq.replication import health_checks
+from raftq.replication import health_checks, raft_replica
 from raftq.replication.commands import UnknownCommand
 from raftq.replication.members.peer_roster import Roster
 from raftq.replication.raft import proposal_batching, slow_disk_detector
@@ -191,6 +192,33 @@ async def test_a_clean_stop_keeps_the_time_that_a_quiet_leader_has_led(tmp_path:
             await cluster.start(name)
         view = await (await cluster.leader()).read()
         assert view.lease_ms >= leased_ms + 3_600_000
+
+
+async def test_stopping_followers_still_acknowledge_the_time_of_a_leader_that_stops_too(tmp_path: Path, monkeypatch):
+    monkeypatch.setattr(clock_entries, "INTERVAL_MS", 1 << 40)
+    async with replicas(tmp_path) as cluster:
+        leader = await cluster.leader()
+        await leader.propose(enqueue(b"1"))
+        await leader.propose(commands.LeaseBy(QUEUE, 1, 7_200_000, worker="w"))
+        followers = [replica for replica in cluster.running.values() if replica is not leader]
+        await until(lambda: all(replica.stale().index == leader.stale().index for replica in followers))
+        leader._clock._led_from_ms += 3_600_000
+        has_stored = asyncio.Event()
+
+        async def sleep(seconds):  # the followers' time does not depend on the speed of the machine
+            await (has_stored.wait() if seconds == raft_replica._LAST_ENTRY_SECONDS else asyncio.sleep(seconds))
+
+        monkeypatch.setattr(raft_replica, "asyncio", SimpleNamespace(**{**vars(asyncio), "sleep": sleep}))
+        stopping = [asyncio.create_task(cluster.stop(replica.config.node_id)) for replica in followers]
+        await until(lambda: all(replica._applier.stopping for replica in followers))
+        await asyncio.sleep(0.1)
+        assert not any(task.done() for task in stopping)
+        stopping.append(asyncio.create_task(cluster.stop(leader.config.node_id)))
+        try:
+            await until(lambda: leader._applier._clocks.lease_ms > 3_600_000)
+        finally:
+            has_stored.set()
+            await asyncio.gather(*stopping)
 
 
 async def test_closed_tables_cannot_be_read(tmp_path: Path) -> None:
