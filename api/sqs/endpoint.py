@@ -101,8 +101,8 @@ OPERATIONS: Final = {
 }
 #: Operations that are not about an existing queue. AWS refuses them at a queue's URL.
 _ACCOUNT_OPERATIONS: Final = ("CreateQueue", "ListQueues")
-#: A late attempt of these could undo a later call. Late sends are deduplicated, and late deletions change nothing.
-_VISIBILITY_OPERATIONS: Final = ("ReceiveMessage", "ChangeMessageVisibility", "ChangeMessageVisibilityBatch")
+#: The operations on messages whose late attempt could undo a later call. A late deletion of a message changes nothing.
+_REVOCABLE_PREFIXES: Final = ("Send", "Publish", "Receive", "ChangeMessageVisibility")
 _DECODERS: Final = {
     name: msgspec.json.Decoder(operation.input_type, strict=False) for name, operation in OPERATIONS.items()
 }
@@ -244,7 +244,7 @@ async def handle(ctx: RequestContext) -> Response:
         # must first catch up with the leader.
         if operation.audit is not None:
             await up_to_date_view(ctx)
-        if operation.audit is not None or protocol.operation in _VISIBILITY_OPERATIONS:
+        if operation.audit is not None or protocol.operation.startswith(_REVOCABLE_PREFIXES):
             result = await sdk_attempts.run_revocable(operation, request, decoded)
         else:
             result = await operation.handler(request, decoded)

@@ -141,6 +141,16 @@ async def test_a_late_attempt_does_not_remove_messages_that_were_sent_after_its_
     assert len(await receive(client, "jobs")) == 1
 
 
+async def test_a_late_send_does_not_reach_a_queue_that_was_created_again(client: Client):
+    await call(client, "CreateQueue", "jobs", QueueName="jobs")
+    assert (await call(client, "SendMessage", "jobs", "1", 2, MessageBody="a")).status == 200
+    await call(client, "DeleteQueue", "jobs")
+    client.replica.later(120)
+    assert (await call(client, "CreateQueue", "jobs", QueueName="jobs")).status == 200
+    assert (await call(client, "SendMessage", "jobs", "1", 1, MessageBody="a")).status == 503
+    assert await receive(client, "jobs") == []
+
+
 async def test_attempts_stay_valid_after_many_revocations(client: Client, monkeypatch):
     monkeypatch.setattr("raftq.queues.features.attempts.EPOCH_REVOCATIONS_MAX", 1)
     await fill(client, "jobs")
