@@ -198,7 +198,7 @@ class QueueMachine(Machine, StateMachine[View]):
     def due(self, clocks: Clocks, *, has_room: bool) -> DueWork:
         work = self._due_commands.due(clocks, has_room)
         cancellations, cancellation_ms = self._part_canceller.due(clocks.lease_ms)
-        found, clock_ms = [*work.commands, *cancellations], clock_entries.next_due_ms(self._state, clocks.lease_ms)
+        found, clock_ms = [*work.commands, *cancellations], clock_entries.next_due_ms(self._state, clocks)
         if not found and _is_past(clock_ms, clocks.lease_ms):
             found.append(Expire())
         times = [ms for ms in (work.lease_ms, cancellation_ms, clock_ms) if ms is not None]

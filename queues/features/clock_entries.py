@@ -11,6 +11,7 @@ from typing import Final
 from raftq.queues import keys
 from raftq.queues.features.groups.tables import RATE_WINDOW
 from raftq.queues.state import State
+from raftq.replication.entries import Clocks
 
 #: A crash loses at most this much lease time, plus the time of one commit.
 INTERVAL_MS: Final = 8000
@@ -22,9 +23,12 @@ def is_time_needed(state: State) -> bool:
     return any(next(state.txn.keys(table, table + b"\xff"), None) is not None for table in tables)
 
 
-def next_due_ms(state: State, now_ms: int) -> int | None:
-    """Return the lease time at which an entry may be due, or None. The tables are only searched at that time."""
-    due_ms = state.cluster.lease_ms + INTERVAL_MS
-    if state.deadlines.earliest() is None or (due_ms <= now_ms and not is_time_needed(state)):
+def next_due_ms(state: State, now: Clocks) -> int | None:
+    """Return the lease time at which an entry may be due, or None. The tables are only searched at that time.
+
+    Downtime counts too, because the deadlines that readers see are estimated from both times of the last entry.
+    """
+    if state.deadlines.earliest() is None:
         return None
-    return due_ms
+    left_ms = INTERVAL_MS - max(now.lease_ms - state.cluster.lease_ms, now.wall_ms - state.cluster.wall_ms)
+    return now.lease_ms + left_ms if left_ms > 0 or is_time_needed(state) else None

@@ -162,3 +162,11 @@ def test_a_quiet_leader_writes_nothing_for_settled_leases() -> None:
         leader.do(Expire())
     assert leader.queues.due(leader.clocks, has_room=True).lease_ms == 3_601_000
     assert leader.queues.before_stop() is None
+
+
+def test_after_a_downtime_the_first_entry_corrects_the_reported_deadlines_at_once() -> None:
+    leader = Leader()
+    leader.do(enqueue(b"1"))
+    leader.do(commands.LeaseBy(QUEUE, 1, 60_000, worker="w"))
+    leader.clocks = Clocks(leader.clocks.lease_ms, leader.clocks.wall_ms + 3_600_000)
+    assert leader.later(0) == [Expire()]
