@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shutil
+import ssl
 
+import aiohttp
 import pytest
 
 from raftq import AsyncClient, NewMessage, Patience
@@ -17,6 +20,20 @@ pytestmark = pytest.mark.cluster
 
 #: No attempt times out during a test, so only the detection of a silent node lets the programs continue.
 PATIENCE = Patience(timeout_seconds=600, attempt_seconds=600)
+
+
+async def until_polls(cluster, tls, count):
+    """Wait until the nodes hold this many long polls. The limit is below the time after which a poll ends by itself."""
+    connector = aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=tls / "ca.crt"))
+    async with asyncio.timeout(50), aiohttp.ClientSession(connector=connector) as session:
+        while True:
+            found = 0
+            for node in cluster.nodes:
+                async with session.get(f"{cluster.direct_url(node).replace('http:', 'https:')}/metrics") as response:
+                    found += float(re.search(r"^raftq_waiters (.*)", await response.text(), re.MULTILINE)[1])
+            if found == count:
+                return
+            await asyncio.sleep(0.05)
 
 
 @pytest.mark.parametrize("name", ["nginx", "haproxy"])
@@ -43,6 +60,12 @@ async def test_polls_streams_and_backups_pass_and_programs_leave_a_frozen_leader
                         pass
                     return messages[0].body
 
+                # The node must learn that a worker has gone, or its poll would get the next message.
+                async with AsyncClient(url, ca_file=tls / "ca.crt", patience=PATIENCE) as leaving:
+                    abandoned = asyncio.create_task(leaving.lease("jobs", wait_seconds=60))
+                    await until_polls(cluster, tls, 1)
+                    abandoned.cancel()
+                await until_polls(cluster, tls, 0)
                 polls = [asyncio.create_task(receive()) for _ in range(6)]
                 await client.queue("other").enqueue(2)
                 await cluster.pause(leader)
