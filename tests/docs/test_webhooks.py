@@ -18,13 +18,18 @@ from tests.docs.blocks import ROOT, of
 
 
 class Endpoint:
-    """Sends the `responses` in order, and then 204. The status 0 closes the connection instead."""
+    """Sends the `responses` in order, and then 204. The status 0 closes the connection instead.
+
+    The body "good" always gets 204, and is not recorded.
+    """
 
     def __init__(self) -> None:
         self.responses: list[tuple[int, dict[str, str]]] = []
         self.requests: list[tuple[dict[str, str], bytes]] = []
 
     async def __call__(self, request: web.BaseRequest) -> web.Response:
+        if await request.read() == b'"good"':
+            return web.Response(status=204)
         self.requests.append((dict(request.headers), await request.read()))
         status, headers = self.responses.pop(0) if self.responses else (204, {})
         if status == 0 and request.transport:
@@ -84,6 +89,14 @@ async def test_the_status_decides_what_happens_to_the_message(
 ) -> None:
     endpoint.responses = [(status, headers)] * 10
     sent = await program["push"].aenqueue("hello")
+    await program["push"].aenqueue("good")
     await raftq_recorder.work(program["worker"], follow_failures=True)
     assert [headers["Idempotency-Key"] for headers, _ in endpoint.requests] == [sent.id] * attempts
     assert len(raftq_recorder.enqueued("webhooks.dead")) == is_dead
+
+
+async def test_a_message_outlives_its_retries_while_no_other_message_succeeds(program, endpoint, raftq_recorder):
+    endpoint.responses = [(503, {})] * 12
+    await program["push"].aenqueue("hello")
+    await raftq_recorder.work(program["worker"], follow_failures=True)
+    assert (len(endpoint.requests), raftq_recorder.enqueued("webhooks.dead")) == (13, [])
