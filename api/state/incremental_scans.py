@@ -19,6 +19,7 @@ from typing import Any, Protocol, TypeVar
 from raftq.api.http.problems import Problem
 from raftq.api.state.admission import Budget
 from raftq.replication.replica import NotLeader
+from raftq.shielding import shield
 from raftq.storage.errors import EnvironmentDamaged
 
 T = TypeVar("T")
@@ -188,7 +189,7 @@ class Scanner:
             shared = self._shared[key] = _SharedScan(asyncio.create_task(scan()))
         shared.clients += 1
         try:
-            return await client.cancel_on_disconnect(asyncio.shield(shared.task))
+            return await client.cancel_on_disconnect(asyncio.create_task(shield(shared.task)))
         finally:
             shared.clients -= 1
             if not shared.clients:

@@ -28,6 +28,7 @@ from raftq.client.errors import RaftqError
 from raftq.client.models import NewMessage
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.percentiles import percentile
+from raftq.shielding import shield
 
 T = TypeVar("T")
 
@@ -247,7 +248,7 @@ async def _finish_despite_cancel(enqueue: Awaitable[T]) -> T:
     """
     sent = asyncio.ensure_future(enqueue)
     try:
-        return await asyncio.shield(sent)
+        return await shield(sent)
     except asyncio.CancelledError:
         await asyncio.gather(sent, return_exceptions=True)
         raise

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from raftq.client.connection.discovery import Probe
 from raftq.client.models import Cluster
+from raftq.shielding import shield
 
 
 @dataclass
@@ -37,7 +38,7 @@ class SharedProbes:
             running = self._running[url] = _RunningProbe(asyncio.ensure_future(self._probe(url)))
         running.callers += 1
         try:
-            return await asyncio.shield(running.task)
+            return await shield(running.task)
         finally:
             running.callers -= 1
             if not running.callers:

@@ -10,6 +10,7 @@ from typing import Any
 from raftq.client.client import AsyncClient
 from raftq.client.errors import RaftqError
 from raftq.client.settings import QueueState
+from raftq.shielding import shield
 
 #: How long the settings of a queue are cached.
 CACHE_SECONDS = 10.0
@@ -28,7 +29,7 @@ class SettingsCache:
             self._request = asyncio.ensure_future(client.queue_settings(queue))
             # Retrieve the error even if all callers are cancelled, so that asyncio does not log it.
             self._request.add_done_callback(lambda done: done.cancelled() or done.exception())
-        return await asyncio.shield(self._request)
+        return await shield(self._request)
 
     async def cached(self, client: AsyncClient, queue: str) -> Mapping[str, Any]:
         """Return settings that are at most CACHE_SECONDS old. Empty if no node responds."""

@@ -26,6 +26,7 @@ from raftq.replication.network.snapshot_transfer import (
     checksum,
     has_room,
 )
+from raftq.shielding import shield
 from raftq.storage import snapshot
 from raftq.storage.environment import Environment
 from raftq.storage.live_snapshot import LiveSnapshot
@@ -167,7 +168,7 @@ class SnapshotSender:
         """
         try:
             # Shield the task: if the caller is cancelled, the thread still runs, and `interrupt` must wait for it.
-            return await asyncio.shield(self._threads.track(asyncio.to_thread(self._write, path)))
+            return await shield(self._threads.track(asyncio.to_thread(self._write, path)))
         except Interrupted:
             raise SnapshotError(f"{path} was not written: the node stops, or installs a snapshot") from None
 

@@ -1,0 +1,23 @@
+"""Awaits a task that must outlive the cancellation of its caller, and whose failure is not a defect."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TypeVar
+
+T = TypeVar("T")
+
+
+async def shield(task: asyncio.Future[T]) -> T:
+    """Like `asyncio.shield`, but leave the task's exception to its other callers if this caller is cancelled.
+
+    Since Python 3.14, `asyncio.shield` logs that exception as an error, even if another caller handles it.
+    """
+    try:
+        if not task.done():
+            await asyncio.wait([task])
+    except asyncio.CancelledError:
+        if task.done() and not task.cancelled():
+            task.exception()  # the task finished while this caller still waited, so its exception is not unclaimed
+        raise
+    return task.result()
