@@ -112,7 +112,11 @@ class HistoryDb:
         #: Time of the history's last line, in seconds since the start of the run.
         self.ended = 0.0
         self.lines = 0
-        self._load(path)
+        try:
+            self._load(path)
+        except BaseException:
+            self.close()
+            raise
 
     def close(self) -> None:
         self._db.close()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -470,5 +471,6 @@ def test_what_grows_for_a_whole_run(tmp_path: Path, column: str, early: int, lat
     for second in range(0, 600, 5):
         measure = early + (late - early) * second // 600
         model.lines.append(Sample(at=begun + second, node="n2", up=True, **{column: measure}))
-    found = cluster_health.check_growth(HistoryDb(write(tmp_path / "history.jsonl", model.lines)))
+    with closing(HistoryDb(write(tmp_path / "history.jsonl", model.lines))) as db:
+        found = cluster_health.check_growth(db)
     assert found.outcome == outcome, found

@@ -15,6 +15,7 @@ import pytest
 from asgiref.sync import async_to_sync
 from django.core.management import call_command
 from django.db import DatabaseError, connection, transaction
+from django.db.backends.signals import connection_created
 from django.test import override_settings
 from django.utils import timezone
 
@@ -408,3 +409,18 @@ def test_a_worker_leaves_messages_that_need_a_codec_to_another_relay(
     assert "need a codec" in line
     standalone.send_waiting()
     assert sent("secrets") == ["before"]
+
+
+def test_a_worker_that_runs_until_empty_closes_its_database_connections(run: Run) -> None:
+    opened = []
+
+    def note_connection(connection: Any, **_: Any) -> None:
+        if not connection.is_in_memory_db():  # Django never closes those
+            opened.append(connection)
+
+    connection_created.connect(note_connection)
+    try:
+        run()
+    finally:
+        connection_created.disconnect(note_connection)
+    assert {each.connection for each in opened} == {None}

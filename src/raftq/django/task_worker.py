@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from typing import Any
 
 from django.apps import apps
@@ -190,8 +190,14 @@ async def _running_relay(
     )
     with Client(**options.access(), patience=CLIENT_TIMEOUTS) as client:
         relay = Relay(outbox, client)
+
+        def send_waiting() -> None:
+            # A Django connection belongs to the thread that opened it, so the relay's thread cannot close this one.
+            with closing(outbox):
+                relay.send_waiting()
+
         if until_empty:
-            await asyncio.to_thread(relay.send_waiting)
+            await asyncio.to_thread(send_waiting)
         relay.start()
         try:
             yield
