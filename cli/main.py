@@ -60,8 +60,33 @@ def enable_ctrl_c() -> None:
 
 def enable_sigterm() -> None:
     """Exit on SIGTERM until the command installs its own handler. PID 1 of a container ignores SIGTERM by default."""
-    if os.getpid() == 1:
-        signal.signal(signal.SIGTERM, lambda number, _frame: os._exit(128 + number))
+    if os.getpid() != 1:
+        return
+    import threading
+
+    signal.signal(signal.SIGTERM, _exit_at_once)
+    # Python runs a handler between bytecodes. A signal that arrives just before a blocking call, such as a read of
+    # stdin, would be handled only after that call. So a thread also learns of signals, through the wakeup descriptor.
+    reader, writer = os.pipe()
+    os.set_blocking(writer, False)
+    signal.set_wakeup_fd(writer)
+    os.register_at_fork(after_in_child=lambda: signal.set_wakeup_fd(-1))  # a child's signals must not stop its parent
+    # The thread inherits this mask, so it never receives a signal that should interrupt the main thread.
+    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    try:
+        threading.Thread(target=_watch_for_sigterm, args=(reader,), name="raftq-sigterm", daemon=True).start()
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
+
+
+def _watch_for_sigterm(reader: int) -> None:
+    while numbers := os.read(reader, 64):
+        if signal.SIGTERM in numbers and signal.getsignal(signal.SIGTERM) is _exit_at_once:
+            _exit_at_once(signal.SIGTERM, None)
+
+
+def _exit_at_once(number: int, _frame: FrameType | None) -> NoReturn:
+    os._exit(128 + number)
 
 
 def interrupt_on_signals() -> None:

@@ -100,17 +100,35 @@ def test_a_node_that_is_told_to_stop_while_it_starts(start: Start, settings: Set
     assert (code, json.loads(lines[-1])["event"]) == (Exit.STOPPED, "stopped")
 
 
-def test_process_1_which_has_no_default_for_sigterm_ends_on_it_from_its_start() -> None:
+@pytest.mark.parametrize(
+    "command",
+    [
+        "print(end='x', flush=True) or input()",
+        # No bytecode runs between the signal and the wait, as when the signal arrives just before a blocking call.
+        "ctypes.CDLL(None).system(b'printf x; read line')",
+    ],
+)
+def test_process_1_which_has_no_default_for_sigterm_ends_on_it_from_its_start(command: str) -> None:
     """The command waits for its standard input, which never ends, and handles no signal."""
     program = (
-        "import os; os.getpid = lambda: 1; from raftq.cli import main; "
-        "main.run = lambda _: print(end='x', flush=True) or input(); main.main()"
+        "import ctypes, os; os.getpid = lambda: 1; from raftq.cli import main; "
+        f"main.run = lambda _: {command}; main.main()"
     )
     with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         assert process.stdout.read(1) == b"x"
         process.terminate()
         assert process.wait(60) == 128 + signal.SIGTERM
+
+
+def test_process_1_leaves_sigterm_to_the_handler_of_its_command() -> None:
+    program = (
+        "import os, signal, time; os.getpid = lambda: 1; from raftq.cli import main; main.enable_sigterm(); "
+        "signal.signal(signal.SIGTERM, lambda *_: print('handled')); signal.raise_signal(signal.SIGTERM); "
+        "time.sleep(0.1)"
+    )
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert (ended.returncode, ended.stdout) == (0, "handled\n")
 
 
 @pytest.mark.long
