@@ -28,6 +28,13 @@ class UnstorableValue(ValueError):
     """A value that cannot be stored as JSON. The message says why."""
 
 
+class UnparsableDepth(UnstorableValue):
+    """A value that is nested more deeply than the parser of some supported Python can read."""
+
+    def __init__(self) -> None:
+        super().__init__("is nested too deeply: flatten it")
+
+
 #: The errors of msgspec for a value that is malformed, or that JSON cannot represent.
 _CONVERSION_ERRORS = (msgspec.MsgspecError, UnicodeError, TypeError, ValueError, RecursionError)
 
@@ -61,6 +68,8 @@ def small_to_json(data: bytes) -> bytes:
 
 
 def _no_json_form(error: Exception) -> UnstorableValue:
+    if isinstance(error, RecursionError):
+        return UnparsableDepth()
     return UnstorableValue(f"has no JSON form ({error}): send it as binary")
 
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 import asyncio
 import binascii
 from base64 import b64decode
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from itertools import accumulate
 from typing import Any
 
 import msgspec
@@ -19,12 +20,14 @@ from raftq.api.http import decode_errors, problems
 from raftq.api.http.request_schemas import MessageRequest
 from raftq.api.http.responses import JSON
 from raftq.api.routes.messages import large_msgpack
-from raftq.api.routes.messages.large_msgpack import UnstorableValue
+from raftq.api.routes.messages.large_msgpack import UnparsableDepth, UnstorableValue
 from raftq.api.state.loop_throttle import Steps, run_at_once, run_in_steps
 from raftq.queues import message_format
 
 #: Maximum depth of nested arrays and objects. JSON parsers, including Python's, fail beyond some depth.
 DEPTH_MAX = 64
+#: A request with a deeper value is malformed. Python 3.11 cannot parse it, while newer versions parse far deeper ones.
+PARSABLE_DEPTH_MAX = 1000
 #: Bytes that are checked before yielding to the event loop. That takes 5 ms at worst.
 STEP_BYTES = 128 * 1024
 
@@ -36,6 +39,8 @@ _BIN = b"\xc4\xc5\xc6"
 _STRING_HEADER_BYTES = {0xD9: 2, 0xDA: 3, 0xDB: 5}
 _NON_STRUCTURAL_BYTES = bytes(set(range(256)) - set(b'[]{}"'))
 _BRACES_TO_BRACKETS = bytes.maketrans(b"{}", b"[]")
+#: Translates the brackets to the signed bytes 1 and -1.
+_DEPTH_CHANGES = bytes.maketrans(b"[]", b"\x01\xff")
 #: Decoder that checks JSON syntax without building values.
 _any_json = msgspec.json.Decoder(msgspec.Raw)
 
@@ -106,7 +111,7 @@ def _conversion_result(raw: msgspec.Raw, steps: Steps[tuple[bytes, int]]) -> tup
 
 
 def convert_body(message: MessageRequest, content_type: str, field: str) -> tuple[bytes, int]:
-    """Return the message body in its stored form, and its kind (JSON or binary). Raises Problem 422."""
+    """Return the message body in its stored form, and its kind (JSON or binary). Raises Problem 400 or 422."""
     size, is_raw = len(message.body), not isinstance(message.body, _ConvertedValue)
     # Empty bytes mean that the body is missing, unless it was already converted: a binary body may be empty.
     if is_raw and not size:
@@ -121,11 +126,11 @@ def convert_body(message: MessageRequest, content_type: str, field: str) -> tupl
                 return text if is_flat else run_at_once(_checked_depth(text)), message_format.JSON
         return _conversion_result(message.body, _body_steps(message, content_type))
     except UnstorableValue as error:
-        raise problems.invalid(f"{field}body", str(error)) from error
+        raise _refusal(f"{field}body", error) from error
 
 
 def convert_value(raw: msgspec.Raw, content_type: str, field: str, bytes_max: int) -> bytes:
-    """Return a result or progress value as JSON text, or b"" for null. Raises Problem 413 or 422."""
+    """Return a result or progress value as JSON text, or b"" for null. Raises Problem 400, 413 or 422."""
     try:
         text, _ = _conversion_result(raw, _to_json_steps(bytes(raw), content_type))
         if len(text) > bytes_max:
@@ -133,7 +138,7 @@ def convert_value(raw: msgspec.Raw, content_type: str, field: str, bytes_max: in
             raise problems.too_large(field, detail)
         return b"" if text == b"null" else run_at_once(_checked_depth(text))
     except UnstorableValue as error:
-        raise problems.invalid(field, str(error)) from error
+        raise _refusal(field, error) from error
 
 
 def json_text(data: bytes) -> Steps[bytes]:
@@ -149,7 +154,13 @@ def json_text(data: bytes) -> Steps[bytes]:
     try:
         return (yield from _checked_depth(text))
     except UnstorableValue as error:
-        raise problems.invalid("body", str(error)) from error
+        raise _refusal("body", error) from error
+
+
+def _refusal(field: str, error: UnstorableValue) -> problems.Problem:
+    if isinstance(error, UnparsableDepth):
+        return decode_errors.decode_problem(RecursionError())
+    return problems.invalid(field, str(error))
 
 
 def _to_json_steps(raw: bytes, content_type: str) -> Steps[tuple[bytes, int]]:
@@ -202,28 +213,18 @@ def _check_json(text: bytes) -> Steps[None]:
 def _checked_depth(text: bytes) -> Steps[bytes]:
     """Return `text`, which must be valid JSON. Raises UnstorableValue if it is nested more than DEPTH_MAX deep."""
     if len(text) > 2 * DEPTH_MAX and text[:1] != b'"' and (yield from _is_deep(text)):
+        if (yield from _is_unparsably_deep(text)):
+            raise UnparsableDepth
         raise UnstorableValue(f"is nested more than {DEPTH_MAX} deep: flatten it, or send it as text")
     return text
 
 
 def _is_deep(text: bytes) -> Steps[bool]:
-    offset = depth = 0
-    open_quote = b""
-    while offset < len(text):
-        if offset:
+    depth = 0
+    for number, brackets in enumerate(_brackets_by_step(text)):
+        if number:
             yield
-        chunk = text[offset : offset + STEP_BYTES]
-        offset += STEP_BYTES
-        if chunk.find(b"\\") >= 0:
-            chunk = chunk.replace(b"\\\\", b"").replace(b'\\"', b"")
-            offset += chunk.endswith(b"\\")  # skip the escaped character
-        structure = open_quote + chunk.translate(_BRACES_TO_BRACKETS, _NON_STRUCTURAL_BYTES)
-        if len(text) <= STEP_BYTES and structure.count(b"[") <= DEPTH_MAX:
-            return False
-        # Every second piece is within a string. Most strings are empty by now, and are cheaper to remove first.
-        pieces = structure.replace(b'""', b"").split(b'"')
-        brackets, open_quote, before = b"".join(pieces[::2]), b"" if len(pieces) % 2 else b'"', depth
-        depth += 2 * brackets.count(b"[") - len(brackets)
+        before, depth = depth, depth + 2 * brackets.count(b"[") - len(brackets)
         # Remove the innermost bracket pairs DEPTH_MAX times. If brackets remain, the nesting is too deep.
         rest = b"[" * before + brackets + b"]" * depth
         for _ in range(DEPTH_MAX):
@@ -233,3 +234,36 @@ def _is_deep(text: bytes) -> Steps[bool]:
         if rest:
             return True
     return False
+
+
+def _is_unparsably_deep(text: bytes) -> Steps[bool]:
+    """Counts the brackets one by one, because the method of `_is_deep` takes a pass for each level."""
+    depth = 0
+    for brackets in _brackets_by_step(text):
+        yield
+        changes = memoryview(brackets.translate(_DEPTH_CHANGES)).cast("b")
+        if max(accumulate(changes, initial=depth)) > PARSABLE_DEPTH_MAX:
+            return True
+        depth += 2 * brackets.count(b"[") - len(brackets)
+    return False
+
+
+def _brackets_by_step(text: bytes) -> Iterator[bytes]:
+    """For each STEP_BYTES of `text`, yield the brackets and braces outside of strings, all as brackets.
+
+    Yield nothing for a short text with too few brackets to be nested more than DEPTH_MAX deep.
+    """
+    offset, open_quote = 0, b""
+    while offset < len(text):
+        chunk = text[offset : offset + STEP_BYTES]
+        offset += STEP_BYTES
+        if chunk.find(b"\\") >= 0:
+            chunk = chunk.replace(b"\\\\", b"").replace(b'\\"', b"")
+            offset += chunk.endswith(b"\\")  # skip the escaped character
+        structure = open_quote + chunk.translate(_BRACES_TO_BRACKETS, _NON_STRUCTURAL_BYTES)
+        if len(text) <= STEP_BYTES and structure.count(b"[") <= DEPTH_MAX:
+            return
+        # Every second piece is within a string. Most strings are empty by now, and are cheaper to remove first.
+        pieces = structure.replace(b'""', b"").split(b'"')
+        open_quote = b"" if len(pieces) % 2 else b'"'
+        yield b"".join(pieces[::2])

@@ -151,6 +151,8 @@ async def test_a_retry_with_the_request_id_gets_the_first_answer(client: Client)
         (b'{"body":"\\ud800"}', 400, None),
         (b'{"body":NaN}', 400, None),
         (b'{"body":' + b"[" * 100_000 + b"]" * 100_000 + b"}", 400, None),
+        (b'{"body":' + b"[" * 1001 + b"]" * 1001 + b"}", 400, None),
+        (b'{"body":' + b"[" * 500 + b"]" * 500 + b"}", 422, "body"),
         (b"[1]", 422, "request"),
         (b'{"body":' + b"[" * 65 + b"]" * 65 + b"}", 422, "body"),
         (b'{"messages":[{"body":1},{"body":' + b'{"a":' * 65 + b"1" + b"}" * 65 + b"}]}", 422, "messages[1].body"),
