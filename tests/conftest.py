@@ -8,7 +8,7 @@ from collections.abc import Generator
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, find, settings, strategies
 from hypothesis.internal.conjecture import providers
 
 from tests import machine_version
@@ -41,10 +41,20 @@ _ON_CLUSTERS = ("bench", "chaos", "cli", "cluster", "hostile", "power")
 _SHARING = ("api/test_event_loop_blocking.py", "pairs/test_copies.py")
 
 
+def _start_hypothesis() -> None:
+    """Run a first example while nothing is frozen.
+
+    Hypothesis then registers its random generator, and warns unless `gc.get_referrers` finds the generator's owner.
+    That function does not search frozen objects.
+    """
+    find(strategies.none(), lambda _: True, settings=settings(database=None))
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Exclude modules and tests from garbage collection, which would traverse their many objects again and again."""
     gc.disable()
+    _start_hypothesis()
     try:
         return (yield)
     finally:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
@@ -24,6 +25,9 @@ from raftq.cli.common.option_types import (
     resolve_period_end,
 )
 from raftq.cli.common.times import parse_time
+
+#: Python's own explanation of February 30.
+NO_SUCH_DAY = "day 30 must be in range 1..28" if sys.version_info >= (3, 14) else "day is out of range for month"
 
 
 @pytest.mark.parametrize(
@@ -62,7 +66,7 @@ def test_units_are_optional(kind: click.ParamType, given: str, value: Any) -> No
             "18:00",
             "'18:00' is ambiguous: write 18h00m or 18m00s; or a time, as tomorrow, 'tomorrow 9:00'",
         ),
-        (DurationOrTime(0), "2026-02-30", "'2026-02-30' is not a time: day is out of range for month"),
+        (DurationOrTime(0), "2026-02-30", f"'2026-02-30' is not a time: {NO_SUCH_DAY}"),
         (DurationOrTime(0), "2020-02-29 12:00", "'2020-02-29 12:00' has passed: it is 20"),
         (Duration(0), "tomorrow", "'tomorrow' is not a duration"),
     ],

@@ -20,6 +20,8 @@ for owner, names in {
     for name in names:
         if hasattr(owner, name):
             delattr(owner, name)
+if hasattr(os, "process_cpu_count"):  # as the module `os` defines it where there is no `sched_getaffinity`
+    os.process_cpu_count = os.cpu_count
 """
 
 PROGRAM = """
