@@ -9,10 +9,13 @@ import asyncio
 import concurrent.futures
 import operator
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Iterator, MappingView, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterator, MappingView, Sequence
 from types import CoroutineType
 from typing import Any
 
+import msgspec
+
+from raftq.client.encoding.body_encoding import encode_hook
 from raftq.client.errors import Rejected
 from raftq.client.log import Log
 from raftq.client.worker.bulk.result import BulkResult
@@ -26,6 +29,7 @@ _RULE = "return None, or a BulkResult that names each failed message"
 #: The old indexes of some items, and their new indexes in an unknown order.
 _Move = tuple[list[int], list[int]]
 
+_encode = msgspec.msgpack.Encoder(enc_hook=encode_hook, order="deterministic").encode
 _log = Log("raftq.worker")
 
 
@@ -39,6 +43,7 @@ class BulkCall:
     ) -> None:
         self._name, self._function, self._wants_result = name, function, wants_result
         self.arguments, self._originals = arguments, [list(items) for items in arguments]
+        self._contents = list(map(_content_of, arguments[0])) if arguments else []
 
     def run(self) -> Any:
         """Call the function in the current thread."""
@@ -69,18 +74,25 @@ class BulkCall:
         return has_type(value, list, tuple) and len(value) == len(self._wants_result)
 
     def _match_named(self, result: BulkResult[Any]) -> list[Outcome]:
-        """A handler that has removed duplicates, or has copied a body, names a message by an equal body."""
-        bodies, indexes = self._originals[0], defaultdict[int, list[int]](list)
+        """A handler that has removed duplicates, or has copied a body, names a message by an equal body.
+
+        Bodies are compared as the handler got them. It may have changed them since, so that they look alike.
+        """
+        bodies, indexes, by_content = self._originals[0], defaultdict[int, list[int]](list), defaultdict(list)
         for items in self._originals:
             for index, item in enumerate(items):
                 indexes[id(item)].append(index)
+        for index, content in enumerate(self._contents):
+            by_content[content].append(index)
         named = [*result._results, *result._failures]
-        named_ids = {id(item) for item, _ in named}
-        unnamed = sorted(set(range(len(bodies))).difference(*(indexes.get(key, ()) for key in named_ids)))
+        named_indexes = {index for item, _ in named for index in indexes.get(id(item), ())}
         outcomes = [Outcome()] * len(bodies)
         for item, entry in named:
-            same = indexes.get(id(item), [])
-            equal = [index for index in (unnamed if same else range(len(bodies))) if bodies[index] == item]
+            same, equal = indexes.get(id(item), []), []
+            if not same:
+                equal = by_content.get(_content_of(item)) or [at for at, body in enumerate(bodies) if body == item]
+            elif bodies[same[0]] is item:  # a `Delivery` names only its own message
+                equal = [index for index in by_content[self._contents[same[0]]] if index not in named_indexes]
             if not same and not equal:
                 reason = (
                     f"{self._name} named a {type(item).__name__} in its BulkResult that is not in its list, so the "
@@ -198,6 +210,16 @@ def wait_for_futures(value: Any) -> None:
     if has_type(value, list, tuple):
         futures = [entry for entry in value if has_type(entry, concurrent.futures.Future)]
         concurrent.futures.wait([future for future in futures if not future.done()])
+
+
+def _content_of(body: Any) -> Hashable:
+    """Return a value that is equal for bodies of the same type and content, and that later changes do not affect."""
+    if type(body) in (str, bytes, int):
+        return type(body), body
+    try:
+        return type(body), _encode(body)
+    except Exception:  # the program's own type
+        return id(body), None
 
 
 def _is_awaitable(entry: Any) -> bool:

@@ -315,3 +315,28 @@ async def test_the_rest_of_a_split_list_waits_for_the_end_of_a_pause(client):
     await enqueued(client, *range(4))
     await drain(worker)
     assert calls == [([0, 1, 2, 3], 0), ([0, 1], 0), ([0, 1, 2, 3], 5)]
+
+
+@pytest.mark.parametrize(
+    ("bodies", "dead"),
+    [
+        ([{"user": user} for user in range(4)], [{"user": 1}]),
+        ([{"user": 1}, {"user": 2}, {"user": 1}], [{"user": 1}, {"user": 1}]),
+        ([{"user": 1}, {"user": True}, {"user": 1.0}], [{"user": 1}]),
+    ],
+    ids=["made equal", "duplicate", "other types"],
+)
+@with_memory_node
+async def test_a_named_body_stands_only_for_bodies_that_were_equal_before_the_call(client, bodies, dead):
+    worker = Worker(client, retries=0, dead_letter_queue="dead")
+
+    @worker.bulk_handler(QUEUE, size=10)
+    async def store_users(rows: list[dict]):
+        result = BulkResult()
+        users = [row.pop("user") for row in rows]
+        result.fail(rows[users.index(1)], ValueError("bad row"))
+        return result
+
+    await enqueued(client, *bodies)
+    await drain(worker)
+    assert repr([message.body for message in (await client.peek("dead")).messages]) == repr(dead)
