@@ -29,7 +29,7 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import RaftqError, Refused
 from raftq.client.log import Log
 from raftq.client.pauses import requested_pause_seconds
-from raftq.client.worker.decision import release_seconds
+from raftq.client.worker.decision import RELEASE_SECONDS_MAX, release_seconds
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.failure_log import one_line
 
@@ -40,6 +40,8 @@ SUCCESSES_TO_END_PROTECTION = 5
 #: A message that has failed in another worker is assumed to have waited at least this long for its first retry, and
 #: twice as long for each further retry.
 ASSUMED_BACKOFF_SECONDS = 0.5
+#: A message is spared for this many releases, plus twice as many as fit into the breaker's time at the longest delay.
+SPARED_RELEASES_MIN = 50
 #: Maximum number of released messages that a breaker remembers, and of failed messages.
 RELEASED_MAX = 10_000
 #: While jobs fail and the breaker is still closed, a retry gives way to new messages for this long, at most this often.
@@ -252,6 +254,9 @@ class CircuitBreaker:
     def _is_spared(self, delivery: Delivery) -> bool:
         """Return whether this is a retry, and no job has succeeded since its message or another one first failed."""
         is_retry = delivery.failures > 0 and delivery.id in self._first_failures
+        # A new worker begins a new time. The count of releases is stored in the cluster, so it ends the sparing anyway.
+        if delivery.deliveries - delivery.failures > SPARED_RELEASES_MIN + 2 * self._seconds / RELEASE_SECONDS_MAX:
+            return False
         return is_retry and self._state == "closed" and 0 <= self._suspected_seconds(delivery) < self._seconds
 
     def _suspected_seconds(self, delivery: Delivery) -> float:

@@ -71,3 +71,12 @@ async def test_a_success_between_two_outages_does_not_make_the_messages_of_the_f
     await client.enqueue(QUEUE, [NewMessage(body=number, group=str(number % 3)) for number in range(9)])
     await drain(worker_with(client, lambda number: number != 2 and now() < 20))
     assert await dead_bodies(client) == []
+
+
+@with_memory_node
+async def test_a_lone_bad_message_dies_although_no_worker_lives_as_long_as_the_time_of_the_breaker(client):
+    await enqueued(client, 0)
+    for _ in range(20):
+        async with at_work(worker_with(client, lambda _: True, seconds=100)):
+            await asyncio.sleep(50)
+    assert await dead_bodies(client) == [0]
