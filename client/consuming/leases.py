@@ -153,6 +153,8 @@ class Leases:
                 if delivery.until <= self._resumed_at and not delivery.settling:
                     why = f"its lease has expired while this machine was suspended for {seconds:.0f} s"
                     self._lose(delivery, why + LOST_LEASE_SUFFIX)
+                    # The nodes may have slept too. Then the lease is still valid, and its expiry would be a failure.
+                    self._release_at(self._resumed_at + delivery.lease_seconds / CHECKS_PER_LEASE, delivery)
         return self._suspended_seconds
 
     def hold(self, deliveries: Sequence[LeaseHolder]) -> None:
@@ -417,13 +419,16 @@ class Leases:
                 self._lose(delivery, f"{lease} could not be extended in time{self.cause()}{LOST_LEASE_SUFFIX}")
                 if not self._blocked_seconds:
                     # The job has until the earliest expiry of its lease to stop.
-                    release = Action(delivery.queue, "release"), delivery.own_receipt
-                    self._unanswered.add(delivery.own_receipt)
-                    asyncio.get_running_loop().call_at(delivery.until, self.settle_after_outage, *release)
+                    self._release_at(delivery.until, delivery)
             elif left < EXTEND_AT:
                 due.append(delivery)
         if due and (self._extending is None or self._extending.done()):
             self._extending = asyncio.create_task(self._extend(due))
+
+    def _release_at(self, when: float, delivery: LeaseHolder) -> None:
+        self._unanswered.add(delivery.own_receipt)
+        release = Action(delivery.queue, "release"), delivery.own_receipt
+        asyncio.get_running_loop().call_at(when, self.settle_after_outage, *release)
 
     def _sync_with_guard(self) -> None:
         """Synchronize with the helper process that extends leases while this process is blocked.

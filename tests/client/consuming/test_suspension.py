@@ -67,7 +67,8 @@ async def test_a_list_that_waited_through_a_suspension_is_not_called(client, sus
     await enqueued(client, 1, 2)
     asyncio.get_running_loop().call_later(0.2, suspend, 3600)
     await drain(worker)
-    assert calls[0] > 30  # this node's clock has stood still, so the leases expire later
+    assert calls[0] > 2  # only after the messages were released, and leased again
+    assert (await client.stats(QUEUE))["totals"]["expired"] == 0  # this node has slept too
 
 
 @with_memory_node
