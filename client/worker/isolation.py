@@ -25,8 +25,10 @@ from raftq.client.worker.metrics import DeliveryCounts
 WAIT_SECONDS = 60.0
 #: After such a round, suspects are released for this long. The delay doubles with each round.
 DELAY_SECONDS = 20.0
-#: After this many rounds in a row, the wait has no limit. A worker that always has a long job would never be alone.
+#: After this many rounds in a row, the worker lets its jobs finish. With long jobs, it might never be alone.
 ROUNDS_MAX = 3
+#: A job may be waiting for the suspect itself. After this long, the suspect runs beside it, and not as a lone attempt.
+LAST_ROUND_SECONDS = 4 * 3600.0
 #: The rounds are forgotten if no suspect comes for this long after the delay. Another worker has taken it.
 FORGET_SECONDS = 600.0
 #: How long a suspect waits for calls that the worker has cancelled or abandoned. They may never return.
@@ -57,6 +59,8 @@ class _Turn:
         self.client = client
         #: The message of the lone attempt, once the attempt has begun.
         self.delivery: Delivery | None = None
+        #: False if the worker has stopped waiting for its other jobs.
+        self.is_alone = True
         #: When the job ended, or the worker stopped waiting for it.
         self.ended_at = math.inf
 
@@ -151,7 +155,7 @@ class Isolation:
         return sum(self._counts.in_hand.values()) > 1
 
     async def _wait_for_other_jobs(self, suspect: Delivery, closing_consumers: list[asyncio.Task[None]]) -> bool:
-        """Wait for one round. Return whether the other jobs have finished, and the worker is not stopping."""
+        """Wait for one round. Return whether the suspect may run now."""
         await asyncio.gather(*map(asyncio.shield, closing_consumers))
         if self._loop.time() > self._next_round_at + FORGET_SECONDS:
             self._rounds = 0
@@ -159,20 +163,23 @@ class Isolation:
         if is_last_round and self._has_other_messages():
             _log.warning(
                 "%s must run alone, but other jobs were still running after %d waits of %g s: this worker leases "
-                "nothing until they have finished. If one of them may hang, give its handler timeout_seconds",
+                "nothing until they have finished, for at most %g hours. If one of them may hang or wait for this "
+                "message, give its handler timeout_seconds",
                 label(suspect),
                 self._rounds,
                 WAIT_SECONDS,
+                LAST_ROUND_SECONDS / 3600,
             )
-        await self._wait_while(self._has_other_messages, math.inf if is_last_round else WAIT_SECONDS)
+        await self._wait_while(self._has_other_messages, LAST_ROUND_SECONDS if is_last_round else WAIT_SECONDS)
         if self._stopping.is_set():
             return False
-        if self._has_other_messages():
+        if self._has_other_messages() and not is_last_round:
             self._next_round_at = self._loop.time() + DELAY_SECONDS * 2**self._rounds
             self._rounds += 1
             _log.info("%s cannot run alone yet, because other jobs are still running", label(suspect))
             return False
-        self._rounds = 0
+        assert self._turn is not None
+        self._rounds, self._turn.is_alone = 0, not self._has_other_messages()
         await self._wait_while(self._has_running_calls, ABANDONED_WAIT_SECONDS)
         return not self._stopping.is_set()
 
@@ -197,8 +204,9 @@ class Isolation:
         assert turn is not None
         turn.delivery = delivery
         client, (retries, _) = context.client, await handler.options(delivery, context)
-        # Beside an abandoned call, a crash proves nothing. The next worker has no such call, and records its attempt.
-        verdict = "run" if self._has_running_calls() else await record_lone_attempt(delivery, client, retries.maximum)
+        # Beside another call, a crash proves nothing. The next worker has no such call, and records its attempt.
+        is_alone = turn.is_alone and not self._has_running_calls()
+        verdict = await record_lone_attempt(delivery, client, retries.maximum) if is_alone else "run"
         if verdict == "give up":
             return await _give_up(job)
         if verdict == "release" or delivery._expires_at <= self._loop.time():

@@ -148,3 +148,26 @@ async def test_an_attempt_beside_an_abandoned_thread_is_not_recorded_as_alone(no
     finally:
         free.set()
     assert fields_sent["expiry_reason"] == (not is_abandoned)
+
+
+@pytest.mark.parametrize("max_failures", [2, 20], ids=["released for the wait", "held"])
+@with_memory_node
+async def test_a_job_that_waits_for_the_suspect_does_not_stop_the_worker_forever(client, monkeypatch, max_failures):
+    monkeypatch.setattr(isolation, "LAST_ROUND_SECONDS", 100)
+    monkeypatch.setattr(isolation, "record_lone_attempt", None)  # it did not run alone
+    worker, has_child_run = Worker(client, retries=0), asyncio.Event()
+
+    @worker.handler("parents")
+    async def parent() -> None:
+        await client.resume(QUEUE)
+        await has_child_run.wait()
+
+    @worker.handler(QUEUE)
+    async def child() -> None:
+        has_child_run.set()
+
+    await add_suspect(client, max_failures)
+    await client.pause(QUEUE)
+    await client.queue("parents").enqueue(1)
+    async with at_work(worker), asyncio.timeout(1000):
+        await has_child_run.wait()
