@@ -52,7 +52,17 @@ def test_raftq_does_not_import_the_client_nor_the_client_a_server(monkeypatch: p
     client = modules_after("from raftq import *")
     assert "raftq.client.client" in client
     ours = {module.split(".")[1] for module in client if module.startswith("raftq.")}
-    assert ours == {"client", "cpu_cores", "encoding", "requests", "text_files", "tls_trust", "units", "urls"}
+    assert ours == {
+        "client",
+        "cpu_cores",
+        "encoding",
+        "requests",
+        "shielding",
+        "text_files",
+        "tls_trust",
+        "units",
+        "urls",
+    }
     assert not client & {"click", "lmdb", "pysyncobj", "uvloop", "aiohttp.web"}
 
 
