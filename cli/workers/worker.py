@@ -10,11 +10,10 @@ import logging
 import os
 import signal
 import sys
-import threading
 import time
 import traceback
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 import click
 from click.core import ParameterSource
@@ -23,25 +22,21 @@ from raftq.cli.common.connection import namespace_option, resolve_credentials, r
 from raftq.cli.common.name_arguments import queue_option
 from raftq.cli.common.option_types import Duration, Number, Size
 from raftq.cli.workers.outbox_option import attach_relay, outbox_option
+from raftq.cli.workers.process_exit import exit_if_threads_hang, exit_now, wind_down
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Refused
 from raftq.client.log import Log
-from raftq.client.worker import executor_threads
 from raftq.client.worker.log_fields import NAMES as FIELD_NAMES
 from raftq.client.worker.log_fields import LogFields
 from raftq.client.worker.processes.messages import NotStarted
 from raftq.client.worker.processes.worker_import import WorkerLocation
 from raftq.client.worker.signals import exit_cleanly
-from raftq.client.worker.thread_pool import NAME as THREAD_NAME
 from raftq.client.worker.thread_pool import cancel_other_tasks
 from raftq.client.worker.worker import Worker
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.systemd_journal import with_priorities
 from raftq.terminals import escape_lines, flush_each_line
 from raftq.urls import DEFAULT_URL
-
-#: How long to wait for handler threads after the worker has stopped.
-THREAD_JOIN_SECONDS = 0.5
 
 
 @click.command()
@@ -141,11 +136,11 @@ def worker(
     try:
         run_worker(loaded, until_empty, queues)
     except Exception as error:
-        if not executor_threads.wait_for_abandoned(THREAD_JOIN_SECONDS):  # Python would wait for them at its exit
+        if not wind_down(loaded.counts.leftovers):
             Log("raftq.worker").error("the worker has failed: %s", error, exc_info=not isinstance(error, Fatal))
             exit_now(error.code if isinstance(error, Fatal) else Exit.UNEXPECTED)
         raise
-    exit_if_threads_hang()
+    exit_if_threads_hang(Exit.STOPPED)
 
 
 def run_worker(loaded: Worker, until_empty: bool, queues: tuple[str, ...]) -> None:
@@ -154,7 +149,8 @@ def run_worker(loaded: Worker, until_empty: bool, queues: tuple[str, ...]) -> No
         runner = asyncio.Runner()
         runner.run(loaded.run(until_empty=until_empty, queues=queues))
         runner.run(cancel_other_tasks())
-        if not executor_threads.wait_for_abandoned(THREAD_JOIN_SECONDS):  # `close` would wait until they finish
+        runner.run(runner.get_loop().shutdown_asyncgens())  # while they can still use executors
+        if not wind_down(loaded.counts.leftovers):  # before `close`, which waits for the default executor
             exit_now(Exit.STOPPED)
         runner.close()
     except Refused as error:
@@ -230,23 +226,6 @@ def _is_framework_file(file: str) -> bool:
     """Return whether the file belongs to a frozen module, importlib or raftq, and not to the application."""
     client = Path(inspect.getfile(AsyncClient)).resolve().parent
     return file.startswith("<frozen ") or "importlib" in file or client in Path(file).resolve().parents
-
-
-def exit_if_threads_hang() -> None:
-    """Exit at once if handlers are still running in threads, because Python's normal shutdown can fail in that case."""
-    deadline = time.monotonic() + THREAD_JOIN_SECONDS
-    threads = [thread for thread in threading.enumerate() if thread.name == THREAD_NAME]
-    for thread in threads:
-        thread.join(max(deadline - time.monotonic(), 0))
-    if any(thread.is_alive() for thread in threads):
-        exit_now(Exit.STOPPED)
-
-
-def exit_now(code: int) -> NoReturn:
-    """Flush the logs and exit at once, without Python's normal shutdown."""
-    logging.shutdown()
-    sys.stdout.flush()
-    os._exit(code)
 
 
 def setup_logging(log_format: str) -> None:

@@ -1,44 +1,70 @@
-"""Finds the threads that cancelled jobs have left running in an executor, as with `asyncio.to_thread`.
+"""Finds the calls that cancelled jobs have left running in a `ThreadPoolExecutor`, as with `asyncio.to_thread`.
 
-Cancelling a job does not stop such a thread, and Python waits for it at exit. Meanwhile the job's message is ready
-again, so the job would run at the same time as its next attempt.
+Cancelling a job does not stop such a call, and Python waits for it at exit. Executors do not list their calls, and a
+job may use any executor, so this module reads the stacks of the threads.
 """
 
 from __future__ import annotations
 
+import asyncio
+import gc
 import sys
 import threading
-import time
 import traceback
-
-_POLL_SECONDS = 0.02
-
-#: The ids of the executor threads that were busy when a worker ended which had cancelled jobs.
-_abandoned: set[int] = set()
+from concurrent.futures import Future
+from typing import Any
 
 
-def abandon_busy() -> int:
-    """Remember the threads that are running a call for a `ThreadPoolExecutor`, and return their number."""
-    busy = _busy()
-    _abandoned.update(busy)
-    return len(busy)
+class Leftovers:
+    """What the cancelled jobs of one run of a worker may have left running."""
+
+    def __init__(self) -> None:
+        #: Set before the shutdown cancels the jobs that still run.
+        self.is_grace_over = False
+        #: Whether the shutdown has cancelled a job. Its message is ready again, so its work must not go on, and any
+        #: thread or child process may be doing that work.
+        self.has_interrupted_jobs = False
+        #: The thread of each call that a job was awaiting when it was cancelled earlier, as by its timeout.
+        self._calls: dict[Future[Any], int] = {}
+
+    def on_cancellation(self) -> None:
+        if self.is_grace_over:
+            self.has_interrupted_jobs = True
+            return
+        calls = self._calls | {call: thread for call, thread in running_calls().items() if _has_cancelled_waiter(call)}
+        self._calls = {call: thread for call, thread in calls.items() if not call.done()}
+
+    @property
+    def threads(self) -> set[int]:
+        """The ids of the threads that still run a call of a job that was cancelled before the shutdown."""
+        return {thread for call, thread in self._calls.items() if not call.done()}
 
 
-def wait_for_abandoned(seconds: float) -> bool:
-    """Wait until the abandoned threads have finished their calls. Return False if that takes longer than `seconds`."""
-    until = time.monotonic() + seconds
-    while _abandoned & _busy():
-        if time.monotonic() >= until:
-            return False
-        time.sleep(_POLL_SECONDS)
-    return True
+def running_calls() -> dict[Future[Any], int]:
+    """Return the future and the thread id of each call that an executor is running."""
+    was_enabled = gc.isenabled()
+    gc.disable()  # in Python 3.11, a garbage collection inside `_current_frames` can deadlock
+    try:
+        return {
+            item.future: thread
+            for thread, innermost in sys._current_frames().items()
+            if thread != threading.get_ident()  # the worker itself may run in an executor
+            for frame, _ in traceback.walk_stack(innermost)
+            if frame.f_code.co_name == "run" and frame.f_globals.get("__name__") == "concurrent.futures.thread"
+            if hasattr(item := frame.f_locals.get("self"), "future") and item is not None
+        }
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
-def _busy() -> set[int]:
-    # Executors do not list their calls, and a job may use any executor. So look for `_WorkItem.run` in the stacks.
-    return {
-        thread
-        for thread, innermost in sys._current_frames().items()
-        for frame, _ in traceback.walk_stack(innermost)
-        if frame.f_code.co_name == "run" and frame.f_globals.get("__name__") == "concurrent.futures.thread"
-    } - {threading.get_ident()}  # the worker itself may run in an executor
+def _has_cancelled_waiter(call: Future[Any]) -> bool:
+    """Tell a cancelled job's call from the program's other work: asyncio links its own future to the executor's with a
+    callback, and cancels its own future together with the task that awaits it.
+    """
+    return any(
+        isinstance(waiter := cell.cell_contents, asyncio.Future) and waiter.cancelled()
+        for callback in tuple(getattr(call, "_done_callbacks", ()))
+        if getattr(callback, "__module__", None) == "asyncio.futures"
+        for cell in getattr(callback, "__closure__", None) or ()
+    )

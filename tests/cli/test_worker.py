@@ -117,6 +117,85 @@ async def test_it_exits_with_its_error_although_a_job_runs_in_an_executor(
     assert (code, "the worker has failed: division by zero" in log) == (Exit.UNEXPECTED, True)
 
 
+UPLOADS = """
+import asyncio, atexit, threading, time
+from concurrent.futures import ThreadPoolExecutor
+from raftq import Worker
+
+worker, stopped = Worker(retries=0, dead_letter_queue="dead"), threading.Event()
+executor = ThreadPoolExecutor(1)
+atexit.register(print, "atexit")
+worker.on_stop(stopped.set)
+
+def upload(number):
+    stopped.wait()
+    time.sleep(0.4)  # together longer than the wait for cancelled jobs
+    print("uploaded", number)
+
+@worker.handler("jobs", timeout_seconds=0.05)
+async def work(_body: int) -> None:
+    begun = threading.Event()
+    call = asyncio.get_running_loop().run_in_executor({executor}, lambda: (begun.set(), {leftover}))
+    begun.wait()
+    for number in range(3):
+        executor.submit(upload, number)
+    await call
+"""
+
+
+@pytest.mark.parametrize(
+    ("executor", "leftover"),
+    [("None", "stopped.wait()"), ("None", "time.sleep(1000)"), ("executor", "stopped.wait(), time.sleep(1)")],
+    ids=["has finished", "hangs", "is ahead of the work"],
+)
+async def test_executor_work_finishes_although_an_earlier_job_has_left_a_call(
+    raftq: Raftq, node: Node, executor: str, leftover: str
+) -> None:
+    (raftq.folder / "tasks.py").write_text(UPLOADS.format(executor=executor, leftover=leftover))
+    async with client_of(node) as client:
+        await enqueue(client, "jobs", 1)
+        done = await raftq.process("worker", "tasks:worker", "--until-empty")
+    assert (done.code, done.out) == (0, "uploaded 0\nuploaded 1\nuploaded 2\natexit\n")
+
+
+@pytest.mark.parametrize(
+    "work",
+    [
+        "await asyncio.wrap_future(ProcessPoolExecutor(1, get_context('fork')).submit(hang, 0))",
+        "threading.Thread(target=hang, args=(0,)).start()",
+    ],
+    ids=["process pool", "thread"],
+)
+async def test_the_processes_and_threads_of_a_cancelled_job_end_with_the_worker(
+    raftq: Raftq, node: Node, work: str
+) -> None:
+    (raftq.folder / "tasks.py").write_text(f"""
+import asyncio, threading, time
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
+from raftq import Worker
+
+worker = Worker()
+
+def hang(body):
+    print("begun", body, flush=True)
+    time.sleep(100)
+    print("finished", flush=True)
+
+@worker.handler("jobs")
+async def convert(_body: int) -> None:
+    {work}
+    await asyncio.Event().wait()
+""")
+    async with client_of(node) as client:
+        await enqueue(client, "jobs", 1)
+        process = await raftq.start("worker", "tasks:worker", "--grace=0")
+        await begun(process)
+        process.send_signal(signal.SIGTERM)
+        out, _ = await process.communicate()  # a child process would hold the pipe open
+    assert (process.returncode, out) == (0, b"")
+
+
 async def test_it_ends_although_tasks_of_a_handler_ignore_their_cancellation(
     raftq: Raftq, program: Path, node: Node
 ) -> None:

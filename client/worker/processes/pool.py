@@ -11,8 +11,8 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import Counter
-from collections.abc import Callable, Coroutine, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any, NamedTuple
@@ -42,7 +42,7 @@ class PoolSettings(NamedTuple):
     #: A process is replaced after this many jobs, or if it has more memory than this after a job. None: no limit.
     max_jobs: int | None
     max_memory_bytes: int | None
-    #: How long a process that is replaced may run its shutdown hooks.
+    #: How long a process may run its shutdown hooks.
     grace_seconds: float
 
 
@@ -72,6 +72,8 @@ class ProcessPool:
         #: Each process that is free or runs a job -> the number of jobs that it has run.
         self._ready: dict[ChildProcess, int] = {}
         self._free: list[ChildProcess] = []
+        #: The `id` of each delivery inside `reserve` -> the processes that have run its calls, and are now idle.
+        self._reserved: dict[int, list[ChildProcess]] = {}
         self._watcher: asyncio.Task[None] | None = None
         #: The tasks that start, close and replace processes.
         self._tasks: set[asyncio.Task[None]] = set()
@@ -116,13 +118,27 @@ class ProcessPool:
 
         Raises the handler's exception, JobCrashed or JobNotStarted. Cancelling this call kills the process.
         """
-        if not self._free:  # a process has died since the caller got its slot
+        idle = self._reserved.get(id(delivery)) or self._free
+        if not idle:  # a process has died since the caller got its slot
             raise JobNotStarted
-        process = self._free.pop()
+        process = idle.pop()
         try:
             return await process.run(self._keys[handler], delivery, work)
         finally:
-            self._after_job(process)
+            if process.is_usable and id(delivery) in self._reserved:
+                self._reserved[id(delivery)].append(process)
+            else:
+                self._after_job(process)
+
+    @contextmanager
+    def reserve(self, delivery: HandlerDelivery) -> Iterator[None]:
+        """Treat all calls for this delivery as one job, so that no limit replaces its process between two of them."""
+        self._reserved[id(delivery)] = []
+        try:
+            yield
+        finally:
+            for process in self._reserved.pop(id(delivery)):
+                self._after_job(process)
 
     async def wait_for_free(self) -> None:
         """Wait until a process is free, a start has failed or timed out, or the worker stops.
@@ -136,7 +152,7 @@ class ProcessPool:
     async def stop_processes(self) -> None:
         """Wait until the idle processes have run their shutdown hooks, and kill the others.
 
-        As for the worker's own hooks, there is no timeout. Cancelling this call kills all processes.
+        Cancelling this call kills all processes.
         """
         self._stop()
         if self._watcher is not None:
@@ -145,7 +161,7 @@ class ProcessPool:
             process.kill()
         for process in list(self._ready):
             self._remove(process)
-            self._run_task(process.close())
+            self._run_task(self._close(process))
         try:
             await self._wait_for_tasks()
         except asyncio.CancelledError:
@@ -212,11 +228,21 @@ class ProcessPool:
         self.replacements[reason] += 1
         self._run_task(self._close_and_restart(process))
 
+    async def _close(self, process: ChildProcess) -> None:
+        seconds = self._settings.grace_seconds + CLOSE_SECONDS
+        try:
+            async with asyncio.timeout(seconds):
+                await process.close()
+        except TimeoutError:
+            _log.warning(
+                "a handler process has not closed within %g s, and was killed: if its on_stop hooks and lifespans need "
+                "longer, raise grace_seconds or --grace",
+                seconds,
+            )
+
     async def _close_and_restart(self, process: ChildProcess) -> None:
         # The old process exits first, since the machine or its GPU may have no memory for both.
-        with suppress(TimeoutError):
-            async with asyncio.timeout(self._settings.grace_seconds + CLOSE_SECONDS):
-                await process.close()
+        await self._close(process)
         pause_seconds, start_seconds = PAUSE_SECONDS, START_SECONDS + START_FACTOR * self._slowest_start_seconds
         while not self._stopping.is_set() and not self._stopped.is_set():
             timeout = asyncio.timeout(start_seconds)
@@ -244,7 +270,7 @@ class ProcessPool:
         try:
             await process.start()
             if self._stopped.is_set():  # nothing will use the process
-                self._run_task(process.close())
+                self._run_task(self._close(process))
                 return
         except BaseException:
             process.kill()

@@ -9,7 +9,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.worker import executor_threads
 from raftq.client.worker.thread_pool import call_in_own_thread
 from raftq.client.worker.worker import Worker
 from tests.client.consuming.test_consumer import until
@@ -41,9 +40,8 @@ async def test_a_worker_needs_no_thread_of_the_default_executor(node: Node, clie
 
 @pytest.mark.parametrize("is_cancelled", [True, False])
 async def test_only_a_worker_that_has_cancelled_a_job_abandons_the_threads_of_executors(
-    client: AsyncClient, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, is_cancelled: bool
+    client: AsyncClient, caplog: pytest.LogCaptureFixture, is_cancelled: bool
 ) -> None:
-    monkeypatch.setattr(executor_threads, "_abandoned", set())
     worker, begun, free = Worker(client, grace_seconds=0), threading.Event(), threading.Event()
 
     @worker.handler(QUEUE)
@@ -57,6 +55,6 @@ async def test_only_a_worker_that_has_cancelled_a_job_abandons_the_threads_of_ex
         async with at_work(worker):
             await until(lambda: begun.is_set() and (is_cancelled or worker.counts.ended))
         assert ("such as `asyncio.to_thread` are still running" in caplog.text) == is_cancelled
-        assert executor_threads.wait_for_abandoned(0) != is_cancelled
+        assert worker.counts.leftovers.has_interrupted_jobs == is_cancelled
     finally:
         free.set()

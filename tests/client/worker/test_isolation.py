@@ -114,9 +114,10 @@ async def test_a_lone_attempt_without_a_settlement_stops_other_clusters_briefly_
     assert 300 <= began["far"] - began[QUEUE] < 304
 
 
-@pytest.mark.parametrize("is_abandoned", [False, True])
-async def test_an_attempt_beside_an_abandoned_thread_is_not_recorded_as_alone(node, client, monkeypatch, is_abandoned):
+@pytest.mark.parametrize("thread", ["none", "of a handler", "of a job's executor call", "of the program"])
+async def test_an_attempt_beside_an_abandoned_thread_is_not_recorded_as_alone(node, client, monkeypatch, thread):
     monkeypatch.setattr(isolation, "ABANDONED_WAIT_SECONDS", 0.0)
+    monkeypatch.setattr(isolation, "POLL_SECONDS", 0.0)
     worker, entered, free = Worker(client, retries=0, dead_letter_queue="dead"), threading.Event(), threading.Event()
     fields_sent, send_request = Counter(), client._send
 
@@ -124,10 +125,16 @@ async def test_an_attempt_beside_an_abandoned_thread_is_not_recorded_as_alone(no
         fields_sent.update(list(fields))
         return await send_request(queue, verb, fields, request)
 
-    @worker.handler("videos", timeout_seconds=0.01)
     def convert() -> None:
         entered.set()
         free.wait()
+
+    async def convert_in_executor() -> None:
+        call = asyncio.get_running_loop().run_in_executor(None, convert)
+        entered.wait()
+        await (asyncio.Event().wait() if thread == "of the program" else call)
+
+    worker.handler("videos", timeout_seconds=0.01)(convert if thread == "of a handler" else convert_in_executor)
 
     @worker.handler(QUEUE)
     async def send() -> None: ...
@@ -139,7 +146,7 @@ async def test_an_attempt_beside_an_abandoned_thread_is_not_recorded_as_alone(no
     await client.pause(QUEUE)
     try:
         async with at_work(worker):
-            while is_abandoned and not entered.is_set():  # on a slow machine, a job may time out before it starts
+            while thread != "none" and not entered.is_set():  # on a slow machine, a job may time out before it starts
                 ended = worker.counts.ended.total()
                 await client.queue("videos").enqueue(1)
                 await eventually(lambda ended=ended: worker.counts.ended.total() > ended)
@@ -147,7 +154,7 @@ async def test_an_attempt_beside_an_abandoned_thread_is_not_recorded_as_alone(no
             await eventually(lambda: worker.counts.ended[QUEUE, "acked"])
     finally:
         free.set()
-    assert fields_sent["expiry_reason"] == (not is_abandoned)
+    assert fields_sent["expiry_reason"] == (thread in ("none", "of the program"))
 
 
 @pytest.mark.parametrize("max_failures", [2, 20], ids=["released for the wait", "held"])

@@ -153,6 +153,34 @@ async def test_a_crash_counts_although_a_middleware_calls_the_handler_again(prog
     assert await program.dead() == {"crashes": "rejected: JobCrashed: no process was left for another call"}
 
 
+async def test_a_process_is_not_replaced_between_two_calls_of_a_middleware(program: Program) -> None:
+    worker = program.worker("process", {"retries": 0}, max_jobs_per_process=1)
+
+    @worker.middleware
+    async def twice(_delivery, proceed) -> None:
+        await proceed()
+        await proceed()
+
+    await program.enqueue("returns")
+    await worker.run(signals=False, until_empty=True)
+    assert await program.counts("acked") == [1]
+    assert program.pids("began") == program.pids("opening")[:1] * 2
+    assert worker.counts.processes.replacements.total() == 1
+
+
+async def test_a_lifespan_that_hangs_in_a_process_cannot_keep_the_worker_from_stopping(
+    program: Program, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(pool, "CLOSE_SECONDS", 0.1)
+    program.turn_on("slow to close")
+    worker, hooks = program.worker("process", grace_seconds=0), []
+    worker.on_stop(lambda: hooks.append("ran"))
+    async with asyncio.timeout(60), at_work(worker):
+        await until(lambda: ready_processes(worker))
+    assert hooks == ["ran"]
+    assert "has not closed within 0.1 s" in caplog.text
+
+
 async def test_a_process_closes_its_lifespan_and_is_replaced_after_its_number_of_jobs(program: Program) -> None:
     worker = program.worker("process", {"retries": 0}, max_jobs_per_process=2)
     await program.enqueue("returns", "raises", "returns")
