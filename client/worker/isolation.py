@@ -236,8 +236,12 @@ class Isolation:
         its message would be blamed for any crash.
         """
         client, seconds = turn.client, self._loop.time() - turn.ended_at
-        is_pending = turn.delivery is not None and client.leases.is_pending(turn.delivery)
-        is_over = not is_pending or seconds >= OWN_CLUSTER_SECONDS or self._stopping.is_set()
+        is_over = (
+            self._stopping.is_set()  # checked first, because the client of a stopped worker may be closed
+            or seconds >= OWN_CLUSTER_SECONDS
+            or turn.delivery is None
+            or not client.leases.is_pending(turn.delivery)
+        )
         if self._turn is turn and (is_over or seconds >= OTHER_CLUSTERS_SECONDS):
             self._turn, self._unsettled[client] = None, turn
             self._notify()
