@@ -115,7 +115,8 @@ def raises_in_the_loop(error: BaseException) -> Callable[[Delivery], Awaitable[N
 @pytest.mark.parametrize(
     ("error", "reason"),
     [
-        (StopIteration(), "StopIteration"),
+        # Python replaces it with a RuntimeError in the frame that awaits the handler, which is raftq's.
+        pytest.param(StopIteration(), "StopIteration", marks=pytest.mark.plants_defects),
         (SystemExit(0), "SystemExit: 0"),
         (KeyboardInterrupt(), "KeyboardInterrupt"),
         (asyncio.CancelledError(), "CancelledError"),
