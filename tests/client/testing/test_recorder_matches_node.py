@@ -175,7 +175,8 @@ def test_each_setting_that_is_not_simulated_is_logged_once(raftq_recorder, caplo
             job.enqueue(priority=9)
             raftq_recorder.work(worker)
     logged = re.findall("does not simulate (.*?) of", caplog.text)
-    assert logged == ["rate_limit", "dedup_window_seconds", "the middlewares", "timeout_seconds", "priority"]
+    # Sorted, because the blocking client passes its warnings to another thread.
+    assert sorted(logged) == ["dedup_window_seconds", "priority", "rate_limit", "the middlewares", "timeout_seconds"]
 
 
 def test_a_published_message_is_recorded_once_and_stays_in_its_namespace(raftq_recorder) -> None:
