@@ -18,7 +18,7 @@ import msgspec
 from raftq.client.encoding.body_encoding import encode_hook
 from raftq.client.errors import Rejected
 from raftq.client.log import Log
-from raftq.client.worker.bulk.result import BulkResult
+from raftq.client.worker.bulk.result import BulkResult, created
 from raftq.client.worker.delivery import CompletedAwaitable
 from raftq.client.worker.thread_pool import LAZY, Outcome, has_type
 
@@ -44,10 +44,16 @@ class BulkCall:
         self._name, self._function, self._wants_result = name, function, wants_result
         self.arguments, self._originals = arguments, [list(items) for items in arguments]
         self._contents = list(map(_content_of, arguments[0])) if arguments else []
+        self._created: list[BulkResult[Any]] = []
+        created.set(self._created)
 
     def run(self) -> Any:
         """Call the function in the current thread."""
         return self._function(*self.arguments)
+
+    @property
+    def has_named_failures(self) -> bool:
+        return any(result._failures for result in self._created)
 
     def has_awaitables(self, value: Any) -> bool:
         """Return whether the returned value must go through `await_entries`."""
@@ -56,10 +62,17 @@ class BulkCall:
     def outcomes(self, value: Any) -> list[Outcome]:
         """A value without an entry for each message rejects the messages, since a retry would repeat finished work."""
         count = len(self._wants_result)
-        if value is None:
-            return [Outcome()] * count
         if has_type(value, BulkResult):
             return self._match_named(value)
+        if self.has_named_failures:
+            reason = (
+                f"{self._name} named failures in a BulkResult, but did not return it: return one for the whole list"
+            )
+            return [Outcome(error=Rejected(reason))] * count
+        if value is None:
+            return [Outcome()] * count
+        if has_type(value, dict) and value.get("batchItemFailures"):
+            return [self._rejection("batchItemFailures, which only AWS Lambda reads")] * count
         if self._has_entries(value):
             return self._match(value)
         if has_type(value, list):
@@ -180,6 +193,8 @@ class BulkCall:
             return Outcome(error=entry)
         if has_type(entry, type) and issubclass(entry, BaseException):
             return Outcome(error=Rejected(f"the handler returned the class {entry.__name__}: return an instance"))
+        if has_type(entry, BulkResult):
+            return self._rejection("a BulkResult for each message instead of one for the whole list")
         if _may_have_failed(entry):
             if has_type(entry, CoroutineType):
                 entry.close()

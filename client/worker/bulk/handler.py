@@ -76,7 +76,7 @@ class BulkHandler(Handler):
         finish: waits for the returned value if it is a future, and refuses other unfinished work.
         """
         call = self.prepare_call(deliveries)
-        if (value := finish(call.run())) is None:
+        if (value := finish(call.run())) is None and not call.has_named_failures:
             return None
         wait_for_futures(value)
         return [

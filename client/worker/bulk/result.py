@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
+from contextvars import ContextVar
+from typing import Any, Generic, TypeVar
 
 R = TypeVar("R")
+
+#: The results that the running call of a bulk handler has created. The call must not drop one that has a failure.
+created: ContextVar[list[BulkResult[Any]]] = ContextVar("raftq_bulk_results")
 
 
 class BulkResult(Generic[R]):
@@ -27,6 +31,7 @@ class BulkResult(Generic[R]):
     def __init__(self) -> None:
         self._failures: list[tuple[object, BaseException]] = []
         self._results: list[tuple[object, R]] = []
+        created.get([]).append(self)
 
     def fail(self, message: object, error: BaseException) -> None:
         """Fail one message, as if its job had raised `error`. This overrides `succeed`.

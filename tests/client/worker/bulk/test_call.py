@@ -340,3 +340,24 @@ async def test_a_named_body_stands_only_for_bodies_that_were_equal_before_the_ca
     await enqueued(client, *bodies)
     await drain(worker)
     assert repr([message.body for message in (await client.peek("dead")).messages]) == repr(dead)
+
+
+def forgets_its_result(rows: list[int]):
+    BulkResult().fail(1, ValueError("bad row"))
+
+
+async def returns_from_fail(rows: list[int]):
+    return BulkResult().fail(1, ValueError("bad row"))
+
+
+def reports_as_on_lambda(rows: list[int]):
+    return {"batchItemFailures": [{"itemIdentifier": 1}]}
+
+
+@pytest.mark.parametrize("function", [forgets_its_result, returns_from_fail, reports_as_on_lambda])
+async def test_a_failure_that_is_named_in_a_wrong_way_is_not_acked(client, function):
+    worker = Worker(client, retries=0, dead_letter_queue="dead")
+    worker.bulk_handler(QUEUE, size=10)(function)
+    await enqueued(client, 0, 1, 2)
+    await worker.run(signals=False, until_empty=True)
+    assert 1 in await dead_bodies(client)
