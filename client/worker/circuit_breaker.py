@@ -23,6 +23,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Literal
+from weakref import WeakKeyDictionary
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
@@ -40,6 +41,8 @@ SUCCESSES_TO_END_PROTECTION = 5
 #: A message that has failed in another worker is assumed to have waited at least this long for its first retry, and
 #: twice as long for each further retry.
 ASSUMED_BACKOFF_SECONDS = 0.5
+#: A job that has run longer than this, and began before the failures, may have made its calls before the outage.
+LONG_JOB_SECONDS = 2.0
 #: A message is spared for this many releases, plus twice as many as fit into the breaker's time at the longest delay.
 SPARED_RELEASES_MIN = 50
 #: Maximum number of released messages that a breaker remembers, and of failed messages.
@@ -90,6 +93,8 @@ class CircuitBreaker:
         self._succeeded_at = self._spared_logged_at = self._spares_until = -math.inf
         #: The `_unpaused_time` of the earliest first failure since the last success.
         self._failing_since, self._paused_seconds = math.inf, 0.0
+        #: The `_unpaused_time` at which each running job began.
+        self._began: WeakKeyDictionary[Delivery, float] = WeakKeyDictionary()
         #: When the outage began. The failures of protected messages open the breaker again without changing this time.
         self._opened_at, self._opening_error = -math.inf, ""
         self._is_reopened = False
@@ -175,6 +180,7 @@ class CircuitBreaker:
 
     def before_job(self, delivery: Delivery) -> None:
         self._first_attempts += not delivery.failures
+        self._began[delivery] = self._unpaused_time()
         if delivery.failures:
             age_seconds = ASSUMED_BACKOFF_SECONDS * (2 ** min(delivery.failures, 10) - 1)
             self.note_failure(delivery, has_success_since=self._succeeded_at > self._clock() - age_seconds)
@@ -203,7 +209,7 @@ class CircuitBreaker:
             # messages would use up their retries, since they cannot open it again.
             predates_opening = self._state == "open" and not delivery.circuit_breaker_open
             if (delivery.acked or not delivery.settling) and not predates_opening:
-                self._close()
+                self._close(ends_sparing=not self._predates_failures(delivery))
             return False
         if requested_pause_seconds(error):
             return False
@@ -229,6 +235,12 @@ class CircuitBreaker:
         if len(self._released) > RELEASED_MAX:
             self._released.popitem(last=False)
         return True
+
+    def _predates_failures(self, delivery: Delivery) -> bool:
+        """Return whether this is a long job that began before the failures for which retries are spared."""
+        began = self._began.get(delivery, math.inf)
+        is_long = self._unpaused_time() - began > LONG_JOB_SECONDS
+        return is_long and self._state == "closed" and began <= self._failing_since < math.inf
 
     def _is_first_attempt(self, delivery: Delivery) -> bool:
         """Return whether the message has neither failed before nor been released by this breaker.
@@ -289,11 +301,13 @@ class CircuitBreaker:
         self._opening_error, self._is_unlogged = one_line(error), True
         self.next_start_at = now + START_INTERVAL_SECONDS
 
-    def _close(self) -> None:
+    def _close(self, *, ends_sparing: bool) -> None:
         if self._state != "closed" and not self._is_unlogged:
             _log.info("%s is closed: a job has succeeded after %.0f s", self, self._clock() - self._opened_at)
-        self._state, self._successes = "closed", self._successes + 1
-        self._succeeded_at, self._spares_until, self._failing_since = self._clock(), -math.inf, math.inf
+        self._state = "closed"
+        if ends_sparing:
+            self._successes += 1
+            self._succeeded_at, self._spares_until, self._failing_since = self._clock(), -math.inf, math.inf
         self._has_last_job_failed = False
         self._failures.clear()
         self._postponed.clear()

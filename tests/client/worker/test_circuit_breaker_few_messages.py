@@ -80,3 +80,18 @@ async def test_a_lone_bad_message_dies_although_no_worker_lives_as_long_as_the_t
         async with at_work(worker_with(client, lambda _: True, seconds=100)):
             await asyncio.sleep(50)
     assert await dead_bodies(client) == [0]
+
+
+@with_memory_node
+async def test_the_success_of_a_long_job_from_before_the_outage_kills_no_message(client):
+    worker = Worker(client, retries=2, dead_letter_queue="dead", circuit_breaker_seconds=300)
+
+    @worker.handler(QUEUE)
+    async def work(seconds: int) -> None:
+        await asyncio.sleep(seconds)
+        if not seconds and now() < 60:
+            raise ConnectionError
+
+    await enqueued(client, 3, 0, 0)
+    await drain(worker)
+    assert await dead_bodies(client) == []
