@@ -513,6 +513,8 @@ class Worker:
         """
         if self._run is not None:
             self._run.stop()
+        elif worker_import.child_state is not None:
+            _log.warning("worker.stop() has no effect in a handler process: send SIGTERM to the main process instead")
 
     async def run(
         self, *, signals: bool = True, until_empty: bool = False, queues: Sequence[str] = (), processes: bool = True

@@ -283,7 +283,7 @@ class ProcessPool:
             _log.info("a process for handlers has started again")
         if (limit := self._settings.max_memory_bytes) is not None and process.memory_bytes > limit:
             _log.warning_once(
-                f"a new handler process already uses more than its limit of {limit // _MIB} MiB, so it is replaced "
+                f"a new handler process already uses more than its limit of {limit / _MIB:.4g} MiB, so it is replaced "
                 "after each job: raise max_process_memory_bytes or --max-process-memory"
             )
         self._has_start_failed, self._ready[process] = False, 0
