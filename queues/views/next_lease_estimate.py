@@ -8,8 +8,6 @@ from collections.abc import Iterator
 from heapq import merge
 from typing import Final
 
-import structlog
-
 from raftq.queues import keys, records
 from raftq.queues.command_base import decode_reply
 from raftq.queues.features.groups.fair_queues import FairQueues
@@ -28,8 +26,6 @@ from raftq.queues.state import State
 _SMALL_BYTES: Final = 1 << 20
 #: A run of messages: (first sequence number, number of messages, total bytes).
 _RangeSize = tuple[int, int, int]
-
-_log = structlog.get_logger("raftq.queues")
 
 
 class Lookahead:
@@ -139,7 +135,10 @@ class Lookahead:
         try:
             return next(self._range_sizes, (0, 0, 0))
         except OBSERVER_BUGS:
-            _log.exception("the size of a lease could not be estimated: please report it", queue=self._key)
+            import structlog  # the commands of a client import this module, and have no structlog
+
+            log = structlog.get_logger("raftq.queues")
+            log.exception("the size of a lease could not be estimated: please report it", queue=self._key)
             return 0, 0, 0
 
 

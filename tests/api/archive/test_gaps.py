@@ -266,6 +266,7 @@ async def test_an_ack_of_too_many_bytes_makes_a_gap_instead_of_reading_them(
 
 
 @pytest.mark.long
+@pytest.mark.plants_defects
 async def test_a_block_that_the_recorder_cannot_find_fails_no_ack(cluster: Cluster) -> None:
     await cluster.start()
     await cluster.client.enqueue("lost")
