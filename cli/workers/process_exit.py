@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import atexit
 import logging
 import multiprocessing
@@ -9,6 +10,7 @@ import os
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from concurrent.futures import thread as thread_executors
 from contextlib import suppress
 from queue import Empty
@@ -23,6 +25,11 @@ JOIN_SECONDS = 0.5
 _POLL_SECONDS = 0.02
 
 _log = Log("raftq.worker")
+
+
+def replace_default_executor() -> None:
+    """Give the hooks and lifespans threads of their own, because cancelled jobs may still occupy all others."""
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(thread_name_prefix="asyncio"))
 
 
 def wind_down(leftovers: Leftovers) -> bool:

@@ -22,7 +22,7 @@ from raftq.cli.common.connection import namespace_option, resolve_credentials, r
 from raftq.cli.common.name_arguments import queue_option
 from raftq.cli.common.option_types import Duration, Number, Size
 from raftq.cli.workers.outbox_option import attach_relay, outbox_option
-from raftq.cli.workers.process_exit import exit_if_threads_hang, exit_now, wind_down
+from raftq.cli.workers.process_exit import exit_if_threads_hang, exit_now, replace_default_executor, wind_down
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Refused
 from raftq.client.log import Log
@@ -133,6 +133,7 @@ def worker(
     loaded.health_host = health_host or loaded.health_host
     if outbox:
         attach_relay(loaded, outbox)
+    loaded.counts.on_abandoned_calls = replace_default_executor
     try:
         run_worker(loaded, until_empty, queues)
     except Exception as error:

@@ -117,6 +117,32 @@ async def test_it_exits_with_its_error_although_a_job_runs_in_an_executor(
     assert (code, "the worker has failed: division by zero" in log) == (Exit.UNEXPECTED, True)
 
 
+async def test_a_hook_gets_a_thread_although_cancelled_jobs_fill_the_default_executor(raftq: Raftq, node: Node) -> None:
+    (raftq.folder / "tasks.py").write_text("""
+import asyncio, time
+from concurrent.futures import ThreadPoolExecutor
+from raftq import Worker
+
+worker = Worker()
+
+@worker.handler("jobs")
+async def work(body: int) -> None:
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    await asyncio.to_thread(lambda: (print("begun", body, flush=True), time.sleep(1000)))
+
+@worker.on_stop
+async def flush() -> None:
+    await asyncio.to_thread(print, "flushed")
+""")
+    async with client_of(node) as client:
+        await enqueue(client, "jobs", 1)
+        process = await raftq.start("worker", "tasks:worker", "--grace=0")
+        await begun(process)
+        process.send_signal(signal.SIGTERM)
+        assert await process.stdout.readline() == b"flushed\n"
+        assert (await ended(process))[0] == 0
+
+
 UPLOADS = """
 import asyncio, atexit, threading, time
 from concurrent.futures import ThreadPoolExecutor

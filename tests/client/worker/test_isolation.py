@@ -117,7 +117,6 @@ async def test_a_lone_attempt_without_a_settlement_stops_other_clusters_briefly_
 @pytest.mark.parametrize("thread", ["none", "of a handler", "of a job's executor call", "of the program"])
 async def test_an_attempt_beside_an_abandoned_thread_is_not_recorded_as_alone(node, client, monkeypatch, thread):
     monkeypatch.setattr(isolation, "ABANDONED_WAIT_SECONDS", 0.0)
-    monkeypatch.setattr(isolation, "POLL_SECONDS", 0.0)
     worker, entered, free = Worker(client, retries=0, dead_letter_queue="dead"), threading.Event(), threading.Event()
     fields_sent, send_request = Counter(), client._send
 
