@@ -164,6 +164,8 @@ class Program:
         self.clients = AsyncClient(**self.sender_arguments), AsyncClient(**self.handler_arguments)
         self.sender, self.worker = (Worker(client) for client in self.clients)
         self.worker.place = WorkerLocation("tests.pairs.handler_process", "worker")
+        if rows["handler"] == "process":
+            self.worker.max_jobs_per_process = 3  # so that most scenarios replace their process
         self._register_handlers()
 
     @property
