@@ -179,7 +179,7 @@ class Safety:
         message, verdict = self._leased[receipt], self.verdicts.get(receipt)
         if verdict in ("failed", "unknown") and verb != "ack" and receipt in self._first_attempts:
             self._first_failures.setdefault(message.number, (process, queue, self._world.now))
-        if verb == "reject" and self._looks_bad(process, queue, message):
+        if verb == "reject" and message.started_at is not None and self._looks_bad(process, queue, message):
             self._looked_bad.add(message.number)
         message.leases[receipt] = verb
         self._check(verb != "ack" or verdict in ("succeeded", "unknown"), "acked-without-success", message)
