@@ -285,6 +285,7 @@ def test_a_library_that_is_not_installed(settings: Settings) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.plants_defects
 def test_an_unexpected_error_is_one_line_too(settings: Settings, environ: dict[str, str]) -> None:
     code = "import raftq.node.identity as i; i.record_start = None; from raftq.cli.main import main; main()"
     command = [sys.executable, "-P", "-c", code, "node", *settings.flags]
