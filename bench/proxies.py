@@ -18,6 +18,7 @@ from raftq.bench.connection import BenchmarkError
 from raftq.node_process import RAFTQ
 
 _MANUAL: Final = Path(__file__).resolve().parents[1] / "docs" / "security.md"
+_BLOCK_STARTS: Final = {"nginx": "```nginx\n", "haproxy": "```text\n(?=listen raftq)"}
 _NGINX_FOLDERS: Final = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
 
 
@@ -35,7 +36,7 @@ def running(name: str, folder: Path, port: int, nodes: Sequence[str]) -> Iterato
     program = shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin")
     if program is None:
         raise BenchmarkError(f"{name} is not installed (Debian: apt-get install nginx-light haproxy)")
-    [text] = re.findall(f"```{name}\n(.*?)```", _MANUAL.read_text(), re.DOTALL)
+    [text] = re.findall(f"{_BLOCK_STARTS[name]}(.*?)```", _MANUAL.read_text(), re.DOTALL)
     text = re.sub(r"10\.0\.0\.(\d):7701", lambda address: nodes[int(address[1]) - 1], text)
     text = re.sub(":?443 ssl", f"127.0.0.1:{port} ssl", text.replace(f"/etc/{name}", str(folder)))
     file = folder / f"{name}.conf"

@@ -120,7 +120,6 @@ NOT_RUN = {
     "docs/by-hand.md: (umask 077; kubectl get secret": "needs Kubernetes. See tests/cluster/test_secret_rotation.py",
     "docs/by-hand.md: raftq tokens first new-token.j": "needs Kubernetes. See tests/cluster/test_secret_rotation.py",
     "docs/security.md: limit_req_zone $binary_remote_": "tests/hostile/test_nginx.py",
-    "docs/security.md: listen raftq": "tests/cluster/test_proxies.py",
     'docs/single-sign-on.md: provider = "oidc"': "needs oauth2-proxy and an identity provider",
     "docs/sqs.md: docker run -p 127.0.0.1:7701:7": "tests/docker/test_trial.py",
     "docs/sqs.md: from testcontainers.core.conta": "needs testcontainers. See tests/docker/test_trial.py",
