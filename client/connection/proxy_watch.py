@@ -5,7 +5,8 @@ while an attempt has waited for one interval, this module probes through the pro
 
 - a probe reports a member that has recently gone silent;
 - a probe stays unanswered for more than an interval after another one has got its response;
-- a probe reports a new term. This may be old news, so it only affects long polls, which lose nothing by a retry.
+- a probe reports a new term. After a long time without a probe, the election may be old. It then affects only long
+  polls, which lose nothing by a retry.
 
 Each attempt that began before such evidence is abandoned once it has waited for an interval. Its retry most likely
 reaches another node, and gets more time, so that an operation on a slow cluster still completes.
@@ -33,6 +34,8 @@ T = TypeVar("T")
 _ROUND, _LAG, _AFTER_LAG = 0.25, 1.125, 0.5
 #: A proxy is expected to skip a member that has been silent for this long. If it does not, probes stay unanswered.
 _NOTICE_SECONDS = 4.0
+#: An election counts as recent if the previous probe is at most this old. A busy client probes every 30 seconds.
+_RECENT_SECONDS = 35.0
 
 
 class _Attempt(NamedTuple):
@@ -54,6 +57,7 @@ class ProxyWatch:
         self._check: asyncio.TimerHandle | asyncio.Task[None] | None = None
         #: Attempts that began before the first time may wait for a silent node. For long polls, both count.
         self._evidence_at = self._election_at = -math.inf
+        self._observed_at = -math.inf
         #: The highest term and the number of voters that probes have shown.
         self._term, self._voters = 0, 3
 
@@ -86,6 +90,9 @@ class ProxyWatch:
                 self._evidence_at = max(self._evidence_at, now - max(node.silent_seconds - _NOTICE_SECONDS, 0))
         if view.term > self._term > 0:
             self._election_at = now
+            if now - self._observed_at <= _RECENT_SECONDS:
+                self._evidence_at = now
+        self._observed_at = now
         self._term, self._voters = max(self._term, view.term), sum(node.voter for node in view.nodes)
 
     async def close(self) -> None:

@@ -146,6 +146,21 @@ def test_a_long_poll_gets_its_message_within_5_seconds(kind, frozen, offset):
     run(main())
 
 
+def test_a_new_leader_ends_the_wait_although_another_client_has_made_the_proxy_skip_the_old_one():
+    async def main():
+        proxy = Proxy()
+        async with await proxy.client() as client:
+            while proxy.choose() != "c":
+                pass
+            proxy.freeze("a")
+            asyncio.get_running_loop().call_later(0.5, setattr, proxy, "skipped_until", math.inf)
+            await client.enqueue("jobs", HELLO)
+            assert proxy.writes[0] == "a"
+            assert now() - proxy.frozen_at < 2
+
+    run(main())
+
+
 @pytest.mark.parametrize("delay", [0.001, 0.8, 2])
 def test_slow_commits_and_slow_routes_cause_no_retry(delay):
     async def main():
