@@ -129,7 +129,10 @@ class ProxyWatch:
                 self._abandon()
         now = _now()
         pending = [each.suspect_at for each in self._attempts.values() if self._has_evidence_against(each)]
-        self._schedule(max(now, min([began_at + self.interval_seconds, *pending])))
+        due = began_at + self.interval_seconds
+        if any(now < each.last_retry_at < due + _ROUND * self.interval_seconds for each in self._suspects().values()):
+            due -= self.interval_seconds / 2  # the regular check would be too late for a retry
+        self._schedule(max(now, min([due, *pending])))
 
     def _has_evidence_against(self, attempt: _Attempt) -> bool:
         evidence_at = max(self._evidence_at, self._election_at) if attempt.is_long_poll else self._evidence_at

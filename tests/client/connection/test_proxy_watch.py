@@ -161,6 +161,22 @@ def test_a_new_leader_ends_the_wait_although_another_client_has_made_the_proxy_s
     run(main())
 
 
+def test_an_operation_with_a_timeout_of_5_seconds_is_retried_in_time_after_a_follower_freezes():
+    async def main():
+        proxy = Proxy()
+        async with await proxy.client(timeout_seconds=5) as client:
+            while proxy.choose() != "a":
+                pass
+            proxy.freeze("b")
+            proxy.frozen_at += 0.2  # the leader starts to count the silence a little later
+            asyncio.get_running_loop().call_later(0.5, setattr, proxy, "skipped_until", math.inf)
+            await client.enqueue("jobs", HELLO)
+            assert proxy.writes[0] == "b"
+            assert now() - proxy.frozen_at < 4
+
+    run(main())
+
+
 @pytest.mark.parametrize("delay", [0.001, 0.8, 2])
 def test_slow_commits_and_slow_routes_cause_no_retry(delay):
     async def main():
