@@ -32,7 +32,7 @@ def issue_certificate(folder: Path) -> dict[str, str]:
 
 @contextmanager
 def running(name: str, folder: Path, port: int, nodes: Sequence[str]) -> Iterator[None]:
-    """Run the proxy `name` at `port`. `folder` is that of `issue_certificate`, and `nodes` are `host:port`."""
+    """Run the proxy `name` at `port`. `folder` has the files from `issue_certificate`. Each node is `host:port`."""
     program = shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin")
     if program is None:
         raise BenchmarkError(f"{name} is not installed (Debian: apt-get install nginx-light haproxy)")

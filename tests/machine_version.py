@@ -29,7 +29,7 @@ def select(item: pytest.Item) -> None:
 
 
 def start(machine: Machine, version: int | None, lease_ms: int, wall_ms: int) -> int:
-    """Switch a new machine to `version`, or else to that of the running test. Return the last applied log index."""
+    """Switch a new machine to `version`, by default the running test's version. Return the last applied log index."""
     if (version := version or _start_version) == 1:
         return 0
     meta = Meta(1, 0, 1, lease_ms, wall_ms)

@@ -23,8 +23,8 @@ def running_loop() -> asyncio.AbstractEventLoop:
         if "trio" not in sys.modules:
             raise
     raise RuntimeError(
-        "raftq needs asyncio, and no asyncio event loop is running. Under trio, call the blocking methods, such as "
-        "those of raftq.Client, with `trio.to_thread.run_sync`, and run workers with `raftq worker`"
+        "raftq needs asyncio, and no asyncio event loop is running. Under trio, use the blocking API, such as "
+        "raftq.Client, through `trio.to_thread.run_sync`, and run workers with `raftq worker`"
     )
 
 

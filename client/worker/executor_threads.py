@@ -16,7 +16,7 @@ from typing import Any
 
 
 class Leftovers:
-    """What the cancelled jobs of one run of a worker may have left running."""
+    """Tracks the executor calls that may still be running after a worker has cancelled their jobs."""
 
     def __init__(self) -> None:
         #: Set before the shutdown cancels the jobs that still run.

@@ -26,7 +26,7 @@ _leaked: list[bytes] = []
 
 
 def build(mode: str, options: dict[str, Any], handler: dict[str, Any], client: AsyncClient | None = None) -> Worker:
-    """`options` are those of the worker. `handler` has those of the handler, which is a bulk handler with `size`."""
+    """Build a worker with `options`, and a handler with the options in `handler`. `size` makes it a bulk handler."""
     worker = Worker(client, **options)
     worker.place = WorkerLocation(__name__, "worker")
     folder = Path.cwd()  # an abandoned thread may outlive the test, which restores the current folder
