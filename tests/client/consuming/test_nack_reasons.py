@@ -82,9 +82,8 @@ async def test_a_worker_says_why_its_handler_failed(client: AsyncClient) -> None
     assert await reason(client, "delayed") == "ValueError: no user"
 
 
-async def test_a_message_that_has_failed_too_often_before_gets_a_last_attempt_alone(
-    node: Node, client: AsyncClient
-) -> None:
+async def enqueue_and_fail_three_times(node: Node, client: AsyncClient) -> None:
+    """The first lease expires, and the other two end with a nack."""
     await client.define_queue(QUEUE, {"dead_letter_queue": "dead"})
     await enqueued(client, 1)
     await client.lease(QUEUE)
@@ -92,6 +91,12 @@ async def test_a_message_that_has_failed_too_often_before_gets_a_last_attempt_al
     for _ in range(2):
         [message] = await client.lease(QUEUE)
         await client.nack(QUEUE, [message.receipt], reason="no answer")
+
+
+async def test_a_message_that_has_failed_too_often_before_gets_a_last_attempt_alone(
+    node: Node, client: AsyncClient
+) -> None:
+    await enqueue_and_fail_three_times(node, client)
     worker = Worker(client)
 
     @worker.handler(QUEUE, retries=1)
@@ -109,13 +114,7 @@ async def test_a_message_that_has_failed_too_often_before_is_given_up_with_its_l
     node: Node, client: AsyncClient
 ) -> None:
     """For example, since its handler has fewer retries after a deployment."""
-    await client.define_queue(QUEUE, {"dead_letter_queue": "dead"})
-    await enqueued(client, 1)
-    await client.lease(QUEUE)
-    node.replica.later(31)
-    for _ in range(2):
-        [message] = await client.lease(QUEUE)
-        await client.nack(QUEUE, [message.receipt], reason="no answer")
+    await enqueue_and_fail_three_times(node, client)
     worker = Worker(client)
     worker.handler(QUEUE, retries=1)(lambda delivery: None)
     await worker.run(signals=False, until_empty=True)
