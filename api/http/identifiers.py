@@ -185,11 +185,11 @@ def parse_message_id(text: str) -> tuple[int, int, int] | None:
 _SLOTS = {str(slot): slot for slot in range(1000)}
 
 
-def parse_receipts(receipts: Sequence[str], version: int) -> dict[int, list[LeaseSlots]]:
+def parse_receipts(receipts: Sequence[str], version: int, field: str = "receipts") -> dict[int, list[LeaseSlots]]:
     """Parse receipts, and group them by queue and lease, in the order of `receipts`.
 
     Return queue number -> one `Slots` for each lease: the lease id, and the indexes of the receipts' messages within
-    that lease. The receipts must be distinct. Raises Problem 422 for the first malformed receipt.
+    that lease. A command needs distinct receipts. Raises Problem 422 for the first malformed item of `field`.
 
     `version` is the cluster's machine version. Below `versions.RECEIPT_CHECKS`, a receipt with a check must come from
     another cluster. Its whole first part is then taken as the queue number, which no queue has.
@@ -204,8 +204,7 @@ def parse_receipts(receipts: Sequence[str], version: int) -> dict[int, list[Leas
                 slots = leases[lease] = _add_lease(queues, lease, version)
             slots.append(_SLOTS[slot])
         except (KeyError, ValueError) as error:
-            field = f"receipts[{receipts.index(receipt)}]"
-            raise problems.invalid(field, _explain_invalid_receipt(receipt)) from error
+            raise problems.invalid(f"{field}[{receipts.index(receipt)}]", _explain_invalid_receipt(receipt)) from error
     return queues
 
 

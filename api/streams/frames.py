@@ -17,7 +17,7 @@ from msgspec import Meta
 from raftq import encoding
 from raftq.api.http import decode_errors, list_length_check
 from raftq.api.http.problems import Problem
-from raftq.api.http.request_schemas import AckRequest, EnqueueRequest, ExtendWithProgressRequest, LeaseRequest
+from raftq.api.http.request_schemas import AckRequest, EnqueueRequest, ExtendWithProgressRequest, LeaseFields
 from raftq.api.http.responses import JSON, MSGPACK
 from raftq.api.routes.messages.value_conversion import STEP_BYTES
 from raftq.api.state.loop_throttle import Steps
@@ -36,7 +36,7 @@ class Enqueue(EnqueueRequest, tag_field="op", tag="enqueue", kw_only=True, forbi
     queue: str
 
 
-class Lease(LeaseRequest, tag_field="op", tag="lease", kw_only=True, forbid_unknown_fields=True, gc=False):
+class Lease(LeaseFields, tag_field="op", tag="lease", kw_only=True, forbid_unknown_fields=True, gc=False):
     id: Id
     queue: str
 
