@@ -77,7 +77,11 @@ def main() -> int:
         ) as cluster,
     ):
         cluster.start(options.source, options.node_flags)
-        results = count(cluster, options.loads)
+        loads = [load for load in options.loads if load.is_supported(cluster)]
+        results = count(cluster, loads)
+    for load in options.loads:
+        if load not in loads:
+            print(f"skipped, because these nodes refuse its requests: {load.name}", file=sys.stderr)
     print(
         f"{'Bytecodes' if options.functions else 'Instructions'} per message" + (f", against {path}" if before else "")
     )
