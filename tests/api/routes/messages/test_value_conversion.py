@@ -10,7 +10,7 @@ import pytest
 
 from raftq.api.http.list_length_check import UNCHECKED_BYTES
 from raftq.api.routes.messages import value_conversion
-from raftq.api.routes.messages.value_conversion import DEPTH_MAX, STEP_BYTES
+from raftq.api.routes.messages.value_conversion import COUNTED_BYTES_MAX, DEPTH_MAX, STEP_BYTES
 from raftq.api.state.loop_throttle import run_at_once
 from raftq.encoding import as_msgpack_string
 from tests.api.conftest import Client
@@ -120,3 +120,52 @@ def test_the_depth_is_exact_wherever_a_step_ends(monkeypatch: pytest.MonkeyPatch
                 text = "".join(rng.choices('[]{}"\\\na', k=rng.randrange(5)))
                 value = rng.choice([[text, value, text], {text: value}])
             assert run_at_once(value_conversion._is_deep(msgspec.json.encode(value))) == (depth > DEPTH_MAX)
+
+
+def random_value(rng: random.Random, depth: int, characters: str) -> Any:
+    """Return a value that is nested exactly `depth` deep, with strings of these characters."""
+
+    def text() -> str:
+        return "".join(rng.choices(characters, k=rng.randrange(4)))
+
+    value: Any = text()
+    for level in range(depth):
+        siblings = [text(), 1, *([[], {text(): text()}] if level else [])]
+        items = [value, *rng.sample(siblings, rng.randrange(3))]
+        rng.shuffle(items)
+        value = rng.choice([items, {f"{number}{text()}": item for number, item in enumerate(items)}])
+    return value
+
+
+def reference_brackets(text: bytes) -> bytes:
+    """Return the brackets and braces outside of strings, all as brackets, by reading byte by byte."""
+    brackets, in_string, escaped = bytearray(), False, False
+    for byte in text:
+        if escaped:
+            escaped = False
+        elif in_string and byte == ord("\\"):
+            escaped = True
+        elif byte == ord('"'):
+            in_string = not in_string
+        elif not in_string and byte in b"[]{}":
+            brackets += b"[" if byte in b"[{" else b"]"
+    return bytes(brackets)
+
+
+@pytest.mark.parametrize("characters", ["a", 'a"\\', "a" * 30 + "[]", '[]{}"\\\né'])
+def test_the_depth_check_agrees_with_a_bytewise_reference(characters: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    rng = random.Random(characters)
+    for step_bytes in [*range(1, 8), *rng.sample(range(8, 400), 40), STEP_BYTES, STEP_BYTES, STEP_BYTES]:
+        monkeypatch.setattr(value_conversion, "STEP_BYTES", step_bytes)
+        depth = DEPTH_MAX + rng.choice([-1, 0, 1, 2])
+        text = msgspec.json.encode(random_value(rng, depth, characters))
+        assert b"".join(value_conversion._brackets_by_step(text)) == reference_brackets(text), (step_bytes, text)
+        assert run_at_once(value_conversion._is_deep(text)) == (depth > DEPTH_MAX), (step_bytes, text)
+
+
+@pytest.mark.parametrize("padding", [0, COUNTED_BYTES_MAX, 4 * COUNTED_BYTES_MAX, STEP_BYTES])
+async def test_the_depth_limit_is_the_same_for_short_and_long_bodies(client: Client, padding: int) -> None:
+    for value, status in (DEEP[0][0], 201), (DEEP[0], 422):
+        message = {"body": ["x" * padding, value]}
+        for content in message, {"messages": [{"body": 1}, message]}:
+            assert (await post(client, "json", "/v1/queues/jobs/messages", content)).status == status
