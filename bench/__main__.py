@@ -20,6 +20,7 @@ from raftq import defects
 from raftq.bench import (
     archive,
     broker_comparison,
+    broker_comparison_jobs,
     broker_comparison_json,
     catchup,
     dashboard,
@@ -64,6 +65,7 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "workers": workers.run,
     "outbox": outbox.run,
     "peers": broker_comparison.run,
+    "peers-jobs": broker_comparison_jobs.run,
     "peers-json": broker_comparison_json.run,
     "dashboard": dashboard.run,
     "archive": archive.run_cost,
@@ -73,6 +75,7 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
 FOR_USERS: Final = (
     "load",
     "peers",
+    "peers-jobs",
     "peers-json",
     "fleet",
     "sizing",

@@ -5,11 +5,12 @@ JetStream with three replicas and `sync_interval: always`. Both are Debian's new
 The load generator is a Go program (`peers_load/`), so that it uses little CPU. One system runs at a time, because idle
 nodes of the others would slow it down. The speed of a machine changes within minutes, so the systems alternate, and
 each ratio compares results of the same round. raftq runs on Debian's Python with the locked dependencies, as in its
-Docker image.
+Docker image. All servers run in a network namespace that has only the loopback interface.
 """
 
 from __future__ import annotations
 
+import ctypes
 import json
 import os
 import shutil
@@ -22,7 +23,9 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
-from raftq.bench import cluster, system_stats
+import msgspec
+
+from raftq.bench import bodies, cluster, system_stats
 from raftq.bench.connection import BenchmarkError
 from raftq.bench.report import BenchmarkResult, Row, Table, describe_rounds, print_progress, with_range
 from raftq.bench.thresholds import at_least
@@ -35,6 +38,7 @@ OTHER: Final = "other checkout"
 WITHOUT_IDS: Final = ", without ids"
 _NODES: Final = 3
 _TRIES: Final = 3
+_CLONE_NEWNET: Final = 0x40000000
 #: Pause after the start of a system, before its memory is measured.
 _SETTLE_SECONDS: Final = 2.0
 #: The load that each system gets before it is measured.
@@ -51,7 +55,7 @@ _NATS: Final = "/usr/sbin/nats-server"
 _INSTALL_HINT: Final = (
     "make bench NAME=peers needs Go and some packages: apt-get install --no-install-recommends mmdebstrap golang-go "
     "golang-github-rabbitmq-amqp091-go-dev golang-github-nats-io-go-nats-dev golang-github-gorilla-websocket-dev "
-    "python3-venv"
+    "python3-venv iproute2"
 )
 
 
@@ -82,7 +86,6 @@ SCENARIOS: Final = {
     "32": Scenario("32 connections, 1 in flight each", ("-connections=32",), 1.4),
     "256": Scenario("256 connections, 1 in flight each", ("-connections=256",), 1.15),
     "hosts": Scenario("256 addresses, varied headers, 1 in flight each", ("-connections=256", "-fleet"), 1.1),
-    "workers": Scenario("32 workers, single lease and ack", ("-kind=workers", "-connections=32"), 1.0),
     "stream": Scenario("1 connection, 256 in flight", ("-kind=stream",), 2.0),
     "bulk": Scenario("8 connections, 100 messages per request", ("-kind=batch", "-connections=8"), 3.5),
     "cycle": Scenario("enqueue, deliver, ack, in bulk", ("-kind=cycle",), 3.0),
@@ -103,9 +106,12 @@ def run(
     scenarios = [scenario for key, scenario in SCENARIOS.items() if key in keys]
     if not scenarios or not set(keys) <= set(_ROWS.split(",")):
         raise SystemExit(f"--rows is {rows!r}: choose from {_ROWS}")
-    if source and not Path(source, "src/raftq").is_dir():
-        raise SystemExit(f"{source} is not a checkout of raftq: it has no src/raftq")
     results: Results = {}
+    idle: dict[str, list[float]] = {}
+
+    def measure_memory(system: str, running: RunningSystem) -> None:
+        time.sleep(_SETTLE_SECONDS)
+        idle.setdefault(system, []).append(system_stats.memory(running.pids).pss)
 
     def measure(system: str, command: list[str]) -> None:
         for at, scenario in enumerate(scenarios):
@@ -117,37 +123,52 @@ def run(
                     result = run_load([*command, *scenario.load], f"queue-{at}")
                 results.setdefault(scenario.name + WITHOUT_IDS, {}).setdefault(system, []).append(result)
 
-    idle = alternating_systems(folder, rounds, seconds, measure, Path(source).resolve() if source else None)
+    alternating_systems(folder, rounds, seconds, measure, source, on_start=measure_memory)
     return build_result(rounds, seconds, results, idle, _versions())
 
 
 def alternating_systems(
-    folder: Path, rounds: int, seconds: float, measure: Callable[[str, list[str]], None], other: Path | None = None
-) -> dict[str, list[float]]:
+    folder: Path,
+    rounds: int,
+    seconds: float,
+    measure: Callable[[str, list[str]], None],
+    source: str = "",
+    *,
+    on_start: Callable[[str, RunningSystem], None] = lambda *_: None,
+) -> None:
     """Start and warm up each system in turn, and call `measure` with its name and the load generator's command.
 
-    Return the memory of each system in each round, before any load. `other` is another checkout of raftq.
+    `source` is another checkout of raftq. `on_start` runs before the warm-up.
     """
-    starters = _STARTERS
-    if other is not None:
-        starters = {OTHER: partial(_raftq, checkout=other), **starters}
-    idle: dict[str, list[float]] = {system: [] for system in starters}
+    other = Path(source).resolve() if source else None
+    if other and not (other / "src/raftq").is_dir():
+        raise SystemExit(f"{source} is not a checkout of raftq: it has no src/raftq")
+    starters = {OTHER: partial(_raftq, checkout=other), **_STARTERS} if other else _STARTERS
     with tempfile.TemporaryDirectory(prefix="peers-", dir=folder) as name:
         data = Path(name).absolute()
         program = _build_load_program(data)
         _unpack()
         _prepare_python(filter(None, [_CHECKOUT, other]))
+        _leave_network()
         for round_index in range(rounds):
             for system in reversed(starters) if round_index % 2 else starters:
                 print_progress(f"round {round_index + 1}: {system}")
                 with starters[system](data) as running:
-                    time.sleep(_SETTLE_SECONDS)
-                    idle[system].append(system_stats.memory(running.pids).pss)
+                    on_start(system, running)
                     command = [str(program), f"-system={'raftq' if system == OTHER else system}"]
                     command += [f"-hosts={','.join(running.hosts)}", f"-pids={','.join(map(str, running.pids))}"]
                     run_load([*command, *_WARM_UP], "warm-up")
                     measure(system, [*command, f"-seconds={seconds}"])
-    return idle
+
+
+def _leave_network() -> None:
+    """Move this thread, and every process that it starts from now on, into a network with only a loopback interface."""
+    ip = shutil.which("ip")
+    if ip is None:
+        raise SystemExit(_INSTALL_HINT)
+    if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET):
+        raise SystemExit(f"no network namespace was created ({os.strerror(ctypes.get_errno())}): run as root")
+    subprocess.run([ip, "link", "set", "lo", "up"], check=True)
 
 
 def _prepare_python(checkouts: Iterable[Path]) -> None:
@@ -213,10 +234,14 @@ def _build_load_program(folder: Path) -> Path:
     return path
 
 
-def run_load(command: Sequence[str], queue: str) -> Result:
+def run_load(command: Sequence[str], queue: str, *, json_kib: int = 0) -> Result:
     """Run the load generator, and retry if it fails: with so many processes, a machine with few cores may elect a new
-    leader.
+    leader. With `json_kib`, each body is a JSON object of that size.
     """
+    if json_kib:
+        with tempfile.NamedTemporaryFile(buffering=0) as file:
+            file.write(msgspec.json.encode(bodies.order(json_kib * 1024)))
+            return run_load([*command, f"-json={file.name}"], queue)
     for attempt in range(_TRIES):
         done = subprocess.run([*command, f"-queue={queue}-{attempt}"], capture_output=True, text=True, check=False)
         if done.returncode == 0:
@@ -382,10 +407,8 @@ def build_result(
         "Each system has three nodes, and only one system runs at a time. A ratio compares two measurements of "
         f"{seconds:g} s from the same round, after a warm-up. raftq runs on Debian's Python, as in its Docker image. "
         f"{describe_rounds(rounds)}",
-        "With 256 addresses, each message has its own `traceparent` header. The 32 workers take one message at a time "
-        "from a backlog that was enqueued in bulk, and their measurement ends early if it runs out. They use HTTP with "
-        "raftq, a prefetch of 1 with RabbitMQ, and a pull consumer with NATS. Only raftq confirms each ack. Each row "
-        "uses one queue, without TLS or tokens. With many queues, fewer of raftq's enqueues can share a command.",
+        "With 256 addresses, each message has its own `traceparent` header. Each row uses one queue, without TLS or "
+        "tokens. With many queues, fewer of raftq's enqueues can share a command.",
         "Unless a row says otherwise, the load generator sends ids that make it safe to repeat an enqueue: a "
         "`request_id` in each request to raftq, and a `Nats-Msg-Id` in each message to NATS. With ids and 256 messages "
         "in flight, the waiting messages share one request to raftq, as in its Python client. Without ids, each is a "

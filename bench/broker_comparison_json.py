@@ -1,14 +1,10 @@
-"""The second part of `make bench NAME=peers`: raftq, RabbitMQ and NATS with JSON bodies of realistic sizes."""
+"""The last part of `make bench NAME=peers`: raftq, RabbitMQ and NATS with JSON bodies of everyday sizes."""
 
 from __future__ import annotations
 
-import tempfile
 from pathlib import Path
 from typing import Annotated, Final
 
-import msgspec
-
-from raftq.bench import bodies
 from raftq.bench.broker_comparison import SYSTEMS, Results, alternating_systems, ratios, run_load
 from raftq.bench.report import BenchmarkResult, Row, Table, describe_rounds, print_progress, with_range
 from raftq.bench.system_stats import median
@@ -19,23 +15,19 @@ SCENARIOS: Final = {
     "2 KiB, single enqueues on 16 connections": (2, ("-connections=16",)),
     "20 KiB, single enqueues on 16 connections": (20, ("-connections=16",)),
     "2 KiB, enqueue, deliver, ack, 100 per request": (2, ("-kind=cycle", "-bulk=100")),
-    "20 KiB, enqueue, deliver, ack, 12 per request": (20, ("-kind=cycle", "-bulk=12")),
-    "250 KiB, enqueue, deliver, ack, 1 per request": (250, ("-kind=cycle", "-bulk=1")),
 }
 
 
 def run(
     folder: Path, *, rounds: Annotated[int, "over all systems"] = 5, seconds: Annotated[float, "per measurement"] = 2.0
 ) -> BenchmarkResult:
-    """Compare raftq with RabbitMQ and NATS, with JSON bodies of 2 to 250 KiB."""
+    """Compare raftq with RabbitMQ and NATS, with JSON bodies of 2 and 20 KiB."""
     results: Results = {name: {system: [] for system in SYSTEMS} for name in SCENARIOS}
 
     def measure(system: str, command: list[str]) -> None:
         for at, (name, (kib, load)) in enumerate(SCENARIOS.items()):
             print_progress(f"  {name}")
-            with tempfile.NamedTemporaryFile(buffering=0) as file:
-                file.write(msgspec.json.encode(bodies.order(kib * 1024)))
-                results[name][system].append(run_load([*command, *load, "-ids", f"-json={file.name}"], f"json-{at}"))
+            results[name][system].append(run_load([*command, *load, "-ids"], f"json-{at}", json_kib=kib))
 
     alternating_systems(folder, rounds, seconds, measure)
     return build_result(rounds, results)

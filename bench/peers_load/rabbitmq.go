@@ -105,6 +105,9 @@ func (r *rabbit) subscribe(node, prefetch int) (<-chan amqp.Delivery, error) {
 }
 
 func (r *rabbit) worker(node int) (func() error, error) {
+	if twoRequests {
+		return nil, errors.New("rabbitmq cannot confirm an ack")
+	}
 	deliveries, err := r.subscribe(node, 1)
 	return func() error {
 		delivery, open := <-deliveries

@@ -1,6 +1,6 @@
 import pytest
 
-from raftq.bench import broker_comparison, broker_comparison_json
+from raftq.bench import broker_comparison, broker_comparison_jobs, broker_comparison_json
 
 
 def results(rate):
@@ -59,3 +59,20 @@ def test_the_json_rows_show_the_cpu_time_for_a_megabyte():
     body = broker_comparison_json.build_result(2, dict.fromkeys(broker_comparison_json.SCENARIOS, by_system)).body
     assert "100 per request | 0.500 (0.500 to 0.500) | 1.50 (1.50 to 1.50) | 300 |" in body
     assert "100 per request | 1.00 (1.00 to 1.00) | 1.00 (1.00 to 1.00) | 48.8 |" in body
+
+
+def test_each_style_of_worker_is_compared_with_the_peers_that_have_it():
+    rates = {"raftq": 300.0, "rabbitmq": 600.0, "nats": 200.0, broker_comparison.OTHER: 150.0}
+    found = {
+        scenario.name: {
+            system: results(rates[system]) for system in ("raftq", *scenario.peers, broker_comparison.OTHER)
+        }
+        for scenario in broker_comparison_jobs.SCENARIOS
+    }
+    result = broker_comparison_jobs.build_result(2, 3, found)
+    assert [threshold.value for threshold in result.thresholds] == [1.5, 0.5, 0.5, 0.5]
+    assert "two requests per job | raftq and NATS | - | 1.50 (1.50 to 1.50) | 300 |" in result.body
+    assert "one request per job | only raftq | 0.500 (0.500 to 0.500) | 1.50 (1.50 to 1.50) | 300 |" in result.body
+    assert (
+        "one request per job | 0.500 (0.500 to 0.500) | 0.250 (0.250 to 0.250) | 2.00 (2.00 to 2.00) |" in result.body
+    )
