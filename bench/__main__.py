@@ -38,6 +38,7 @@ from raftq.bench import (
     throughput,
     verification,
     workers,
+    write_volume,
 )
 from raftq.bench.connection import BenchmarkError
 from raftq.bench.fleet import idle_and_failures, sizing
@@ -67,6 +68,7 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "peers": broker_comparison.run,
     "peers-jobs": broker_comparison_jobs.run,
     "peers-json": broker_comparison_json.run,
+    "writes": write_volume.run,
     "dashboard": dashboard.run,
     "archive": archive.run_cost,
     "archive-list": archive.run_listing,
