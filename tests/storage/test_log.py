@@ -11,9 +11,11 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from xxhash import xxh3_64_intdigest
 
 from raftq.storage import log_format
 from raftq.storage.errors import EnvironmentDamaged
@@ -252,6 +254,16 @@ def test_sectors_of_zeros_are_counted() -> None:
         edges = [*range(-offset % SECTOR, len(payload), SECTOR), len(payload)]
         expected = sum(not any(payload[low:high]) for low, high in pairwise(edges))
         assert log_format.blank_sectors(payload, offset) == expected
+
+
+def test_a_record_is_its_header_followed_by_its_payload() -> None:
+    dice = random.Random(1)
+    for offset in range(0, 4 * SECTOR, log_format.ALIGNED):
+        record = Record(3, [(1, dice.choice((bytes, dice.randbytes))(dice.randrange(1500))) for _ in range(3)])
+        payload, data = msgspec.msgpack.encode(record), bytes(log_format.encode_record(record, 9, SEED, offset))
+        blank = 1 + log_format.blank_sectors(payload, offset + log_format.ALIGNED)
+        assert log_format.decode_header(data, SEED) == (len(payload), blank, 9, xxh3_64_intdigest(payload))
+        assert data[log_format.ALIGNED :] == payload
 
 
 @pytest.mark.parametrize("closed", [True, False])
