@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import random
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
+from raftq.api.http import request_schemas, responses
 from raftq.api.http.list_length_check import UNCHECKED_BYTES
-from raftq.api.routes.messages import value_conversion
+from raftq.api.routes.messages import message_content, value_conversion
 from raftq.api.routes.messages.value_conversion import COUNTED_BYTES_MAX, DEPTH_MAX, STEP_BYTES
-from raftq.api.state.loop_throttle import run_at_once
+from raftq.api.state.loop_throttle import Steps, run_at_once
 from raftq.encoding import as_msgpack_string
+from raftq.queues.message_format import pack_message
 from tests.api.conftest import Client
 from tests.api.streams.test_stream_handler import JSON, MSGPACK, opener, put, settle
 
@@ -119,7 +122,7 @@ def test_the_depth_is_exact_wherever_a_step_ends(monkeypatch: pytest.MonkeyPatch
             for _ in range(depth):
                 text = "".join(rng.choices('[]{}"\\\na', k=rng.randrange(5)))
                 value = rng.choice([[text, value, text], {text: value}])
-            assert run_at_once(value_conversion._is_deep(msgspec.json.encode(value))) == (depth > DEPTH_MAX)
+            assert run_at_once(value_conversion.is_deep(msgspec.json.encode(value))) == (depth > DEPTH_MAX)
 
 
 def random_value(rng: random.Random, depth: int, characters: str) -> Any:
@@ -160,7 +163,7 @@ def test_the_depth_check_agrees_with_a_bytewise_reference(characters: str, monke
         depth = DEPTH_MAX + rng.choice([-1, 0, 1, 2])
         text = msgspec.json.encode(random_value(rng, depth, characters))
         assert b"".join(value_conversion._brackets_by_step(text)) == reference_brackets(text), (step_bytes, text)
-        assert run_at_once(value_conversion._is_deep(text)) == (depth > DEPTH_MAX), (step_bytes, text)
+        assert run_at_once(value_conversion.is_deep(text)) == (depth > DEPTH_MAX), (step_bytes, text)
 
 
 @pytest.mark.parametrize("padding", [0, COUNTED_BYTES_MAX, 4 * COUNTED_BYTES_MAX, STEP_BYTES])
@@ -169,3 +172,16 @@ async def test_the_depth_limit_is_the_same_for_short_and_long_bodies(client: Cli
         message = {"body": ["x" * padding, value]}
         for content in message, {"messages": [{"body": 1}, message]}:
             assert (await post(client, "json", "/v1/queues/jobs/messages", content)).status == status
+
+
+@pytest.mark.parametrize("bodies", [1, 100])
+def test_the_fast_path_checks_the_depth_of_long_bodies_in_steps(bodies: int) -> None:
+    body = [[]] * (8 * STEP_BYTES // 3 // bodies)
+    request = msgspec.json.encode({"messages": [{"body": body}] * bodies})
+    messages, limits = request_schemas.ENQUEUE.json.decode(request).messages, Mock(body_bytes=len(request))
+
+    def steps() -> Steps[list[bytes] | None]:
+        return message_content.pack_plain_in_steps(messages, request, responses.JSON, limits)
+
+    assert len(list(steps())) >= 8
+    assert run_at_once(steps()) == [pack_message(msgspec.json.encode(body))] * bodies
