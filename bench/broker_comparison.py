@@ -143,7 +143,9 @@ def alternating_systems(
     other = Path(source).resolve() if source else None
     if other and not (other / "src/raftq").is_dir():
         raise SystemExit(f"{source} is not a checkout of raftq: it has no src/raftq")
-    starters = {OTHER: partial(_raftq, checkout=other), **_STARTERS} if other else _STARTERS
+    starters = _STARTERS
+    if other:
+        starters = {OTHER: partial(_raftq, checkout=other), **starters}
     with tempfile.TemporaryDirectory(prefix="peers-", dir=folder) as name:
         data = Path(name).absolute()
         program = _build_load_program(data)
