@@ -21,6 +21,7 @@ import tempfile
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
+from io import FileIO
 from pathlib import Path
 from struct import Struct
 from time import monotonic
@@ -185,7 +186,7 @@ def start(access: Callable[[], ClusterAccess]) -> LeaseGuard | None:
 
     Return None if this platform cannot start it. Leases then expire while the program is blocked.
     """
-    if not hasattr(signal, "pthread_sigmask") or not _can_start_processes():  # on Windows, or under gevent
+    if not _can_start_processes():
         return None
     try:
         return LeaseGuard(access)
@@ -195,21 +196,21 @@ def start(access: Callable[[], ClusterAccess]) -> LeaseGuard | None:
 
 
 def _can_start_processes() -> bool:
-    """Return whether this thread can start a subprocess. Under gevent, only the main thread can."""
+    return hasattr(signal, "pthread_sigmask")  # missing on Windows
+
+
+def _spawn(file: int) -> subprocess.Popen[bytes] | _NativeProcess:
+    command = [_interpreter(), "-I", "-S", process.__file__]
     monkey: Any = sys.modules.get("gevent.monkey")
-    if monkey is None or not monkey.is_module_patched("subprocess"):
-        return True
-    return bool(sys.modules["gevent"].get_hub().loop.default)
-
-
-def _spawn(file: int) -> subprocess.Popen[bytes]:
     # These signals may be sent to all processes of a terminal or service while the program is still finishing its work,
     # and the helper process that extends its leases must survive them. A child process inherits the signal mask of the
     # thread that starts it.
     blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
     try:
+        if monkey is not None and monkey.is_module_patched("subprocess"):
+            return _NativeProcess(command, file, monkey)
         return subprocess.Popen(  # noqa: S603 - our own program
-            [_interpreter(), "-I", "-S", process.__file__, str(file)],
+            [*command, str(file)],
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
@@ -219,6 +220,39 @@ def _spawn(file: int) -> subprocess.Popen[bytes]:
         )
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
+
+
+class _NativeProcess:
+    """The part of `Popen` that the guard uses. gevent's `Popen` works only in the main thread."""
+
+    def __init__(self, command: list[str], file: int, monkey: Any) -> None:
+        spawn, self._waitpid = monkey.get_original("os", ["posix_spawn", "waitpid"])
+        reader, writer = os.pipe()
+        self.stdin, self._has_exited = FileIO(writer, "w"), False
+        inherited = max(reader, file, 2) + 1
+        actions = [
+            (os.POSIX_SPAWN_DUP2, file, inherited),
+            (os.POSIX_SPAWN_DUP2, reader, 0),
+            *((os.POSIX_SPAWN_OPEN, output, os.devnull, os.O_WRONLY, 0) for output in (1, 2)),
+        ]
+        with FileIO(reader):
+            self.pid = spawn(command[0], [*command, str(inherited)], os.environ, file_actions=actions)
+
+    def poll(self, options: int = getattr(os, "WNOHANG", 0)) -> int | None:
+        try:
+            self._has_exited = self._has_exited or self._waitpid(self.pid, options)[0] != 0
+        except ChildProcessError:  # gevent's main loop reaps all children
+            self._has_exited = True
+        return 0 if self._has_exited else None
+
+    def kill(self) -> None:
+        if self.poll() is None:
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, signal.SIGKILL)
+
+    def communicate(self) -> None:
+        self.stdin.close()
+        self.poll(0)
 
 
 def _interpreter() -> str:
@@ -233,7 +267,7 @@ def _interpreter() -> str:
     raise FileNotFoundError("there is no Python interpreter")
 
 
-def _kill(guard: subprocess.Popen[bytes], owner: int) -> None:
+def _kill(guard: subprocess.Popen[bytes] | _NativeProcess, owner: int) -> None:
     if owner == os.getpid():  # a forked child must not kill the helper process, which belongs to its parent
         guard.kill()
         guard.communicate()
