@@ -10,9 +10,11 @@ import asyncio
 import os
 import socket
 from contextlib import suppress
+from typing import TYPE_CHECKING
 from weakref import WeakSet
 
-from aiohttp import AddrInfoType
+if TYPE_CHECKING:
+    from aiohttp import AddrInfoType
 
 #: The event loop needs a few iterations to notice the end of a connection, and to close its socket.
 _LOOP_ITERATIONS_MAX = 20

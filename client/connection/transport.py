@@ -10,18 +10,32 @@ from __future__ import annotations
 import asyncio
 import math
 import ssl
+import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
+from importlib import import_module
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol, runtime_checkable
-
-import aiohttp
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast, runtime_checkable
+from urllib.parse import urlsplit
 
 from raftq.client.connection import environment
 from raftq.client.connection.loop_lag import LoopLag
 from raftq.client.connection.open_sockets import OpenSockets
-from raftq.client.connection.resolver import create_resolver
+from raftq.client.connection.plain_http import PlainHttp
 from raftq.tls_trust import TrustStore, extension_hint, handshake_failure_reason
+
+if TYPE_CHECKING:
+    import aiohttp
+else:
+
+    class _ImportOnUse:
+        """Importing aiohttp takes longer than importing the rest of the client. See `defers_import`."""
+
+        def __getattr__(self, name):
+            globals()["aiohttp"] = module = import_module("aiohttp")
+            return getattr(module, name)
+
+    aiohttp = _ImportOnUse()
 
 _CHUNK_BYTES = 256 * 1024
 #: Methods that need no protection against aiohttp's automatic retry: it never retries a POST or PATCH, and a GET is
@@ -122,9 +136,16 @@ class AiohttpTransport:
 
     ca_file: CA certificates of the nodes, in PEM; None: the system's certificates. New connections use the file's
     current content. Raises ValueError for an invalid file.
+    defers_import: send small requests without aiohttp, until something else imports it. This suits a process that sends
+    only a few messages.
     """
 
-    def __init__(self, *, connect_seconds: float = 2.0, ca_file: str | Path | None = None) -> None:
+    def __init__(
+        self, *, connect_seconds: float = 2.0, ca_file: str | Path | None = None, defers_import: bool = False
+    ) -> None:
+        self._plain = PlainHttp() if defers_import else None
+        if not defers_import:
+            import_module("aiohttp")  # otherwise the first request would block the event loop
         self._connect_seconds, self.ca_file = connect_seconds, ca_file
         self._trust = TrustStore(ca_file)
         self.loop_lag = LoopLag()
@@ -136,9 +157,30 @@ class AiohttpTransport:
         allowance = min(
             self.loop_lag.allowance_seconds(), max(0.75 * exchange.timeout_seconds - self._connect_seconds, 0)
         )
+        if self._plain is not None and "aiohttp" not in sys.modules and len(exchange.body or b"") <= _CHUNK_BYTES:
+            with suppress(ssl.SSLError):  # nothing was sent, and the attempt below explains a failed handshake
+                return await self._send_plain(self._plain, exchange, self._connect_seconds + allowance)
         timeout = aiohttp.ClientTimeout(total=total, sock_connect=self._connect_seconds + allowance)
         async with self._request(exchange, timeout) as response:
             return Response(response.status, response.headers, await response.read())
+
+    async def _send_plain(self, plain: PlainHttp, exchange: Exchange, connect_seconds: float) -> Response:
+        url, deadline = urlsplit(exchange.url), asyncio.get_running_loop().time() + exchange.timeout_seconds
+        try:
+            async with asyncio.timeout(min(connect_seconds, exchange.timeout_seconds)):
+                connection = await plain.connect(url, self._trust.context() if url.scheme == "https" else None)
+        except ssl.SSLError:
+            raise
+        except (OSError, ValueError) as error:
+            raise _unreachable(exchange.url, error) from error
+        try:
+            async with asyncio.timeout_at(None if deadline == math.inf else deadline):
+                status, headers, body = await plain.send(
+                    connection, exchange.method, url, exchange.headers, exchange.body
+                )
+        except OSError as error:
+            raise Lost(str(error) or type(error).__name__) from error
+        return Response(status, cast("Mapping[str, str]", headers), body)
 
     async def receive(self, exchange: Exchange, take: Callable[[bytes], Awaitable[None]]) -> Response:
         timeout = aiohttp.ClientTimeout(
@@ -213,6 +255,8 @@ class AiohttpTransport:
     async def _opened(self) -> aiohttp.ClientSession:
         open_session = self._open_session
         if open_session is None or open_session.session.closed or open_session.loop.is_closed():
+            from raftq.client.connection.resolver import create_resolver
+
             sockets = OpenSockets()
             # No connection limit: a request that waited for a free connection would use up part of its timeout before
             # it is sent.
@@ -228,6 +272,8 @@ class AiohttpTransport:
         open_session, self._open_session = self._open_session, None
         if open_session is not None and not open_session.loop.is_closed():
             await open_session.end.aclose()
+        if self._plain is not None:
+            await self._plain.close()
 
 
 class _OpenSession(NamedTuple):

@@ -1,0 +1,99 @@
+"""The transport with `defers_import`, against a server that sends given bytes."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from contextlib import asynccontextmanager
+
+import pytest
+
+from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, NotSent
+
+OK = b"HTTP/1.1 200 OK\r\ncontent-type: a/b\r\nContent-Length: 2\r\n\r\nok"
+
+
+@pytest.fixture
+async def transport(monkeypatch):
+    monkeypatch.delitem(sys.modules, "aiohttp", raising=False)
+    yield (transport := AiohttpTransport(connect_seconds=120, defers_import=True))
+    assert transport._open_session is None
+    await transport.close()
+
+
+@asynccontextmanager
+async def server(*responses):
+    """Each connection gets these responses, and is then closed. None stands for silence."""
+
+    async def serve(reader, writer):
+        connections.append(requests := [])
+        try:
+            for response in responses:
+                requests.append(await reader.readuntil(b"\r\n\r\nbody"))
+                if response is None:
+                    await reader.read()
+                else:
+                    writer.write(response)
+        finally:
+            writer.close()
+
+    connections = []
+    listener = await asyncio.start_server(serve, "127.0.0.1", 0)
+    try:
+        url = f"http://127.0.0.1:{listener.sockets[0].getsockname()[1]}/v1/a?b=%7B+c"
+        yield Exchange("POST", url, {"Accept": "a/b"}, b"body", 120), connections
+    finally:
+        listener.close()
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        OK,
+        b"HTTP/1.1 100 Continue\r\n\r\n" + OK,
+        b"HTTP/1.1 200 OK\r\nContent-Type: a/b\r\nTransfer-Encoding: chunked\r\n\r\n"
+        b"1\r\no\r\n1;x\r\nk\r\n0\r\nA: b\r\n\r\n",
+    ],
+)
+async def test_requests_share_a_connection(transport, response):
+    async with server(response, response) as (exchange, connections):
+        for _ in range(2):
+            status, headers, body = await transport.send(exchange)
+            assert (status, headers.get("Content-Type"), body) == (200, "a/b", b"ok")
+    [[first, _]] = connections
+    assert first.startswith(b"POST /v1/a?b=%7B+c HTTP/1.1\r\nHost: 127.0.0.1:")
+    assert first.endswith(b"\r\nAccept: a/b\r\nContent-Length: 4\r\n\r\nbody")
+
+
+@pytest.mark.parametrize("response", [OK.replace(b"OK", b"OK\r\nConnection: close"), b"HTTP/1.0 200 OK\r\n\r\nok"])
+async def test_a_connection_that_the_server_ends_is_not_used_again(transport, response):
+    async with server(response) as (exchange, connections):
+        assert [(await transport.send(exchange)).body for _ in range(2)] == [b"ok"] * 2
+    assert len(connections) == 2
+
+
+@pytest.mark.parametrize(
+    "response", [b"", OK[:-1], b"nonsense\r\n\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n"]
+)
+async def test_an_incomplete_response_is_lost(transport, response):
+    async with server(response) as (exchange, _):
+        with pytest.raises(Lost):
+            await transport.send(exchange)
+
+
+async def test_the_response_to_a_cancelled_request_cannot_reach_the_next_one(transport):
+    async with server(None) as (exchange, connections):
+        for count in 1, 2:
+            sending = asyncio.create_task(transport.send(exchange))
+            while sum(map(bool, connections)) < count:
+                await asyncio.sleep(0.001)
+            sending.cancel()
+            await asyncio.wait([sending])
+    assert [len(requests) for requests in connections] == [1, 1]
+
+
+async def test_a_refused_connection_has_sent_nothing(transport):
+    async with server() as (exchange, _):
+        pass
+    with pytest.raises(NotSent, match="cannot reach"):
+        await transport.send(exchange)
