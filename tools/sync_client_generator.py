@@ -49,6 +49,7 @@ INTERNAL = (
     "leases",
     "serve",
     "next_prefetched",
+    "peek_prefetched",
     "suspend_prefetch",
     "resume_prefetch",
     "release_prefetched",

@@ -126,6 +126,10 @@ class Consumer:
         """Called by a worker to take the next message, if that needs no waiting."""
         return self._prefetcher.next_prefetched()
 
+    def peek_prefetched(self) -> list[Delivery]:
+        """Called by the transport for Celery to find suspected poison messages before it starts other tasks."""
+        return self._prefetcher._buffered()
+
     async def next_of_many(self, count: int) -> Delivery:
         """Called by a worker that collects a list. Like `anext`, but a lease request asks for `count` messages."""
         self._prefetcher.request_size_min = count

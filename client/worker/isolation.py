@@ -1,13 +1,16 @@
-"""`Isolation`: gives the suspected poison messages of a worker their lone attempts, by the rule in `poison.py`."""
+"""`Isolation`: gives the suspected poison messages of a worker their lone attempts, by the rule in `poison.py`.
+
+The transport for Celery uses it too, with its own kind of `Work`.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Hashable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, Protocol
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.consumer import Consumer
@@ -19,7 +22,6 @@ from raftq.client.worker.decision import DeliveryOutcome
 from raftq.client.worker.failure_log import label
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import HandlerContext
-from raftq.client.worker.metrics import DeliveryCounts
 
 #: In each round, a suspect waits this long for the other jobs. If they still run, the worker leases again.
 WAIT_SECONDS = 60.0
@@ -43,13 +45,69 @@ REMEMBERED_MAX = 10_000
 _log = Log("raftq.worker")
 
 
+class Counts(Protocol):
+    @property
+    def in_hand(self) -> Mapping[str, int]:
+        """Queue -> the number of messages that the worker handles, including the suspect whose turn it is."""
+
+
+class Work(Protocol):
+    """A leased message, and the means to run it."""
+
+    @property
+    def delivery(self) -> Delivery: ...
+
+    @property
+    def client(self) -> AsyncClient: ...
+
+    @property
+    def source(self) -> Hashable:
+        """Tells apart the messages of different queues, whose ids may be equal."""
+
+    async def retries(self) -> int | None:
+        """Return the consumer's own limit, if it has one."""
+
+    async def queue_settings(self) -> Mapping[str, Any]: ...
+
+    async def run(self, after_lone_job: Callable[[], None] | None = None) -> DeliveryOutcome:
+        """after_lone_job: called when the job has ended, or the worker has stopped waiting for it."""
+
+    async def give_up(self, reason: str) -> DeliveryOutcome: ...
+
+    async def on_work_done(self) -> None: ...
+
+
 class Job(NamedTuple):
-    """A leased message with its handler. For `on_work_done`, see `Handler.handle`."""
+    """A leased message with its handler. `free_slot` is the `on_work_done` of `Handler.handle`."""
 
     handler: Handler
     delivery: Delivery
     context: HandlerContext
-    on_work_done: Callable[[], Awaitable[None]]
+    free_slot: Callable[[], Awaitable[None]]
+
+    @property
+    def client(self) -> AsyncClient:
+        return self.context.client
+
+    @property
+    def source(self) -> Hashable:
+        return self.handler
+
+    async def retries(self) -> int | None:
+        retries, _ = await self.handler.options(self.delivery, self.context)
+        return retries.maximum
+
+    async def queue_settings(self) -> Mapping[str, Any]:
+        return await self.handler.settings.cached(self.client, self.delivery.queue)
+
+    async def run(self, after_lone_job: Callable[[], None] | None = None) -> DeliveryOutcome:
+        return await self.handler.handle(self.delivery, self.context, self.free_slot, after_lone_job)
+
+    async def give_up(self, reason: str) -> DeliveryOutcome:
+        return await self.handler.settler.give_up(self.delivery, reason, self.context)
+
+    async def on_work_done(self) -> None:
+        await self.free_slot()
 
 
 class _Turn:
@@ -73,7 +131,7 @@ class Isolation:
     def __init__(
         self,
         consumers: Collection[Consumer],
-        counts: DeliveryCounts,
+        counts: Counts,
         has_running_calls: Callable[[], bool],
         stopping: asyncio.Event,
     ) -> None:
@@ -87,9 +145,9 @@ class Isolation:
         self._changed = asyncio.Event()
         #: The number of rounds in a row in which other jobs outlasted the wait, and the earliest start of the next.
         self._rounds, self._next_round_at = 0, -math.inf
-        #: (handler, id, number of failures) -> how to treat the message if it returns without a further failure.
+        #: (source, id, number of failures) -> how to treat the message if it returns without a further failure.
         #: Oldest first.
-        self._remembered: dict[tuple[Handler, str, int], poison.Treatment] = {}
+        self._remembered: dict[tuple[Hashable, str, int], poison.Treatment] = {}
 
     def blocks(self, client: AsyncClient) -> bool:
         """Return whether the queues of this client must neither lease messages nor start jobs."""
@@ -99,25 +157,24 @@ class Isolation:
         while self.blocks(client):
             await self._changed.wait()
 
-    async def handle(self, job: Job, lease_again: Callable[[], Awaitable[None]] | None) -> DeliveryOutcome:
+    async def handle(self, job: Work, lease_again: Callable[[], Awaitable[None]] | None) -> DeliveryOutcome:
         """Like `Handler.handle`, for a message with earlier failures.
 
         lease_again: leases the queue's next message, and handles it. None in that nested call, which has the turn.
         """
-        handler, delivery, context, on_work_done = job
-        treatment = await self._treatment(job)
+        delivery, treatment = job.delivery, await self.treatment(job)
         if treatment == "none":
-            return await handler.handle(delivery, context, on_work_done)
+            return await job.run()
         if treatment == "give up":
             return await _give_up(job)
         if lease_again is None:
             return await self._run_alone(job)
-        if self.blocks(context.client):
+        if self.blocks(job.client):
             await delivery.release()
             return "released"
         if self._loop.time() < self._next_round_at:
             return await self._release_until_next_round(job)
-        self._turn = turn = _Turn(context.client)
+        self._turn = turn = _Turn(job.client)
         try:
             _log.warning("%s may crash workers: it is handled alone", label(delivery))
             closing = [consumer.close_soon() for consumer in self._consumers]
@@ -133,21 +190,20 @@ class Isolation:
             self._end(turn)
         return await self._release_until_next_round(job)
 
-    async def _treatment(self, job: Job) -> poison.Treatment:
-        handler, delivery, context, _ = job
-        if (known := self._remembered.get((handler, delivery.id, delivery.failures))) is not None:
+    async def treatment(self, job: Work) -> poison.Treatment:
+        delivery = job.delivery
+        if (known := self._remembered.get((job.source, delivery.id, delivery.failures))) is not None:
             return known
-        retries, _ = await handler.options(delivery, context)
-        settings = await handler.settings.cached(context.client, delivery.queue)
-        treatment = poison.treatment(delivery, delivery.queue, settings, retries.maximum)
+        retries = await job.retries()
+        treatment = poison.treatment(delivery, delivery.queue, await job.queue_settings(), retries)
         if treatment in ("alone", "lease again"):
             with suppress(RaftqError):
-                if not (await context.client.stats(delivery.queue))["totals"]["expired"]:
+                if not (await job.client.stats(delivery.queue))["totals"]["expired"]:
                     return "none"  # no lease has expired in this queue, so all failures were nacks and not crashes
         return treatment
 
-    def _remember(self, job: Job, treatment: poison.Treatment) -> None:
-        self._remembered[job.handler, job.delivery.id, job.delivery.failures] = treatment
+    def _remember(self, job: Work, treatment: poison.Treatment) -> None:
+        self._remembered[job.source, job.delivery.id, job.delivery.failures] = treatment
         if len(self._remembered) > REMEMBERED_MAX:
             del self._remembered[next(iter(self._remembered))]
 
@@ -191,30 +247,29 @@ class Isolation:
     def _poll_seconds(self, began: float) -> float:
         return min(max(POLL_SECONDS, (self._loop.time() - began) / 20), POLL_SECONDS_MAX)
 
-    async def _release_until_next_round(self, job: Job) -> DeliveryOutcome:
+    async def _release_until_next_round(self, job: Work) -> DeliveryOutcome:
         seconds = self._next_round_at - self._loop.time()
         is_delayed = seconds > 0 and not self._stopping.is_set()
         await job.on_work_done()
         await circuit_breaker.release(job.delivery, math.ceil(seconds) if is_delayed else None)
         return "released"
 
-    async def _run_alone(self, job: Job) -> DeliveryOutcome:
-        handler, delivery, context, on_work_done = job
-        turn = self._turn
+    async def _run_alone(self, job: Work) -> DeliveryOutcome:
+        delivery, turn = job.delivery, self._turn
         assert turn is not None
         turn.delivery = delivery
-        client, (retries, _) = context.client, await handler.options(delivery, context)
+        retries = await job.retries()
         # Beside another call, a crash proves nothing. The next worker has no such call, and records its attempt.
         is_alone = turn.is_alone and not self._has_running_calls()
-        verdict = await record_lone_attempt(delivery, client, retries.maximum) if is_alone else "run"
+        verdict = await record_lone_attempt(delivery, job.client, retries) if is_alone else "run"
         if verdict == "give up":
             return await _give_up(job)
         if verdict == "release" or delivery._expires_at <= self._loop.time():
             await delivery.release()
             return "released"
-        return await handler.handle(delivery, context, on_work_done, partial(self._after_lone_job, job, turn))
+        return await job.run(partial(self._after_lone_job, job, turn))
 
-    def _after_lone_job(self, job: Job, turn: _Turn) -> None:
+    def _after_lone_job(self, job: Work, turn: _Turn) -> None:
         # If the attempt counts no failure, as behind an open circuit breaker, the next ones run normally.
         if not job.delivery.lost:
             self._remember(job, "none")
@@ -270,6 +325,5 @@ async def record_lone_attempt(
         return "release"
 
 
-async def _give_up(job: Job) -> DeliveryOutcome:
-    reason = poison.reason_to_give_up(job.delivery, job.delivery.queue)
-    return await job.handler.settler.give_up(job.delivery, reason, job.context)
+async def _give_up(job: Work) -> DeliveryOutcome:
+    return await job.give_up(poison.reason_to_give_up(job.delivery, job.delivery.queue))
