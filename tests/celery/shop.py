@@ -1,12 +1,17 @@
 """The application that the real workers run, in a folder where its tasks record their runs."""
 
+import ctypes
 import os
+import secrets
 import time
 from pathlib import Path
 
 from celery import Celery
 
-import raftq.celery  # noqa: F401
+if os.environ.get("BACKOFF_SECONDS"):
+    from raftq.celery import receiver
+
+    receiver.BACKOFF_SECONDS = (float(os.environ["BACKOFF_SECONDS"]),) * 10_000
 
 app = Celery("shop")
 app.conf.task_acks_late = app.conf.task_reject_on_worker_lost = True
@@ -24,6 +29,12 @@ def job(self, name, until=None, retries=0):
         raise self.retry(countdown=0.01)
 
 
+@app.task(name="hold_gil")
+def hold_gil():
+    job("holding")
+    ctypes.PyDLL(None).sleep(900)
+
+
 @app.task(name="on_error")
 def on_error(_request, error, _traceback):
     job(type(error).__name__)
@@ -36,4 +47,4 @@ def send(queue):
 
 @app.task(name="large")
 def large():
-    return "x" * 2**21
+    return secrets.token_urlsafe(2**20)

@@ -30,15 +30,34 @@ def test_a_url_keeps_its_meaning_when_kombu_reconnects(monkeypatch, url, expecte
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        ({"transport_options": {"visibility_timeout": 60}}, "no option visibility_timeout"),
+        ({"transport_options": {"global_keyprefix": "shop:"}}, "global_keyprefix.*NAMESPACE"),
+        ({"transport_options": {"queue_name_prefix": "shop-"}}, "NAMESPACE"),
+        ({"transport_options": {"fanout_prefix": "shop"}}, "NAMESPACE"),
+        ({"transport_options": {"predefined_queues": {"a": {}}}}, "task_queues"),
+        ({"transport_options": {"is_secure": True}}, "raftqs://"),
+        ({"transport_options": {"ssl_ca_certs": "ca.crt"}}, "raftqs://"),
+        ({"transport_options": {"token": "rq_token"}}, ":TOKEN@"),
+        ({"transport": "raftq.celery.transport:Transport"}, "unset broker_transport"),
         ({"transport_options": {"lease_seconds": "60"}}, "positive number"),
         ({"ssl": True}, "raftqs://"),
         ({"userid": "rq_token"}, "after a colon"),
     ],
 )
-def test_an_option_without_effect_is_refused(arguments, text):
+def test_an_option_that_cannot_be_ignored_is_refused(arguments, text):
     with pytest.raises(ImproperlyConfigured, match=text):
         read_settings(Connection("raftq://a", **arguments))
+
+
+def test_a_harmless_option_of_another_broker_causes_one_warning(caplog):
+    options = {"global_keyprefix": "", "fanout_prefix": True, "is_secure": True, "polling_interval": 1}
+    for _ in range(2):
+        assert read_settings(Connection("raftqs://a", transport_options=options, ssl=True)).urls == "https://a:7701"
+    assert [text.split()[4] for text in caplog.messages] == list(options)
+
+
+def test_a_ca_in_broker_use_ssl_is_refused_even_with_tls():
+    with pytest.raises(ImproperlyConfigured, match="ca_file"):
+        read_settings(Connection("raftqs://a", ssl={"ca_certs": "ca.crt"}))
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
+import secrets
 from datetime import UTC, datetime
 
 import pytest
@@ -15,6 +17,7 @@ from kombu.exceptions import OperationalError
 from raftq import AsyncClient, Busy, OutcomeUnknown, Refused
 from raftq.bench.cluster import wait_until
 from raftq.celery import declare, routing
+from raftq.celery.broker import close_brokers
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
@@ -49,6 +52,47 @@ def test_an_undecodable_file_name_is_a_valid_argument(site):
     (app := site.app()).send_task("job", ["caf\udce9"], {"to": "\udce9"})
     with app.connection() as connection:
         assert receive(connection, [Queue("celery")], 1)[0].payload[:2] == [["caf\udce9"], {"to": "\udce9"}]
+
+
+@pytest.mark.parametrize("value", [math.inf, "caf\udce9", {"__type__": "unknown", "__value__": 1}])
+def test_a_header_that_is_no_standard_json_keeps_its_value(site, value):
+    (app := site.app()).send_task("job", headers={"odd": value, "at": (now := datetime.now(UTC))})
+    with app.connection() as connection:
+        [message] = receive(connection, [Queue("celery")], 1)
+    assert (message.headers["odd"], message.headers["at"]) == (value, now)
+
+
+@pytest.mark.parametrize("serializer", ["json", "pickle"])
+def test_arguments_just_below_the_limit_fit(site, serializer):
+    rows = [{"id": secrets.token_hex(4), "state": "paid"} for _ in range(27_000)]  # 999 kB as JSON
+    (app := site.app()).send_task("job", [rows, b"x" * 2**19 if serializer == "pickle" else ""], serializer=serializer)
+    with app.connection() as connection:
+        assert receive(connection, [Queue("celery")], 1)[0].payload[0][0] == rows
+
+
+def test_a_reply_may_exceed_the_size_limit(site):
+    app, reply = site.app(), {"worker": secrets.token_urlsafe(2**20) + '"é'}
+    with app.connection() as connection:
+        (queue := app.control.mailbox.reply_queue)(connection).declare()
+        node = app.control.mailbox.Node("worker", channel=connection.channel())
+        node.reply(reply, queue.exchange.name, queue.routing_key, "ticket")
+        assert receive(connection, [queue], 1)[0].payload == reply
+
+
+def test_a_refused_event_does_not_take_others_with_it(site):
+    declare(app := site.app())
+    with app.events.default_dispatcher() as events:
+        for text in "first", secrets.token_urlsafe(2**20), "last":
+            events.send("task-failed", traceback=text)
+    close_brokers()
+    assert len(site.tasks("celeryev")) == 2
+
+
+def test_an_explicit_connection_timeout_limits_an_attempt(site, monkeypatch):
+    monkeypatch.setattr(AsyncClient, "read", lambda *_: asyncio.Event().wait())
+    app = site.app(broker_connection_timeout=0.01)
+    with app.connection() as connection, pytest.raises(OperationalError, match="broker_connection_timeout"):
+        connection.ensure_connection(max_retries=0)
 
 
 def test_a_retry_policy_does_not_break_later_connections(site):
@@ -138,8 +182,8 @@ def test_every_listener_gets_a_broadcast(site):
 def test_a_refused_task_or_declaration_raises(site):
     with pytest.raises(OperationalError, match="cannot create the queue celery"):
         site.app("produce:celery").send_task("job")
-    with pytest.raises(OperationalError):
-        site.app().send_task("job", ["x" * 2**21])
+    with pytest.raises(OperationalError, match="pass a reference"):
+        site.app().send_task("job", [secrets.token_urlsafe(2**20)])
     with pytest.raises(OperationalError, match="produce"):
         site.app("read:celery").send_task("job")
     assert site.tasks() == []

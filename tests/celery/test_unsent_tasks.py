@@ -1,72 +1,188 @@
-"""If the task after this one cannot be sent, this one is kept, or the workflow fails visibly."""
+"""If what follows a task cannot be sent, the task is requeued, or the workflow fails visibly.
+
+These tests run Celery's own request, tracer and pool `solo` in this process.
+"""
 
 import pickle
 
 import pytest
-from celery import chord
-from celery.app.trace import build_tracer
+from celery import _state, chord
+from celery.app import trace
+from celery.concurrency.solo import TaskPool
 from celery.exceptions import ChordError
+from celery.worker.request import Request
 from kombu.exceptions import OperationalError
 
+from raftq import Busy
+from raftq.celery import broker, declare, receiver
+from raftq.celery.routing import NoRoute
 from tests.celery.test_transport import receive
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 NO_ROUTE = {"exchange": "shop", "routing_key": "unbound"}
+#: The options of a signature that cannot be sent. Headers are not compressed.
+FAULTS = {"full queue": {"queue": "full"}, "no route": NO_ROUTE, "too large": {"headers": {"padding": "x" * 2**20}}}
+
+
+class Shop:
+    def __init__(self, site, **settings):
+        self.site, self.runs, self.errors, self.events = site, [], [], []
+        self.app = app = site.app(**{"task_acks_late": True, "result_backend": "cache+memory://"} | settings)
+
+        @app.task(name="job", shared=False, bind=True)
+        def job(task, *_, retry=None, fails=False):
+            self.runs.append(task.request.id)
+            if retry:
+                raise task.retry(countdown=0, **FAULTS[retry])
+            if fails:
+                raise ZeroDivisionError
+
+        @app.task(name="on_error", shared=False)
+        def on_error(_request, error, _traceback):
+            self.errors.append(type(error))
+
+        self.job, self.on_error = job, on_error.s()
+        declare(app, "full")
+        site.client.change_queue("celery", {"dead_letter_queue": "dead"})
+
+    def run_next_task(self, fault=None):
+        """fault: the options to add to each signature that follows the task."""
+        with self.app.connection() as connection:
+            [message] = receive(connection, [self.app.amqp.default_queue], 1, prefetch_count=1)
+            args, kwargs, workflow = message.payload
+            for name, value in workflow.items() if fault else ():
+                for signature in filter(None, value if isinstance(value, list) else [value]):
+                    if signature["task"] == "job" and name in ("callbacks", "errbacks", "chain", "chord"):
+                        signature["options"] |= FAULTS[fault]
+            task = self.app.tasks[message.headers["task"]]
+            task.__trace__ = trace.build_tracer(task.name, task, app=self.app)
+            request = Request(
+                message,
+                on_ack=lambda *_: message.ack(),
+                on_reject=lambda _log, _errors, requeue: message.reject(requeue),
+                app=self.app,
+                eventer=self,
+                task=task,
+                body=(args, kwargs, workflow),
+                headers=message.headers,
+                decoded=True,
+            )
+            request._content_type = None  # the body is decoded
+            request.execute_using_pool(TaskPool(app=self.app))
+
+    enabled = True
+
+    def send(self, kind, **_):
+        self.events.append(kind)
 
 
 @pytest.fixture
-def errors():
-    return []
+def make_shop(site, monkeypatch):
+    """The queue `full` refuses at once. The real client would wait for room until its timeout."""
+
+    async def enqueue(client, queue, *arguments, real=broker.AsyncClient.enqueue, **options):
+        if queue == "full":
+            raise Busy(429, {"detail": "the queue is full"})
+        return await real(client, queue, *arguments, **options)
+
+    monkeypatch.setattr(broker.AsyncClient, "enqueue", enqueue)
+    monkeypatch.setattr(receiver, "BACKOFF_SECONDS", (900, 900))
+
+    def make(**settings):
+        shop = Shop(site, task_publish_retry=False, **settings)
+        monkeypatch.setattr(_state._tls, "current_app", shop.app)
+        return shop
+
+    return make
 
 
-@pytest.fixture
-def app(site, errors):
-    app = site.app(task_acks_late=True, result_backend="cache+memory://")
-
-    @app.task(name="text", shared=False)
-    def text(length):
-        return "x" * length
-
-    @app.task(name="on_error", shared=False)
-    def on_error(_request, error, _traceback):
-        errors.append(type(error))
-
-    return app
-
-
-def run_next_task(app):
-    with app.connection() as connection:
-        [message] = receive(connection, [app.amqp.default_queue], 1)
-    args, kwargs, workflow = message.payload
-    request = message.headers | workflow | {"delivery_info": message.delivery_info}
-    return build_tracer("text", app.tasks["text"], app=app)(request["id"], args, kwargs, request).retval
-
-
-@pytest.mark.filterwarnings("ignore:Exception raised outside body")
-def test_a_step_that_is_too_large_fails_the_whole_chain(app, errors):
-    text = app.tasks["text"]
-    result = (text.s(2**21) | text.s()).apply_async(link_error=app.signature("on_error"))
-    run_next_task(app)
-    assert (result.parent.state, result.state, errors) == ("FAILURE", "FAILURE", [OperationalError])
+@pytest.mark.parametrize("acks", ["late", "early"])
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("successor", ["retry", "step", "callback", "two callbacks"])
+def test_a_task_with_an_unsent_successor_is_requeued_or_fails(site, make_shop, successor, fault, acks):
+    shop = make_shop(task_acks_late=acks == "late")
+    job, on_error = shop.job, shop.on_error
+    if successor == "step":
+        last = (job.s() | job.s()).apply_async(link_error=on_error)
+        results = [last.parent, last]
+    elif successor == "retry":
+        results = [job.s(retry=fault).apply_async(link_error=on_error)]
+    else:
+        results = [job.s().apply_async(link=[job.s() for _ in successor.split()], link_error=on_error)]
+    shop.run_next_task(fault)
+    states = {result.state for result in results}
+    if acks == "late" and fault != "too large":
+        assert (states, shop.errors, site.tasks(state="delayed")) == ({"PENDING"}, [], ["job"])
+    else:
+        error = NoRoute if fault == "no route" else OperationalError
+        assert (states, shop.errors, site.tasks()) == ({"FAILURE"}, [error], [])
+        assert shop.events.count("task-failed") == 1
+        assert site.tasks("dead") == ["job"] * (acks == "late")
 
 
-def test_a_task_is_kept_while_its_next_step_has_no_route(app, errors):
-    text = app.tasks["text"]
-    result = (text.s(1) | text.s().set(**NO_ROUTE)).apply_async(link_error=app.signature("on_error"))
-    assert run_next_task(app).exception.exc.requeue
-    assert (result.state, errors) == ("PENDING", [])
+@pytest.mark.parametrize("successor", ["retry", "step"])
+@pytest.mark.parametrize(("max_failures", "runs"), [(20, 3), (2, 2), (1, 1)])
+def test_a_finished_task_fails_after_its_last_attempt(site, make_shop, monkeypatch, successor, max_failures, runs):
+    shop = make_shop()
+    monkeypatch.setattr(receiver, "BACKOFF_SECONDS", (0, 0))
+    site.client.change_queue("celery", {"max_failures": max_failures})
+    result = (shop.job.s(retry="no route") if successor == "retry" else shop.job.s() | shop.job.s()).delay()
+    for _ in range(runs):
+        assert result.state == "PENDING"
+        shop.run_next_task("no route")
+    assert (result.state, site.tasks(), site.tasks("dead")) == ("FAILURE", [], ["job"])
 
 
-def test_a_rejection_fits_into_one_write_so_that_a_shutdown_cannot_split_it(app):
-    text = app.tasks["text"]
-    (text.s(1) | text.s().set(**NO_ROUTE)).delay()
-    assert len(pickle.dumps(run_next_task(app))) < 4096
+def test_the_delay_of_a_requeued_task_grows_with_its_failures(site, make_shop, monkeypatch):
+    shop = make_shop()
+    monkeypatch.setattr(receiver, "BACKOFF_SECONDS", (0, 900))
+    shop.job.delay(retry="no route")
+    shop.run_next_task()
+    assert site.tasks(state="ready") == ["job"]
+    shop.run_next_task()
+    [message] = site.client.peek("celery", state="delayed").messages
+    assert "no queue is bound" in message.nack_reason
 
 
-def test_an_unsent_body_fails_its_chord(app, errors, caplog):
-    text = app.tasks["text"]
-    result = chord([text.s(1)])(text.s().set(**NO_ROUTE).on_error(app.signature("on_error")))
-    run_next_task(app)
-    assert (result.state, errors) == ("FAILURE", [ChordError])
-    assert "no queue is bound" in caplog.text
+@pytest.mark.parametrize("acks", ["late", "early"])
+@pytest.mark.parametrize("fault", FAULTS)
+def test_an_unsent_error_callback_fails_and_leaves_the_error_of_its_task(site, make_shop, caplog, fault, acks):
+    shop = make_shop(task_acks_late=acks == "late")
+    callback = (errback := shop.job.s()).freeze()
+    result = shop.job.s(fails=True).apply_async(link_error=[shop.on_error, errback])
+    shop.run_next_task(fault)
+    assert (type(result.result), shop.errors) == (ZeroDivisionError, [ZeroDivisionError])
+    assert (callback.state, site.tasks()) == ("FAILURE", [])
+    assert "Cannot send the error callbacks" in caplog.text
+
+
+@pytest.mark.parametrize("acks", ["late", "early"])
+@pytest.mark.parametrize("fault", FAULTS)
+def test_an_unsent_body_fails_its_chord(site, make_shop, fault, acks):
+    shop = make_shop(task_acks_late=acks == "late")
+    result = chord([shop.job.s()])(shop.job.s().on_error(shop.on_error))
+    shop.run_next_task(fault)
+    assert (result.state, shop.errors, site.tasks()) == ("FAILURE", [ChordError], [])
+
+
+def test_a_chord_fails_if_the_task_that_polls_for_it_cannot_retry(site, make_shop, monkeypatch):
+    shop = make_shop(task_acks_late=False)
+    result = (body := shop.job.s()).freeze()
+    unlock = shop.app.tasks["celery.chord_unlock"]
+    unlock.delay("group", body, result=[shop.app.AsyncResult("unfinished").as_tuple()])
+
+    async def refuse(*_, **__):
+        raise Busy(429, {"detail": "the queue is full"})
+
+    monkeypatch.setattr(broker.AsyncClient, "enqueue", refuse)
+    shop.run_next_task()
+    assert result.state == "FAILURE"
+
+
+def test_a_rejection_fits_into_one_write_so_that_a_shutdown_cannot_split_it(make_shop, monkeypatch):
+    shop, outcomes = make_shop(), []
+    monkeypatch.setattr(Request, "on_success", lambda _, outcome: outcomes.append(outcome))
+    (shop.job.s() | shop.job.s()).delay()
+    shop.run_next_task("no route")
+    assert len(pickle.dumps(outcomes)) < 4096

@@ -21,8 +21,8 @@ CONTROL = ("read:celery.pidbox", "produce:celery.pidbox", "read:reply.celery.pid
 
 @pytest.fixture
 def start(site, tmp_path):
-    def start_worker(*flags, lease_seconds=900, grants=WORKER + CONTROL):
-        environment = {"CELERY_BROKER_URL": site.url(*grants), "RAFTQ_CA": site.ca_file}
+    def start_worker(*flags, lease_seconds=900, grants=WORKER + CONTROL, **environment):
+        environment |= {"CELERY_BROKER_URL": ";".join([site.url(*grants)] * 2), "RAFTQ_CA": site.ca_file}
         command = [sys.executable, "-m", "celery", "-A", "shop", "worker", "-c", "1", "-l", "info", *flags]
         process = running_process(command, tmp_path, environment | {"LEASE_SECONDS": str(lease_seconds)})
         return site.stack.enter_context(process)
@@ -52,6 +52,8 @@ def test_a_pool_runs_tasks_obeys_commands_and_sends_events(site, start, tmp_path
                 monitor.drain_events(timeout=120)
         wait_until(lambda: not site.tasks(), "all tasks are acked")
         assert wait_until(lambda: app.control.ping(limit=1, timeout=5), "the worker responds")
+        stats = wait_until(lambda: app.control.inspect(limit=1, timeout=5).stats(), "the worker sends its stats")
+        assert ("raftqs://" in str(stats), "rq_" in str(stats)) == (True, False)
         app.control.revoke("unwanted", reply=pool == "gevent", limit=1, timeout=120)
         app.send_task("job", ["revoked"], task_id="unwanted")
         wait_until(lambda: not site.tasks(), "the revoked task is acked")
@@ -73,13 +75,14 @@ def test_a_restart_hides_no_task_and_repeats_none(site, start, tmp_path):
     assert len(runs(tmp_path)) + len(site.tasks()) == 4
 
 
-def test_a_lease_is_extended_until_the_worker_is_killed(site, start, tmp_path):
+@pytest.mark.parametrize("pool", ["solo", "gevent"])
+def test_a_lease_is_extended_until_the_worker_is_killed_even_if_a_task_holds_the_gil(site, start, tmp_path, pool):
     def is_extended():
         page = site.client.read("/v1/queues/celery/messages?state=leased", dict)
         return any(message["deadline_ms"] - message["leased_at_ms"] > 2200 for message in page["messages"])
 
-    worker = start("--without-mingle", "--pool=solo", lease_seconds=2)
-    site.app().send_task("job", ["slow", "never"])
+    worker = start("--without-mingle", "--pool", pool, lease_seconds=2)
+    site.app().send_task("hold_gil")
     wait_until(lambda: runs(tmp_path), "the task runs")
     wait_until(is_extended, "the lease is extended")
     os.killpg(worker.pid, signal.SIGKILL)
@@ -88,7 +91,7 @@ def test_a_lease_is_extended_until_the_worker_is_killed(site, start, tmp_path):
 
 def test_a_worker_whose_enqueues_are_refused_starts_and_keeps_a_task_that_retries(site, start, tmp_path):
     site.app().send_task("job", ["again"], {"retries": 1})
-    worker = start(grants=("consume:celery", "read:*"))  # like a full disk, this token allows leases, but no enqueues
+    worker = start(grants=("consume:celery", "read:*"), BACKOFF_SECONDS="0.2")  # like a full disk, it refuses enqueues
     wait_until(lambda: worker.poll() or not site.tasks() or len(runs(tmp_path)) >= 2, "the task has run twice")
     assert (worker.poll(), site.tasks()) == (None, ["job"])
 
@@ -114,7 +117,7 @@ def test_a_task_is_kept_until_its_next_step_or_callback_is_sent(site, start, tmp
     # These two fail: one has called `delay()` itself, and the other's callback can never be sent.
     app.send_task("send", ["other"], link_error=on_error)
     app.send_task("large", link=app.signature("job"), link_error=on_error)
-    worker = start("--without-mingle", "--pool", pool, "-c", "2", grants=(*WORKER, "read:*"))
+    worker = start("--without-mingle", "--pool", pool, "-c", "2", grants=(*WORKER, "read:*"), BACKOFF_SECONDS="0.2")
     wait_until(lambda: not site.tasks() or have_run_twice(), "the tasks return")
     wait_until(lambda: set(site.tasks()) <= {"job"}, "the other tasks have failed")
     assert site.tasks() == ["job", "job"]

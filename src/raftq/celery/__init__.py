@@ -1,25 +1,22 @@
-"""A transport that makes raftq the broker of Celery. Importing this package registers `raftq://` and `raftqs://`.
+"""A transport that makes raftq the broker of Celery. `raftq.kombu_plugin` registers `raftq://` and `raftqs://`.
 
 Start with `transport.py` and `channel.py`, which kombu calls in Celery's threads. They implement kombu's public
 interface, and use none of its private names. The coroutines of the other modules run in the client's background thread,
-so leases are extended while Celery is busy.
+so leases are extended while Celery is busy. `worker_hooks.py` and `unsent_tasks.py` patch Celery's worker.
+
+A producer imports this package during its first `delay()`, so the modules that only consumers need are imported later.
 """
 
 from __future__ import annotations
 
-from celery import Celery
-from celery.worker.consumer.mingle import Mingle
-from kombu.transport import TRANSPORT_ALIASES
+from typing import TYPE_CHECKING
 
-from raftq.celery import unsent_tasks
+import raftq.kombu_plugin  # noqa: F401 - a frozen program or a copy of the sources has no entry points
+
+if TYPE_CHECKING:
+    from celery import Celery
 
 __all__ = ["declare"]
-
-# kombu has no entry points for transports.
-TRANSPORT_ALIASES["raftq"] = TRANSPORT_ALIASES["raftqs"] = "raftq.celery.transport:Transport"
-# A new worker asks the others which tasks are revoked. Gossip stays off: each worker would read every heartbeat.
-Mingle.compatible_transports.add("raftq")
-unsent_tasks.install()
 
 
 def declare(app: Celery, *queues: str) -> None:

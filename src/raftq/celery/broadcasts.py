@@ -17,10 +17,10 @@ from kombu import serialization
 from kombu.exceptions import OperationalError
 from msgspec.structs import replace
 
-from raftq.celery import envelope, routing
+from raftq.celery import envelope, large_replies, routing
 from raftq.client.client import AsyncClient
 from raftq.client.connection.request_ids import FRESH
-from raftq.client.errors import NotFound, OutcomeUnknown, RaftqError, Refused, Unavailable
+from raftq.client.errors import NotFound, OutcomeUnknown, RaftqError, Refused, Unavailable, is_content_error
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import NewMessage
 
@@ -97,7 +97,8 @@ class Broadcasts:
 
         async def send() -> None:
             try:
-                await self._send(queue, message, request_id)
+                for number, part in enumerate(large_replies.split(message, request_id)):
+                    await self._send(queue, part, f"{request_id}-{number}")
             except (RaftqError, OperationalError) as error:
                 _log.warning(f"cannot reply to a command: {error}")
 
@@ -135,12 +136,24 @@ class Broadcasts:
                 try:
                     await self.declare(queue)
                     for first in range(0, len(events), _EVENTS_PER_REQUEST):
-                        chunk = events[first : first + _EVENTS_PER_REQUEST]
-                        # A heartbeat is not worth a retry, so the cluster need not store a request id for it.
-                        is_idle = all(each.attributes == {"routing_key": "worker.heartbeat"} for each in chunk)
-                        await self._client.enqueue(queue, chunk, request_id=None if is_idle else FRESH)
+                        await self._enqueue_events(queue, events[first : first + _EVENTS_PER_REQUEST])
                 except (RaftqError, OperationalError) as error:
                     _log.warning(f"cannot send Celery's events, so monitors miss them: {error}")
+
+    async def _enqueue_events(self, queue: str, events: list[NewMessage]) -> None:
+        """If the request is too large or invalid, send its halves, so that only the event at fault is dropped."""
+        # A heartbeat is not worth a retry, so the cluster need not store a request id for it.
+        is_idle = all(each.attributes == {"routing_key": "worker.heartbeat"} for each in events)
+        try:
+            await self._client.enqueue(queue, events, request_id=None if is_idle else FRESH)
+        except Refused as error:
+            if not is_content_error(error):
+                raise
+            if len(events) == 1:
+                _log.warning(f"cannot send one of Celery's events, so monitors miss it: {error}")
+            else:
+                await self._enqueue_events(queue, events[: len(events) // 2])
+                await self._enqueue_events(queue, events[len(events) // 2 :])
 
 
 class Listener:
@@ -150,6 +163,7 @@ class Listener:
         self._client, self._broadcasts, self._queue, self._exchange_type = client, broadcasts, queue, exchange_type
         self.binding_keys: frozenset[str] = frozenset()
         self._cursor: str | None = None
+        self._parts = large_replies.Assembler()
         self._hand_over: Callable[[dict[str, Any]], None]
 
     async def start(self) -> None:
@@ -195,6 +209,6 @@ class Listener:
             for message in page.messages:
                 routing_key = str(message.attributes.get("routing_key", ""))
                 is_bound = any(routing.matches(self._exchange_type, key, routing_key) for key in self.binding_keys)
-                if is_bound and (arguments := envelope.unpack(message.body)):
+                if is_bound and (arguments := envelope.unpack(self._parts.add(message.body))):
                     self._hand_over(arguments)
         return not page.messages

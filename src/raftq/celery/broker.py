@@ -9,13 +9,16 @@ from typing import Any, TypeVar
 
 from celery.signals import worker_process_shutdown
 from kombu.exceptions import OperationalError
+from msgspec.structs import replace
 
-from raftq.celery import broadcasts, routing
+from raftq.celery import broadcasts, envelope, routing
+from raftq.celery.priorities import Priorities
 from raftq.celery.settings import Settings
 from raftq.client.blocking.sync_base import LoopThread
 from raftq.client.client import AsyncClient
 from raftq.client.connection.request_retries import Patience
-from raftq.client.errors import OutcomeUnknown, RaftqError, Unavailable
+from raftq.client.connection.transport import AiohttpTransport
+from raftq.client.errors import OutcomeUnknown, RaftqError, Refused, Unavailable
 from raftq.client.models import NewMessage
 from raftq.client.transactions import Enqueue
 
@@ -58,9 +61,11 @@ class Broker:
             namespace=settings.namespace,
             token=settings.token,
             ca_file=settings.ca_file,
+            transport=AiohttpTransport(ca_file=settings.ca_file, defers_import=True),
             patience=patience,
         )
         self.broadcasts = broadcasts.Broadcasts(self.client)
+        self.priorities = Priorities(is_reversed=settings.reverse_priorities)
         self._thread = LoopThread(self.client, patience)
         self.is_closed = False
 
@@ -73,20 +78,33 @@ class Broker:
         except RaftqError as error:
             raise OperationalError(str(error)) from error
 
-    def publish(self, message: NewMessage, exchange: str, routing_key: str, request_id: str) -> None:
-        name = routing.valid_name(exchange or routing_key)
-        if not exchange:
-            self.run(self.client.enqueue(name, [message], request_id=request_id))
-        elif broadcasts.is_for_events(exchange):
-            self.run(self.broadcasts.add_event(name, message))
-        elif broadcasts.is_for_control(exchange):
-            send = self.broadcasts.send_reply if exchange.startswith("reply.") else self.broadcasts.send_command
-            self.run(send(name, message, request_id))
-        else:
-            shared = routing.valid_name(exchange + broadcasts.QUEUE_SUFFIX)
-            queues = self.run(routing.route(self.client, name, routing_key))
-            copies = [Enqueue(each, [broadcasts.expiring(message) if each == shared else message]) for each in queues]
-            self.run(self.client.transact(copies, request_id=request_id))
+    def publish(self, content: dict[str, Any], exchange: str, routing_key: str) -> None:
+        """content: the result of `Channel.prepare_message`."""
+        message, request_id = envelope.pack(content, exchange, routing_key), content["request_id"]
+        name, shared = routing.valid_name(exchange or routing_key), None
+
+        def copy_for(queue: str) -> NewMessage:
+            if queue == shared:
+                return broadcasts.expiring(message)
+            return replace(message, priority=self.priorities.level(queue, content["properties"]["priority"]))
+
+        try:
+            if not exchange:
+                self.run(self.client.enqueue(name, [copy_for(name)], request_id=request_id))
+            elif broadcasts.is_for_events(exchange):
+                self.run(self.broadcasts.add_event(name, message))
+            elif broadcasts.is_for_control(exchange):
+                send = self.broadcasts.send_reply if exchange.startswith("reply.") else self.broadcasts.send_command
+                self.run(send(name, message, request_id))
+            else:
+                shared = routing.valid_name(exchange + broadcasts.QUEUE_SUFFIX)
+                queues = self.run(routing.route(self.client, name, routing_key))
+                copies = [Enqueue(queue, [copy_for(queue)]) for queue in queues]
+                self.run(self.client.transact(copies, request_id=request_id))
+        except OperationalError as error:
+            if isinstance(cause := error.__cause__, Refused) and cause.status == 413:
+                raise OperationalError(f"{error} {envelope.size_advice(message)}") from cause
+            raise
 
     def flush_events(self) -> None:
         if self.broadcasts.has_events:

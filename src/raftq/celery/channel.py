@@ -10,18 +10,20 @@ from functools import partial
 from typing import Any, Final, NoReturn
 
 from amqp.protocol import queue_declare_ok_t
+from celery import current_app
 from celery.exceptions import ImproperlyConfigured
 from celery.utils.nodenames import WORKER_DIRECT_EXCHANGE
 from kombu import Message
 from kombu.exceptions import ChannelError, OperationalError
 from kombu.transport import base
 
-from raftq.celery import broadcasts, envelope, routing
+from raftq.celery import broadcasts, routing, temporary_queues
 from raftq.celery.broadcasts import Listener
 from raftq.celery.broker import Broker, broker_for
 from raftq.celery.receiver import Received, Receiver, Verb
 from raftq.celery.routing import valid_name
 from raftq.celery.settings import Settings
+from raftq.celery.temporary_queues import TemporaryQueue
 from raftq.client.errors import NotFound
 
 EXCHANGE_TYPES: Final = frozenset(("direct", "topic", "fanout"))
@@ -39,6 +41,18 @@ class Declarations:
         #: Temporary queue -> its arguments. Only its binding shows whether it is a listener, or holds tasks.
         self.temporary: dict[str, dict[str, Any]] = {}
         self.listeners: dict[str, Listener] = {}
+        #: The temporary queues that are stored in the cluster, until their last consumer has gone.
+        self.removable: dict[str, TemporaryQueue] = {}
+        #: The exclusive queues that have had no consumer yet. They end with their connection.
+        self.unconsumed: set[str] = set()
+        self._pid = os.getpid()
+
+    def close(self, settings: Settings) -> None:
+        while self.unconsumed and self._pid == os.getpid():
+            if (queue := self.removable.pop(self.unconsumed.pop(), None)) and queue.client is broker_for(
+                settings
+            ).client:
+                broker_for(settings).run(queue.remove_if_unused())
 
 
 class Channel(base.StdChannel):
@@ -48,6 +62,8 @@ class Channel(base.StdChannel):
         self._settings, self._declared, self._pid = settings, declared, os.getpid()
         self._consumers: dict[str, tuple[Callable[[Message], object], bool]] = {}
         self.receiver = Receiver(self._broker, settings.lease_seconds, self._hand_over, self._wake)
+        #: Consumer tag -> the temporary queue that it keeps alive.
+        self._temporary: dict[str, TemporaryQueue] = {}
         self._has_consumed = False
 
     @property
@@ -78,6 +94,8 @@ class Channel(base.StdChannel):
                 raise ImproperlyConfigured("raftq does not support rpc://: set result_backend to Redis or a database")
             queue = queue or f"temporary.{secrets.token_hex(8)}"
             self._declared.temporary[queue] = arguments or {}
+            if options.get("exclusive"):
+                self._declared.unconsumed.add(queue)
         elif broadcasts.is_for_control(queue) or queue.startswith("celeryev."):
             raise ImproperlyConfigured("raftq does not support control_queue_durable or event_queue_durable: unset it")
         else:
@@ -85,12 +103,28 @@ class Channel(base.StdChannel):
         return queue_declare_ok_t(queue, ready, 0)
 
     def _declare_task_queue(self, queue: str, arguments: dict[str, Any]) -> int:
+        self._apply_arguments(queue, arguments)
+        return self._broker.run(routing.declare_queue(self._broker.client, valid_name(queue)))
+
+    def _declare_temporary_queue(self, queue: str) -> None:
+        broker, arguments = self._broker, self._declared.temporary[queue]
+        if queue in current_app.amqp.queues:  # tasks are stored durably, whatever their queue asks for
+            self._declare_task_queue(queue, arguments)
+            broker.run(temporary_queues.keep(broker.client, valid_name(queue)))
+        else:
+            self._apply_arguments(queue, arguments)
+            broker.run(self._removable(queue).declare())
+
+    def _removable(self, queue: str) -> TemporaryQueue:
+        return self._declared.removable.setdefault(queue, TemporaryQueue(self._broker.client, valid_name(queue)))
+
+    def _apply_arguments(self, queue: str, arguments: dict[str, Any]) -> None:
         if unsupported := sorted(arguments.keys() - _HARMLESS_ARGUMENTS):
             raise ImproperlyConfigured(
                 f"queue {queue}: raftq does not support {', '.join(unsupported)}. Remove the argument, and set "
                 "limits, retention and dead letters with `raftq queues set`"
             )
-        return self._broker.run(routing.declare_queue(self._broker.client, valid_name(queue)))
+        self._broker.priorities.declare(valid_name(queue), arguments.get("x-max-priority"))
 
     def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
         broker, declared, key = self._broker, self._declared, routing_key or ""
@@ -103,17 +137,24 @@ class Channel(base.StdChannel):
                 broker.run(listener.start())
                 declared.listeners[queue] = listener
             declared.listeners[queue].binding_keys |= {key}
-        elif queue in declared.temporary:  # tasks are stored durably, whatever their queue asks for
-            self._declare_task_queue(queue, declared.temporary[queue])
+        elif queue in declared.temporary:
+            self._declare_temporary_queue(queue)
         # Celery sends to a worker's own queue by name, and a topic has too few subscriptions for all workers.
         if not is_internal and exchange not in ("", WORKER_DIRECT_EXCHANGE.name):
-            broker.run(routing.bind(broker.client, valid_name(exchange), kind, target, key))
+            if removable := declared.removable.get(queue):
+                removable.bindings |= {(valid_name(exchange), kind, key)}
+            broker.run(
+                routing.bind(broker.client, valid_name(exchange), kind, target, key, is_temporary=bool(removable))
+            )
 
     def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
         if listener := self._declared.listeners.get(queue):
             listener.binding_keys -= {routing_key}
-        else:
-            self._broker.run(routing.unbind(self._broker.client, valid_name(exchange), valid_name(queue), routing_key))
+            return
+        name, key = valid_name(exchange), routing_key or ""
+        if removable := self._declared.removable.get(queue):
+            removable.bindings -= {(name, kind, key) for kind in EXCHANGE_TYPES}
+        self._broker.run(routing.unbind(self._broker.client, name, valid_name(queue), key))
 
     def queue_purge(self, queue: str, **_: Any) -> Any:
         return 0 if queue in self._declared.listeners else self._on_queue(self._broker.client.purge_queue, queue)
@@ -122,7 +163,9 @@ class Channel(base.StdChannel):
         if if_unused or if_empty:
             raise NotImplementedError("raftq cannot delete a queue with if_unused or if_empty")
         if self._declared.listeners.pop(queue, None) is None:
-            self._on_queue(self._broker.client.delete_queue, queue)
+            if removable := self._declared.removable.get(queue):
+                removable.bindings = frozenset()
+            self._on_queue(partial(routing.delete_queue, self._broker.client), queue)
 
     def after_reply_message_received(self, queue: str) -> None:
         self._declared.listeners.pop(queue, None)
@@ -155,9 +198,7 @@ class Channel(base.StdChannel):
         return {**content, "request_id": sent.pop(_REQUEST_ID), "headers": headers or {}, "properties": sent}
 
     def basic_publish(self, message: dict[str, Any], exchange: str = "", routing_key: str = "", **_: Any) -> None:
-        exchange, routing_key = exchange or "", routing_key or ""
-        packed = envelope.pack(message, exchange, routing_key, reverse_priorities=self._settings.reverse_priorities)
-        self._broker.publish(packed, exchange, routing_key, message["request_id"])
+        self._broker.publish(message, exchange or "", routing_key or "")
 
     # Receiving
 
@@ -166,12 +207,20 @@ class Channel(base.StdChannel):
     ) -> str:
         self.connection.open_inbox()
         self._consumers[consumer_tag], self._has_consumed = (callback, no_ack), True
-        self._broker.run(self.receiver.start(consumer_tag, self._declared.listeners.get(queue) or valid_name(queue)))
+        declared, listener = self._declared, self._declared.listeners.get(queue)
+        declared.unconsumed.discard(queue)
+        if queue in declared.temporary and not listener and queue not in current_app.amqp.queues:
+            self._temporary[consumer_tag] = self._removable(queue)
+            self._broker.run(self._temporary[consumer_tag].join())
+        self._broker.run(self.receiver.start(consumer_tag, listener or valid_name(queue)))
         return consumer_tag
 
     def basic_cancel(self, consumer_tag: str, **_: Any) -> None:
         if self._consumers.pop(consumer_tag, None) and self._is_usable:
             self._broker.run(self.receiver.cancel(consumer_tag))
+            if temporary := self._temporary.pop(consumer_tag, None):
+                self._broker.run(self.receiver.finish_settlements(self._settings.timeout_seconds))
+                self._broker.run(temporary.leave())
 
     def _hand_over(self, tag: str, received: Received) -> None:
         if connection := self.connection:
@@ -204,6 +253,11 @@ class Channel(base.StdChannel):
     def basic_reject(self, delivery_tag: str | None, requeue: bool = False) -> None:
         self._settle(delivery_tag, "nack" if requeue else "reject")
 
+    def back_off(self, delivery_tag: str | None, reason: str) -> None:
+        """Requeue a task with a delay that grows with its failures. A later `basic_reject` has no effect."""
+        if delivery_tag is not None:
+            self.receiver.settle(delivery_tag, "back off", reason)
+
     def _settle(self, receipt: str | None, verb: Verb) -> None:
         if receipt is not None:  # a broadcast has no lease
             self.receiver.settle(receipt, verb)
@@ -223,3 +277,5 @@ class Channel(base.StdChannel):
             self._consumers.clear()
             if self._has_consumed and self._is_usable:
                 self._broker.run(self.receiver.close(self._settings.timeout_seconds))
+                while self._temporary:
+                    self._broker.run(self._temporary.popitem()[1].leave())

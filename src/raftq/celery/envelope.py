@@ -7,18 +7,21 @@ across upgrades, so this format must stay readable.
 from __future__ import annotations
 
 import base64
+import math
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 import msgspec
 from celery.utils.time import maybe_make_aware
+from kombu import compression
 from kombu.utils import json
 
 from raftq.client.models import NewMessage
 
 #: These headers come first, because lists of messages show only the beginning of a body.
 _FIRST_HEADERS: Final = ("task", "argsrepr", "kwargsrepr")
-_PRIORITY_MAX: Final = 9
+#: The nodes' default limit. A larger envelope is compressed.
+_BYTES_MAX: Final = 2**20
 #: Just below the nodes' limit. A worker holds a task that arrives early until its `eta`.
 _DELAY_MAX: Final = timedelta(days=364)
 
@@ -32,46 +35,79 @@ class Envelope(msgspec.Struct):
     properties: dict[str, Any]
     exchange: str
     routing_key: str
+    #: `headers` and `properties` in kombu's JSON, if standard JSON cannot express them. Version 0.7.0 ignores it.
+    exact: str | None = None
 
     def message_arguments(self, *, redelivered: bool) -> dict[str, Any]:
         """Return the arguments of `kombu.Message`. Raises ValueError."""
+        headers, properties = _loads(self.exact) if self.exact else (self.headers, self.properties)
         return {
             "body": base64.b64decode(self.body) if self.is_base64 else self.body.encode(),
-            "headers": self.headers,
+            "headers": headers,
             "content_type": self.content_type,
             "content_encoding": self.content_encoding,
-            "properties": self.properties,
+            "properties": properties,
             "delivery_info": {"exchange": self.exchange, "routing_key": self.routing_key, "redelivered": redelivered},
         }
 
 
-def pack(message: dict[str, Any], exchange: str, routing_key: str, *, reverse_priorities: bool) -> NewMessage:
-    """Convert the result of `Channel.prepare_message`."""
+def pack(message: dict[str, Any], exchange: str, routing_key: str) -> NewMessage:
+    """Convert the result of `Channel.prepare_message`. The priority depends on the queue, so the caller sets it."""
     headers, body = message["headers"], message["body"]
     first = {name: _printable(headers[name]) for name in _FIRST_HEADERS if name in headers}
-    envelope = Envelope(
-        headers=first | headers | first,
-        body=body if isinstance(body, str) else base64.b64encode(body).decode(),
-        is_base64=not isinstance(body, str),
-        content_type=message["content_type"],
-        content_encoding=message["content_encoding"],
-        properties={name: value for name, value in message["properties"].items() if _is_json(value)},
-        exchange=exchange,
-        routing_key=routing_key,
-    )
-    priority = max(0, min(int(envelope.properties["priority"]), _PRIORITY_MAX))
+    fields = {
+        "headers": first | headers | first,
+        "body": body if isinstance(body, str) else base64.b64encode(body).decode(),
+        "is_base64": not isinstance(body, str),
+        "content_type": message["content_type"],
+        "content_encoding": message["content_encoding"],
+        "properties": {name: value for name, value in message["properties"].items() if _is_json(value)},
+        "exchange": exchange,
+        "routing_key": routing_key,
+    }
+    text = json.dumps(fields)
+    if len(text) > _BYTES_MAX and not headers.get("compression"):
+        # JSON arguments are escaped a second time here. Every version of kombu undoes the compression.
+        packed, method = compression.compress(body, "zlib")
+        smaller = {"body": base64.b64encode(packed).decode(), "is_base64": True}
+        text = min(
+            text, json.dumps(fields | smaller | {"headers": fields["headers"] | {"compression": method}}), key=len
+        )
     # Celery's workers read a naive `eta` as UTC, whatever their time zone.
     eta = maybe_make_aware(datetime.fromisoformat(headers["eta"])) if headers.get("eta") else None
-    attributes = {"task": headers.get("task"), "routing_key": exchange and routing_key}
+    attributes = {"task": _printable(headers.get("task")), "routing_key": exchange and routing_key}
     return NewMessage(
-        body=msgspec.json.decode(json.dumps(msgspec.structs.asdict(envelope))),
+        body=_as_standard_json(text),
         attributes={name: value for name, value in attributes.items() if value},
-        priority=_PRIORITY_MAX - priority if reverse_priorities else priority,
         eta=min(eta, datetime.now(UTC) + _DELAY_MAX) if eta else None,
     )
 
 
-def _printable(value: object) -> object:
+def size_advice(message: NewMessage) -> str:
+    """Return what helps a message that the nodes refuse as too large."""
+    advice = "Store large arguments and results elsewhere, and pass a reference"
+    if message.body["headers"].get("compression") or len(msgspec.json.encode(message.body)) > _BYTES_MAX:
+        return f"Compression does not make this task small enough. {advice}"
+    return f'{advice}, or set task_compression = "zlib"'
+
+
+def _as_standard_json(text: str) -> Any:
+    try:
+        return msgspec.json.decode(text)
+    except msgspec.DecodeError:  # kombu writes infinity, NaN and lone surrogates
+        fields = json.loads(text, object_hook=None)
+        return _approximate(fields) | {"exact": json.dumps([fields["headers"], fields["properties"]])}
+
+
+def _approximate(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {_printable(name): _approximate(each) for name, each in value.items()}
+    if isinstance(value, list):
+        return [_approximate(each) for each in value]
+    return None if isinstance(value, float) and not math.isfinite(value) else _printable(value)
+
+
+def _printable(value: Any) -> Any:
     """Escape lone surrogates, as in an undecodable file name, because nodes accept only valid Unicode."""
     return value.encode(errors="backslashreplace").decode() if isinstance(value, str) else value
 
@@ -84,11 +120,23 @@ def _is_json(value: object) -> bool:
         return False
 
 
+def _loads(text: str | bytes) -> Any:
+    """A value whose type only the producer has registered stays a dictionary, so that the task still runs."""
+
+    def decode(value: dict[str, Any]) -> Any:
+        try:
+            return json.object_hook(value)
+        except (ValueError, TypeError, ArithmeticError):
+            return value
+
+    return json.loads(text, object_hook=decode)
+
+
 def unpack(body: Any, *, redelivered: bool = False) -> dict[str, Any] | None:
     """Return the arguments of `kombu.Message`, or None if the body is no envelope."""
     try:
         if b'"__type__"' in (text := msgspec.json.encode(body)):  # kombu's marker for dates, UUIDs and the like
-            body = json.loads(text)
+            body = _loads(text)
         return msgspec.convert(body, Envelope).message_arguments(redelivered=redelivered)
     except (ValueError, TypeError, ArithmeticError, msgspec.ValidationError):
         return None

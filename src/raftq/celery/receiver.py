@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from raftq.celery import envelope
 from raftq.celery.broadcasts import Listener
@@ -20,7 +20,10 @@ from raftq.client.consuming.delivery import LINGER_SECONDS, Delivery
 from raftq.client.errors import NotFound, RaftqError
 from raftq.client.log import Log, RateLimitedLog
 
-Verb = Literal["ack", "nack", "reject", "release"]
+if TYPE_CHECKING:
+    from raftq.celery.suspects import Suspects
+
+Verb = Literal["ack", "nack", "back off", "reject", "release"]
 #: The arguments of a `kombu.Message`, or the error that has ended a consumer.
 Received = dict[str, Any] | Exception
 
@@ -31,12 +34,17 @@ _WAKE_SECONDS: Final = 0.05
 _HEAD_START_SECONDS: Final = 0.2
 _MISSING_QUEUE_SECONDS: Final = 1.0
 _FOREIGN_MESSAGE_SECONDS: Final = 60.0
+#: The delays of a task whose retry or next step cannot be sent, by its earlier failures. Each attempt repeats the
+#: task's effects, so the delays grow fast. The attempt after the last delay is the last.
+BACKOFF_SECONDS = (2, 8, 32, 128, 512, 2048, 3600, 3600)
+#: The property of a message that must not be requeued by `back off` again.
+LAST_ATTEMPT: Final = "raftq_last_attempt"
 
 _log = RateLimitedLog(Log("raftq.celery"))
 
 
 class Receiver:
-    """Celery's threads may use `is_full`, `set_limit` and `settle`. All else belongs to the background thread."""
+    """Celery's threads may use the properties, `set_limit` and `settle`. All else belongs to the background thread."""
 
     def __init__(
         self, broker: Broker, lease_seconds: float, hand_over: Callable[[str, Received], None], wake: Callable[[], None]
@@ -50,24 +58,32 @@ class Receiver:
         self._first_receipts: dict[str, str] = {}
         self._has_room = asyncio.Event()
         self._wake_timer: asyncio.TimerHandle | None = None
-        self._settlements: deque[tuple[str, Verb]] = deque()
+        self._settlements: deque[tuple[str, Verb, str | None]] = deque()
         self._is_flush_due = False
         self._readers: dict[str, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         #: The consumers that have released a task because another queue took the room, in that order.
         self._passed_over: dict[str, None] = {}
+        self._suspects: Suspects | None = None
+        #: The fence of the last lease that has been checked for revokes, by consumer.
+        self._fences: dict[str, int] = {}
 
     @property
     def is_full(self) -> bool:
         return len(self._held) >= self._limit
 
+    @property
+    def awaits_settlements(self) -> bool:
+        """Whether no task is handed over until Celery has settled one."""
+        return self.is_full or (self._suspects is not None and self._suspects.has_turn)
+
     def set_limit(self, prefetch_count: int) -> None:
         self._limit = prefetch_count or MESSAGES_MAX
         self._flush_after(0)
 
-    def settle(self, receipt: str, verb: Verb) -> None:
+    def settle(self, receipt: str, verb: Verb, reason: str | None = None) -> None:
         """Do not wait for the cluster. Settlements cross to the background thread in groups, which saves CPU time."""
-        self._settlements.append((receipt, verb))
+        self._settlements.append((receipt, verb, reason))
         if len(self._settlements) == (self._limit + 1) // 2:
             self._flush_after(0)
         elif not self._is_flush_due:
@@ -81,10 +97,16 @@ class Receiver:
     def _flush(self) -> None:
         self._is_flush_due = False
         while self._settlements:
-            receipt, verb = self._settlements.popleft()
+            receipt, verb, reason = self._settlements.popleft()
             if (delivery := self._held.pop(receipt, None)) is not None:
                 self._first_receipts.pop(delivery.id, None)
-                self._spawn(_settle(delivery, verb))
+                if verb == "back off":
+                    seconds = BACKOFF_SECONDS[min(delivery.failures, len(BACKOFF_SECONDS) - 1)]
+                    self._spawn(_settle(delivery, "nack", delay_seconds=seconds, reason=reason))
+                else:
+                    self._spawn(_settle(delivery, verb))
+                if self._suspects is not None:
+                    self._suspects.on_settled()
         if not self.is_full:
             self._has_room.set()
 
@@ -100,16 +122,21 @@ class Receiver:
     async def cancel(self, tag: str) -> None:
         self._readers.pop(tag).cancel()
         self._passed_over.pop(tag, None)
+        self._fences.pop(tag, None)
+
+    async def finish_settlements(self, timeout_seconds: float) -> None:
+        """Wait until the cluster has the settlements, and the cancelled consumers have released their tasks."""
+        self._flush()
+        await asyncio.sleep(0)  # a cancelled reader may release one more task
+        if tasks := self._tasks - set(self._readers.values()):
+            await asyncio.wait(tasks, timeout=timeout_seconds)
 
     async def close(self, timeout_seconds: float) -> None:
         """Send the pending settlements, and release all other tasks."""
         for tag in list(self._readers):
             await self.cancel(tag)
-        self._settlements.extend((receipt, "release") for receipt in self._held)
-        self._flush()
-        await asyncio.sleep(0)  # a cancelled reader may release one more task
-        if self._tasks:
-            await asyncio.wait(self._tasks, timeout=timeout_seconds)
+        self._settlements.extend((receipt, "release", None) for receipt in self._held)
+        await self.finish_settlements(timeout_seconds)
 
     async def _read(self, tag: str, source: str | Listener) -> None:
         try:
@@ -121,54 +148,89 @@ class Receiver:
             self._hand_over(tag, error)
 
     async def _consume(self, tag: str, queue: str) -> None:
+        if self._suspects is None:
+            from raftq.celery.suspects import Suspects  # it imports most of raftq's worker, which no producer needs
+
+            self._suspects = Suspects(self.broker.client, self._held, self._lease_seconds, self._schedule_wake)
         while True:
             try:
-                async with self.broker.client.queue(queue).consume(lease_seconds=self._lease_seconds) as consumer:
-                    await self._receive_tasks(tag, consumer)
+                async with self._suspects.consumer(queue) as consumer:
+                    await self._receive_tasks(tag, consumer, self._suspects)
             except NotFound:
                 _log.warning(f"the queue {queue} was deleted: waiting until it exists again")
                 await asyncio.sleep(_MISSING_QUEUE_SECONDS)
 
-    async def _receive_tasks(self, tag: str, consumer: Consumer) -> None:
+    async def _receive_tasks(self, tag: str, consumer: Consumer, suspects: Suspects) -> None:
+        """Return when the turn of a suspect has closed the consumer."""
         fence = None
         while True:
             await self._wait_for_turn(tag)
-            delivery = await consumer.next_of_many(self._limit - len(self._held))
-            if (arguments := envelope.unpack(delivery.body, redelivered=delivery.failures > 0)) is None:
-                _log.warning(f"{delivery.queue} has messages that were not sent through raftq://: move or delete them")
-                reason = "not a task that Celery has sent through raftq://"
-                self._spawn(_settle(delivery, "nack", delay_seconds=_FOREIGN_MESSAGE_SECONDS, reason=reason))
-                continue
-            if self._replace_lease(delivery):
-                continue
             try:
-                # A task must not overtake a revoke that precedes its lease in the Raft log. The tasks of one lease
-                # have the same fence, and share one linearizable read.
+                delivery = await consumer.next_of_many(self._limit - len(self._held))
+            except StopAsyncIteration:
+                return
+            try:
                 if delivery.fence != fence:
-                    await self.broker.broadcasts.read_commands()
                     fence = delivery.fence
-                if self.is_full:  # another queue has taken the room
-                    async with asyncio.timeout(IDLE_SECONDS):
-                        await self._wait_for_room()
-            except BaseException as error:
+                    leased = delivery, *consumer.peek_prefetched()
+                    suspect = await suspects.first_suspect(
+                        each for each in leased if each.failures and not self._is_held(each)
+                    )
+                    # The tasks before a suspect could crash the worker while it still holds the suspect.
+                    while suspect and suspect in consumer.peek_prefetched() and (after := consumer.next_prefetched()):
+                        if not self._replace_lease(delivery):
+                            self._spawn(_settle(delivery, "release"))
+                        delivery = after
+                if delivery.failures and not self._is_held(delivery):
+                    await suspects.handle(delivery, partial(self._start, tag, suspects))
+                else:
+                    await self._start(tag, suspects, delivery)
+            except BaseException:
+                if not delivery.settling and delivery not in self._held.values():
+                    self._spawn(_settle(delivery, "release"))
+                raise
+
+    async def _start(self, tag: str, suspects: Suspects, delivery: Delivery, *, is_alone: bool = False) -> None:
+        """Hand a task over to Celery, or return it to its queue."""
+        if (arguments := envelope.unpack(delivery.body, redelivered=delivery.failures > 0)) is None:
+            _log.warning(f"{delivery.queue} has messages that were not sent through raftq://: move or delete them")
+            reason = "not a task that Celery has sent through raftq://"
+            self._spawn(_settle(delivery, "nack", delay_seconds=_FOREIGN_MESSAGE_SECONDS, reason=reason))
+            return
+        if self._replace_lease(delivery):
+            return
+        if delivery.failures >= len(BACKOFF_SECONDS) or await suspects.is_last_attempt(delivery):
+            arguments["properties"] = arguments["properties"] | {LAST_ATTEMPT: True}
+        # A task must not overtake a revoke that precedes its lease in the Raft log. The tasks of one lease have the
+        # same fence, and share one linearizable read.
+        if delivery.fence != self._fences.get(tag):
+            await self.broker.broadcasts.read_commands()
+            self._fences[tag] = delivery.fence
+        if self.is_full and not is_alone:  # another queue has taken the room
+            try:
+                async with asyncio.timeout(IDLE_SECONDS):
+                    await self._wait_for_room()
+            except TimeoutError:
                 self._spawn(_settle(delivery, "release"))
-                if not isinstance(error, TimeoutError):
-                    raise
                 self._passed_over[tag] = None
-            else:
-                if not delivery.lost:
-                    self._held[delivery.receipt] = delivery
-                    self._first_receipts[delivery.id] = delivery.receipt
-                    self._hand_over(tag, arguments | {"delivery_tag": delivery.receipt})
+                return
+        if suspects.has_turn and not is_alone:
+            self._spawn(_settle(delivery, "release"))
+        elif not delivery.lost:
+            self._held[delivery.receipt] = delivery
+            self._first_receipts[delivery.id] = delivery.receipt
+            self._hand_over(tag, arguments | {"delivery_tag": delivery.receipt})
+
+    def _is_held(self, delivery: Delivery) -> bool:
+        receipt = self._first_receipts.get(delivery.id)
+        # A cluster that was rebuilt may use an id again.
+        return receipt is not None and self._held[receipt].body == delivery.body
 
     def _replace_lease(self, delivery: Delivery) -> bool:
         """If Celery still has this task, as after an outage, settle the new lease when that run ends."""
-        receipt = self._first_receipts.get(delivery.id)
-        # A cluster that was rebuilt may use an id again.
-        if receipt is None or self._held[receipt].body != delivery.body:
-            return False
-        self._held[receipt] = delivery
-        return True
+        if is_held := self._is_held(delivery):
+            self._held[self._first_receipts[delivery.id]] = delivery
+        return is_held
 
     async def _wait_for_turn(self, tag: str) -> None:
         """Wait for room, so that no queue starves the others."""
@@ -194,7 +256,7 @@ class Receiver:
 
     def _on_wake_timer(self) -> None:
         self._wake_timer = None
-        if self.is_full:
+        if self.awaits_settlements:
             self._wake()
             self._schedule_wake()
 

@@ -4,6 +4,10 @@ Each binding key of an exchange has a topic, and a binding is a subscription wit
 So no binding overwrites another, as it could with a list of keys: subscriptions have no conditional write.
 Filters cannot express AMQP's patterns, so the producer reads the bindings, and chooses the queues itself.
 
+A topic and a queue can each have only 64 subscriptions. If the key's topic is full, or the queue is temporary, the
+binding gets its *own topic*. If the queue has too many subscriptions, an empty *stand-in* queue subscribes to the own
+topic, with a filter that describes the binding. Version 0.7.0 reads own topics too, and matches no stand-in.
+
 Each declaration reads first, and writes only what is missing. So it needs the scope `admin` only once.
 """
 
@@ -11,16 +15,24 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import itertools
+import json
 import re
 import zlib
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Final, NamedTuple
 
 from kombu.exceptions import OperationalError
 
 from raftq.client.client import AsyncClient
-from raftq.client.errors import Forbidden, NotFound
+from raftq.client.errors import Forbidden, NotFound, Refused
 from raftq.requests import NAME_CHARACTERS_MAX
+
+_SUBSCRIPTIONS_MAX: Final = 64
+#: The attribute in the filter of a stand-in.
+_STANDS_FOR: Final = "stands_for"
+_HASHED_KEYS_MAX: Final = 10_000
 
 #: Topic -> the exchange type and the key whose hash is in its name. An entry can never become stale.
 _hashed_keys: dict[str, tuple[str, str]] = {}
@@ -28,6 +40,12 @@ _hashed_keys: dict[str, tuple[str, str]] = {}
 
 class NoRoute(OperationalError):
     """No queue is bound for a task's routing key."""
+
+
+class _Binding(NamedTuple):
+    queue: str
+    exchange_type: str
+    key: str
 
 
 def valid_name(name: str) -> str:
@@ -85,39 +103,102 @@ async def _topics(client: AsyncClient, exchange: str) -> list[str]:
     return [exchange, *(name for name in names if re.fullmatch("[0-9a-f]{20}", name.removeprefix(prefix)))]
 
 
-async def _bindings(client: AsyncClient, topic: str) -> list[tuple[str, str, str]]:
-    """Return the queue, the exchange type and the key of each binding."""
+def _own_prefix(exchange: str, queue: str) -> str:
+    return _key_prefix(exchange) + _hash(queue)[:10]
+
+
+def _stand_ins(queue: str) -> Iterator[str]:
+    return (valid_name(f"{queue}.bindings.{number}") for number in itertools.count(1))
+
+
+async def _bindings(client: AsyncClient, topic: str) -> dict[_Binding, str]:
+    """Return each binding with the queue that is subscribed for it."""
     try:
         found = await client.subscriptions(topic)
     except NotFound:
-        return []
-    return [(each["queue"], kind, str(key)) for each in found for kind, keys in each["filter"].items() for key in keys]
+        return {}
+    return {
+        _Binding(*json.loads(str(key)) if kind == _STANDS_FOR else (each["queue"], kind, str(key))): each["queue"]
+        for each in found
+        for kind, keys in each["filter"].items()
+        for key in keys
+    }
 
 
-async def bind(client: AsyncClient, exchange: str, exchange_type: str, queue: str, key: str) -> None:
+async def _subscribe(client: AsyncClient, topic: str, queue: str, attribute: str, value: str) -> bool:
+    """Return False if the topic or the queue has too many subscriptions."""
+    await client.define_topic(topic)
+    try:
+        await client.subscribe(topic, queue, {attribute: [value]})
+    except Refused as error:
+        if error.fields.get("reason") != "too_many_subscriptions":
+            raise
+        return False
+    return True
+
+
+async def bind(
+    client: AsyncClient, exchange: str, exchange_type: str, queue: str, key: str, *, is_temporary: bool = False
+) -> None:
     key = "" if exchange_type == "fanout" else key
+    binding, key_hash = _Binding(queue, exchange_type, key), _hash(f"{exchange_type}:{key}")
     # Celery's default bindings use the name of the exchange, so that they need no further grant.
     is_default = exchange_type == "fanout" or (exchange_type, valid_name(key)) == ("direct", exchange)
-    topic = exchange if is_default else _key_prefix(exchange) + _hash(f"{exchange_type}:{key}")
-    if (queue, exchange_type, key) not in await _bindings(client, topic):
-        with creating(f"the binding of the queue {queue} to the exchange {exchange}"):
-            await client.define_topic(topic)
-            await client.subscribe(topic, queue, {exchange_type: [key]})
+    shared = exchange if is_default else _key_prefix(exchange) + key_hash
+    own = _own_prefix(exchange, queue) + key_hash[:10]
+    if binding in await _bindings(client, shared):
+        return
+    with suppress(Forbidden):
+        if binding in await _bindings(client, own):
+            return
+    with creating(f"the binding of the queue {queue} to the exchange {exchange}"):
+        # A shared topic cannot be deleted safely, so the keys of temporary queues would leave topics behind.
+        for topic in [own] if is_temporary and not is_default else [shared, own]:
+            if await _subscribe(client, topic, queue, exchange_type, key):
+                return
+        for stand_in in _stand_ins(queue):
+            if await _subscribe(client, own, stand_in, _STANDS_FOR, json.dumps(binding)):
+                return
 
 
-async def unbind(client: AsyncClient, exchange: str, queue: str, key: str) -> None:
+async def unbind(client: AsyncClient, exchange: str, queue: str, key: str | None = None) -> list[tuple[str, str, str]]:
+    """Remove the binding with this key, or all of the queue's bindings. Return their exchanges, types and keys."""
+    removed = []
     for topic in await _topics(client, exchange):
-        for bound_queue, kind, bound_key in await _bindings(client, topic):
-            if bound_queue == queue and (kind == "fanout" or bound_key == key):
-                await client.unsubscribe(topic, queue)
+        if key is None and topic != exchange and not topic.startswith(_own_prefix(exchange, queue)):
+            continue  # only temporary queues are unbound as a whole, and they share no other topic
+        for binding, subscriber in (await _bindings(client, topic)).items():
+            if binding.queue == queue and (binding.exchange_type == "fanout" or key in (None, binding.key)):
+                await client.unsubscribe(topic, subscriber)
+                removed.append((exchange, binding.exchange_type, binding.key))
+    return removed
+
+
+async def delete_queue(client: AsyncClient, queue: str) -> None:
+    """Delete the queue with its bindings. Raises NotFound."""
+    with suppress(NotFound, Forbidden):
+        for stand_in in _stand_ins(queue):
+            await client.delete_queue(stand_in)
+    await client.delete_queue(queue)
+
+
+async def delete_own_topics(client: AsyncClient, queue: str, exchanges: Iterable[str]) -> None:
+    """Delete the topics that a deleted queue has left empty."""
+    for exchange in exchanges:
+        for topic in await _topics(client, exchange):
+            if topic.startswith(_own_prefix(exchange, queue)) and not await _bindings(client, topic):
+                with suppress(NotFound):
+                    await client.delete_topic(topic)
 
 
 async def route(client: AsyncClient, exchange: str, routing_key: str) -> list[str]:
     """Return the queues that get a message. Raises NoRoute if there is none."""
     queues: set[str] = set()
+    if len(_hashed_keys) > _HASHED_KEYS_MAX:  # the topics of temporary queues come and go
+        _hashed_keys.clear()
 
     async def add_queues(topic: str) -> None:
-        if topic not in _hashed_keys or matches(*_hashed_keys[topic], routing_key):
+        if (known := _hashed_keys.get(topic)) is None or matches(*known, routing_key):
             for queue, kind, key in await _bindings(client, topic):
                 if topic != exchange:
                     _hashed_keys[topic] = kind, key
@@ -128,6 +209,8 @@ async def route(client: AsyncClient, exchange: str, routing_key: str) -> list[st
         topics = await _topics(client, exchange)
     except Forbidden:  # a default binding needs no other topic, and any other key raises NoRoute
         topics = [exchange]
+        if len(await _bindings(client, exchange)) >= _SUBSCRIPTIONS_MAX:
+            raise  # further queues may be bound through topics that this token cannot see
     await asyncio.gather(*map(add_queues, topics))
     if not queues:
         raise NoRoute(

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+import sys
 import time
 from typing import Any, Final
 
@@ -13,10 +15,13 @@ from raftq.celery.broker import CONNECTION_ERRORS, broker_for
 from raftq.celery.channel import EXCHANGE_TYPES, Channel, Declarations
 from raftq.celery.inbox import Inbox
 from raftq.celery.settings import DEFAULT_PORT, read_settings
+from raftq.client.errors import Unavailable
 
 #: Celery's event loop gets control back after this time. The pool `solo` runs a task during its delivery, and needs the
 #: loop to ack that task and to shut down.
 _DELIVERY_SECONDS_MAX: Final = 0.01
+#: Celery's and kombu's defaults of `broker_connection_timeout`. They are too short to get past a frozen node.
+_DEFAULT_CONNECT_SECONDS: Final = (4, 5)
 
 
 class Transport(base.Transport):
@@ -33,11 +38,23 @@ class Transport(base.Transport):
         self.inbox: Inbox | None = None
         self._hub: Any = None
         self._inbox_pid: int | None = None
+        if "celery.app.trace" in sys.modules:  # this process may run tasks
+            from raftq.celery import worker_hooks
+
+            worker_hooks.install()
 
     def establish_connection(self) -> Transport:
         """Make one small request, because health checks rely on `ensure_connection`."""
-        broker = broker_for(self._settings)
-        broker.run(broker.client.read("/v1/cluster", dict[str, Any]))
+        broker, seconds = broker_for(self._settings), self.client.connect_timeout
+
+        async def check() -> None:
+            try:
+                async with asyncio.timeout(None if not seconds or seconds in _DEFAULT_CONNECT_SECONDS else seconds):
+                    await broker.client.read("/v1/cluster", dict[str, Any])
+            except TimeoutError:
+                raise Unavailable(f"no node responded within broker_connection_timeout, {seconds:g} s") from None
+
+        broker.run(check())
         return self
 
     def create_channel(self, _connection: Transport) -> Channel:
@@ -65,13 +82,14 @@ class Transport(base.Transport):
         while not inbox.deliver_next():
             if not inbox.wait(None if timeout is None else max(start + timeout - time.monotonic(), 0)):
                 raise TimeoutError
-            if any(channel.receiver.is_full for channel in self.channels):
+            if any(channel.receiver.awaits_settlements for channel in self.channels):
                 inbox.deliver_next()
                 return
 
     def close_connection(self, _connection: Transport) -> None:
         for channel in list(self.channels):
             channel.close()
+        self._declared.close(self._settings)
         if self.inbox is not None and self._inbox_pid == os.getpid():  # a forked child shares its parent's poller
             if self._hub is not None:
                 self._hub.remove(self.inbox.fileno())

@@ -1,74 +1,151 @@
-"""Keeps a task whose retry, callback or next step could not be sent, for example because a queue or a disk is full.
+"""Decides what happens if a worker cannot send a task's retry, callback or next step, as when a queue is full.
 
-For a retry, Celery raises `Reject(error, requeue=False)`, which would discard the only copy of the task. For a callback
-or the next step of a chain, it would fail the task and ack it. It has no public hook for that, so this module, and no
-other, depends on the internals of `celery.app.trace`. Raising `Reject` from the publish would not work: it escapes from
-the tracer, and the pool `threads` then never settles the task.
+If the cause may pass and the task is not acked yet, the task is requeued with a growing delay. Otherwise, and after its
+last attempt, it fails: Celery stores the failure and calls the error callbacks, and the message is rejected.
+
+Left alone, Celery would discard a task whose retry is unsent, and fail a task after one refusal of its next step. It
+has no public hook for either, so this module depends on the internals of `celery.app.trace`. The pool's process reports
+the decision to the worker's main process as `Reject(Unsent(...))`. Raising `Reject` from the publish would not work: it
+escapes from the tracer, and the pool `threads` then never settles the task.
 """
 
 from __future__ import annotations
 
 import logging
-import time
 import traceback
 from typing import Any, Final
 
+from billiard.einfo import ExceptionWithTraceback
 from celery import states
 from celery.app import trace
-from celery.exceptions import Reject
-from celery.signals import task_postrun
+from celery.backends.base import Backend
+from celery.exceptions import ChordError, Reject
+from celery.worker.request import Request
 from kombu.exceptions import OperationalError
 
+from raftq.celery.receiver import LAST_ATTEMPT
 from raftq.celery.routing import NoRoute
 from raftq.client.errors import RaftqError, is_content_error
 
 _logger = logging.getLogger(__name__)
 
-#: The task is ready again at once, so without this pause it would run in a busy loop.
-_PAUSE_SECONDS: Final = 1.0
 #: What the tracer calls to send callbacks and steps. Early releases of 5.6 call `apply_async` directly.
 _SENDERS: Final = (("celery.app.trace", "_dispatch_callbacks_and_chain"), ("celery.canvas", "apply_async"))
 
 
+class Unsent(OperationalError):
+    """A retry, a callback or a next step could not be sent."""
+
+
 def install() -> None:
     """Hook into Celery. Errors of other brokers are handled as before."""
-    celery_handle, celery_report = trace.TraceInfo.handle_error_state, trace.report_internal_error
+    _hook_tracer()
+    _hook_request()
+    _hook_error_callbacks()
+
+
+def _hook_tracer() -> None:
+    celery_handle, celery_reject = trace.TraceInfo.handle_error_state, trace.TraceInfo.handle_reject
+    celery_report = trace.report_internal_error
 
     def handle_error_state(info: Any, task: Any, request: Any, *args: Any, **options: Any) -> Any:
-        """Celery's method would store the failure, and call the error callbacks."""
-        if not _has_unsent_successor(task, info.retval) or request.is_eager:
+        """Celery's method stores the failure, and calls the error callbacks."""
+        error = info.retval
+        if request.is_eager or not _is_from_successor(error):
             return celery_handle(info, task, request, *args, **options)
-        _logger.warning("Requeueing %s[%s]: cannot send the task after it: %s", task.name, request.id, info.retval)
-        info.state = states.REJECTED
-        time.sleep(_PAUSE_SECONDS)
-        return _rejection(info.retval)
+        if requeue := _may_requeue(task, request, error):
+            _logger.warning("Requeueing %s[%s]: cannot send the task after it: %s", task.name, request.id, error)
+            info.state = states.REJECTED
+        else:
+            celery_handle(info, task, request, *args, **options)
+        # Celery 5.7 takes the task's outcome from this function. 5.6 has taken it from `report_internal_error`.
+        outcome = getattr(error, "raftq_outcome", None) or _rejection(error)
+        _unwrap(outcome).requeue = requeue
+        return outcome
 
-    def report_internal_error(task: Any, error: Exception) -> Any:
-        """Celery 5.6 takes the task's outcome from this function, and 5.7 from `handle_error_state`."""
-        return _rejection(error) if _has_unsent_successor(task, error) else celery_report(task, error)
+    def report_internal_error(task: Any, error: Any) -> Any:
+        if not _is_from_successor(error):
+            return celery_report(task, error)
+        error.raftq_outcome = _rejection(error)
+        return error.raftq_outcome
 
-    trace.TraceInfo.handle_error_state, trace.report_internal_error = handle_error_state, report_internal_error
-    task_postrun.connect(_requeue_unsent_retry)
+    def handle_reject(info: Any, task: Any, request: Any, **options: Any) -> None:
+        """`Task.retry` raises `Reject(error, requeue=False)`. The worker reads that exception after this call."""
+        rejection, error = info.retval, info.retval.reason
+        if request.is_eager or rejection.requeue or not _is_from_raftq(error):
+            celery_reject(info, task, request, **options)
+            return
+        rejection.args = rejection.reason, rejection.requeue = Unsent(str(error)), _may_requeue(task, request, error)
+        if rejection.requeue:
+            _logger.warning("Requeueing %s[%s]: cannot send its retry: %s", task.name, request.id, error)
+            return
+        info.state, info.retval = states.FAILURE, error
+        celery_handle(info, task, request)
+        if task.name == "celery.chord_unlock":  # it polls by retrying, and nobody reads its own result
+            task.backend.chord_error_from_stack(task.app.signature(request.args[1]), ChordError(str(error)))
+
+    trace.TraceInfo.handle_error_state, trace.TraceInfo.handle_reject = handle_error_state, handle_reject
+    trace.report_internal_error = report_internal_error
 
 
-def _requeue_unsent_retry(retval: object = None, **_: object) -> None:
-    """Receives `task_postrun`, which Celery sends before the worker reads the exception."""
-    if isinstance(retval, Reject) and _may_succeed_later(retval.reason):
-        retval.requeue = True
-        time.sleep(_PAUSE_SECONDS)
+def _hook_request() -> None:
+    celery_on_failure = Request.on_failure
+
+    def on_failure(request: Any, exc_info: Any, *args: Any, **options: Any) -> Any:
+        rejection = _unwrap(exc_info)
+        if isinstance(rejection, Reject) and isinstance(rejection.reason, Unsent):
+            if rejection.requeue:
+                request.message.channel.back_off(request.message.delivery_tag, str(rejection.reason))
+            else:  # the failure is stored already, so Celery only has to report it
+                request.reject(requeue=False)
+                exc_info.exception = rejection.reason
+        return celery_on_failure(request, exc_info, *args, **options)
+
+    Request.on_failure = on_failure
 
 
-def _may_succeed_later(error: object) -> bool:
-    cause = error.__cause__ if isinstance(error, OperationalError) else None
-    return isinstance(error, NoRoute) or (isinstance(cause, RaftqError) and not is_content_error(cause))
+def _hook_error_callbacks() -> None:
+    celery_call = Backend._call_task_errbacks
+
+    def call_task_errbacks(backend: Any, request: Any, *args: Any, **options: Any) -> None:
+        """The task's failure is stored already. An error from here would replace it, or stop the worker's main loop."""
+        try:
+            celery_call(backend, request, *args, **options)
+        except OperationalError as error:
+            if not _is_from_raftq(error):
+                raise
+            _logger.error("Cannot send the error callbacks of the task %s: %s", request.id, error)
+            for task_id in filter(None, (backend.app.signature(each).id for each in request.errbacks)):
+                if backend.persistent and _is_pending(backend, task_id):
+                    backend.mark_as_failure(task_id, Unsent(str(error)))
+
+    Backend._call_task_errbacks = call_task_errbacks
 
 
-def _has_unsent_successor(task: Any, error: Exception) -> bool:
+def _is_pending(backend: Any, task_id: str) -> bool:
+    try:
+        return bool(backend.get_state(task_id) == states.PENDING)
+    except NotImplementedError:  # the application has no result backend
+        return False
+
+
+def _is_from_raftq(error: object) -> bool:
+    return isinstance(error, NoRoute) or (
+        isinstance(error, OperationalError) and isinstance(error.__cause__, RaftqError)
+    )
+
+
+def _is_from_successor(error: Exception) -> bool:
     """False for an error from the task's own code. The traceback starts in the tracer, so its second frame tells."""
-    if not (task.acks_late and _may_succeed_later(error)):
+    if not _is_from_raftq(error):
         return False
     frames = [frame for frame, _line in traceback.walk_tb(error.__traceback__)]
     return len(frames) > 1 and (frames[1].f_globals.get("__name__"), frames[1].f_code.co_name) in _SENDERS
+
+
+def _may_requeue(task: Any, request: Any, error: Exception) -> bool:
+    is_last_attempt = (request.properties or {}).get(LAST_ATTEMPT)
+    return task.acks_late and not is_last_attempt and not is_content_error(error.__cause__ or error)
 
 
 def _rejection(error: Exception) -> Any:
@@ -76,6 +153,11 @@ def _rejection(error: Exception) -> Any:
     if it begins to shut down between them.
     """
     try:
-        raise Reject(str(error), requeue=True) from None
+        raise Reject(Unsent(str(error)), requeue=False) from None
     except Reject:
         return trace.ExceptionInfo(internal=True)
+
+
+def _unwrap(exc_info: Any) -> Any:
+    """billiard wraps the exception together with its traceback."""
+    return exc_info.exception.exc if isinstance(exc_info.exception, ExceptionWithTraceback) else exc_info.exception

@@ -1,0 +1,156 @@
+"""Many bindings, temporary queues and priorities. `make test SUITE=celery` runs these in CI."""
+
+from __future__ import annotations
+
+import pytest
+from kombu import Queue, binding
+from kombu.exceptions import OperationalError
+
+from raftq.bench.cluster import wait_until
+from raftq.celery import declare, routing, temporary_queues
+from raftq.celery.broker import broker_for
+from raftq.celery.settings import read_settings
+from tests.celery.test_transport import SHOP, receive
+
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+
+
+def temporary(name="listener", key="order.*"):
+    return Queue(name, SHOP, key, auto_delete=True)
+
+
+def names(site):
+    """Return the queues and topics of the namespace."""
+    return [each["name"] for each in (*site.client.queues(), *site.client.topics())]
+
+
+def run(connection, function, *arguments):
+    broker = broker_for(read_settings(connection))
+    return broker.run(function(broker.client, *arguments))
+
+
+def test_any_number_of_queues_share_the_default_key(site):
+    queues = [Queue(f"q{number:02}") for number in range(66)]
+    declare(app := site.app(task_queues=queues))
+    declare(site.app("read:*", task_queues=queues))  # it finds every binding
+    app.send_task("job", exchange="celery", routing_key="celery")
+    assert [site.tasks(queue) for queue in ("q00", "q63", "q64", "q65")] == [["job"]] * 4
+    with pytest.raises(OperationalError, match=r"celery\.key\.\*"):  # and not a task for only 64 queues
+        site.app("produce:q*", "produce:celery").send_task("job", exchange="celery", routing_key="celery", declare=[])
+
+
+def test_a_queue_has_any_number_of_keys(site):
+    queue = Queue("many", [binding(SHOP, f"key.{number}.*") for number in range(66)])
+    declare(site.app(task_queues=[queue]))
+    declare(site.app("read:*", task_queues=[queue]))
+    with site.app().connection() as connection:
+        for key in "key.0.a", "key.65.a":
+            connection.Producer().publish("", key, exchange="shop", headers={"task": key})
+        assert (site.tasks("many"), site.tasks("many.bindings.1")) == (["key.0.a", "key.65.a"], [])
+        queue(connection).unbind_from(SHOP(connection), "key.65.*")
+        assert run(connection, routing.route, "shop", "key.64.a") == ["many"]
+        with pytest.raises(routing.NoRoute):
+            run(connection, routing.route, "shop", "key.65.a")
+        queue(connection).delete()
+        with pytest.raises(routing.NoRoute):
+            run(connection, routing.route, "shop", "key.64.a")
+
+
+def test_a_temporary_queue_is_removed_with_its_bindings_after_its_last_consumer(site):
+    app = site.app()
+    with app.connection() as first, app.connection() as second:
+        first.Consumer([temporary()], callbacks=[print]).consume()
+        with second.Consumer([temporary(key="refund")], callbacks=[print]):
+            pass
+        second.Producer().publish("unread", "order.new", exchange="shop")
+        assert site.tasks("listener") == [None]
+    assert names(site) == []
+
+
+def test_an_exclusive_queue_without_a_consumer_ends_with_its_connection(site):
+    with site.app().connection() as connection:
+        Queue("listener", SHOP, "a", exclusive=True)(connection).declare()
+    assert names(site) == []
+
+
+def test_a_consumer_that_starts_again_restores_its_queue_and_bindings(site):
+    with site.app().connection() as connection:
+        with (consumer := connection.Consumer([temporary()], callbacks=[print])):
+            pass
+        with consumer:
+            assert run(connection, routing.route, "shop", "order.new") == ["listener"]
+
+
+@pytest.mark.parametrize("reason", ["holds a task", "gets a task at the last moment", "is for tasks", "is older"])
+def test_a_temporary_queue_stays_if_it(site, monkeypatch, reason):
+    async def unbind_late(client, *arguments, real=routing.unbind):
+        site.client.queue("listener").enqueue("late", attributes={"task": "job"})
+        return await real(client, *arguments)
+
+    app = site.app(task_queues=[temporary()] if reason == "is for tasks" else None)
+    monkeypatch.setattr("raftq.celery.channel.current_app", app)
+    if reason == "is older":
+        site.client.define_queue("listener")
+    if reason == "gets a task at the last moment":
+        monkeypatch.setattr(routing, "unbind", unbind_late)
+    with app.connection() as connection:
+        with connection.Consumer([temporary()], callbacks=[print]):
+            if reason == "holds a task":
+                app.send_task("job", countdown=900, queue=temporary())
+        assert run(connection, routing.route, "shop", "order.new") == ["listener"]
+
+
+def test_a_worker_keeps_a_queue_that_a_producer_has_created_as_temporary(site, monkeypatch):
+    site.app().send_task("job", queue=temporary())
+    declare_as_worker = site.app(task_queues=[temporary()])
+    monkeypatch.setattr("raftq.celery.channel.current_app", declare_as_worker)
+    declare(declare_as_worker)
+    assert temporary_queues.register_of("listener") not in names(site)
+
+
+def test_a_sweep_removes_only_the_queues_whose_consumers_have_expired(site, monkeypatch):
+    with site.app().connection() as connection:
+        connection.Consumer([temporary("alive")], callbacks=[print]).consume()
+        temporary("starting")(connection).declare()
+        monkeypatch.setattr(temporary_queues, "ABSENCE_SECONDS", 0.001)
+        monkeypatch.setattr(temporary_queues.TemporaryQueue, "_renew_forever", lambda queue: queue.client.queues())
+        connection.Consumer([temporary("killed")], callbacks=[print]).consume()
+        wait_until(lambda: site.tasks(temporary_queues.register_of("killed"), "ready"), "the token expires")
+        run(connection, temporary_queues.sweep)
+        assert run(connection, routing.route, "shop", "order.new") == ["alive", "starting"]
+        assert "killed" not in names(site)
+
+
+def test_a_listener_works_without_grants_for_the_clean_up(site):
+    app = site.app("admin:listener", "consume:listener", "produce:listener", "admin:shop*", "read:shop*")
+    with app.connection() as connection:
+        connection.Producer().publish(["hello"], "order.new", exchange="shop", declare=[temporary()])
+        assert receive(connection, [temporary()], 1)[0].payload == ["hello"]
+
+
+@pytest.mark.parametrize(
+    ("maximum", "priorities", "levels", "warning"),
+    [
+        (None, [0, 1, 5, 9], [0, 1, 5, 9], None),
+        (None, [8, 50], [8, 9], "task_queue_max_priority"),
+        (5, [1, 5], [1, 5], None),
+        (10, [0, 1, 5, 8, 10], [0, 1, 5, 8, 9], "x-max-priority=10"),
+        (100, [0, 1, 50, 100, 200], [0, 1, 5, 9, 9], "x-max-priority=100"),
+    ],
+)
+def test_priorities_keep_their_order(site, caplog, monkeypatch, maximum, priorities, levels, warning):
+    monkeypatch.setattr("raftq.celery.priorities._log._warned", set())
+    app = site.app(task_queue_max_priority=maximum)
+    for priority in priorities:
+        app.send_task("job", priority=priority)
+    assert sorted(message.priority for message in site.client.peek("celery").messages) == levels
+    assert [warning in text for text in caplog.messages] == [True] * bool(warning)
+
+
+def test_each_queue_behind_an_exchange_has_its_own_range_of_priorities(site, monkeypatch):
+    queues = [Queue("wide", SHOP, "#", max_priority=90), Queue("plain", SHOP, "#")]
+    declare(site.app(task_queues=queues))
+    app = site.app("produce:*", "read:*", task_queues=queues, task_default_queue="plain")
+    monkeypatch.setattr("raftq.celery.priorities.current_app", app)
+    app.send_task("job", priority=8, exchange="shop", routing_key="a")
+    assert [site.client.peek(queue.name).messages[0].priority for queue in queues] == [1, 8]

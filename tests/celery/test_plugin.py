@@ -1,0 +1,43 @@
+"""A broker URL is enough: an application needs no import. `make test SUITE=celery` runs these in CI."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+
+
+def run(program, **environment):
+    command = [sys.executable, "-W", "error::ResourceWarning", "-c", program]
+    done = subprocess.run(command, env=os.environ | environment, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout.split()
+
+
+def test_the_entry_point_imports_nothing_else_and_adds_no_serializer():
+    program = """import sys
+from kombu.serialization import registry
+from kombu.transport import TRANSPORT_ALIASES
+print(*sorted(name for name in sys.modules if name.startswith(("raftq", "celery", "msgspec"))))
+print("raftq" in repr([registry._encoders.keys(), registry._decoders.keys()]), "raftqs" in TRANSPORT_ALIASES)"""
+    assert run(program, DEFECTS_OF_RAFTQ="") == ["raftq", "raftq.kombu_plugin", "False", "True"]
+
+
+def test_the_entry_point_raises_nothing_if_kombu_changes():
+    program = (
+        "import sys; sys.modules['kombu.transport'] = None; import raftq.kombu_plugin as p; print(p.NO_SERIALIZER[0])"
+    )
+    assert run(program) == ["None"]
+
+
+def test_a_producer_needs_only_the_url_and_imports_neither_aiohttp_nor_a_worker(site):
+    program = """import sys, celery
+app = celery.Celery()
+for _ in range(2): app.send_task("job")
+print(*(name for name in ("aiohttp", "celery.worker.consumer", "raftq.client.worker") if name in sys.modules))"""
+    assert run(program, CELERY_BROKER_URL=site.url(), RAFTQ_CA=site.ca_file, DEFECTS_OF_RAFTQ="") == []
+    assert site.tasks() == ["job", "job"]
