@@ -80,7 +80,7 @@ INEXPRESSIBLE = [
     "send=Celery task, option=batch part|JSON text",
     "send=Celery task, body=pydantic",
     "send=Celery task, access=sender elsewhere",
-    "send=Celery task, failure=lone attempt|pause|pause of a group|release with a reason",
+    "send=Celery task, failure=pause|pause of a group|release with a reason",
     "send=Celery task, meanwhile=check",
     *(f"send=Celery task, {table}=*" for table in ("group", "codec", "handler", "kinds", "lifespan", "checkpoint")),
     # The recorder replaces the cluster, so there are no keys, no commands of an operator, and only some settings.
