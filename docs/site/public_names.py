@@ -22,6 +22,7 @@ INTERNAL = {
     "Consumer": {
         "next_prefetched",
         "next_of_many",
+        "peek_prefetched",
         "serve",
         "suspend_prefetch",
         "resume_prefetch",
