@@ -30,6 +30,7 @@ from raftq.queues.features.batches.cancelled_parts import CancelMessages
 from raftq.queues.features.batches.commands import PARTS_MAX, CancelBatch, CloseBatch, CreateBatch, InBatch
 from raftq.queues.features.bulk_actions import ManageMessages
 from raftq.queues.features.coalesced_enqueues import EnqueueSingles
+from raftq.queues.features.coalesced_jobs import AckSingles, LeaseSingles
 from raftq.queues.features.control_commands import DigestTaken
 from raftq.queues.features.copied_progress import CopiedProgress
 from raftq.queues.features.expiry_reasons import ExtendWithReason
@@ -140,7 +141,7 @@ def check_declarations(kinds: tuple[type[Any], ...] = COMMANDS) -> None:
     for kind in kinds:
         if kind not in HANDLERS:
             raise TypeError(f"{kind.__name__} has no handler")
-        if issubclass(kind, Settle) and not issubclass(kind, Extend) and kind not in get_args(Operation):
+        if issubclass(kind, Settle) and not issubclass(kind, Extend | AckSingles) and kind not in get_args(Operation):
             raise TypeError(f"{kind.__name__} must be an Operation: import its module in features/transactions.py")
         is_versioned = issubclass(kind, QueueCommand) and kind.since > 1
         if is_versioned and not kind.feature_name and kind.__base__ is QueueCommand:

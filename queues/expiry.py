@@ -8,7 +8,7 @@ this order:
    have added to `QUEUE_TIMER_HANDLERS` and `GLOBAL_TIMER_HANDLERS`.
 3. Cleanup timers, of records that only have to be deleted.
 4. Leftover records of deleted queues.
-5. Compaction of sparse blocks.
+5. Expired bitmaps of acked leases, and the compaction of sparse blocks.
 
 Each message and each removed record uses 1 unit of the step's budget; long records and compacted blocks use more. The
 bytes of the messages that a step moves or may read are limited too. So a step takes a bounded time, however much is
@@ -174,6 +174,7 @@ def expire(state: State, meta: Meta, command: Expire) -> tuple[Expired, list[Eff
         else:
             GLOBAL_TIMER_HANDLERS[key[:1]](step, key)
     _clean_up_deleted_queues(step)
+    state.acked_leases.remove_expired(max(step.budget, 0) // 4)
     state.reply_cache.on_records_removed()
     state.blocks.compact_sparse(meta.lease_ms, step.budget)
     lease_ms, wall_ms = next_due(state)

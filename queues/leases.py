@@ -2,8 +2,9 @@
 
 Owns the tables LEASE and DEADLINE. A receipt is (queue number, lease id, slot), where the slot is the index of a
 message in its lease. Only the lease that holds a message can settle it: a late worker gets GONE. A lease's record stays
-until its deadline even when all its slots are settled, so that a repeated ack returns DONE. A lease expires through a
-command in the log (see `expiry`), not by a clock: until that command is applied, its worker can still settle it.
+until its deadline even when all its slots are settled, so that a repeated ack returns DONE. For an acked lease of one
+message, a bit does that instead (see `acked_leases`). A lease expires through a command in the log (see `expiry`), not
+by a clock: until that command is applied, its worker can still settle it.
 A receipt also carries a check of the lease's messages: see `receipt_checks`.
 """
 
@@ -262,10 +263,25 @@ def lease(state: State, meta: Meta, command: Lease) -> tuple[Leased | Refused, l
         return unknown_queue(command.queue), []
     if command.groups is not None and queue.settings.max_leased_per_group is None:
         return Refused("invalid", f"groups: {WITHOUT_GROUPS}"), []
+    selection, count = select(state, meta, queue, command)
+    if selection is None:
+        return Leased(queue.number, 0, [], 0), []
+    state.cluster.last_lease += 1
+    lease_ms = queue.settings.lease_ms if command.lease_ms is None else command.lease_ms
+    if command.settle:
+        _auto_ack(state, meta, queue, selection, count)
+    else:
+        _store_lease(state, meta, queue, selection, count, lease_ms, getattr(command, "worker", None))
+    deadline_ms = keys.after(meta.wall_ms, lease_ms)
+    return Leased(queue.number, state.cluster.last_lease, merge_ranges(selection.ranges), deadline_ms), []
+
+
+def select(state: State, meta: Meta, queue: QueueRecord, command: Lease) -> tuple[LeaseSelection | None, int]:
+    """Take the next ready messages, and return them with their number, or (None, 0). The caller must lease them."""
     maximum, features = command.max, state.hooks.by_queue[queue.number]
     whole_groups = command.whole_groups
     if not leasable(state, queue, whole_groups) or maximum <= 0 or command.replay_only:
-        return Leased(queue.number, 0, [], 0), []
+        return None, 0
     for feature in features:
         maximum = feature.leasable_count(queue, maximum)
     while True:
@@ -279,7 +295,7 @@ def lease(state: State, meta: Meta, command: Lease) -> tuple[Leased | Refused, l
     state.queues.mark_changed(queue)
     ranges, count = selection.ranges, 0
     if not ranges:
-        return Leased(queue.number, 0, [], 0), []
+        return None, 0
     for message_range in ranges:
         message_range.deliveries += 1
         count += message_range.count
@@ -287,14 +303,7 @@ def lease(state: State, meta: Meta, command: Lease) -> tuple[Leased | Refused, l
         feature.on_lease(queue, count)
     queue.ready -= count
     queue.delivered += count
-    state.cluster.last_lease += 1
-    lease_ms = queue.settings.lease_ms if command.lease_ms is None else command.lease_ms
-    if command.settle:
-        _auto_ack(state, meta, queue, selection, count)
-    else:
-        _store_lease(state, meta, queue, selection, count, lease_ms, getattr(command, "worker", None))
-    deadline_ms = keys.after(meta.wall_ms, lease_ms)
-    return Leased(queue.number, state.cluster.last_lease, merge_ranges(ranges), deadline_ms), []
+    return selection, count
 
 
 def _skip_selected(state: State, meta: Meta, queue: QueueRecord, selection: LeaseSelection) -> bool:
@@ -415,11 +424,24 @@ def ack(state: State, meta: Meta, command: Ack) -> tuple[Settled | Refused, list
     results = []
     for receipts in command.leases:
         lease = find(state, queue, command.queue_number, receipts)
-        results.append(
-            _GONE * len(receipts.slots) if lease is None else _ack_slots(state, meta, queue, receipts, lease)
-        )
+        if lease is None:
+            results.append(_results_without_record(state, queue, command.queue_number, receipts))
+        else:
+            results.append(_ack_slots(state, meta, queue, receipts, lease))
     state.queues.mark_changed(queue)
     return Settled(results), [] if ready is None else ready_effects(state, queue, ready)
+
+
+def _results_without_record(state: State, queue: QueueRecord, queue_number: int, receipts: LeaseSlots) -> bytes:
+    """Return the results of an ack whose lease was not found: GONE, unless it repeats the ack of a single message."""
+    lease_id = receipts.lease_id
+    is_acked = (
+        queue_number == queue.number
+        and 0 < lease_id <= state.cluster.last_lease
+        and state.acked_leases.contains(queue_number, lease_id)
+        and state.txn.get(keys.lease(queue_number, lease_id)) is None  # otherwise the receipts have failed the check
+    )
+    return bytes([DONE if is_acked and slot == 0 else GONE for slot in receipts.slots])
 
 
 def _ack_slots(state: State, meta: Meta, queue: QueueRecord, receipts: LeaseSlots, lease: LeaseRecord) -> bytes:
@@ -443,8 +465,17 @@ def _ack_slots(state: State, meta: Meta, queue: QueueRecord, receipts: LeaseSlot
         state.waiting.free(queue, *ranges)
         queue.acked += held.bit_count()
         if not state.open_leases:
-            state.txn.put(keys.lease(queue.number, lease_id), records.encode(lease))
+            store_settled(state, queue.number, lease_id, lease)
     return _DONE * len(receipts.slots) if is_whole else _results(receipts.slots, lease.count, slots, done)
+
+
+def store_settled(state: State, queue_number: int, lease_id: int, lease: LeaseRecord) -> None:
+    """Store a lease after a command has settled some of its messages."""
+    key = keys.lease(queue_number, lease_id)
+    if lease.count == 1 and lease.acked and state.cluster.version >= versions.ACKED_LEASE_BITS:
+        state.acked_leases.replace(queue_number, lease_id, key, lease.deadlines[0][0])
+    else:
+        state.txn.put(key, records.encode(lease))
 
 
 @handles(Nack, NackWithReason, NackWithTraceback, weight=settle_weight)

@@ -103,7 +103,7 @@ class QueueMachine(Machine, StateMachine[View]):
             self._effects += effects
         if run_times and reply.has_effect():
             timings.after_ack(run_times)
-        if type(reply) is not Leased:
+        if not isinstance(reply, Leased):
             return reply
         if reply.ranges and not reply.repeated and (weight := next(timings.lease_weights[reply.queue_number])):
             timings.after_lease(meta, reply, weight)

@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgspec
 
 from raftq.queues import keys, records
+from raftq.queues.acked_leases import AckedLeases
 from raftq.queues.active_leases import ActiveLeases
 from raftq.queues.blocks import Block, BlockStore
 from raftq.queues.hooks import Feature, Hooks
@@ -56,6 +57,7 @@ class State:
 
     __slots__ = (
         "_components",
+        "acked_leases",
         "active_leases",
         "blocks",
         "cleanup_timers",
@@ -85,6 +87,7 @@ class State:
         self.blocks = BlockStore(txn, self.cluster, self.compaction_timers)
         self.queues = QueueStore(txn, self.cluster, self.blocks)
         self.deadlines = TimerIndex(txn, keys.DEADLINE)
+        self.acked_leases = AckedLeases(txn, self.cluster, self.deadlines)
         self.active_leases = ActiveLeases(txn, self.cluster, self.blocks)
         self.wall_timers = TimerIndex(txn, keys.WALL_TIMER)
         self.timer_turns = TimerTurns(txn, self.cluster, self.deadlines, self.wall_timers)
@@ -139,6 +142,8 @@ class State:
         self.blocks.flush()
         if self.active_leases.begun or self.active_leases.ended:
             self.active_leases.flush()
+        if self.acked_leases.pending:
+            self.acked_leases.flush()
         self.queues.flush()
         if self.reply_cache.open:
             self.reply_cache.flush()

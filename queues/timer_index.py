@@ -1,8 +1,8 @@
 """Persistent timers: a table sorted by due time, in which each key names the record that is due.
 
-There are five timer tables: lease deadlines (lease time); everything that is due by wall time, such as delays; the
-cleanup of outcomes and cached replies (wall time); the compaction of sparse blocks (lease time); and the ticks of
-schedules (wall time).
+There are six timer tables: lease deadlines (lease time); everything that is due by wall time, such as delays; the
+cleanup of outcomes and cached replies (wall time); the compaction of sparse blocks (lease time); the bitmaps of acked
+leases (lease time); and the ticks of schedules (wall time).
 
 Invariant, except for compaction: every record that can become due has exactly one timer, whose time can be derived from
 the record itself. Only deleted queues may leave timers without a record. A timer may be parked, see `TimerParking`.

@@ -170,3 +170,7 @@ DEAD_CHAINS: Final = 16
 KEPT_LONE_ATTEMPTS: Final = 17
 #: Before a member gives a retried SQS receive its messages, it revokes the release of the abandoned attempt.
 REVOKED_RELEASES: Final = 17
+#: The ack of a lease's only message replaces the lease by a bit. Before, the record stayed until its deadline.
+ACKED_LEASE_BITS: Final = 17
+#: The single leases of concurrent requests can share a command, and so can their acks.
+COALESCED_JOBS: Final = 17

@@ -18,6 +18,7 @@ from prometheus_client.registry import Collector
 from raftq.api.monitoring.causes.cause_types import TEMPLATES, CauseType, Level
 from raftq.api.request.shared_state import SharedState
 from raftq.api.routes.stats import age_seconds
+from raftq.queues.commands import Ack, Enqueue, LeaseBy
 from raftq.queues.views.job_timings import Timings
 from raftq.replication.replica import NotLeader, Status
 from raftq.replication.stage_metrics import BOUNDS, Histogram
@@ -89,6 +90,10 @@ _BOUNDS = [*(f"{bound:g}" for bound in BOUNDS), "+Inf"]
 
 def _buckets(histogram: Histogram) -> list[tuple[str, int]]:
     return list(zip(_BOUNDS, accumulate(histogram.counts), strict=True))
+
+
+def _coalesced(command: type[Any]) -> Callable[[Scrape], Iterator[Sample]]:
+    return _unlabelled(lambda s: s.shared.coalescers[command].coalesced)
 
 
 def _unlabelled(value: Callable[[Scrape], Any]) -> Callable[[Scrape], Iterator[Sample]]:
@@ -265,7 +270,11 @@ def _node_families() -> Iterator[Family]:
     text += "counted in `raftq_requests_total`."
     yield Family("raftq_stream_forbidden_total", "counter", text, _unlabelled(lambda s: s.shared.counters.forbidden))
     text = "Requests for one message that were stored by one command, together with concurrent requests."
-    yield Family("raftq_coalesced_enqueues_total", "counter", text, _unlabelled(lambda s: s.shared.enqueues.coalesced))
+    yield Family("raftq_coalesced_enqueues_total", "counter", text, _coalesced(Enqueue))
+    text = "Requests to lease one message that shared a command with concurrent requests."
+    yield Family("raftq_coalesced_leases_total", "counter", text, _coalesced(LeaseBy))
+    text = "Acks of one message that shared a command with concurrent requests."
+    yield Family("raftq_coalesced_acks_total", "counter", text, _coalesced(Ack))
     yield _gauge("raftq_requests_in_flight", "HTTP requests in progress.", lambda s: s.shared.counters.in_flight)
     yield _gauge("raftq_waiters", "Long polls that are waiting for a message.", lambda s: s.shared.waiters.waiting())
     yield _gauge("raftq_connections", "Open client connections.", lambda s: s.shared.counters.connections)

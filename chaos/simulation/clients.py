@@ -37,6 +37,7 @@ from raftq.chaos.simulation.queries import (
 from raftq.queues import commands, message_format, receipt_checks
 from raftq.queues.commands import (
     Ack,
+    AckSingles,
     Backoff,
     CancelRedrive,
     CheckedSlots,
@@ -56,6 +57,7 @@ from raftq.queues.commands import (
     Grant,
     Lease,
     LeaseGroups,
+    LeaseSingles,
     LeaseSlots,
     LiftQuarantine,
     ManageMessages,
@@ -77,7 +79,7 @@ from raftq.queues.commands import (
     Transact,
     Unsubscribe,
 )
-from raftq.queues.replies import Leased
+from raftq.queues.replies import Leased, SinglesLeased
 from raftq.queues.views.view import View
 from raftq.replication.replica import Committed, OutcomeUnknown, Quarantined, ReplicaError
 
@@ -330,8 +332,8 @@ class SimClient:
     async def _session(self) -> None:
         rng = self._rng
         queue = rng.choice(QUEUES)
-        kinds = ("enqueue", "publish", "transact", "work", "ask", "change", "operate", "batch")
-        [kind] = rng.choices(kinds, (38, 3, 4, 40, 14, 3, 5, 1))
+        kinds = ("enqueue", "publish", "transact", "work", "share", "ask", "change", "operate", "batch")
+        [kind] = rng.choices(kinds, (38, 3, 4, 34, 6, 14, 3, 5, 1))
         if kind == "enqueue":
             await self._write(self._enqueue(queue))
         elif kind == "publish":
@@ -340,6 +342,8 @@ class SimClient:
             await self._transact(queue)
         elif kind == "work":
             await self._work(DEAD if rng.random() < 0.08 else queue)
+        elif kind == "share":
+            await self._work_together(queue)
         elif kind == "ask":
             await self._read(self._query(rng.choice((queue, queue, queue, DEAD))))
         elif kind == "change":
@@ -460,6 +464,27 @@ class SimClient:
             number = rng.choice((2, 10, 20))
             await self._settle(queue, lease, sorted(slots[:number]))
             slots = slots[number:]
+
+    async def _work_together(self, queue: str) -> None:
+        """Act like several workers whose leases and acks a node coalesces. Without a reply, each retries by itself."""
+        rng, count = self._rng, self._rng.choice((2, 3, 6))
+        ids = [f"{self.name}-{next(self._serial)}" for _ in range(count)]
+        shared = LeaseSingles(queue, count, request_ids=ids, keep_ms=20_000, workers=[self.name] * count)
+        op = await self._write(shared)
+        if op is not None and isinstance(op.reply, SinglesLeased):
+            leases = op.reply.replies
+        else:
+            retries = [await self._write(Lease(queue, 1, request=RequestKey(name, 20_000))) for name in ids]
+            leases = [op.reply for op in retries if op is not None and isinstance(op.reply, Leased) and op.reply.ranges]
+        await asyncio.sleep(rng.choice((0.01, 0.2, 1.0)) * rng.random())
+        if not leases:
+            return
+        number, receipts = leases[0].queue_number, [self._receipts(lease) for lease in leases]
+        op = await self._write(AckSingles(queue, number, receipts, None, ids[: len(leases)], 20_000))
+        if op is None or rng.random() < 0.2:
+            for lease, name in zip(leases, ids, strict=False):
+                request = rng.choice((None, RequestKey(name, 20_000)))
+                await self._write(Ack(queue, lease.queue_number, [self._receipts(lease)], request))
 
     async def send_large_messages(self) -> None:
         """Enqueue eight large messages, then lease them with eight concurrent requests to the first node.
@@ -623,7 +648,7 @@ class SimClient:
         """
         rng = self._rng
         self._clients.operations[type(command).__name__] += 1
-        needs_request_id = isinstance(command, Enqueue | Lease | Publish | Transact | Redrive)
+        needs_request_id = isinstance(command, Enqueue | Lease | AckSingles | Publish | Transact | Redrive)
         is_idempotent = getattr(command, "request", None) is not None or not needs_request_id
         until = self._cluster.now() + rng.choice((0.5, 2.0, 8.0))
         timeout = rng.choice((0.1, 0.4, 1.5))

@@ -1,6 +1,6 @@
 """One command for the single enqueues of several concurrent requests, which costs far less than one command for each.
 
-`api/state/enqueue_coalescer.py` builds the command. It covers only the common case, in which every request is new and
+`api/state/coalescer.py` builds the command. It covers only the common case, in which every request is new and
 succeeds. In any other case it is refused as a whole, and the API proposes each request's own `Enqueue`.
 
 Invariant: unless it is refused, the command has the effects and the replies of these `Enqueue` commands in their order.
@@ -10,16 +10,19 @@ Each reply is cached as its `Enqueue` would cache it, so a retry is recognized b
 from __future__ import annotations
 
 from itertools import compress
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from raftq.queues import enqueue, keys, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, unknown_queue
 from raftq.queues.enqueue import Enqueue, Enqueued
 from raftq.queues.enqueue_part import EnqueuePart
-from raftq.queues.records import QueueKey
+from raftq.queues.records import QueueKey, QueueRecord
 from raftq.queues.state import State
 from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
+
+#: The reason and the detail with which a shared command is refused.
+RETRY: Final = "conflict", "a request is a retry"
 
 
 class EnqueueSingles(QueueCommand, tag=110):
@@ -46,6 +49,13 @@ class SinglesEnqueued(Reply, tag=110):
     replies: list[Enqueued]
 
 
+def new_request_keys(state: State, queue: QueueRecord, kind: type[QueueCommand], ids: list[str]) -> list[bytes] | None:
+    """Return the keys of the requests in the reply cache, or None if one of the requests is a retry."""
+    prefix = keys.request(queue.ids_number, kind.request_tag(), "")
+    found = [prefix + request_id.encode() for request_id in ids if request_id]
+    return None if len(set(found)) < len(found) or state.reply_cache.contains_any(found) else found
+
+
 def weight(state: State, command: EnqueueSingles) -> int:
     return enqueue.weight_of_parts(state, command.queue, [command.part]) + len(command.request_ids) // 4
 
@@ -59,10 +69,8 @@ def enqueue_singles(
         return unknown_queue(command.queue), []
     if len(ids) != enqueue.count_packed(command.part):
         return Refused("invalid", "the numbers of messages and of requests differ"), []
-    prefix = keys.request(queue.ids_number, Enqueue.request_tag(), "")
-    request_keys = [prefix + request_id.encode() for request_id in ids if request_id]
-    if len(set(request_keys)) < len(request_keys) or state.reply_cache.contains_any(request_keys):
-        return Refused("conflict", "a request is a retry"), []
+    if (request_keys := new_request_keys(state, queue, Enqueue, ids)) is None:
+        return Refused(*RETRY), []
     reply, effects = enqueue.enqueue(state, meta, Enqueue(command.queue, [command.part]))
     if isinstance(reply, Refused):
         return reply, effects

@@ -119,7 +119,7 @@ def _handler_of(kind: Any) -> Handler | None:
         return None
     if issubclass(kind, Lease):
         return lease
-    return _forward_to_partition if "queue_number" in kind.__struct_fields__ else _refuse_name
+    return _forward_to_partition if "queue_number" in kind.__struct_fields__ else refuse_name
 
 
 def _refuse_partition(_state: State, _meta: Meta, command: DefineQueue | DeleteQueue) -> tuple[Refused, list[Effect]]:
@@ -127,7 +127,7 @@ def _refuse_partition(_state: State, _meta: Meta, command: DefineQueue | DeleteQ
     return Refused("partition", f"the queue is a partition: change or delete {name}, which has all partitions"), []
 
 
-def _refuse_name(state: State, _meta: Meta, command: Any) -> tuple[Refused, list[Effect]]:
+def refuse_name(state: State, _meta: Meta, command: Any) -> tuple[Refused, list[Effect]]:
     queues = state.partitioned[command.queue].queues
     first, last = (key.partition("/")[2] for key in (queues[0], queues[-1]))
     return Refused("partitioned", f"the queue has partitions: use one of them, {first} to {last}"), []

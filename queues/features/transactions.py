@@ -31,6 +31,7 @@ from raftq.queues.command_base import (
 from raftq.queues.enqueue import DEFAULTS, Enqueue, Enqueued, check_limits, count_per_part, malformed, store
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.features import message_options
+from raftq.queues.features.coalesced_jobs import AckSingles
 from raftq.queues.features.groups.fair_queues import NackToTail
 from raftq.queues.features.message_options import EnqueueWithOptions
 from raftq.queues.features.pauses import ReleaseAndPause
@@ -52,7 +53,7 @@ else:
             EnqueueWithOptions,
             NackToTail,
             ReleaseAndPause,
-            *(kind for kind in tagged_subclasses(Settle) if not issubclass(kind, Extend)),
+            *(kind for kind in tagged_subclasses(Settle) if not issubclass(kind, Extend | AckSingles)),
         ],
     )
 
@@ -149,7 +150,7 @@ def transact(state: State, meta: Meta, command: Transact) -> tuple[Transacted | 
             # operations name are added at the end.
             effects.update({effect.queue: effect for effect in more if effect.queue not in ready})
     for lease_key, lease in state.open_leases.items():
-        state.txn.put(lease_key, records.encode(lease))
+        leases.store_settled(state, keys.queue_of(lease_key), keys.lease_of(lease_key), lease)
     state.open_leases.clear()
     return done, [*_ready_effects(state, ready), *effects.values()]
 

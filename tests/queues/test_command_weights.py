@@ -17,6 +17,7 @@ import pytest
 from raftq.queues import message_format
 from raftq.queues.commands import (
     Ack,
+    AckSingles,
     Command,
     DefineQueue,
     DefineQueueWithOptions,
@@ -27,6 +28,7 @@ from raftq.queues.commands import (
     Extend,
     ExtendAndReport,
     Lease,
+    LeaseSingles,
     Nack,
     Publish,
     QueueSettings,
@@ -104,6 +106,18 @@ def work(driver: Driver, command: Command) -> int:
     return calls
 
 
+def lease_singles(driver: Any) -> LeaseSingles:
+    driver.do(enqueue(MANY))
+    ids = list(map(str, range(MANY)))
+    return LeaseSingles(QUEUE, MANY, request_ids=ids, keep_ms=1_000, workers=ids)
+
+
+def ack_singles(driver: Any) -> AckSingles:
+    leased = driver.do(lease_singles(driver))
+    receipts = [Slots(lease.lease_id, [0]) for lease in leased.replies]
+    return AckSingles(QUEUE, leased.queue_number, receipts, None, list(map(str, range(len(receipts)))), 1_000)
+
+
 def cases() -> Iterator[Any]:
     def case(name: str, define: Command, make: Callable[[Driver], Command]) -> Any:
         return pytest.param(define, make, id=name)
@@ -122,6 +136,8 @@ def cases() -> Iterator[Any]:
             singles = EnqueueSingles(QUEUE, part(MANY), list(map(str, range(MANY))), 1_000)
             yield case(f"{kind} coalesced enqueues", define, lambda _, singles=singles: singles)
             yield case(f"{kind} lease", define, lambda driver: driver.do(enqueue(MANY)) and Lease(QUEUE, 1000))
+            yield case(f"{kind} coalesced leases", define, lease_singles)
+            yield case(f"{kind} coalesced acks", define, ack_singles)
             for settle in (Ack, Nack, Release, Reject, Extend):
                 for leases in (1, MANY):
                     name = f"{kind} {settle.__name__} of {leases}"

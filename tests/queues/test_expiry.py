@@ -40,9 +40,9 @@ def test_a_lease_is_returned_in_steps(driver: Driver) -> None:
 
 def test_a_settled_lease_costs_a_step_too(driver: Driver) -> None:
     """Most expired leases are settled. Removing thousands of them at once would block the event loop."""
-    driver.enqueue(b"a", b"b", b"c")
+    driver.enqueue(*[b"a"] * 6)
     for _ in range(3):
-        driver.settle(driver.lease(1), 0)
+        driver.settle(driver.lease(2), 0, 1)
     driver.lease_ms += 30_000
     assert driver.do(Expire(2)) == Expired(0, 0, 0, more=True)
     assert len(driver.keys(keys.LEASE)) == 1

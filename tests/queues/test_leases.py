@@ -93,9 +93,9 @@ def test_the_last_message_of_a_block_deletes_it(driver: Driver) -> None:
 
 
 def test_a_repeated_ack_is_done_until_the_deadline_and_then_gone(driver: Driver) -> None:
-    driver.enqueue(b"a")
+    driver.enqueue(b"a", b"b")
     leased = driver.lease(lease_ms=1_000)
-    assert driver.settle(leased, 0) == [DONE]
+    assert driver.settle(leased, 0, 1) == [DONE, DONE]
     driver.lease_ms += 999
     driver.do(Expire())
     driver.restart()

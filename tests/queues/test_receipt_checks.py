@@ -24,7 +24,9 @@ def leased(driver: Driver) -> Leased:
 
 
 def settle(driver: Driver, leased: Leased, slots: list[int], check: Any, kind: Any = commands.Ack) -> list[int]:
-    return list(driver.do(kind(QUEUE, leased.queue_number, [CheckedSlots(leased.lease_id, slots, check)])).results[0])
+    ids = {"request_ids": [""]} if kind is commands.AckSingles else {}
+    command = kind(QUEUE, leased.queue_number, [CheckedSlots(leased.lease_id, slots, check)], **ids)
+    return list(driver.do(command).results[0])
 
 
 def check_of_numbers(*numbers: int) -> int:

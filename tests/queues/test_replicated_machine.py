@@ -155,9 +155,9 @@ def test_a_quiet_leader_stores_the_time_while_a_timer_depends_on_it(timer: str) 
 
 def test_a_quiet_leader_writes_nothing_for_settled_leases() -> None:
     leader = Leader()
-    leader.do(enqueue(b"1", b"2"))
-    leased = leader.do(commands.LeaseBy(QUEUE, 1, 3_600_000, worker="w"))
-    leader.do(commands.Ack(QUEUE, leased.queue_number, [commands.Slots(leased.lease_id, [0])]))
+    leader.do(enqueue(b"1", b"2", b"3"))
+    leased = leader.do(commands.LeaseBy(QUEUE, 2, 3_600_000, worker="w"))
+    leader.do(commands.Ack(QUEUE, leased.queue_number, [commands.Slots(leased.lease_id, [0, 1])]))
     while leader.later(600_000):  # the compaction of the block
         leader.do(Expire())
     assert leader.queues.due(leader.clocks, has_room=True).lease_ms == 3_601_000

@@ -8,7 +8,7 @@ from raftq.chaos.simulation.history import History, Op, Violation
 from raftq.chaos.simulation.reference.queue_model import Model
 from raftq.chaos.simulation.reference.queue_state import Slot
 from raftq.queues.commands import Ack, Command, Transact
-from raftq.queues.replies import Leased
+from raftq.queues.replies import Leased, SinglesLeased
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION
 
@@ -23,7 +23,10 @@ class AckChecker:
         self._received: set[_Delivery] = set()
 
     def returned(self, op: Op) -> None:
-        if isinstance(reply := op.reply, Leased):
+        if isinstance(reply := op.reply, SinglesLeased):
+            singles = zip(reply.replies, op.messages or (), strict=False)
+            self._received.update((one.queue_number, one.lease_id, item.number) for one, item in singles if item)
+        elif isinstance(reply, Leased):
             messages = filter(None, op.messages or ())
             self._received.update((reply.queue_number, reply.lease_id, message.number) for message in messages)
 

@@ -28,6 +28,7 @@ from raftq.chaos.simulation.reference import (
     quarantine_audit,
 )
 from raftq.queues import keys, records, versions
+from raftq.queues.acked_leases import ACKED_LEASE, ACKED_LEASE_TIMER, decode_bitmap
 from raftq.queues.blocks import Block, sparseness
 from raftq.queues.counters import COUNTS, TOTALS
 from raftq.queues.dedup import decode_dedup
@@ -150,6 +151,8 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     _check_backups(txn)
     _check_revocations(txn)
     _expect_equal("deadlines", _read_timers(txn, keys.DEADLINE), _expected_lease_timers(txn))
+    bitmaps = Counter((decode_bitmap(value)[0], key) for key, value in _table(txn, ACKED_LEASE))
+    _expect_equal("timers of acked leases", _read_timers(txn, ACKED_LEASE_TIMER), bitmaps)
     _expect_equal("timers by wall time", _read_timers(txn, keys.WALL_TIMER), _expected_wall_timers(txn))
     ends = Counter((decode_outcome(value).expires_ms, key) for key, value in _table(txn, OUTCOME))
     ends.update(batch_audit.expected_cleanup_timers(txn))

@@ -47,6 +47,31 @@ def lease(load: Workload, kind: Any) -> Any:
     )
 
 
+def _request_ids(load: Workload, count: int) -> tuple[list[str], int]:
+    return [key.id if (key := load.request()) else "" for _ in range(count)], load.pick(100, 300_000, 900_000)
+
+
+@generates(c.LeaseSingles, weight=8)
+def lease_singles(load: Workload, kind: Any) -> Any:
+    ids, keep_ms = _request_ids(load, load.random.randint(1, load.bulk_max))
+    command = kind(load.queue(), len(ids), load.pick(None, None, 20), request_ids=ids, keep_ms=keep_ms)
+    command.workers = [load.pick("w1", "w2") for _ in ids]
+    command.max_bytes = load.maybe("small leases", 50, 4_000) or 1 << 23
+    return command
+
+
+@generates(c.AckSingles, weight=6)
+def ack_singles(load: Workload, kind: Any) -> Any:
+    if not load.leases:
+        return None
+    first, *others = [load.recent(load.leases, 12) for _ in range(load.random.randint(1, 12))]
+    receipts = [
+        c.CheckedSlots(held.reply.lease_id, [0], check_of(held.reply.ranges) + load.pick(0, 0, 0, 0, 0, 1))
+        for held in (first, *others)
+    ]
+    return kind(first.queue, first.reply.queue_number, receipts, None, *_request_ids(load, len(receipts)))
+
+
 def _slots(load: Workload) -> tuple[HeldLease, list[int]]:
     held = load.recent(load.leases, load.pick(1, 2, 6))
     count = len(held.messages)

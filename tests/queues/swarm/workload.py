@@ -83,7 +83,9 @@ class Workload:
             self.message_ids += [MessageId(command.queue, *one[:3]) for one in reply.messages()]
         elif deliveries and not reply.repeated:
             messages = [DeliveredMessage(one.priority, one.number, one.deliveries) for one in deliveries if one]
-            self.leases.append(HeldLease(command.queue, reply, messages))
+            singles = zip(getattr(reply, "replies", ()), messages, strict=False)
+            held = [HeldLease(command.queue, one, [message]) for one, message in singles]
+            self.leases += held or [HeldLease(command.queue, reply, messages)]
 
 
 #: Returns a command of the given type, or None if the state offers nothing for it.

@@ -122,21 +122,21 @@ def test_leased_messages_are_shown_by_lease(driver: Driver) -> None:
 def test_a_page_reads_a_bounded_number_of_leases(driver: Driver, monkeypatch) -> None:
     """Settled leases stay until their deadline. Reading all of them for one page would block the event loop."""
     monkeypatch.setattr(leased_messages, "LEASES_SCANNED_MAX", 2)
-    driver.enqueue(*[b"%d" % at for at in range(4)])
+    driver.enqueue(*[b"%d" % at for at in range(7)])
     for _ in range(3):
-        driver.settle(driver.lease(1), 0)
+        driver.settle(driver.lease(2), 0, 1)
     driver.lease(1)
     page, cursor = driver.machine.view().peek(QUEUE, "leased", 10)
     assert (page, cursor) == ([], "3-0")
     page, cursor = driver.machine.view().peek(QUEUE, "leased", 10, cursor)
-    assert (bodies(page), cursor) == ([b"3"], None)
+    assert (bodies(page), cursor) == ([b"6"], None)
 
 
 def test_a_message_whose_lease_is_not_found_is_still_leased(driver: Driver, monkeypatch) -> None:
     monkeypatch.setattr(leased_messages, "LEASES_SCANNED_MAX", 1)
-    driver.enqueue(b"a", b"b")
+    driver.enqueue(b"a", b"b", b"c")
     driver.lease(1)
-    driver.settle(driver.lease(1), 0, kind=Ack)
+    driver.settle(driver.lease(2), 0, 1, kind=Ack)
     found = driver.machine.view().message(QUEUE, 0, 1)
     assert found is not None
     assert (found.state, found.deliveries, found.deadline_ms) == ("leased", 0, None)

@@ -26,6 +26,7 @@ from raftq.queues.commands import (
     DEAD_LETTERS,
     VERSION_MAX,
     Ack,
+    AckSingles,
     AckWithResults,
     AppliedOption,
     Attempt,
@@ -73,6 +74,7 @@ from raftq.queues.commands import (
     LeaseBy,
     LeaseGroups,
     LeaseGroupsBy,
+    LeaseSingles,
     LiftQuarantine,
     ManageMessages,
     MessageOption,
@@ -198,6 +200,7 @@ class Story:
         await self._archived()
         await self._moved()
         await self._coalesced()
+        await self._coalesced_jobs()
         await self._cancelled_batch()
         await self._outage()
         await self._tracebacks()
@@ -723,6 +726,16 @@ class Story:
         await self._do(DefineQueue("default/clicks", QueueSettings()))
         await self._do(EnqueueSingles("default/clicks", _part("a", "b", "c"), ["c-1", "", "c-2"], 5 * MINUTE_MS))
         await self._do(EnqueueSingles("default/clicks", _part("d", "e", dedup_ids="xx"), ["c-3", "c-4"], MONTH_MS))
+
+    async def _coalesced_jobs(self) -> None:
+        """Single leases and acks that share a command. Two leases leave only a bit, and one stays open."""
+        name, ids = "default/clicks", ["j-1", "", "j-2"]
+        leased = await self._do(LeaseSingles(name, 3, MONTH_MS, request_ids=ids, keep_ms=MINUTE_MS, workers=ids))
+        receipts = [Slots(lease.lease_id, [0]) for lease in leased.replies[:2]]
+        await self._do(AckSingles(name, leased.queue_number, receipts, None, ids[:2], MINUTE_MS))
+        request = RequestKey("j-3", MINUTE_MS)  # the inherited options are refused
+        await self._do(LeaseSingles(name, 1, None, request, 1, True, ["a"], True, [""], 0, [""]))
+        await self._do(AckSingles(name, leased.queue_number, receipts, request, ["", ""]))
 
     async def _cancelled_batch(self) -> None:
         """A cancelled batch whose parts the leader and a lease remove, and a token that may cancel it."""

@@ -16,7 +16,7 @@ from raftq.chaos.simulation.reference.queue_model.pauses import pause_by_worker
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, Slot, size_of
-from raftq.queues import commands, message_format, receipt_checks, replies, retries
+from raftq.queues import acked_leases, commands, message_format, receipt_checks, replies, retries, versions
 from raftq.queues.commands import Ack, Extend, Lease, Nack, QueueSettings, Reject
 from raftq.queues.features.message_history import Cancel
 from raftq.queues.replies import DONE, GONE, Leased, Refused, Reply, Settled
@@ -70,11 +70,18 @@ def lease_messages(model: ModelState, meta: Meta, command: Lease, queue: Queue) 
     if not taken:
         has_stopped = model.batches.skip_budget.has_stopped(meta)
         return Leased(queue.number, 0, [], 0) if has_stopped else lease_messages(model, meta, command, queue)
-    model.last_lease += 1
     model.last_leased = taken
     queue.counts["delivered"] += len(taken)
     queue.count_leased("", meta.lease_ms, len(taken))
+    if isinstance(command, commands.LeaseSingles):
+        singles = [
+            _store_lease(model, meta, queue, [message], lease_ms, worker)
+            for message, worker in zip(taken, command.workers, strict=False)
+        ]
+        ranges = queue_state.ranges(taken)
+        return replies.SinglesLeased(queue.number, model.last_lease, ranges, meta.wall_ms + lease_ms, replies=singles)
     if command.settle:
+        model.last_lease += 1
         for message in taken:
             record_attempt(model, meta, queue, message, 0, "acked")
             queue.end(message, "acked")
@@ -82,10 +89,17 @@ def lease_messages(model: ModelState, meta: Meta, command: Lease, queue: Queue) 
             # response is built. So the delivered message shows neither.
             message.progress, message.part = b"", None
         queue.counts["acked"] += len(taken)
-    else:
-        queue.leases[model.last_lease] = [Slot(message, meta.lease_ms + lease_ms) for message in taken]
-        if isinstance(command, commands.WorkerLease):
-            queue.workers[model.last_lease] = queue_state.Worker(command.worker, meta.wall_ms, meta.wall_ms)
+        return Leased(queue.number, model.last_lease, queue_state.ranges(taken), meta.wall_ms + lease_ms)
+    return _store_lease(model, meta, queue, taken, lease_ms, getattr(command, "worker", None))
+
+
+def _store_lease(
+    model: ModelState, meta: Meta, queue: Queue, taken: list[Message], lease_ms: int, worker: str | None
+) -> Leased:
+    model.last_lease += 1
+    queue.leases[model.last_lease] = [Slot(message, meta.lease_ms + lease_ms) for message in taken]
+    if worker is not None:
+        queue.workers[model.last_lease] = queue_state.Worker(worker, meta.wall_ms, meta.wall_ms)
     return Leased(queue.number, model.last_lease, queue_state.ranges(taken), meta.wall_ms + lease_ms)
 
 
@@ -110,20 +124,41 @@ def settle_messages(
     texts = command.results if isinstance(command, commands.AckWithResults) else []
     for at, slots in enumerate(named):
         good = ("held", "acked") if isinstance(command, Ack) else ("held",)
+        lease_id = command.leases[at].lease_id
         results.append(bytes(DONE if slot is not None and slot.state in good else GONE for slot in slots))
-        for slot in queue.leases.get(command.leases[at].lease_id, []):
+        if isinstance(command, Ack) and command.queue_number == queue.number and lease_id not in queue.leases:
+            is_acked = lease_id in _acked_leases(model, meta, queue, lease_id)[1]
+            results[-1] = bytes(DONE if is_acked and slot == 0 else GONE for slot in command.leases[at].slots)
+        for slot in queue.leases.get(lease_id, []):
             if slot in slots and slot.state == "held":
                 slot.state = "acked" if isinstance(command, Ack) else "gone"
                 result = texts[at][slots.index(slot)] if texts else b""
                 outcome = next(name for kind, name in _OUTCOMES.items() if isinstance(command, kind))
                 error = getattr(command, "reason", "")
-                record_attempt(model, meta, queue, slot.message, command.leases[at].lease_id, outcome, error)
+                record_attempt(model, meta, queue, slot.message, lease_id, outcome, error)
                 if _settle_one(model, meta, command, queue, slot.message, result):
                     dead.append(slot.message)
+                if slot.state == "acked" and len(queue.leases[lease_id]) == 1:
+                    _forget_acked_lease(model, meta, queue, lease_id)
     reason = "max_failures" if isinstance(command, Nack) else "rejected"
     text = command.reason if isinstance(command, Reject) else ""
     dead_letter(model, meta, queue, dead, f"{reason}: {text}" if text else reason, getattr(command, "traceback", None))
     return Settled(results)
+
+
+def _acked_leases(model: ModelState, meta: Meta, queue: Queue, lease_id: int) -> tuple[int, set[int]]:
+    """Return until when the acked leases near `lease_id` are remembered, and their ids."""
+    until_ms, ids = model.acked_leases.get((queue.number, lease_id // 256), (0, set()))
+    return (until_ms, ids) if until_ms > meta.lease_ms else (0, set())
+
+
+def _forget_acked_lease(model: ModelState, meta: Meta, queue: Queue, lease_id: int) -> None:
+    """Remember only that the lease was acked."""
+    if model.version >= versions.ACKED_LEASE_BITS:
+        [slot] = queue.leases.pop(lease_id)
+        until_ms, ids = _acked_leases(model, meta, queue, lease_id)
+        needed_ms = (max(slot.deadline_ms, meta.lease_ms) // acked_leases.INTERVAL_MS + 1) * acked_leases.INTERVAL_MS
+        model.acked_leases[queue.number, lease_id // 256] = max(until_ms, needed_ms), ids | {lease_id}
 
 
 def record_attempt(

@@ -12,6 +12,7 @@ import msgspec
 
 from raftq.chaos.simulation.reference import queue_state
 from raftq.chaos.simulation.reference.batch_model import Batches
+from raftq.chaos.simulation.reference.queue_model import coalesced
 from raftq.chaos.simulation.reference.queue_model.archive_options import change_archive
 from raftq.chaos.simulation.reference.queue_model.attempts import check_attempts
 from raftq.chaos.simulation.reference.queue_model.backups import update_backups
@@ -202,7 +203,9 @@ class Model(ModelState):
                 return TOO_EARLY if self.version < command.since else self.batches.close(meta, command)
             case commands.EnqueueWithOptions() if refused := check_options(self, command):
                 return refused
-            case commands.EnqueueSingles() if command.queue in self.partitioned:
+            case commands.EnqueueSingles() | commands.LeaseSingles() | commands.AckSingles() if (
+                command.queue in self.partitioned
+            ):
                 return Refused("partitioned")
             case DefineQueue() | commands.DeleteQueue() if is_partition(self, command.queue):
                 return Refused("partition")
@@ -232,7 +235,11 @@ class Model(ModelState):
             case Enqueue():
                 return check_limits(self, command.parts, queue) or store_with_options(self, meta, command, queue)
             case commands.EnqueueSingles():
-                return self._enqueue_one_by_one(meta, command, queue)
+                return coalesced.enqueue_one_by_one(self, meta, command, queue)
+            case commands.LeaseSingles():
+                return coalesced.lease_singles(self, meta, command, queue)
+            case commands.AckSingles():
+                return coalesced.ack_singles(self, meta, command, queue)
             case Lease():
                 return lease_messages(self, meta, command, queue)
             case Ack() | Nack() | commands.Release() | Reject():
@@ -258,23 +265,6 @@ class Model(ModelState):
                     queue.redrive.end("cancelled", meta.wall_ms)
                 return queue.redrive.info()
         raise AssertionError(command)
-
-    def _enqueue_one_by_one(self, meta: Meta, command: commands.EnqueueSingles, queue: Queue) -> Reply:
-        """Apply the `Enqueue` of each request, unless one of them is a retry or would be refused."""
-        if self.version < command.since:
-            return TOO_EARLY
-        ids = [request_id for request_id in command.request_ids if request_id]
-        cached = [queue.requests.get((Enqueue, request_id)) for request_id in ids]
-        if len(set(ids)) < len(ids) or any(one.expires_ms > meta.wall_ms for one in cached if one is not None):
-            return Refused("conflict")
-        if refused := check_limits(self, [command.part], queue):
-            return refused
-        singles = queue_state.split_into_singles([command.part])
-        found: list[Any] = []
-        for (_, part), request_id in zip(singles, command.request_ids, strict=True):
-            request = commands.RequestKey(request_id, command.keep_ms) if request_id else None
-            found.append(self.reply_to(meta, Enqueue(command.queue, [part], request)))
-        return replies.SinglesEnqueued(found)
 
     def due(self, meta: Meta) -> bool:
         """Return whether any timer is due at the times in `meta`."""

@@ -58,6 +58,8 @@ class ModelState(ABC):
         #: pending `SkipIds` command, which makes ids jump ahead at the next log entry after a restore.
         self.first_number = 1
         self.skip_after: int | None = None
+        #: (queue number, lease id // 256) -> (lease time until which they count, ids of acked leases of one message).
+        self.acked_leases: dict[tuple[int, int], tuple[int, set[int]]] = {}
         #: The messages that the most recent lease command delivered.
         self.last_leased: list[Message] = []
         #: Owner, such as "queue default/a" -> its quarantine.
@@ -78,6 +80,10 @@ class ModelState(ABC):
     def running_queues(self) -> list[Queue]:
         """Return the queues that are not quarantined."""
         return [queue for key, queue in self.queues.items() if self.receiver(key) == key]
+
+    @abstractmethod
+    def reply_to(self, meta: Meta, command: commands.Command) -> Reply:
+        """Apply any command, or return its cached reply."""
 
     @abstractmethod
     def dispatch(self, meta: Meta, command: Any) -> Reply:

@@ -164,7 +164,11 @@ async def test_concurrent_requests_act_as_if_they_came_one_after_another(
         for client in (together, alone):
             client.replica.later(seconds)
     assert effects(together) == effects(alone)
-    assert together.node.api.shared.enqueues.coalesced > 0 == alone.node.api.shared.enqueues.coalesced
+    assert (
+        together.node.api.shared.coalescers[Enqueue].coalesced
+        > 0
+        == alone.node.api.shared.coalescers[Enqueue].coalesced
+    )
 
 
 @pytest.mark.parametrize("api", ["native", "SQS"])
@@ -178,7 +182,7 @@ async def test_a_retry_gets_the_response_of_a_coalesced_request(serve: Serve, co
         for name in "abcdef"
     ]
     first = list(map(content, await send_together(connections, requests)))
-    assert client.node.api.shared.enqueues.coalesced >= 2
+    assert client.node.api.shared.coalescers[Enqueue].coalesced >= 2
     client.replica.later(1)
     assert list(map(content, await send_together(connections, requests))) == first
     assert client.replica.stale().ready(QUEUE) == 6
@@ -190,7 +194,9 @@ def single(number: int, size: int = 1) -> Enqueue:
 
 def propose_together(client: Client, count: int, size: int = 1) -> list[asyncio.Future[Any]]:
     """Propose commands at once. The first does not know of the others, and is proposed alone."""
-    return [client.node.api.shared.enqueues.propose(single(number, size), "a", None) for number in range(count)]
+    return [
+        client.node.api.shared.coalescers[Enqueue].propose(single(number, size), "a", None) for number in range(count)
+    ]
 
 
 async def test_a_request_that_arrives_alone_is_proposed_at_once(serve: Serve) -> None:
@@ -206,7 +212,7 @@ async def trickle(client: Client, numbers: range, sender: str = "a") -> list[asy
     """Propose commands in different iterations of the event loop."""
     futures = []
     for number in numbers:
-        futures.append(client.node.api.shared.enqueues.propose(single(number), sender, None))
+        futures.append(client.node.api.shared.coalescers[Enqueue].propose(single(number), sender, None))
         for _ in range(3):
             await asyncio.sleep(0)
     return futures
@@ -215,12 +221,12 @@ async def trickle(client: Client, numbers: range, sender: str = "a") -> list[asy
 async def test_only_the_requests_of_a_crowd_wait_for_the_commands_in_flight(
     serve: Serve, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftq.api.state.enqueue_coalescer._WAIT_SECONDS_MAX", 3600)
+    monkeypatch.setattr("raftq.api.state.coalescer._WAIT_SECONDS_MAX", 3600)
     client = await started(serve)
     client.replica.gate = asyncio.Event()
     futures = await trickle(client, range(8)) + await trickle(client, range(8, 9), "another client")
     elsewhere = msgspec.structs.replace(single(9), queue="other/jobs")
-    futures.append(client.node.api.shared.enqueues.propose(elsewhere, "a", None))
+    futures.append(client.node.api.shared.coalescers[Enqueue].propose(elsewhere, "a", None))
     await until(lambda: elsewhere in client.replica.withheld)
     assert client.replica.withheld == [*map(single, range(5)), elsewhere]
     client.replica.gate.set()
@@ -261,7 +267,9 @@ async def test_clients_share_commands_but_no_request_is_forwarded_with_another_t
     senders = [("first", None), ("a", web), ("b", cron), ("c", web), ("b", cron)]
     client.replica.propose = spy = Mock(wraps=client.replica.propose)
     client.node.believes = led
-    futures = [client.node.api.shared.enqueues.propose(single(at), *sender) for at, sender in enumerate(senders)]
+    futures = [
+        client.node.api.shared.coalescers[Enqueue].propose(single(at), *sender) for at, sender in enumerate(senders)
+    ]
     client.node.believes = leads
     await asyncio.gather(*futures)
     assert expected == [
@@ -276,7 +284,7 @@ async def test_requests_with_nothing_in_common_stop_gathering_until_similar_ones
     for proposed_at_once in (1, 20):
         spy.reset_mock()
         delayed = [Enqueue(QUEUE, [EnqueuePart(0, delay, single(0).parts[0].blob)]) for delay in range(20)]
-        futures = [client.node.api.shared.enqueues.propose(command, "a", None) for command in delayed]
+        futures = [client.node.api.shared.coalescers[Enqueue].propose(command, "a", None) for command in delayed]
         assert spy.call_count == proposed_at_once
         await asyncio.gather(*futures)
     await asyncio.gather(*propose_together(client, 5))

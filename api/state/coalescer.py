@@ -1,11 +1,11 @@
-"""Proposes the single enqueues of concurrent requests as one command, `EnqueueSingles`.
+"""Proposes the single enqueues, leases or acks of concurrent requests as one command. See `shared_commands`.
 
-Each request is authorized, admitted, validated and counted by itself, and builds its own `Enqueue`. Only the proposal
+Each request is authorized, admitted, validated and counted by itself, and builds its own command. Only the proposal
 is shared. Concurrent commands gather for one iteration of the event loop. While several similar commands are in flight,
 later ones gather until the next of those has its outcome: the log would not take them much earlier.
 
 Invariant: a request gets a reply of the shared command, or its unknown outcome. In every other case, the shared command
-has had no effect, and the request's own command is proposed. So a refusal always describes the request itself.
+has had no effect for the request, whose own command is proposed. So a refusal always describes the request itself.
 """
 
 from __future__ import annotations
@@ -17,13 +17,11 @@ from functools import partial
 from typing import Any, Final
 
 from raftq.api.interfaces import Node
+from raftq.api.state.shared_commands import Kind
 from raftq.queues import message_format
-from raftq.queues.commands import Enqueue, EnqueuePart, EnqueueSingles, Guarded
-from raftq.queues.replies import SinglesEnqueued
+from raftq.queues.commands import Guarded
 from raftq.replication.replica import Committed, OutcomeUnknown, ReplicaError, Token
 
-#: A larger message gains little from coalescing.
-_MESSAGE_BYTES_MAX: Final = 4096
 #: Keeps the work of one command far below that of a full log entry.
 _REQUESTS_MAX: Final = 256
 #: A group waits only if this many similar requests are in flight, and at most this long.
@@ -37,7 +35,7 @@ _LONE_GROUPS_MAX: Final = 8
 
 
 class _Group:
-    """Commands that differ only in their message, dedup id and request id."""
+    """Commands that differ only in their message, dedup id, worker, receipt and request id."""
 
     __slots__ = ("bytes", "clients", "commands", "deadline", "futures", "key", "proposals", "timer", "tokens")
 
@@ -48,9 +46,9 @@ class _Group:
         self.key = key
         #: Event loop time after which the group waits for nothing.
         self.deadline = deadline
-        self.commands: list[Enqueue] = []
+        self.commands: list[Any] = []
         #: Each command as its request would propose it alone.
-        self.proposals: list[Enqueue | Guarded] = []
+        self.proposals: list[Any] = []
         self.clients: list[str] = []
         self.tokens: list[Token | None] = []
         self.futures: list[asyncio.Future[Committed]] = []
@@ -63,20 +61,18 @@ class _Group:
         """
         return self.clients[0] if len(set(self.clients)) == 1 else f"* {self.commands[0].queue}"
 
-    def shared_command(self) -> EnqueueSingles | Guarded:
-        first, parts = self.commands[0], [command.parts[0] for command in self.commands]
-        part = EnqueuePart(parts[0].priority, parts[0].delay_ms, message_format.join_singles([p.blob for p in parts]))
-        if parts[0].dedup_ids is not None:
-            part.dedup_ids = [dedup_id for single in parts for dedup_id in single.dedup_ids or ()]
-        ids = [command.request.id if command.request else "" for command in self.commands]
-        shared = EnqueueSingles(first.queue, part, ids, first.request.keep_ms if first.request else 0)
+    def shared_command(self, kind: Kind) -> Any:
+        first, ids = self.commands[0], [command.request.id if command.request else "" for command in self.commands]
+        shared = kind.join(self.commands, ids, first.request.keep_ms if first.request else 0)
         attempts = [proposal.attempts[0] for proposal in self.proposals if type(proposal) is Guarded]
         return Guarded(attempts, shared) if attempts else shared
 
 
-class EnqueueCoalescer:
-    def __init__(self, node: Node) -> None:
-        self._node, self._loop = node, asyncio.get_running_loop()
+class Coalescer:
+    """Coalesces the commands of one type."""
+
+    def __init__(self, node: Node, kind: Kind) -> None:
+        self._node, self._kind, self._loop = node, kind, asyncio.get_running_loop()
         #: By the key of similar commands: the group that is gathering, and the number of requests in proposed groups.
         self._groups: dict[Hashable, _Group] = {}
         self._in_flight: Counter[Hashable] = Counter()
@@ -86,27 +82,21 @@ class EnqueueCoalescer:
         self._is_crowded = False
         self._lone_groups = 0
         self._previous_key: Hashable = None
-        #: Number of requests that a shared command has enqueued.
+        #: Number of requests that a shared command has served.
         self.coalesced = 0
 
-    def propose(self, proposal: Enqueue | Guarded, client: str, token: Token | None) -> asyncio.Future[Committed]:
+    def propose(self, proposal: Any, client: str, token: Token | None) -> asyncio.Future[Committed]:
         """Like `Replica.propose`, but the command may be applied after commands that are proposed later."""
         if not self._is_crowded and (self._latest is None or self._latest.done()):
             self._latest = self._node.replica.propose(proposal, client, token)
             return self._latest
         command: Any = proposal.command if type(proposal) is Guarded else proposal
-        part, request = command.parts[0], command.request
-        size = len(part.blob)
-        if (
-            len(command.parts) > 1
-            or size > _MESSAGE_BYTES_MAX
-            or part.replace_keys
-            or not message_format.is_single(part.blob)
-        ):
+        if (described := self._kind.describe(command)) is None:
             return self._node.replica.propose(proposal, client, token)
+        (common, size), request = described, command.request
         # The leader checks the token of a forwarded command again, and a command has room for only one token.
         sender = None if token is None or self._node.leads() else (token.id, token.digest)
-        key = sender, command.queue, part.priority, part.delay_ms, part.dedup_ids is None, request and request.keep_ms
+        key = sender, command.queue, common, request and request.keep_ms
         group = self._groups.get(key)
         if group is None:
             previous_key, self._previous_key = self._previous_key, key
@@ -131,7 +121,8 @@ class EnqueueCoalescer:
             view = self._node.replica.stale()
         except ReplicaError:
             return False
-        return view.version >= EnqueueSingles.since and view.partitions(queue) is None and bool(view.settings(queue))
+        is_plain = view.partitions(queue) is None and view.settings(queue) is not None
+        return view.version >= self._kind.since and is_plain and self._kind.suits(view, queue)
 
     def _open_group(self, key: Hashable) -> _Group:
         group = self._groups[key] = _Group(key, self._loop.time() + _WAIT_SECONDS_MAX)
@@ -151,7 +142,7 @@ class EnqueueCoalescer:
         self._in_flight[group.key] += len(group.commands)
         self._is_crowded = len(group.commands) > 1
         self._lone_groups = 0 if self._is_crowded else self._lone_groups + 1
-        command = group.shared_command() if self._is_crowded else group.proposals[0]
+        command = group.shared_command(self._kind) if self._is_crowded else group.proposals[0]
         self._submit(command, group.shared_client(), token).add_done_callback(partial(self._on_outcome, group))
 
     def _on_outcome(self, group: _Group, outcome: asyncio.Future[Committed]) -> None:
@@ -176,26 +167,25 @@ class EnqueueCoalescer:
 
     def _deliver_shared(self, group: _Group, outcome: asyncio.Future[Committed]) -> None:
         error = outcome.exception()
-        if error is None and isinstance((shared := outcome.result()).reply, SinglesEnqueued):
-            self.coalesced += len(group.futures)
-            index, position, wall_ms = shared.index, shared.position, shared.wall_ms
-            for future, reply in zip(group.futures, shared.reply.replies, strict=True):
+        if error is None:
+            results = self._kind.split(outcome.result(), len(group.futures))
+            self.coalesced += len(results)
+            for future, result in zip(group.futures, results, strict=False):
                 if not future.done():
-                    future.set_result(Committed(index, position, reply, None, wall_ms))
-        elif error is None or (isinstance(error, ReplicaError) and not isinstance(error, OutcomeUnknown)):
+                    future.set_result(result)
+            self._propose_each(group, len(results))
+        elif isinstance(error, ReplicaError) and not isinstance(error, OutcomeUnknown):
             self._propose_each(group)
         else:
             for future in group.futures:
                 _copy_outcome(future, outcome)
 
-    def _propose_each(self, group: _Group) -> None:
-        requests = zip(group.proposals, group.clients, group.tokens, group.futures, strict=True)
-        for proposal, client, token, future in requests:
-            self._submit(proposal, client, token).add_done_callback(partial(_copy_outcome, future))
+    def _propose_each(self, group: _Group, first: int = 0) -> None:
+        for at in range(first, len(group.futures)):
+            outcome = self._submit(group.proposals[at], group.clients[at], group.tokens[at])
+            outcome.add_done_callback(partial(_copy_outcome, group.futures[at]))
 
-    def _submit(
-        self, command: Enqueue | EnqueueSingles | Guarded, client: str, token: Token | None
-    ) -> asyncio.Future[Committed]:
+    def _submit(self, command: Any, client: str, token: Token | None) -> asyncio.Future[Committed]:
         """Propose a command, and report even an immediate error through the future."""
         try:
             return self._node.replica.propose(command, client, token)
