@@ -112,6 +112,7 @@ class Segment:
         self.file: int | None = None
         #: Keeps a reader from replacing `chunks` while the writer opens the file again.
         self._lock = threading.Lock()
+        self._has_unsynced_chunks = False
 
     @classmethod
     def create(cls, path: Path, after: int, after_ms: int) -> Segment:
@@ -195,6 +196,7 @@ class Segment:
             parts += _chunk_head(*series, chunk), payload
             placed.append((series, chunk))
             offset += len(parts[-2]) + len(payload)
+        self._has_unsynced_chunks |= bool(parts)
         _write_parts(self.file, parts, self.size)
         self.size = offset
         for series, chunk in placed:
@@ -224,6 +226,11 @@ class Segment:
 
     def sync(self) -> None:
         if self.file is not None:
+            # If the header reached the disk without its chunks, the file would be cut back to its last whole chunk,
+            # and no longer cover the synced entries after that chunk.
+            if self._has_unsynced_chunks:
+                fsync.sync_data(self.file)
+                self._has_unsynced_chunks = False
             self._write_header()
             fsync.sync_data(self.file)
 

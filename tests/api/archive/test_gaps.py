@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+import os
+import random
 import shutil
 import threading
 from collections.abc import Callable
@@ -20,6 +22,7 @@ from raftq.queues.blocks import BlockStore
 from raftq.queues.invariants import InvariantBroken
 from raftq.storage import damaged_files
 from tests.api.archive.conftest import BUDGET, Cluster
+from tests.power.disk import File
 
 ALL = list(range(6))[::-1]
 
@@ -274,3 +277,35 @@ async def test_a_block_that_the_recorder_cannot_find_fails_no_ack(cluster: Clust
     with patch.object(BlockStore, "block_of", side_effect=InvariantBroken("no block")):
         await cluster.settle("ack", leased)
     assert len((await cluster.page())["gaps"]) == 1
+
+
+@pytest.mark.parametrize("seed", range(20))
+async def test_a_power_cut_during_a_sync_leaves_no_gap_before_the_checkpoint(cluster: Cluster, seed: int) -> None:
+    await cluster.start()
+    [member] = cluster.members
+    await cluster.run_jobs("finished")
+    await cluster.flush()
+    await cluster.client.enqueue("x" * 2000)  # an entry without a record, which only the file's header covers
+    member.archive.before_checkpoint().result()
+    checkpoint, applied = member.copy_of_tables(), len(cluster.log)
+    [path] = member.files()
+    file, cuts = File(0o600, path.read_bytes()), []
+
+    def sync(descriptor: int) -> None:
+        if os.fstat(descriptor).st_ino == path.stat().st_ino:
+            file.write(0, path.read_bytes())
+            cuts.append(file.cut(0.7, random.Random(seed)))
+            file.sync()
+
+    await cluster.settle("ack", await cluster.client.lease())
+    with patch.object(segment.fsync, "sync_data", sync):
+        member.archive.before_checkpoint().result()
+    await member.archive.close()
+    for other in path.parent.glob(f"{path.stem}.*"):
+        other.unlink()
+    path.write_bytes(cuts[seed % len(cuts)])
+    await member.restart(checkpoint)
+    for meta, command in cluster.log[applied:]:
+        member.apply(meta, command)
+    assert await cluster.bodies() == ["x" * 2000, "finished"]
+    assert member.archive.gap_count() == 0
