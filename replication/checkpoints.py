@@ -22,6 +22,9 @@ from raftq.storage.snapshot import SnapshotError
 from raftq.storage.write_overlay import Overlay
 
 _CLOSED = "the node stops, or installs a snapshot: try again"
+#: A checkpoint writes dozens of pages, however little has changed. So a node waits longer while a restart would replay
+#: fewer entries and bytes than this, which takes a fraction of a second.
+QUIET_ENTRIES, QUIET_BYTES = 1000, 2 * 1024 * 1024
 
 
 class Checkpoints:
@@ -64,7 +67,19 @@ class Checkpoints:
             return idle and self._environment.bytes_to_reclaim(self._config.disk_reserve_bytes) > 0
         if immediately or self._waiters or self._overlay.pending_bytes > self._config.checkpoint_bytes:
             return True
-        return self._monotonic() - self._started_at >= self._config.checkpoint_pause
+        elapsed, pause = self._monotonic() - self._started_at, self._config.checkpoint_pause
+        return elapsed >= pause and (
+            elapsed >= self._config.checkpoint_quiet_factor * pause or not self._can_wait(applied)
+        )
+
+    def _can_wait(self, applied: int) -> bool:
+        """Return whether little has changed, and the disk does not need the space that a checkpoint frees."""
+        return (
+            applied - self.index < QUIET_ENTRIES
+            and self._overlay.pending_bytes < QUIET_BYTES
+            and not self._segments
+            and self._environment.missing_bytes(self._config.disk_reserve_bytes) == 0
+        )
 
     @property
     def last_begun(self) -> int:

@@ -63,6 +63,8 @@ class ReplicaConfig(msgspec.Struct, frozen=True, kw_only=True):
     #: Interval between checkpoints. A checkpoint starts earlier when the buffered changes exceed `checkpoint_bytes`.
     checkpoint_pause: float = 0.5
     checkpoint_bytes: int = 8 * 1024 * 1024
+    #: While little has changed, the interval is longer by this factor.
+    checkpoint_quiet_factor: int = 20
     #: Interval between the leader's checks for an automatic membership change, such as promoting a learner.
     members_pause: float = 0.1
     #: A leader steps down if one write to its log takes longer than this.

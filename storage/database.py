@@ -215,12 +215,15 @@ class Database:
         """Return how many bytes of free LMDB pages to give back to the file system.
 
         Pages are given back after checkpoints. Return 0 if further checkpoints would release no more pages.
+        """
+        return 0 if not reserve_bytes or self._free_pages.is_settled else self.missing_bytes(reserve_bytes)
+
+    def missing_bytes(self, reserve_bytes: int) -> int:
+        """Return how far the free disk space is below its target.
 
         The target for free disk space is twice the size of the data (for a snapshot file, and the database loaded from
         it), plus four times `reserve_bytes`, which is the level of free space below which operators are alerted.
         """
-        if not reserve_bytes or self._free_pages.is_settled:
-            return 0
         return max(4 * reserve_bytes + 2 * self._free_pages.used_bytes - self.free_bytes(), 0)
 
     def reclaim(self, reserve_bytes: int) -> None:

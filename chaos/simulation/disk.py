@@ -233,6 +233,10 @@ class SimEnvironment(Environment):
         """Always 0, so that the size of the real LMDB file cannot affect a deterministic run."""
         return 0
 
+    def missing_bytes(self, reserve_bytes: int) -> int:
+        """Ignore the size of the real LMDB file, for the same reason."""
+        return max(4 * reserve_bytes - self.free_bytes(), 0)
+
     def _install_complete(self, incoming: Path, values: dict[str, bytes]) -> None:
         self.process.reach_crash_point("install")
         super()._install_complete(incoming, values)

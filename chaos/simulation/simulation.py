@@ -69,7 +69,14 @@ _POLL_SECONDS: Final = 0.05
 #: Share of seeds whose message bodies have many megabytes. These seeds use the product's default size limits; all
 #: others use small limits.
 _LARGE_BODY_SHARE: Final = 0.04
-_NON_SIZE_SETTINGS: Final = ("timing", "tick", "checkpoint_pause", "disk_reserve_bytes", "slow_commit")
+_NON_SIZE_SETTINGS: Final = (
+    "timing",
+    "tick",
+    "checkpoint_pause",
+    "checkpoint_quiet_factor",
+    "disk_reserve_bytes",
+    "slow_commit",
+)
 #: Length of the phase in which one fault persists while clients write, as a share of the run's time. In a default run
 #: of 60 s that is 12 s, twice the 6 s (ten election timeouts) for which the checker lets writes stall.
 _PERSISTENT_FAULT_SHARE: Final = 0.2
@@ -540,6 +547,7 @@ def _choose_limits(scheduler: Scheduler, profile: FaultProfile | None) -> dict[s
         "timing": Timing(election_min=0.3, election_max=ELECTION_SECONDS, heartbeat=0.1),
         "tick": 0.05,
         "checkpoint_pause": rng.choice([0.0, 0.05, 0.2]),
+        "checkpoint_quiet_factor": scheduler.rng_for("quiet checkpoints").choice([1, 1, 20]),
         "checkpoint_bytes": between(200, 100_000),
         "flow": Flow(
             entries=between(2, 64),

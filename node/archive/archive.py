@@ -205,9 +205,11 @@ class Archive:
     async def maintain(self) -> None:
         """Remove old files, also while no entries are applied. Runs until it is cancelled."""
         while True:
+            last = self._last
             await asyncio.sleep(_MAINTENANCE_SECONDS)
             if self._last_task is None or self._last_task.done():
-                self.flush(sync=True)
+                # While entries are applied, the next checkpoint syncs their records, and the log holds them until then.
+                self.flush(sync=self._last == last)
 
     async def close(self) -> None:
         if self._is_closed:

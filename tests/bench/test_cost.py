@@ -46,7 +46,7 @@ def test_a_checkpoint_is_due_only_at_the_end_of_each_count(monkeypatch: pytest.M
     clock = Mock(**{"monotonic.return_value": 7.0})
     monkeypatch.setattr(nodes, "time", clock)
     nodes.pin_checkpoints(Pinned, COUNT_MS)
-    config = Mock(checkpoint_pause=0.5, checkpoint_bytes=100)
+    config = Mock(checkpoint_pause=0.5, checkpoint_bytes=100, checkpoint_quiet_factor=20)
     checkpoints = Pinned(config, Mock(), Mock(pending_bytes=1), clock, on_written=Mock(), on_failure=Mock())
     due = []
     for ms in range(0, 2 * COUNT_MS, STEP_MS):

@@ -1,9 +1,9 @@
 """`make chaos NAME=power`: cut the power of three nodes under load, repeatedly.
 
 The nodes are real processes, and their data is on a file system that forgets what was not synced. Each round cuts the
-power at a random change, kills the nodes and starts them again. Every acknowledged message must be there once, and all
-nodes must be equal. At the end, nodes that sync too little must lose messages, which shows that the test works.
-Stock pysyncobj is a second control.
+power at a random change, kills the nodes and starts them again. Every acknowledged message must be there once, all
+nodes must be equal, and no archive may have a gap. At the end, nodes that sync too little must lose messages, which
+shows that the test works. Stock pysyncobj is a second control.
 """
 
 from __future__ import annotations
@@ -14,13 +14,15 @@ import random
 import signal
 import sys
 import tempfile
+import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from raftq import defects
 from raftq.chaos.simulation.reference.data_folder_check import verify
 from raftq.free_ports import free_port_range
+from raftq.node import http_probe
 from raftq.node.exit_codes import Fatal
 from raftq.node.local_cluster import PEER_PORT_OFFSET, LocalCluster
 from raftq.node_process import last_line
@@ -36,6 +38,8 @@ TOO_LITTLE = ("nothing", "tables")
 _UNSYNCED = str(Path(__file__).parent / "unsynced")
 #: Chance that the power fails again while the nodes start.
 _AGAIN = 0.25
+#: Chance that it fails around a checkpoint.
+_AT_CHECKPOINT = 0.5
 
 
 class Damaged(AssertionError):
@@ -68,6 +72,8 @@ class Rounds:
         self.load.start()
         try:
             self.load.wait_for(self._rng.randint(20, 200))
+            if self._rng.random() < _AT_CHECKPOINT:
+                threading.Thread(target=self._cause_checkpoints, daemon=True).start()
             unsynced = [self._cut(within=100)]
             acknowledged = len(self.load.enqueued) - before
             while self._rng.random() < _AGAIN:
@@ -77,6 +83,15 @@ class Rounds:
             self.load.end()
         self._check()
         return f"{acknowledged} messages acknowledged, not synced at the cut: {', then '.join(unsynced)}; all there"
+
+    def _cause_checkpoints(self) -> None:
+        """A digest needs a checkpoint on every node. Under this light load, the next one would come after seconds."""
+        with suppress(OSError):
+            http_probe.request("GET", f"{self.cluster.url('n1')}/v1/cluster/digest", seconds=5)
+
+    def archive_gaps(self) -> int:
+        pages = [http_probe.request("GET", f"{node.api_url}/metrics", seconds=60).text for node in self.cluster.nodes]
+        return sum(int(float(page.partition("\nraftq_archive_gaps ")[2].split()[0])) for page in pages)
 
     def _cut(self, *, within: int) -> str:
         """Cut the power of all nodes at one of the next changes, and restart them. Return how much was not synced."""
@@ -162,6 +177,8 @@ def main() -> int:
         with rounds(folder / "synced", seed=given.seed) as made:
             for number in range(1, given.rounds + 1):
                 print(f"round {number}: {made.round()}", flush=True)
+                if gaps := made.archive_gaps():
+                    raise Damaged(f"the archives have {gaps} gaps")
             made.end()
             print(f"{given.rounds} rounds, {len(made.load.enqueued)} messages acknowledged, none lost")
         after_kill, after_cut = stock_queue.survivors(folder / "stock")

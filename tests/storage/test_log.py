@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from xxhash import xxh3_64_intdigest
 
+from raftq.storage import log as log_module
 from raftq.storage import log_format
 from raftq.storage.errors import EnvironmentDamaged
 from raftq.storage.log import Log
@@ -415,3 +416,45 @@ class LogIsAList(RuleBasedStateMachine):
 
 def test_the_log_equals_a_list() -> None:
     state_machines.run(LogIsAList, examples=40, steps=40)
+
+
+# Prewritten zeros
+
+
+def written_bytes(monkeypatch: pytest.MonkeyPatch, log: Log, sizes: list[int]) -> list[tuple[int, bytes]]:
+    """Append a record of each size, and return the offset and the data of each write."""
+    writes, write = [], log_module._write
+    with monkeypatch.context() as patched:
+        patched.setattr(log_module, "_write", lambda file, data, at: (writes.append((at, data)), write(file, data, at)))
+        for size in sizes:
+            add(log, log.last + 1, size=size)
+    return writes
+
+
+def test_zeros_are_prewritten_only_after_the_last_record(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    log, dice = opened(tmp_path, 256 * 1024), random.Random(1)
+    sizes = [dice.choice([100] * 5 + [3000] * 30 + [20_000]) for _ in range(300)]
+    writes = written_bytes(monkeypatch, log, sizes)
+    assert sum(not any(data) for _, data in writes) > 50
+    assert {path.stat().st_size for path in log_format.segments(tmp_path)[-1:]} == {256 * 1024}
+    assert everything(opened(tmp_path)) == [entry(index, size=size) for index, size in enumerate(sizes, 1)]
+
+
+def test_large_records_are_written_only_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    writes = written_bytes(monkeypatch, opened(tmp_path, 4 << 20), [100_000, 100, 100] * 20)
+    assert all(any(data) for _, data in writes)
+
+
+def test_a_torn_record_in_prewritten_blocks_is_told_from_damage(tmp_path: Path) -> None:
+    log = opened(tmp_path, 1 << 20)
+    for index in range(1, 41):
+        add(log, index, size=3000)
+    log.append(Record(41, [(1, b"head" + b"x" * 3000)]))
+    [path] = log_format.segments(tmp_path)
+    whole = path.read_bytes()
+    sector = (whole.index(b"head") // SECTOR + 2) * SECTOR
+    flip(path, sector)
+    with pytest.raises(EnvironmentDamaged, match="record 41 is invalid"):
+        opened(tmp_path)
+    path.write_bytes(whole[:sector] + bytes(SECTOR) + whole[sector + SECTOR :])
+    assert opened(tmp_path).last == 40
