@@ -115,6 +115,10 @@ class Coalescer:
         group.bytes += size
         return future
 
+    def is_busy(self) -> bool:
+        """Return whether the next command may wait for others, instead of being proposed at once."""
+        return self._is_crowded or not (self._latest is None or self._latest.done())
+
     def _can_share(self, queue: str) -> bool:
         """Return whether all nodes know the shared command, and the local tables suggest that it will succeed."""
         try:

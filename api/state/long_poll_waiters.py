@@ -32,7 +32,7 @@ from typing import Any, NamedTuple
 from raftq.api.interfaces import Node
 from raftq.api.state.loop_throttle import LoopThrottle, wake
 from raftq.queues import versions
-from raftq.queues.commands import Lease, LeaseGroups
+from raftq.queues.commands import Enqueue, Lease, LeaseGroups
 from raftq.queues.replies import Effect
 from raftq.replication.replica import NotLeader, Stopping
 
@@ -47,7 +47,7 @@ _LOCAL_NODE = ""
 class Waiter:
     """One long poll, from its first wait until it completes."""
 
-    __slots__ = ("abandoned", "awake", "future", "groups", "queue_name", "ticket")
+    __slots__ = ("abandoned", "awake", "future", "groups", "has_id", "is_early", "queue_name", "ticket")
 
     def __init__(self, lease: Lease, version: int) -> None:
         """`version` is the version of the cluster's state machine.
@@ -67,6 +67,10 @@ class Waiter:
         #: True from being woken until the waiter waits again or completes.
         self.awake = False
         self.abandoned = False
+        #: The leader refuses a lease without a request id while no message is ready, so it cannot be woken early.
+        self.has_id = lease.request is not None
+        #: True if it was woken for an enqueue that is not committed yet. See `Waiters.before_enqueue`.
+        self.is_early = False
 
     def abandon(self) -> None:
         """Called when the client has disconnected. Makes `Waiters.wait` raise ConnectionResetError."""
@@ -86,6 +90,10 @@ class _LocalWaiters:
     @property
     def waiting(self) -> int:
         return len(self._waiters)
+
+    @property
+    def first(self) -> Waiter:
+        return next(iter(self._waiters))
 
     def add(self, waiter: Waiter) -> None:
         """Add a waiter at the tail, or at its old position if it was woken and found no message."""
@@ -192,15 +200,13 @@ class _SharedLimit(NamedTuple):
 class Waiters:
     def __init__(self, node: Node, throttle: LoopThrottle) -> None:
         self._node, self._throttle = node, throttle
-        self._wait_queues: dict[str, _WaitQueue] = {}
+        self.wait_queues: dict[str, _WaitQueue] = {}
         #: On a follower: names of the wait queues whose current counts have not been reported to the leader yet.
         self._unreported: set[str] = set()
         self._closed = False
 
     def waiting(self) -> int:
-        return sum(
-            wait_queue.local.waiting + len(wait_queue.group_waiters) for wait_queue in self._wait_queues.values()
-        )
+        return sum(wait_queue.local.waiting + len(wait_queue.group_waiters) for wait_queue in self.wait_queues.values())
 
     def needs_turn(self, lease: Lease) -> bool:
         """Return whether this long poll must wait until it is woken, even if it could lease messages now.
@@ -221,7 +227,7 @@ class Waiters:
         self._check_open(waiter)
         loop = asyncio.get_running_loop()
         waiter.future = loop.create_future()
-        wait_queue = self._wait_queues.setdefault(waiter.queue_name, _WaitQueue())
+        wait_queue = self.wait_queues.setdefault(waiter.queue_name, _WaitQueue())
         if waiter.groups is None:
             was_awake = waiter.awake
             wait_queue.local.add(waiter)
@@ -261,7 +267,7 @@ class Waiters:
         """
         if not waiter.awake:
             return
-        wait_queue = self._wait_queues[waiter.queue_name]
+        wait_queue = self.wait_queues[waiter.queue_name]
         wait_queue.local.end_turn(waiter)
         if self._node.leads():
             self._distribute(waiter.queue_name)
@@ -274,16 +280,44 @@ class Waiters:
 
     def wake_all(self) -> None:
         """Wake every waiter so that it checks the tables again. Used after a leader change or lost peer messages."""
-        for name, wait_queue in list(self._wait_queues.items()):
+        for name, wait_queue in list(self.wait_queues.items()):
             wait_queue.reset()
             if wait_queue.is_empty():  # the wait queue had waiters only on other nodes
-                del self._wait_queues[name]
+                del self.wait_queues[name]
             else:
                 self._schedule_report(name)
 
+    def before_enqueue(self, command: Enqueue) -> None:
+        """On the leader: wake the waiter whose turn it is, so that its lease follows the enqueue in the same log entry.
+
+        That saves an entry and a linearizable read. If the lease finds no message, the waiter was only woken in vain.
+        """
+        wait_queue = self.wait_queues[command.queue]
+        waiters = next((waiters for waiters in wait_queue.by_node.values() if waiters.waiting), None)
+        if waiters is not wait_queue.local or wait_queue.awake or not wait_queue.local.first.has_id:
+            return
+        if self._node.leads() and self._is_leasable_at_once(command):
+            wait_queue.local.first.is_early = True
+            wait_queue.wake(1)
+
+    def _is_leasable_at_once(self, command: Enqueue) -> bool:
+        try:
+            view = self._node.replica.stale()
+        except NotLeader:  # a snapshot is replacing the tables
+            return False
+        settings, lookahead, delay_ms = (
+            view.settings(command.queue),
+            view.lookahead(command.queue),
+            command.parts[0].delay_ms,
+        )
+        if settings is None or settings.paused or (settings.delay_ms if delay_ms is None else delay_ms):
+            return False
+        is_limited = lookahead.has_rate or lookahead.max_leased is not None or self._shared_limit(command.queue)
+        return not is_limited and lookahead.partitions is None
+
     def on_effects(self, effects: Iterable[Effect]) -> None:
         """Wake the waiters of the queues in which an applied log entry may have made messages ready."""
-        if not self._wait_queues:
+        if not self.wait_queues:
             return
         # Names of the wait queues (lists of long polls) for which the number of ready messages must be read from the
         # tables. Each is read once, however many of its partitions changed.
@@ -294,10 +328,10 @@ class Waiters:
             if (name := effect.queue.rpartition(".")[0]) not in limits:
                 limits[name] = self._shared_limit(name)
             limit = limits[name]
-            if effect.queue in self._wait_queues and (limit is None or effect.queue not in limit.names):
+            if effect.queue in self.wait_queues and (limit is None or effect.queue not in limit.names):
                 self._wake(effect.queue, effect.ready)
             for wait_queue in (name, effect.queue + _WHOLE_GROUPS, name + _WHOLE_GROUPS):
-                if wait_queue in self._wait_queues:
+                if wait_queue in self.wait_queues:
                     to_count[wait_queue] = None
         for limit in limits.values():
             # When a lease ends, all partitions under its limit have room again, but only one has an effect.
@@ -324,14 +358,14 @@ class Waiters:
         if key not in queues:  # an ordinary queue whose name only looks like that of a partition
             return None
         names = [queue + suffix for queue in queues for suffix in ("", _WHOLE_GROUPS)]
-        return _SharedLimit([wait_queue for wait_queue in names if wait_queue in self._wait_queues], free)
+        return _SharedLimit([wait_queue for wait_queue in names if wait_queue in self.wait_queues], free)
 
     def _take_turns(self, names: list[str], free: int) -> None:
         """On the leader: wake one waiter of each of these wait queues in turn, until `free` waiters are awake."""
-        free -= sum(self._wait_queues[name].awake for name in names)
-        turns = deque(sorted(names, key=lambda name: self._wait_queues[name].turn) if free > 0 else ())
+        free -= sum(self.wait_queues[name].awake for name in names)
+        turns = deque(sorted(names, key=lambda name: self.wait_queues[name].turn) if free > 0 else ())
         while free > 0 and turns:
-            wait_queue = self._wait_queues[name := turns.popleft()]
+            wait_queue = self.wait_queues[name := turns.popleft()]
             if wait_queue.waiting and self._ready(name) > wait_queue.awake:
                 self._wake_on_all_nodes(name, wait_queue.awake + 1)
                 wait_queue.turn, free = next(_tickets), free - 1
@@ -344,7 +378,7 @@ class Waiters:
         match message["type"]:
             case "waiting":
                 for name, (waiting, awake) in message["queues"].items():
-                    by_node = self._wait_queues.setdefault(name, _WaitQueue()).by_node
+                    by_node = self.wait_queues.setdefault(name, _WaitQueue()).by_node
                     if waiting or awake:
                         by_node[node] = _RemoteWaiters(waiting, awake)
                     else:
@@ -355,8 +389,8 @@ class Waiters:
                 for name, number in message["queues"].items():
                     self._wake_local(name, number)
             case "disconnected":
-                for name in [name for name, wait_queue in self._wait_queues.items() if node in wait_queue.by_node]:
-                    del self._wait_queues[name].by_node[node]
+                for name in [name for name, wait_queue in self.wait_queues.items() if node in wait_queue.by_node]:
+                    del self.wait_queues[name].by_node[node]
                     self._distribute(name)
                     self._after_change(name)
                 if not self._node.leads():
@@ -380,7 +414,7 @@ class Waiters:
         self._wake_group_waiters(name)
 
     def _wake_group_waiters(self, name: str) -> None:
-        for waiter in self._wait_queues[name].group_waiters:
+        for waiter in self.wait_queues[name].group_waiters:
             if self._ready(name, waiter.groups):
                 wake(waiter.future)
 
@@ -388,17 +422,17 @@ class Waiters:
         """On the leader: wake as many waiters as there are ready messages. `ready` is their number, if it is known."""
         if (limit := self._shared_limit(name)) is not None:
             self._take_turns(limit.names, limit.free)
-        elif self._wait_queues[name].waiting:
+        elif self.wait_queues[name].waiting:
             self._wake_on_all_nodes(name, self._ready(name) if ready is None else ready)
 
     def _wake_on_all_nodes(self, name: str, ready: int) -> None:
-        for node, number in self._wait_queues[name].wake(ready).items():
+        for node, number in self.wait_queues[name].wake(ready).items():
             if node != _LOCAL_NODE:
                 self._node.replica.notify(node, {"type": "wake", "queues": {name: number}})
 
     def _wake_local(self, name: str, number: int) -> None:
         """On a follower: wake `number` waiters as the leader has instructed, or fewer if some have left."""
-        if (wait_queue := self._wait_queues.get(name)) is not None:
+        if (wait_queue := self.wait_queues.get(name)) is not None:
             waiting, awake = wait_queue.reported
             wait_queue.reported = waiting - number, awake + number
             for _ in range(min(number, wait_queue.local.waiting)):
@@ -409,8 +443,8 @@ class Waiters:
         """After the waiters of a queue have changed, drop the wait queue if it is empty, and schedule a report to the
         leader.
         """
-        if self._wait_queues[name].is_empty():
-            del self._wait_queues[name]
+        if self.wait_queues[name].is_empty():
+            del self.wait_queues[name]
         self._schedule_report(name)
 
     def _schedule_report(self, name: str) -> None:
@@ -424,7 +458,7 @@ class Waiters:
     def _report(self) -> None:
         changed: dict[str, tuple[int, int]] = {}
         for name in self._unreported:
-            wait_queue = self._wait_queues.get(name)
+            wait_queue = self.wait_queues.get(name)
             if wait_queue is None:
                 changed[name] = (0, 0)
             elif (numbers := (wait_queue.local.waiting, wait_queue.local.awake)) != wait_queue.reported:

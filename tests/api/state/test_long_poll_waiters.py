@@ -37,7 +37,7 @@ def told(follower):
     """Return how many of this follower's long polls the leader knows about."""
     leader = follower.replica.above
     [name] = [name for name, node in leader.replica.below.items() if node is follower.node]
-    line = leader.api.shared.waiters._wait_queues.get("default/jobs")
+    line = leader.api.shared.waiters.wait_queues.get("default/jobs")
     return line.by_node[name].waiting if line is not None and name in line.by_node else 0
 
 
@@ -152,3 +152,76 @@ async def test_no_message_stays_while_a_lease_waits(nodes, seed):
     assert sorted(taken) == list(range(messages))
     await nodes[0].enqueue(*["end"] * 100)
     await asyncio.gather(*consumers)
+
+
+# Early leases
+
+
+async def early_polls(leader, count=1):
+    """Start long polls with request ids on the leader, one after the other."""
+    waiters, found = leader.node.api.shared.waiters, []
+    for number in range(count):
+        found.append(asyncio.create_task(leader("POST", LEASE, {"wait_seconds": 30, "request_id": f"r{number}"})))
+        await until(lambda: waiters.waiting() == len(found))
+    return found
+
+
+async def test_the_first_waiters_lease_is_proposed_before_the_enqueue_commits(nodes):
+    leader = nodes[0]
+    first, second = await early_polls(leader, 2)
+    leader.replica.gate = asyncio.Event()
+    enqueue = asyncio.create_task(leader.enqueue("a"))
+    await until(lambda: len(leader.replica.withheld) == 2)
+    assert isinstance(leader.replica.withheld[1], commands.Lease)
+    assert not first.done()
+    leader.replica.gate.set()
+    await enqueue
+    assert await served([first]) == ["a"]
+    await leader.enqueue("b")
+    assert await served([second]) == ["b"]
+    assert len(leases(leader)) == 2
+
+
+async def test_a_waiter_whose_early_lease_finds_nothing_keeps_its_turn(nodes):
+    leader = nodes[0]
+    duplicate = {"body": "a", "dedup_id": "once"}
+    await leader("POST", "/v1/queues/jobs/messages", duplicate)
+    await leader.lease()
+    waiting = await early_polls(leader, 2)
+    await leader("POST", "/v1/queues/jobs/messages", duplicate)
+    await until(lambda: len(leases(leader)) == 2 and leader.node.api.shared.waiters.waiting() == 2)
+    for body, poll in zip("bc", waiting, strict=True):
+        await leader.enqueue(body)
+        assert await served([poll]) == [body]
+
+
+async def test_early_leases_take_no_turn_from_the_waiters_of_other_nodes(nodes):
+    leader, follower, _ = nodes
+    first, second = await early_polls(leader, 2)
+    [remote] = await polls(follower)
+    for body, poll in zip("abc", [first, remote, second], strict=True):
+        await leader.enqueue(body)
+        assert await served([poll]) == [body]
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({}, {"delay_seconds": 60}),
+        ({}, {"body": "x" * 100_000}),
+        ({"delay_seconds": 60}, {}),
+        ({"paused": True}, {}),
+        ({"max_leased": 5}, {}),
+    ],
+)
+async def test_no_lease_is_proposed_early_for_a_message_that_must_wait_or_is_large(nodes, settings, message):
+    leader = nodes[0]
+    assert (await leader("PUT", "/v1/queues/jobs", settings)).status == 200
+    [poll] = await early_polls(leader)
+    leader.replica.gate = asyncio.Event()
+    enqueue = asyncio.create_task(leader("POST", "/v1/queues/jobs/messages", {"body": "a"} | message))
+    await until(lambda: leader.replica.withheld)
+    assert leader.node.api.shared.waiters.waiting() == 1
+    leader.replica.gate.set()
+    await enqueue
+    poll.cancel()
