@@ -452,7 +452,7 @@ class Queue:
         Args:
             prefetch: Number of messages to lease before a task asks for them. By default, it is as many as the
                 tasks start within a tenth of a second, so that short jobs are fast and long jobs stay in the queue
-                for other workers.
+                for other workers. In a loop that takes the next message right after an ack, the ack leases it.
             lease_seconds: How long other consumers wait for a message if this program dies. The work itself may
                 take longer.
             groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.

@@ -16,13 +16,13 @@ RaftqError
     └── FileInUse           another process moves the same file
 Rejected                    a handler raises it for a message that no retry can help
 
-If something may have happened, the client never raises NotApplied.
+If something may have happened, the client never raises NotApplied. An error with `acked` describes only the lease.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from raftq.client.older_errors import UPGRADE_HINTS, with_new_fields
@@ -66,6 +66,9 @@ def one_line(error: BaseException) -> str:
 
 class RaftqError(Exception):
     """Base class of the client's errors."""
+
+    #: If `lease` has failed after its `ack` was confirmed: one `Settled` for each receipt. Otherwise empty.
+    acked: Sequence[Any] = ()
 
 
 class NotApplied(RaftqError):

@@ -232,16 +232,6 @@ class LeasedMessage(Message, kw_only=True):
     max_leased: int | None = None
 
 
-class Leased(Model, kw_only=True):
-    messages: list[LeasedMessage]
-    rate_limited: bool = False
-    max_leased: int | None = None
-
-    def __post_init__(self) -> None:
-        for message in self.messages if self.rate_limited else ():
-            message.rate_limited, message.max_leased = True, self.max_leased
-
-
 class Settled(Model, kw_only=True):
     """Result of an ack, nack, release, reject or extend for one receipt."""
 
@@ -251,6 +241,23 @@ class Settled(Model, kw_only=True):
     detail: str | None = None
     #: True if the message was cancelled, so the job should stop. Set only in the response to an extend.
     cancelled: bool = False
+
+
+class Leased(Model, kw_only=True):
+    messages: list[LeasedMessage]
+    rate_limited: bool = False
+    max_leased: int | None = None
+    acked: list[Settled] = []
+
+    def __post_init__(self) -> None:
+        for message in self.messages if self.rate_limited else ():
+            message.rate_limited, message.max_leased = True, self.max_leased
+
+
+class LeasedMessages(list[LeasedMessage]):
+    """The list of messages that `lease` returns. Its attribute `acked` has one `Settled` for each receipt in `ack`."""
+
+    acked: Sequence[Settled] = ()
 
 
 class Results(Model, kw_only=True):

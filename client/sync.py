@@ -38,6 +38,7 @@ from raftq.client.models import (
     GroupState,
     Job,
     LeasedMessage,
+    LeasedMessages,
     LeasesEnded,
     MadeToken,
     Managed,
@@ -243,9 +244,10 @@ class Client(SyncClient[AsyncClient]):
         lease_seconds: float | None = None,
         wait_seconds: float = 0.0,
         groups: Sequence[str] | None = None,
+        ack: Sequence[str] = (),
         request_id: RequestId = FRESH,
         request_seconds: float | None = None,
-    ) -> list[LeasedMessage]:
+    ) -> LeasedMessages:
         """Lease messages. You must settle them, or extend their leases, yourself. `SyncQueue.consume` does both for
         you.
 
@@ -254,6 +256,9 @@ class Client(SyncClient[AsyncClient]):
             lease_seconds: Duration of the leases. The default is the queue's `lease_seconds`.
             wait_seconds: If no message is ready, wait up to this long for the first one.
             groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
+            ack: Receipts of finished jobs, to ack in the same request. They are acked at once, even if the lease
+                then waits or fails. Their results are in the attribute `acked` of the returned list. If an error
+                has results in `acked`, only the lease has failed.
 
         Raises:
             NotFound: The queue does not exist.
@@ -271,6 +276,7 @@ class Client(SyncClient[AsyncClient]):
                 lease_seconds=lease_seconds,
                 wait_seconds=wait_seconds,
                 groups=groups,
+                ack=ack,
                 request_id=request_id,
                 request_seconds=request_seconds,
             )
@@ -1452,7 +1458,7 @@ class SyncQueue(SyncObject[Queue]):
         Args:
             prefetch: Number of messages to lease before a task asks for them. By default, it is as many as the
                 tasks start within a tenth of a second, so that short jobs are fast and long jobs stay in the queue
-                for other workers.
+                for other workers. In a loop that takes the next message right after an ack, the ack leases it.
             lease_seconds: How long other consumers wait for a message if this program dies. The work itself may
                 take longer.
             groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.

@@ -18,7 +18,7 @@ import random
 import socket
 import time
 import traceback
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
@@ -146,6 +146,8 @@ class ApiRequest(NamedTuple):
     fallback_body: bytes | None = None
     #: The request id of a lease, if the caller has chosen it, and can therefore repeat the lease in another call.
     lease_request_id: str | None = None
+    #: For a lease request that also acks: called after each attempt that may be retried.
+    on_failure: Callable[[AttemptFailure], None] | None = None
 
     @property
     def is_read(self) -> bool:
@@ -186,6 +188,8 @@ class AttemptFailure(NamedTuple):
     abandoned: bool = False
     #: True if `reason` comes from a node's response, which makes it more informative than a connection error.
     from_node: bool = False
+    #: The field `acked` of the problem: the results of the ack in a lease request whose lease has failed.
+    acked: Sequence[Any] = ()
 
 
 _CLOSED = AttemptFailure("the client was closed", maybe_applied=False)
@@ -379,7 +383,8 @@ class RequestSender:
             raise
         finally:
             if attempt_id is not None:
-                self._attempt_ids.give_back(attempt_id, request.lease_request_id if request.wait_seconds else None)
+                is_repeated = request.wait_seconds or request.on_failure is not None  # by a consumer that closes
+                self._attempt_ids.give_back(attempt_id, request.lease_request_id if is_repeated else None)
             self._in_flight -= is_counted
             if attempts.timer is not None:
                 attempts.timer.cancel()
@@ -443,6 +448,8 @@ class RequestSender:
                 request = attempts.fall_back()
                 continue
             attempts.record_failure(outcome, began_at)
+            if request.on_failure is not None:
+                request.on_failure(outcome)
             if self._loop.is_closed:
                 attempts.give_up(_CLOSED)
             try:
@@ -698,14 +705,11 @@ def _classify_response(response: Response, url: str) -> Response | Refused | Att
         return AttemptFailure(f"{url} does not lead", maybe_applied=False, leader=_location(response))
     problem = _problem(response) or _foreign_problem(response, url)
     reason = f"{url} answered {response.status}: {problem.get('detail') or problem.get('title') or ''}".rstrip(": ")
+    failure = AttemptFailure(reason, maybe_applied=False, from_node=True, acked=problem.get("acked", ()))
     if response.status == 429:
-        busy = Busy(response.status, problem)
-        return AttemptFailure(
-            reason, maybe_applied=False, retry_after_seconds=_retry_after_seconds(response), busy=busy, from_node=True
-        )
+        return failure._replace(retry_after_seconds=_retry_after_seconds(response), busy=Busy(response.status, problem))
     if response.status >= 500 and response.status != 507:
-        maybe_applied, connected = problem.get("applied") != "no", not _is_gateway_error(response)
-        return AttemptFailure(reason, maybe_applied=maybe_applied, connected=connected, from_node=True)
+        return failure._replace(maybe_applied=problem.get("applied") != "no", connected=not _is_gateway_error(response))
     return error_for_refusal(response.status, problem)
 
 

@@ -3,6 +3,9 @@
 The prefetcher leases messages before the tasks ask for them. It has one lease request in flight at a time, sized to the
 free space in its buffer. Retries use the same request id until a response arrives. So the messages of a lost response
 are returned again, instead of staying leased with no one working on them.
+
+A small lease request also carries the queue's acks that are waiting to be sent, so that a job needs one request instead
+of two. Such a request never waits for messages, since the confirmation of the acks would wait too.
 """
 
 from __future__ import annotations
@@ -13,10 +16,11 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, NoReturn, Protocol
 
+from raftq.client.connection.ack_with_lease import AckFieldSupport
 from raftq.client.connection.event_loop_binding import running_loop
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import CLOSE_SECONDS, Leases, WorkSpec
-from raftq.client.consuming.settlements import REQUEST_SECONDS
+from raftq.client.consuming.settlements import REQUEST_SECONDS, CarriedAcks
 from raftq.client.encoding.codec import encoded_checkpoints
 from raftq.client.encoding.recipients import NEEDS_CODEC
 from raftq.client.errors import OutcomeUnknown, RaftqError, Unavailable
@@ -41,6 +45,9 @@ PREFETCH_SECONDS = 0.1
 #: buffer that runs empty during each request lowers the measured rate, and would shrink until nothing is prefetched.
 PREFETCH_REQUESTS = 3
 PREFETCH_SECONDS_MAX = 1.0
+#: A lease request carries acks if it and the prefetch buffer have at most this many messages. With more, the jobs
+#: already share their requests.
+CARRY_MESSAGES_MAX = 4
 #: If no task takes a message for this long, the prefetched messages are released to the queue.
 IDLE_SECONDS = 2.0
 #: If a message has waited in a worker for this long, the worker asks whether it was cancelled before its job starts.
@@ -59,6 +66,12 @@ class LeasingClient(Protocol):
 
     @property
     def lease(self) -> Callable[..., Awaitable[list[LeasedMessage]]]: ...
+
+    @property
+    def _lease_with_ack(self) -> Callable[..., Awaitable[list[LeasedMessage]]]: ...
+
+    @property
+    def _ack_field(self) -> AckFieldSupport: ...
 
     @property
     def leases(self) -> Leases: ...
@@ -121,6 +134,7 @@ class Consumer:
         busy. This consumer then releases all prefetched messages that would have to wait.
         """
         self._prefetcher.work, self._prefetcher.is_shared = work, is_shared
+        self._prefetcher.leases_with_ack = False  # a worker asks for its next message without waiting for the ack
 
     def next_prefetched(self) -> Delivery | None:
         """Called by a worker to take the next message, if that needs no waiting."""
@@ -207,6 +221,7 @@ class _Request(NamedTuple):
     sent_at: float
     #: The value of `Leases.check_suspension` at that time.
     suspended_seconds: float
+    acks: CarriedAcks | None
 
 
 class _Prefetcher:
@@ -243,6 +258,12 @@ class _Prefetcher:
         #: The durations of the last two lease requests. A request that got fewer messages than it asked for counts as
         #: 0, since it may have waited for them. Only the shorter duration is used, so a single delay has no effect.
         self._request_seconds = 0.0, 0.0
+        #: Whether a task's ack may lease the next message before the task asks for it.
+        self.leases_with_ack = prefetch is None
+        #: The event loop time of the last ack, until a task asks for a message; whether the task then came within
+        #: PREFETCH_SECONDS; and whether `_run` should therefore expect the task that is sending an ack now.
+        self._acked_at: float | None = None
+        self._returns_soon = self._expects_task = False
         #: True while a call of `_release_idle` is scheduled.
         self._idle_timer_set = False
         #: Buffer of prefetched messages. After the iteration has ended, it holds an end marker: None after a normal
@@ -262,6 +283,9 @@ class _Prefetcher:
 
         Return None once the consumer is closed. Raises the error that ended the iteration.
         """
+        if self._acked_at is not None:
+            self._returns_soon = asyncio.get_running_loop().time() - self._acked_at < PREFETCH_SECONDS
+            self._acked_at = None
         while True:
             self._waiting += 1
             try:
@@ -274,6 +298,8 @@ class _Prefetcher:
             if isinstance(item, Delivery):
                 if item.take(self.work):
                     self._taken += 1
+                    if self.leases_with_ack:
+                        item._before_ack = self._before_ack
                     return item
                 continue
             self._ready.put_nowait(item)  # put the end marker back for the next caller
@@ -294,6 +320,16 @@ class _Prefetcher:
                 self._taken += 1
                 return item
         return None
+
+    def _before_ack(self) -> None:
+        """A task waits for its ack before it asks for the next message. If it asked at once after its previous ack,
+        prefetch that message with this ack.
+        """
+        self._acked_at = asyncio.get_running_loop().time()
+        if self._returns_soon and self._request is None and self._prefetch_target <= CARRY_MESSAGES_MAX:
+            self._expects_task = not self._is_rate_limited
+            self._needs_messages.set()
+        self._returns_soon = False
 
     async def drop_obsolete(self, deliveries: Sequence[Delivery]) -> None:
         leases, now = self._client.leases, asyncio.get_running_loop().time
@@ -338,6 +374,8 @@ class _Prefetcher:
             return
         self._task.cancel()
         await asyncio.wait([self._task])
+        if self._request is not None and self._request.acks is not None:
+            self._request.acks.send_alone(is_in_doubt=True)
         with suppress(Exception):  # on failure, the messages are redelivered after their leases expire
             async with asyncio.timeout(CLOSE_SECONDS):
                 # The cancelled request may have leased messages. Repeat it with the same request id to get their
@@ -385,13 +423,21 @@ class _Prefetcher:
                 self._needs_messages.clear()
                 if self._prefetch is None and not (self._is_rate_limited or self.is_suspended):
                     self._adapt_prefetch()
-                if (free := self._free_capacity()) > 0:
-                    await self._fetch(min(max(free, self.request_size_min), MESSAGES_MAX))
+                free, expected, self._expects_task = self._free_capacity(), int(self._expects_task), False
+                if (acks := self._take_acks(free + expected)) is not None:
+                    free += expected
+                if free > 0:
+                    await self._fetch(min(max(free, self.request_size_min), MESSAGES_MAX), acks)
                     self._fetch_if_needed()
         except Exception as error:
             self._ready.put_nowait(error)
 
-    async def _fetch(self, count: int) -> None:
+    def _take_acks(self, count: int) -> CarriedAcks | None:
+        """Return the acks that a lease request for `count` messages should carry, if any."""
+        is_small = count > 0 and max(count, self.request_size_min, self._prefetch_target) <= CARRY_MESSAGES_MAX
+        return self._client.leases.take_acks(self._queue) if is_small and self._client._ack_field.is_likely else None
+
+    async def _fetch(self, count: int, acks: CarriedAcks | None) -> None:
         """Lease up to `count` messages, retrying with the same request id until a node responds. Raises Refused."""
         arguments = {
             "max": count,
@@ -401,14 +447,14 @@ class _Prefetcher:
             "request_seconds": REQUEST_SECONDS,
         }
         suspended_seconds = self._client.leases.check_suspension()
-        request = self._request = _Request(arguments, asyncio.get_running_loop().time(), suspended_seconds)
+        request = self._request = _Request(arguments, asyncio.get_running_loop().time(), suspended_seconds, acks)
         wait_seconds = min(WAIT_SECONDS, self._lease_seconds * WAIT_FRACTION)
         pause_seconds = PAUSE_SECONDS
         with self._client.leases.guard_request(self._queue, request.sent_at, arguments):
-            while True:
+            messages = None if acks is None else await self._lease_with_acks(request, acks)
+            while messages is None:
                 try:
                     messages = await self._lease(request, wait_seconds=wait_seconds)
-                    break
                 except (Unavailable, OutcomeUnknown) as error:
                     _log.warning(f"cannot lease messages of {self._queue}, retrying: {error}")
                     await asyncio.sleep(pause_seconds)
@@ -420,6 +466,19 @@ class _Prefetcher:
 
     async def _lease(self, request: _Request, *, wait_seconds: float) -> list[LeasedMessage]:
         return await self._client.lease(self._queue, wait_seconds=wait_seconds, **request.arguments)
+
+    async def _lease_with_acks(self, request: _Request, acks: CarriedAcks) -> list[LeasedMessage] | None:
+        """Return None if the lease must be repeated. The acks never wait for that: they succeed, fail or go alone."""
+        try:
+            return await self._client._lease_with_ack(self._queue, acks.receipts, acks.confirm, **request.arguments)
+        except (Unavailable, OutcomeUnknown) as error:
+            acks.fail(error)
+        except RaftqError:  # a refusal of one half must not fail the other
+            acks.send_alone(is_in_doubt=False)
+        except Exception as error:
+            acks.fail(error)
+            raise
+        return None
 
     async def _buffer(self, request: _Request, messages: Sequence[LeasedMessage]) -> None:
         """Add leased messages to the prefetch buffer.

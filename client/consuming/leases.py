@@ -106,6 +106,7 @@ class Leases:
     ) -> None:
         self.transact, self.results, self.coding = transact, results, coding
         self._settlements = Settlements(settle)
+        self.take_acks = self._settlements.take_acks
         self._held: WeakSet[LeaseHolder] = WeakSet()
         #: The event loop of the deliveries, cached because `asyncio.get_running_loop` is slow.
         self.loop: asyncio.AbstractEventLoop | None = None

@@ -1,7 +1,7 @@
 """Coalesces the acks, nacks, releases, rejects and lease extensions of many deliveries into bulk requests.
 
 Calls with the same queue, verb and options share a request (`client/connection/request_coalescing.py`), and each caller
-gets the status of its own receipt.
+gets the status of its own receipt. A lease request can take over the acks that are still waiting (`CarriedAcks`).
 """
 
 from __future__ import annotations
@@ -9,12 +9,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Literal
 
 import msgspec
 
 from raftq.client.connection.request_coalescing import Coalescer, Coalescers, PendingCall, fail_calls
-from raftq.client.errors import Refused
+from raftq.client.errors import NotApplied, OutcomeUnknown, Refused
 from raftq.client.models import Settled
 from raftq.requests import REQUEST_PROGRESS_BYTES_MAX
 
@@ -22,6 +23,7 @@ RECEIPTS_MAX = 1000
 #: Maximum total size of the job results in one ack request.
 RESULTS_BYTES_MAX = 4 * 1024 * 1024
 _NO_RESULT = msgspec.msgpack.encode(None)
+_IN_DOUBT = "it may have happened or not: its first request was cancelled"
 #: How long nodes remember the request id of a lease, ack, nack, release, reject or extend, to deduplicate retries.
 REQUEST_SECONDS = 120.0
 
@@ -46,6 +48,37 @@ class _Call(PendingCall):
     receipt: str
     #: For an ack: the job's result as msgpack, or empty if there is none.
     result: bytes = b""
+    #: For an ack: a lease request that was cancelled may have applied it.
+    is_in_doubt: bool = False
+
+
+class CarriedAcks:
+    """Acks that a lease request has taken over. Its sender must call `confirm`, `fail` or `send_alone`. Only the first
+    such call has an effect.
+    """
+
+    def __init__(self, calls: list[_Call], send_alone: Callable[[list[_Call]], None]) -> None:
+        self.receipts = [call.receipt for call in calls]
+        self._calls, self._send_alone = calls, send_alone
+
+    def confirm(self, results: list[Settled]) -> None:
+        for call, result in zip(self._take(), results, strict=False):
+            if not call.future.done():
+                call.future.set_result(result.status)
+
+    def fail(self, error: Exception) -> None:
+        fail_calls(self._take(), error)
+
+    def send_alone(self, *, is_in_doubt: bool) -> None:
+        """Send the acks in a request of their own. A repeated ack is harmless."""
+        if calls := self._take():
+            for call in calls:
+                call.is_in_doubt |= is_in_doubt
+            self._send_alone(calls)
+
+    def _take(self) -> list[_Call]:
+        calls, self._calls = self._calls, []
+        return calls
 
 
 class Settlements:
@@ -62,6 +95,21 @@ class Settlements:
         future: asyncio.Future[str] = coalescer.loop.create_future()
         coalescer.waiting.append(_Call(future, receipt, result))
         return future
+
+    def take_acks(self, queue: str) -> CarriedAcks | None:
+        """Remove the waiting acks of the queue, for a lease request. Acks that share a request with a result stay."""
+        for action, coalescer in self._coalescers.items():
+            calls = coalescer.waiting
+            if action.verb == "ack" and action.queue == queue and 0 < len(calls) <= RECEIPTS_MAX:
+                if any(call.result or call.is_in_doubt for call in calls):
+                    continue
+                acks = CarriedAcks(list(calls), partial(self._add_calls, Action(queue, "ack")))
+                calls.clear()
+                return acks
+        return None
+
+    def _add_calls(self, action: Action, calls: list[_Call]) -> None:
+        self._coalescers[action].waiting.extend(calls)
 
     async def close(self, timeout_seconds: float) -> None:
         """Wait until all pending calls have completed, and cancel those that are left after the timeout."""
@@ -102,6 +150,9 @@ class _ActionCoalescer(Coalescer[_Call]):
             options["results"] = [msgspec.Raw(call.result or _NO_RESULT) for call in calls]
         try:
             results = await self._settle(queue, verb, receipts, options, request_seconds=REQUEST_SECONDS)
+            for call, result in zip(calls, results, strict=True):
+                if call.is_in_doubt and result.status != "done":
+                    fail_calls([call], OutcomeUnknown(f"{_IN_DOUBT}, then the lease was gone"))
             self.set_results(calls, ["cancelled" if result.cancelled else result.status for result in results])
         except Exception as error:
             # A node refuses a request with receipts from before and after a purge or a deletion of the queue.
@@ -111,4 +162,6 @@ class _ActionCoalescer(Coalescer[_Call]):
             if len(by_lease) > 1:
                 await asyncio.gather(*map(self.send, by_lease.values()))
             else:
+                if isinstance(error, NotApplied):
+                    fail_calls((call for call in calls if call.is_in_doubt), OutcomeUnknown(f"{_IN_DOUBT}: {error}"))
                 fail_calls(calls, error)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import cached_property, partial
 from typing import Any, Unpack
 from urllib.parse import urlencode
 
+from raftq.client.connection.ack_with_lease import AckFieldSupport, AckWithLease
 from raftq.client.connection.request_ids import FRESH, RequestId, RequestOptions, reply_cache_seconds, request_fields
-from raftq.client.connection.request_retries import ApiRequest
+from raftq.client.connection.request_retries import ApiRequest, AttemptFailure
 from raftq.client.encoding.body_encoding import as_new_message, encode, prepare_messages
 from raftq.client.encoding.tracing import producer_span
 from raftq.client.errors import Refused, unknown_field
@@ -16,7 +18,7 @@ from raftq.client.models import (
     AllManaged,
     Enqueued,
     Leased,
-    LeasedMessage,
+    LeasedMessages,
     LeasesEnded,
     Managed,
     Message,
@@ -24,6 +26,7 @@ from raftq.client.models import (
     NextMessage,
     Page,
     Results,
+    Settled,
     Transacted,
 )
 from raftq.client.operations.base import BaseOperations, Consistency, message_path, queue_path
@@ -80,9 +83,10 @@ class MessageOperations(BaseOperations, SettleOperations):
         lease_seconds: float | None = None,
         wait_seconds: float = 0.0,
         groups: Sequence[str] | None = None,
+        ack: Sequence[str] = (),
         request_id: RequestId = FRESH,
         request_seconds: float | None = None,
-    ) -> list[LeasedMessage]:
+    ) -> LeasedMessages:
         """Lease messages. You must settle them, or extend their leases, yourself. `Queue.consume` does both for
         you.
 
@@ -91,6 +95,9 @@ class MessageOperations(BaseOperations, SettleOperations):
             lease_seconds: Duration of the leases. The default is the queue's `lease_seconds`.
             wait_seconds: If no message is ready, wait up to this long for the first one.
             groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
+            ack: Receipts of finished jobs, to ack in the same request. They are acked at once, even if the lease
+                then waits or fails. Their results are in the attribute `acked` of the returned list. If an error
+                has results in `acked`, only the lease has failed.
 
         Raises:
             NotFound: The queue does not exist.
@@ -102,12 +109,54 @@ class MessageOperations(BaseOperations, SettleOperations):
                 await client.ack("mails", [message.receipt])
         """
         check_seconds(wait_seconds=wait_seconds, lease_seconds=lease_seconds)
-        body = {"max": max, **request_fields(request_id, request_seconds)}
-        if lease_seconds is not None:
-            body["lease_seconds"] = lease_seconds
         check_list("groups", groups, '["ada"]')
-        if groups is not None:
-            body["groups"] = list(groups)
+        check_list("ack", ack, "[message.receipt]")
+        keys = None if groups is None else list(groups)
+        fields: dict[str, Any] = {"max": max, "lease_seconds": lease_seconds, "groups": keys}
+        if ack:
+            return await self._lease_with_ack(
+                queue, ack, wait_seconds=wait_seconds, request_id=request_id, request_seconds=request_seconds, **fields
+            )
+        fields |= request_fields(request_id, request_seconds)
+        return LeasedMessages((await self._send_lease(queue, fields, wait_seconds, request_id)).messages)
+
+    @cached_property
+    def _ack_field(self) -> AckFieldSupport:
+        return AckFieldSupport()
+
+    async def _lease_with_ack(
+        self,
+        queue: str,
+        receipts: Sequence[str],
+        on_acked: Callable[[list[Settled]], None] | None = None,
+        *,
+        wait_seconds: float = 0.0,
+        request_id: RequestId,
+        request_seconds: float | None,
+        **fields: Any,
+    ) -> LeasedMessages:
+        """`lease` with receipts to ack. For `on_acked`, see `AckWithLease`."""
+        call, receipts = AckWithLease(self._ack_field, on_acked), list(receipts)
+        fields |= request_fields(request_id, request_seconds)
+        leased = await call.send(
+            partial(self._send_lease, queue, fields | {"ack": receipts}, wait_seconds, request_id, call.on_failure),
+            partial(self.ack, queue, receipts, request_id=fields.get("request_id"), request_seconds=request_seconds),
+            partial(self._send_lease, queue, fields, wait_seconds, request_id),
+        )
+        messages = LeasedMessages(leased.messages)
+        messages.acked = call.results
+        return messages
+
+    async def _send_lease(
+        self,
+        queue: str,
+        fields: dict[str, Any],
+        wait_seconds: float,
+        request_id: RequestId,
+        on_failure: Callable[[AttemptFailure], None] | None = None,
+    ) -> Leased:
+        """`request_id` is the caller's argument. The id to send is in `fields`."""
+        body = {name: value for name, value in fields.items() if value is not None}
 
         def build_request(wait_seconds: float) -> tuple[str, bytes]:
             return queue_path(queue, "/lease"), encode({**body, "wait_seconds": wait_seconds})
@@ -119,8 +168,9 @@ class MessageOperations(BaseOperations, SettleOperations):
             wait_seconds=wait_seconds,
             for_retry=build_request,
             lease_request_id=request_id if isinstance(request_id, str) else None,
+            on_failure=on_failure,
         )
-        return (await self._exchange(api_request, Leased)).messages
+        return await self._exchange(api_request, Leased)
 
     async def transact(
         self, operations: Sequence[Operation], *, request_id: RequestId = FRESH, request_seconds: float | None = None

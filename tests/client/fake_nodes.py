@@ -136,6 +136,23 @@ def problem(status: int, applied: str, **headers: str) -> Response:
     return Response(status, {"Content-Type": "application/problem+json", **headers}, msgspec.json.encode(document))
 
 
+def carried_acks(exchange: Exchange) -> list[str]:
+    """Return the receipts in the field `ack` of a lease request. Other requests have none."""
+    return msgspec.msgpack.decode(exchange.body or b"").get("ack", []) if exchange.url.endswith("/lease") else []
+
+
+def unknown_ack_field() -> Response:
+    """Return the response of release 0.7.0 to a lease request with `ack`."""
+    document = {
+        "type": "https://raftq.dev/problems/invalid",
+        "detail": "ack: there is no such field: there are max, lease_seconds, wait_seconds, request_id",
+        "applied": "no",
+        "field": "ack",
+        "reason": "unknown_field",
+    }
+    return Response(422, {"Content-Type": "application/problem+json"}, msgspec.json.encode(document))
+
+
 def without_delays(errors: str) -> str:
     """Remove what a busy machine causes: asyncio's debug messages about callbacks over 0.1 s, and the client's warnings
     about requests over 2 s."""

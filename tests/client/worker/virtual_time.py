@@ -92,6 +92,12 @@ class MemoryClient(AsyncClient):
             return []
         return [self._lease(heapq.heappop(self._ready)) for _ in range(min(options["max"], len(self._ready)))]
 
+    async def _lease_with_ack(
+        self, queue: str, receipts: Sequence[str], on_acked: Any, **options: Any
+    ) -> list[LeasedMessage]:
+        on_acked(await self._settle(queue, "ack", receipts))
+        return [self._lease(heapq.heappop(self._ready)) for _ in range(min(options["max"], len(self._ready)))]
+
     def _lease(self, number: int) -> LeasedMessage:
         stored = self.messages[number]
         stored.state, stored.deliveries = "leased", stored.deliveries + 1

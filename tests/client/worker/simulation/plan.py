@@ -53,6 +53,7 @@ SHAPES = {
     "late-queue": "the workers start before their queues exist",
     "trickle": "messages arrive five at a time",
     "batch": "the messages of each queue are a batch with a callback",
+    "older-node": "at first, half of the lease requests with `ack` reach a node that refuses the field",
     "chain": "every third message has a follow-up message",
     "checkpoints": "ordinary jobs save a checkpoint and report progress",
 }

@@ -16,11 +16,14 @@ from raftq.chaos.simulation.event_loop import Clock, NodeLoop
 from raftq.client.connection.transport import Lost, NotSent
 from raftq.client.errors import OutcomeUnknown, Unavailable
 from raftq.client.worker.processes import pool  # noqa: F401 - imported before its clocks are replaced
+from tests.client.fake_nodes import carried_acks, unknown_ack_field
 from tests.client.memory_node import EPOCH_SECONDS, URL, MemoryConnection
 from tests.client.worker.simulation.child_processes import SimulatedChild
 
 #: A second address of the node, which stands for the rest of the cluster while `URL` is silent.
 OTHER_URL = "http://y"
+#: With the feature `older-node`, the time at which all nodes are upgraded.
+UPGRADE_SECONDS = 30.0
 
 
 class Process(NodeLoop):
@@ -103,7 +106,10 @@ class Network:
 
     async def _serve(self, exchange, connection, future):
         world, process = self._world, self._process
-        response = await self._cluster.node.send(exchange, connection)
+        if "older-node" in world.features and carried_acks(exchange) and self._strikes(UPGRADE_SECONDS, 0.5):
+            response = unknown_ack_field()
+        else:
+            response = await self._cluster.node.send(exchange, connection)
         world.safety.on_response(process, exchange, response)
         if self._is_silent(exchange) or (process.worker and self._strikes(world.unanswered_until, 0.05)):
             world.trace(process.name, "never gets the response of", exchange.url)

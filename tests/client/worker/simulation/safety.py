@@ -7,9 +7,11 @@ import math
 from collections import Counter
 from contextlib import contextmanager
 
+from msgspec import json
 from msgspec.msgpack import decode
 
 from raftq.requests import DIED_ALONE
+from tests.client.fake_nodes import carried_acks
 from tests.client.worker.simulation import plan
 
 #: A call may still begin this long after the cancellation of one of its messages, and this long after the expiry.
@@ -129,6 +131,8 @@ class Safety:
             self._on_lease_end(process, receipt)
         if verb == "cancel" and "/batches/" in exchange.url and response.status < 300:
             self._last_leases.setdefault(name, world.cluster_of(queue).node.replica.machine._state.cluster.last_lease)
+        if receipts := carried_acks(exchange):
+            self._on_carried_acks(process, queue, exchange, response, receipts)
         if response.status != 200 or verb not in ("lease", "ack", "nack", "reject", "release", "extend"):
             world.trace(process.name, exchange.method, exchange.url, response.status)
             return
@@ -151,6 +155,15 @@ class Safety:
             world.trace(
                 process.name, verb, *(f"{self._leased[each['receipt']].number}/{each.get(detail)}" for each in items)
             )
+
+    def _on_carried_acks(self, process, queue, exchange, response, receipts):
+        self._check(not decode(exchange.body)["wait_seconds"], "ack-behind-long-poll", receipts)
+        body = (decode if response.status == 200 else json.decode)(response.body)
+        for item in body.get("acked", ()):
+            self._world.trace(process.name, "ack with lease", self._leased[item["receipt"]].number, item["status"])
+            self._on_lease_end(process, item["receipt"])
+            if item["status"] == "done":
+                self._on_settlement(process, queue, item["receipt"], "ack")
 
     def _on_lease(self, item):
         self._leased[item["receipt"]] = message = self._world.plan.messages[item["body"]["number"]]
