@@ -13,12 +13,12 @@ import argparse
 import asyncio
 import signal
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 from examples.queues import URLS, define
 from raftq.client.client import AsyncClient
 from raftq.client.errors import OutcomeUnknown, Unavailable
-from raftq.client.models import LeasedMessage
+from raftq.client.models import LeasedMessage, Settled
 
 Work = Callable[[LeasedMessage], Awaitable[None]]
 
@@ -43,7 +43,8 @@ async def retry(_message: LeasedMessage) -> None:
 
 class Consumer:
     """Leases messages, and settles each by the result of its work: it acks after a return, rejects after a
-    PermanentError, and nacks after any other error. For several workers, call `run` concurrently."""
+    PermanentError, and nacks after any other error. An ack shares its request with the next lease. For several
+    workers, call `run` concurrently."""
 
     def __init__(self, client: AsyncClient, queue: str, work: Work) -> None:
         self._client, self._queue, self._work = client, queue, work
@@ -52,11 +53,12 @@ class Consumer:
         self._seen: dict[str, float] = {}
 
     async def run(self, *, until_empty: bool) -> None:
-        while not self._stopping:
+        finished: list[LeasedMessage] = []
+        while finished or not self._stopping:
+            to_ack, finished = finished, []
             try:
-                messages = await self._client.lease(self._queue, wait_seconds=WAIT_SECONDS)
-                for message in messages:
-                    await self._handle(message)
+                messages = await self._ack_and_lease(to_ack)
+                finished = [message for message in messages if await self._handle(message)]
                 if not messages and until_empty and await self._is_empty():
                     return
             except (Unavailable, OutcomeUnknown) as error:
@@ -66,7 +68,17 @@ class Consumer:
     def stop(self) -> None:
         self._stopping = True
 
-    async def _handle(self, message: LeasedMessage) -> None:
+    async def _ack_and_lease(self, finished: list[LeasedMessage]) -> list[LeasedMessage]:
+        receipts = [message.receipt for message in finished]
+        if self._stopping:
+            self._report(finished, await self._client.ack(self._queue, receipts))
+            return []
+        messages = await self._client.lease(self._queue, wait_seconds=WAIT_SECONDS, ack=receipts)
+        self._report(finished, messages.acked)
+        return messages
+
+    async def _handle(self, message: LeasedMessage) -> bool:
+        """Return whether the work has succeeded, so that the message must be acked."""
         try:
             await self._work(message)
         except PermanentError as error:
@@ -77,9 +89,14 @@ class Consumer:
             settled = await self._client.nack(self._queue, [message.receipt])
         else:
             self._print(message, "acked")
-            settled = await self._client.ack(self._queue, [message.receipt])
-        if settled[0].status == "gone":
-            self._print(message, "too late: its lease has expired")
+            return True
+        self._report([message], settled)
+        return False
+
+    def _report(self, messages: list[LeasedMessage], results: Sequence[Settled]) -> None:
+        for message, result in zip(messages, results, strict=True):
+            if result.status == "gone":
+                self._print(message, "too late: its lease has expired")
 
     def _gap(self, message: LeasedMessage) -> str:
         now = time.monotonic()

@@ -24,6 +24,8 @@ const queue, leaseSeconds = "invites", 30
 var (
 	nodes  = strings.Split(os.Getenv("RAFTQ_URL"), ",")
 	client = http.Client{Timeout: 10 * time.Second}
+	// When a node of raftq 0.7 or older last refused an ack in a lease request.
+	refusedAt time.Time
 )
 
 // work is yours. If it returns an error, the message comes again.
@@ -51,7 +53,14 @@ type message struct {
 	Failures int
 }
 
-func handle(one message) {
+type response struct {
+	Messages      []message
+	Acked         []fields
+	Detail, Field string
+}
+
+// handle returns the receipts to ack: none if the work has failed.
+func handle(one message) []string {
 	ctx, receipts, done := context.Background(), []string{one.Receipt}, make(chan error)
 	go func() { done <- work(one.Body) }()
 	for {
@@ -60,18 +69,32 @@ func handle(one message) {
 			post(ctx, "extend", fields{"receipts": receipts, "lease_seconds": leaseSeconds})
 		case err := <-done:
 			if err == nil {
-				post(ctx, "ack", fields{"receipts": receipts})
-			} else {
-				post(ctx, "nack", fields{"receipts": receipts, "reason": fmt.Sprintf("%.250s", err), "delay_seconds": 10 * one.Failures})
+				return receipts
 			}
-			return
+			post(ctx, "nack", fields{"receipts": receipts, "reason": fmt.Sprintf("%.250s", err), "delay_seconds": 10 * one.Failures})
+			return nil
 		}
 	}
 }
 
+// ackAndLease needs one request for both. It sends the ack alone if the worker is stopping, or if the node is too old.
+func ackAndLease(stop context.Context, receipts []string) []message {
+	if receipts != nil && time.Since(refusedAt) > time.Minute {
+		found := post(stop, "lease", fields{"ack": receipts, "lease_seconds": leaseSeconds, "wait_seconds": 5})
+		if found.Acked != nil {
+			return found.Messages
+		}
+		refusedAt = time.Now()
+	}
+	if receipts != nil {
+		post(context.Background(), "ack", fields{"receipts": receipts})
+	}
+	return post(stop, "lease", fields{"lease_seconds": leaseSeconds, "wait_seconds": 5}).Messages
+}
+
 // post asks one node after another until one has done it. Repeating is safe: a receipt settles its message only once.
 // Cancelling ctx ends the retries, but not a running request: its response may contain a leased message.
-func post(ctx context.Context, operation string, given fields) []message {
+func post(ctx context.Context, operation string, given fields) response {
 	body, _ := json.Marshal(given)
 	for ; ctx.Err() == nil; nodes = append(nodes[1:], nodes[0]) {
 		request, err := http.NewRequest("POST", nodes[0]+"/v1/queues/"+queue+"/"+operation, bytes.NewReader(body))
@@ -88,14 +111,11 @@ func post(ctx context.Context, operation string, given fields) []message {
 			time.Sleep(time.Second)
 			continue
 		}
-		var found struct {
-			Messages []message
-			Detail   string
-		}
+		var found response
 		err = json.NewDecoder(answer.Body).Decode(&found)
 		answer.Body.Close()
-		if err == nil && answer.StatusCode == 200 {
-			return found.Messages
+		if err == nil && (answer.StatusCode == 200 || found.Field == "ack") {
+			return found
 		}
 		log.Print(answer.Status, ": ", found.Detail)
 		switch answer.StatusCode {
@@ -105,7 +125,7 @@ func post(ctx context.Context, operation string, given fields) []message {
 		seconds, _ := strconv.Atoi(answer.Header.Get("Retry-After"))
 		time.Sleep(time.Duration(1+seconds) * time.Second)
 	}
-	return nil
+	return response{}
 }
 
 func main() {
@@ -113,9 +133,12 @@ func main() {
 		log.Fatal("set RAFTQ_URL to the URLs of the nodes")
 	}
 	stop, _ := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	for stop.Err() == nil {
-		for _, one := range post(stop, "lease", fields{"lease_seconds": leaseSeconds, "wait_seconds": 5}) {
-			handle(one)
+	var finished []string
+	for stop.Err() == nil || finished != nil {
+		messages := ackAndLease(stop, finished)
+		finished = nil
+		if len(messages) > 0 {
+			finished = handle(messages[0])
 		}
 	}
 }

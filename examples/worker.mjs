@@ -17,17 +17,33 @@ async function work(invite) {
   console.log("invited", invite.to);
 }
 
+// Returns the receipts to ack: none if the work has failed.
 async function handle({ receipt, body, failures }) {
   const receipts = [receipt];
   const extending = setInterval(post, (1000 * lease_seconds) / 3, "extend", { receipts, lease_seconds });
   try {
     await work(body);
-    await post("ack", { receipts });
+    return receipts;
   } catch (error) {
     const reason = Buffer.from(`${error}`).toString("utf8", 0, 1000);
     await post("nack", { receipts, reason, delay_seconds: 10 * failures });
+    return [];
+  } finally {
+    clearInterval(extending);
   }
-  clearInterval(extending);
+}
+
+// One request does both. The ack is sent alone if the worker is stopping, or if the node runs raftq 0.7 or older.
+let refusedAt = -Infinity;
+async function ackAndLease(receipts) {
+  const lease = { lease_seconds, wait_seconds: 5 };
+  if (receipts.length && performance.now() - refusedAt > 60_000) {
+    const { acked, messages } = await post("lease", { ack: receipts, ...lease });
+    if (acked) return messages;
+    refusedAt = performance.now();
+  }
+  if (receipts.length) await post("ack", { receipts });
+  return (await post("lease", lease)).messages;
 }
 
 // Ask one node after another until one has done it. Repeating is safe: a receipt settles its message only once.
@@ -39,7 +55,7 @@ async function post(operation, fields) {
       const request = { method: "POST", headers, body: JSON.stringify(fields), signal: AbortSignal.timeout(10_000) };
       const answer = await fetch(`${nodes[0]}/v1/queues/${queue}/${operation}`, request); // follows redirects
       const found = await answer.json();
-      if (answer.ok) return found;
+      if (answer.ok || found.field === "ack") return found;
       console.error(found.detail);
       if ([400, 401, 403, 422].includes(answer.status)) process.exit(1); // would never succeed
       seconds += Number(answer.headers.get("Retry-After"));
@@ -55,7 +71,8 @@ let stopping = false;
 process.on("SIGTERM", () => {
   stopping = true;
 });
-while (!stopping) {
-  const { messages } = await post("lease", { lease_seconds, wait_seconds: 5 });
-  for (const message of messages) await handle(message);
+let finished = [];
+while (!stopping || finished.length) {
+  const [message] = await ackAndLease(finished);
+  finished = message ? await handle(message) : [];
 }

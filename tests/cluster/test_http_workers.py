@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import socket
@@ -19,6 +20,7 @@ from raftq import Client
 from raftq.node.local_cluster import LocalCluster
 from raftq.node.polling import wait_until
 from raftq.testing import Server
+from tests.client.fake_nodes import unknown_ack_field
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
@@ -102,8 +104,7 @@ class Busy(BaseHTTPRequestHandler):
         else:
             self._answer(307, "Location", self.leader + self.path)
 
-    def _answer(self, status: int, name: str, value: str) -> None:
-        body = b'{"detail": "The node is busy."}'
+    def _answer(self, status: int, name: str, value: str, body: bytes = b'{"detail": "The node is busy."}') -> None:
         self.send_response(status)
         self.send_header(name, value)
         self.send_header("Content-Length", str(len(body)))
@@ -148,6 +149,35 @@ def test_it_finishes_a_lease_request_that_is_in_flight_at_sigterm(
         finally:
             node.shutdown()
         assert (invited(), invites.stats()["totals"]["acked"]) == (["ada"], 1)
+
+
+@pytest.mark.parametrize("is_older_node", [False, True])
+def test_it_acks_with_its_next_lease_unless_the_node_has_refused_that(
+    start: Worker, raftq_server: Server, is_older_node: bool
+) -> None:
+    requests = []
+
+    class Recording(Busy):
+        def do_POST(self) -> None:
+            has_ack = "ack" in json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            requests.append("both" if has_ack else self.path.rpartition("/")[2])
+            if has_ack and is_older_node:
+                self._answer(422, "Content-Type", "application/problem+json", unknown_ack_field().body)
+            else:
+                self._answer(307, "Location", raftq_server.url + self.path)
+
+    with Client(raftq_server.url) as client, ThreadingHTTPServer(("127.0.0.1", 0), Recording) as node:
+        invites = client.queue("invites")
+        for name in ("ada", "bob", "eve"):
+            invites.enqueue({"to": name})
+        start(f"http://127.0.0.1:{node.server_port}")
+        threading.Thread(target=node.serve_forever).start()
+        try:
+            wait_until(lambda: invites.stats()["totals"]["acked"] == 3, SECONDS, "the acks")
+        finally:
+            node.shutdown()
+    expected = ["lease", "both", *(["ack", "lease", "ack", "lease", "ack"] if is_older_node else ["both", "both"])]
+    assert [each for each in requests if each != "extend"][: len(expected)] == expected
 
 
 def test_it_stops_at_sigterm_while_no_node_is_reachable(start: Worker, tmp_path: Path) -> None:

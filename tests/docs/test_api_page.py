@@ -31,11 +31,18 @@ def test_every_route_is_described_outside_the_table_of_scopes() -> None:
 
 @pytest.mark.cluster
 def test_the_commands_settle_a_message(raftq_server: Server) -> None:
-    [commands] = [block.text.replace("\\\n", "") for block in BLOCKS if block.language == "sh"]
+    commands = "\n".join(block.text.replace("\\\n", "").strip() for block in BLOCKS if block.language == "sh")
+    enqueue, lease, ack, ack_and_lease = re.sub(r"http://127.0.0.1:770\d", raftq_server.url, commands).splitlines()
+    assert [one["status"] for one in last_response(enqueue, lease, ack)["results"]] == ["done"]
+    response = last_response(enqueue, enqueue, lease, ack_and_lease)
+    assert ([one["status"] for one in response["acked"]], len(response["messages"])) == (["done"], 1)
+
+
+def last_response(*lines: str) -> Any:
     answer: Any = {}
-    for line in re.sub(r"http://127.0.0.1:770\d", raftq_server.url, commands).splitlines():
+    for line in lines:
         if answer.get("messages"):
             line = line.replace("RECEIPT", answer["messages"][0].get("receipt", ""))
         ended = subprocess.run(["bash", "-c", f"{line}\n"], capture_output=True, check=True)
         answer = json.loads(ended.stdout)
-    assert [one["status"] for one in answer["results"]] == ["done"]
+    return answer
