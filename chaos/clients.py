@@ -2,6 +2,8 @@
 
 An operation without a `request_id` is sent once. With a `request_id`, the library's own retries apply. If the client
 crashes during an operation, the history has no completion for that operation.
+
+A lease with `ack` is one request, but two concurrent operations in the history, since each half has its own outcome.
 """
 
 from __future__ import annotations
@@ -92,13 +94,23 @@ class Client:
         name = self.name if self._incarnation == 1 else f"{self.name}.{self._incarnation}"
         invocation = Invoke(id=next(self._ids), client=name, op=op.op, queue=op.queue, node=op.node, given=op.given)
         self._history.write(invocation)
+        ack = None
+        if "ack" in op.given:
+            given = {"receipts": op.given["ack"], **_request_id_option(op), "with_lease": invocation.id}
+            ack = self._history.write(Invoke(id=next(self._ids), client=name, op="ack", queue=op.queue, given=given))
         completed = Complete(id=invocation.id, outcome="ok")
         try:
             completed.got, completed.index = await _OPERATIONS[op.op](self, op)
+            acked = completed.got.pop("acked", ()) if ack is not None else ()
         except NotApplied as error:
-            completed.outcome, completed.error = "fail", f"{type(error).__name__}: {error}"
+            completed.outcome, completed.error, acked = "fail", f"{type(error).__name__}: {error}", error.acked
         except OutcomeUnknown as error:
-            completed.outcome, completed.error = "unknown", str(error)
+            completed.outcome, completed.error, acked = "unknown", str(error), error.acked
+        if ack is not None and acked:
+            self._history.write(Complete(id=ack.id, outcome="ok", got={"results": msgspec.to_builtins(acked)}))
+        elif ack is not None:
+            assert completed.outcome != "ok", "the response to a lease has no results for its ack"
+            self._history.write(Complete(id=ack.id, outcome=completed.outcome, error=completed.error))
         self._history.write(completed)
         return OpResult(completed.outcome, completed.got)
 
@@ -140,7 +152,7 @@ async def _lease(actor: Client, op: Op) -> OperationResponse:
     messages = [msgspec.to_builtins(message) for message in leased]
     for message in messages:
         message["key"] = message.pop("body").rstrip()
-    return OperationResponse({"messages": messages})
+    return OperationResponse({"messages": messages} | ({"acked": leased.acked} if leased.acked else {}))
 
 
 def _settle(verb: str) -> Callable[[Client, Op], Awaitable[OperationResponse]]:

@@ -46,14 +46,17 @@ def _produce(client: str, rng: random.Random) -> Steps:
 
 def _work(client: str, rng: random.Random) -> Steps:
     names = unique_keys(client)
+    ack: dict[str, Any] = {}
     while True:
         given = {"max": 10, "lease_seconds": _LEASE_SECONDS, "wait_seconds": 0.5, "request_id": f"l-{next(names)}"}
-        leased = yield from _retry_until_ok(Op("lease", _QUEUE, given), rng, again=0.0)
-        if leased.messages:
-            receipts = [message["receipt"] for message in leased.messages]
-            yield from _retry_until_ok(Op("ack", _QUEUE, {"receipts": receipts}), rng)
-        else:
+        leased = yield from _retry_until_ok(Op("lease", _QUEUE, given | ack), rng, again=0.0)
+        receipts, ack = [message["receipt"] for message in leased.messages], {}
+        if not receipts:
             yield Sleep(rng.uniform(0, 0.05))
+        elif rng.random() < 0.5:
+            ack = {"ack": receipts}
+        else:
+            yield from _retry_until_ok(Op("ack", _QUEUE, {"receipts": receipts}), rng)
 
 
 def _retry_until_ok(op: Op, rng: random.Random, again: float = 0.1) -> Generator[Op | Sleep, OpResult, OpResult]:

@@ -5,7 +5,7 @@ whatever workers do.
 from __future__ import annotations
 
 import random
-from typing import Final
+from typing import Any, Final
 
 from raftq.chaos.checkers.leases import overlap_query
 from raftq.chaos.checkers.total_queue import LEASE_SECONDS, settle
@@ -40,12 +40,12 @@ def _produce(client: str, rng: random.Random) -> Steps:
 
 
 def _work(_client: str, rng: random.Random) -> Steps:
+    ack: dict[str, Any] = {}
     while True:
         given = {"max": rng.choice((1, 5)), "lease_seconds": LEASE_SECONDS, "wait_seconds": 0.5}
-        leased = yield Op("lease", _QUEUE, given)
-        if leased.messages:
-            yield from settle(leased, rng, _QUEUE)
-        else:
+        leased = yield Op("lease", _QUEUE, given | ack)
+        ack = yield from settle(leased, rng, _QUEUE)
+        if not leased.messages:
             yield Sleep(rng.uniform(0, 0.05))
 
 

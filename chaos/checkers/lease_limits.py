@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import random
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
 from raftq.chaos.checkers.total_queue import LEASE_SECONDS, settle
 from raftq.chaos.checkers.verdict import Findings, Verdict
@@ -35,13 +35,13 @@ def _produce(client: str, rng: random.Random) -> Steps:
 
 
 def _work(_client: str, rng: random.Random) -> Steps:
+    ack: dict[str, Any] = {}
     while True:
         given = {"max": rng.choice((1, 2, 5)), "lease_seconds": LEASE_SECONDS, "wait_seconds": 0.5}
-        leased = yield Op("lease", _QUEUE, given)
+        leased = yield Op("lease", _QUEUE, given | ack)
         # Hold the messages for a while, so that the history shows which leases overlap.
         yield Sleep(rng.uniform(0, 0.1))
-        if leased.messages:
-            yield from settle(leased, rng, _QUEUE)
+        ack = yield from settle(leased, rng, _QUEUE)
 
 
 WORKLOAD: Final = Workload(

@@ -2,12 +2,13 @@
 queue").
 
 Defines three workloads: small messages, messages of 1 MB, and messages that become dead letters. Workers ack, nack,
-release and extend messages, are slow, or crash.
+release and extend messages, are slow, or crash. Some acks share a request with the next lease.
 """
 
 from __future__ import annotations
 
 import random
+from collections.abc import Generator
 from functools import partial
 from typing import Any, Final
 
@@ -35,21 +36,24 @@ def produce(client: str, rng: random.Random, queue: str = QUEUE) -> Steps:
 
 
 def work(_client: str, rng: random.Random, queue: str = QUEUE) -> Steps:
+    ack: dict[str, Any] = {}
     while True:
         given = {"max": rng.choice((1, 5, 20)), "lease_seconds": LEASE_SECONDS, "wait_seconds": 0.5}
-        leased = yield Op("lease", queue, given, dies_seconds=_random_crash_seconds(rng))
-        if leased.messages:
-            yield from settle(leased, rng, queue)
-        else:
+        leased = yield Op("lease", queue, given | ack, dies_seconds=_random_crash_seconds(rng))
+        ack = yield from settle(leased, rng, queue)
+        if not leased.messages:
             yield Sleep(rng.uniform(0, 0.05))
 
 
-def settle(leased: OpResult, rng: random.Random, queue: str) -> Steps:
-    """Do what a worker might do with leased messages, at random: ack, nack, release, extend, be late, or crash."""
+def settle(leased: OpResult, rng: random.Random, queue: str) -> Generator[Op | Sleep, OpResult, dict[str, Any]]:
+    """Do what a worker might do with leased messages, at random: ack, nack, release, extend, be late, or crash.
+
+    Return further fields for the worker's next lease: `ack` if that request is to ack the messages.
+    """
     receipts = [message["receipt"] for message in leased.messages]
     fate = rng.random()
-    if fate < 0.03:  # the worker crashes without settling
-        return
+    if not receipts or fate < 0.03:  # the worker crashes without settling
+        return {}
     if fate < 0.06:  # the worker is too slow, so its lease expires
         yield Sleep(LEASE_SECONDS * 1.5)
     elif fate < 0.12:
@@ -58,8 +62,11 @@ def settle(leased: OpResult, rng: random.Random, queue: str) -> Steps:
         yield Op("nack", queue, {"receipts": receipts, "delay_seconds": round(rng.uniform(0, 0.5), 2)})
     elif 0.2 <= fate < 0.26:
         yield Op("release", queue, {"receipts": receipts})
-    else:
+    elif rng.random() < 0.5:
         yield Op("ack", queue, {"receipts": receipts}, dies_seconds=_random_crash_seconds(rng))
+    else:  # with a request id, the client library retries after a lost response
+        return {"ack": receipts} | ({"request_id": f"after-{receipts[0]}"} if rng.random() < 0.5 else {})
+    return {}
 
 
 def _random_crash_seconds(rng: random.Random) -> float | None:
@@ -82,10 +89,10 @@ def _produce_large(client: str, rng: random.Random) -> Steps:
 
 
 def _work_large(_client: str, rng: random.Random) -> Steps:
+    ack: dict[str, Any] = {}
     while True:
-        leased = yield Op("lease", _LARGE, {"max": 8, "lease_seconds": LEASE_SECONDS, "wait_seconds": 0.5})
-        if leased.messages:
-            yield from settle(leased, rng, _LARGE)
+        leased = yield Op("lease", _LARGE, {"max": 8, "lease_seconds": LEASE_SECONDS, "wait_seconds": 0.5} | ack)
+        ack = yield from settle(leased, rng, _LARGE)
         yield Sleep(rng.uniform(0, 0.5))
 
 

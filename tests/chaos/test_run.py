@@ -62,6 +62,7 @@ async def test_every_message_is_accounted_for_while_leaders_are_killed(tmp_path:
     }
     assert enqueued
     assert enqueued <= leased
+    assert any("with_lease" in asked[number].given for number in done)
     [last] = [line for line in lines if isinstance(line, history.Final)]  # a sample of the nodes may come after it
     assert last.errors == []
     assert len(set(last.digests["nodes"].values())) == 1

@@ -42,4 +42,6 @@ def task_worker(program: Program) -> Any:
     worker = TaskWorker()
     if program.rows["handler"] == "process":
         worker.processes, worker.place = 1, WorkerLocation("tests.pairs.handler_process", "worker")
+    if program.rows["handler"] == "ack with lease":
+        worker.concurrency = 1
     return worker

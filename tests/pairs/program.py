@@ -115,6 +115,7 @@ HANDLER: dict[str, dict[str, Any]] = {
     "thread": {},
     "async": {},
     "process": {"process": True, "concurrency": 1},
+    "ack with lease": {"concurrency": 1, "prefetch": 0},
     "guarded": {"timeout_seconds": NEVER_SECONDS, "circuit_breaker_seconds": NEVER_SECONDS},
     "bulk": {"size": 4},
     "Recorder": {},

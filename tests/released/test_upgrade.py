@@ -53,6 +53,30 @@ with Client(sys.argv[1].split(",")) as client:
         count += 1
 print(count)
 """
+#: Acks each message of a queue with its next lease, until its input closes, and then twice more. Prints for each job
+#: whether the nodes had refused the field `ack`.
+ONE_AT_A_TIME = """
+import json, select, sys
+from raftq import Client
+from raftq.client.connection import ack_with_lease
+ack_with_lease.RETRY_FIELD_SECONDS = 0
+refusals, record = [], ack_with_lease.AckFieldSupport.record_refusal
+ack_with_lease.AckFieldSupport.record_refusal = lambda self: (refusals.append(1), record(self))
+with Client(sys.argv[1].split(",")) as client:
+    refused, receipts, left = [], [], 2
+    while left:
+        left -= bool(select.select([sys.stdin], [], [], 0.1)[0])
+        client.queue("single").enqueue(len(refused))
+        refusals.clear()
+        messages = client.lease("single", lease_seconds=3600, ack=receipts)
+        assert [message.body for message in messages] == [len(refused)]
+        assert [result.status for result in messages.acked] == ["done"] * len(receipts)
+        refused.append(bool(refusals))
+        receipts = [messages[0].receipt]
+        if len(refused) == 2:
+            print("started", flush=True)
+print(json.dumps(refused))
+"""
 
 
 class Installation:
@@ -68,6 +92,10 @@ class Installation:
         self.environ |= {"PYTHONPATH": str(source / "src"), "PATH": f"{folder}{os.pathsep}{os.environ['PATH']}"}
         # Without cached bytecode, each of the many processes would spend most of its time compiling.
         self.environ |= {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(folder.parent / "bytecode")}
+
+    def start(self, program: str, url: str) -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-P", "-c", program, url]
+        return subprocess.Popen(command, env=self.environ, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     def run(self, line: str, url: str, code: int = 0) -> str:
         environ = self.environ | {"RAFTQ_URL": url}
@@ -162,8 +190,8 @@ def test_the_upgrade_of_the_manual_works_as_printed(old: Installation, nodes: No
     new, everyone = Installation(ROOT, tmp_path / "new"), ",".join(nodes.urls.values())
     backup, show, _deploy = printed_commands("operations.md", "Rolling upgrade and restart")
     [wait] = printed_commands("by-hand.md", "Restart the nodes one at a time")
-    command = [sys.executable, "-P", "-c", LOAD, everyone]
-    with subprocess.Popen(command, env=old.environ, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as load:
+    with old.start(LOAD, everyone) as load, new.start(ONE_AT_A_TIME, everyone) as worker:
+        assert worker.stdout.readline() == b"started\n"
         assert re.search(r"n\d leads", new.run(f"{backup} && {show}", everyone))
         remaining = list(NODES)
         while remaining:
@@ -183,7 +211,8 @@ def test_the_upgrade_of_the_manual_works_as_printed(old: Installation, nodes: No
                 nodes.leader()
                 for installation in (old, new):
                     installation.run(f"{show} && {backup}", nodes.urls[node])
-        count = int(load.communicate()[0])
+        count, refused = int(load.communicate()[0]), json.loads(worker.communicate()[0])
+    assert (refused[1], refused[-1]) == (True, False)
     versions = {node["version"] for node in json.loads(new.run("raftq cluster --json", everyone))["nodes"]}
     assert len(versions) == 1
     assert not versions & RELEASES.keys()
@@ -191,6 +220,7 @@ def test_the_upgrade_of_the_manual_works_as_printed(old: Installation, nodes: No
     with Client(list(nodes.urls.values())) as client:
         while leased := client.lease("jobs", max=1000, lease_seconds=3600):
             bodies += [message.body for message in leased]
+        assert client.stats("single")["totals"]["acked"] == len(refused) - 1
     assert count > 0
     assert bodies == list(range(count))
     new.run("raftq cluster verify", everyone)
