@@ -161,6 +161,7 @@ def deterministic(scheduler):
         # Small steps let leases run while the parts of a cancelled batch are being removed.
         "raftq.api.routes.batch_cancellation.PAGE_PARTS": 2,
         "raftq.api.routes.batch_cancellation.PAGES_MAX": 1,
+        "raftq.client.connection.ack_with_lease.RETRY_FIELD_SECONDS": 2.0,  # so that short runs switch back and forth
         "raftq.client.consuming.leases.suspended_seconds": _suspended_seconds,
         "raftq.client.worker.processes.pool.ChildProcess": SimulatedChild,
         "raftq.client.worker.processes.pool.WorkerLocation.of": lambda worker: worker,
