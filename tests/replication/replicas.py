@@ -68,7 +68,7 @@ class Replicas:
         self.needs_token = needs_token
         self.folder, self.wall, self.monotonic = folder, wall, monotonic
         defaults = {"timing": PATIENT, "slow_commit": 20.0, "machine_version": VERSION_MAX, "bootstrap_wait": 0.0}
-        self.settings = defaults | settings
+        self.settings = defaults | {"checkpoint_quiet_factor": 2} | settings
         self.voters = {f"n{number}": address for number, address in enumerate(free_addresses(size), 1)}
         self.running: dict[str, RaftReplica] = {}
         self.boots: dict[str, int] = {}

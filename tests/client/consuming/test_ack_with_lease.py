@@ -158,7 +158,7 @@ async def test_a_problem_that_does_not_report_on_the_ack_leaves_its_outcome_unkn
 @with_jobs
 async def test_an_older_node_cannot_tell_whether_a_lost_ack_came_too_late(client, network) -> None:
     async def late_older_node(_network: Network, _exchange: Exchange) -> Response:
-        await asyncio.sleep(2)
+        await asyncio.sleep(15)
         return unknown_ack_field()
 
     receipts, network.faults = await one_receipt(client, 1), [lost, late_older_node]

@@ -101,7 +101,7 @@ def test_a_message_without_a_holder() -> None:
     driver.enqueue(b"a", b"b")
     driver.settle(driver.lease(1), 0)
     driver.lease(1)
-    driver.txn.delete(driver.keys(keys.LEASE)[1])
+    driver.txn.delete(driver.keys(keys.LEASE)[-1])
     with pytest.raises(InvariantBroken):
         table_audit.check(driver.txn)
 
