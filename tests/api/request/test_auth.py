@@ -429,6 +429,24 @@ async def test_a_long_poll_gets_nothing_once_its_token_is_revoked(client: Client
     assert (await client("GET", "/v1/queues/jobs/stats", headers=every)).json["ready"] == 2
 
 
+@pytest.mark.parametrize("is_revoked", [True, False])
+async def test_a_long_poll_that_an_enqueue_wakes_early_needs_a_valid_token(client: Client, is_revoked: bool) -> None:
+    client.replica.apply(commands.DefineQueue("default/jobs", commands.QueueSettings()))
+    mine = made(client, "consume:jobs", expires_ms=client.replica.clock_ms + 1000)
+    polls = []
+    for headers in (header(mine), every := bearer(client, *ALL)):
+        request = {"wait_seconds": 30, "request_id": f"r{len(polls)}"}
+        polls.append(asyncio.ensure_future(client("POST", "/v1/queues/jobs/lease", request, headers=headers)))
+        await until(lambda: client.node.api.shared.waiters.waiting() == len(polls))
+    if is_revoked:
+        client.replica.apply(commands.RevokeToken(mine.id))
+    else:
+        client.replica.clock_ms += 1000
+    await client("POST", "/v1/queues/jobs/messages", {"body": 1}, headers=every)
+    assert (await polls[0]).status == 401
+    assert [message["body"] for message in (await polls[1]).json["messages"]] == [1]
+
+
 async def test_a_token_that_expires_during_a_long_poll_is_called_expired(client: Client) -> None:
     client.replica.apply(commands.DefineQueue("default/jobs", commands.QueueSettings()))
     headers = bearer(client, "consume:jobs", expires_ms=client.replica.clock_ms + 1000)
