@@ -271,8 +271,15 @@ async def _parse_handle(request: SqsRequest, name: str, text: str) -> ReceiptHan
 
 async def delete_message(request: SqsRequest, params: shapes.DeleteMessageRequest) -> None:
     name = request.resolve_queue(params.QueueUrl, "consume")
-    [error] = await _delete(request, name, [await _parse_handle(request, name, params.ReceiptHandle)])
-    if error is not None:
+    ctx, key = request.ctx, identifiers.queue_key(name)
+    handle = await _parse_handle(request, name, params.ReceiptHandle)
+
+    def make(queue_number: int, leases: list[commands.LeaseSlots]) -> commands.Ack:
+        checked = receipt_checks.with_numbers(ctx, leases[0].lease_id, leases[0].slots, [handle.number])
+        return commands.Ack(key, queue_number, [checked])
+
+    results, _, _ = await settle(ctx, [handle.receipt], make)
+    if results[0] == replies.GONE and (error := await _delete_expired(request, name, handle)) is not None:
         raise error
 
 
@@ -293,25 +300,17 @@ async def delete_message_batch(
 
 
 async def _delete(request: SqsRequest, name: str, handles: list[ReceiptHandle]) -> list[SqsError | None]:
-    """Ack the messages, and return an error or None for each.
-
-    As on AWS, a standard queue also deletes a message whose lease has expired, unless it was leased again.
-    """
+    """Ack the messages, and return an error or None for each."""
     key = identifiers.queue_key(name)
     gone = await _settle(request, handles, lambda number, slots: commands.Ack(key, number, slots))
-    errors: list[SqsError | None] = []
-    for handle in handles:
-        if handle.receipt not in gone:
-            errors.append(None)
-        elif name.endswith(FIFO_SUFFIX):
-            errors.append(invalid("ReceiptHandle", handle, "The receipt handle has expired."))
-        else:
-            await _delete_by_id(request, key, handle)
-            errors.append(None)
-    return errors
+    return [await _delete_expired(request, name, handle) if handle.receipt in gone else None for handle in handles]
 
 
-async def _delete_by_id(request: SqsRequest, key: str, handle: ReceiptHandle) -> None:
+async def _delete_expired(request: SqsRequest, name: str, handle: ReceiptHandle) -> SqsError | None:
+    """As on AWS, a standard queue also deletes a message whose lease has expired, unless it was leased again."""
+    if name.endswith(FIFO_SUFFIX):
+        return invalid("ReceiptHandle", handle, "The receipt handle has expired.")
+    key = identifiers.queue_key(name)
     command = commands.DeleteMessage(key, handle.queue_number, handle.priority, handle.number)
     try:
         await propose(request.ctx, command, replies.MessageDeleted, key)
@@ -319,6 +318,7 @@ async def _delete_by_id(request: SqsRequest, key: str, handle: ReceiptHandle) ->
         # ignored: the message is already deleted, or another consumer has leased it
         if problem.kind not in ("unknown-message", "conflict"):
             raise
+    return None
 
 
 async def _settle(request: SqsRequest, handles: list[ReceiptHandle], make: SettleFactory) -> set[str]:
