@@ -434,6 +434,8 @@ class _Prefetcher:
 
     def _take_acks(self, count: int) -> CarriedAcks | None:
         """Return the acks that a lease request for `count` messages should carry, if any."""
+        if self.max_leased is not None:  # the request would take the freed lease from the long poll whose turn it is
+            return None
         is_small = count > 0 and max(count, self.request_size_min, self._prefetch_target) <= CARRY_MESSAGES_MAX
         return self._client.leases.take_acks(self._queue) if is_small and self._client._ack_field.is_likely else None
 

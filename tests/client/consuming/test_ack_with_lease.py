@@ -227,6 +227,27 @@ async def test_a_worker_that_stops_during_the_request_confirms_the_ack_and_relea
     assert await counts(client) == (JOBS - 1, 0, 1)
 
 
+@pytest.mark.parametrize("queues", [("limited.0", "limited.1"), ("limited", "limited")])
+@with_jobs
+async def test_workers_take_turns_under_max_leased(client, network, queues) -> None:
+    await client.queue("limited").define(partitions=2, max_leased=1)
+    workers, turns = [Worker(client), Worker(client)], list[int]()
+    for number, (worker, queue) in enumerate(zip(workers, queues, strict=True)):
+        await client.enqueue(queue, [NewMessage(body=0)] * JOBS)
+
+        @worker.handler(queue, concurrency=1)
+        async def job(_body: int, number: int = number) -> None:
+            turns.append(number)
+            await asyncio.sleep(0.1)
+
+    running = asyncio.gather(*(worker.run(signals=False) for worker in workers))
+    await until(lambda: len(turns) >= JOBS)
+    for worker in workers:
+        worker.stop()
+    await running
+    assert turns[:JOBS].count(0) == JOBS // 2, turns
+
+
 async def consume(client: AsyncClient, count: int = JOBS, pause_seconds: float = 0, **options: Any) -> None:
     async with client.queue("jobs").consume(**options) as consumer:
         for _ in range(count):
