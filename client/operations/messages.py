@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections.abc import Callable, Sequence
 from functools import cached_property, partial
@@ -138,9 +139,12 @@ class MessageOperations(BaseOperations, SettleOperations):
         """`lease` with receipts to ack. For `on_acked`, see `AckWithLease`."""
         call, receipts = AckWithLease(self._ack_field, on_acked), list(receipts)
         fields |= request_fields(request_id, request_seconds)
+        ack_id = fields.get("request_id")
+        if isinstance(request_id, str):  # an empty lease does not use up the id, so it may return with other receipts
+            ack_id = hashlib.sha256(encode([request_id, receipts])).hexdigest()
         leased = await call.send(
             partial(self._send_lease, queue, fields | {"ack": receipts}, wait_seconds, request_id, call.on_failure),
-            partial(self.ack, queue, receipts, request_id=fields.get("request_id"), request_seconds=request_seconds),
+            partial(self.ack, queue, receipts, request_id=ack_id, request_seconds=request_seconds),
             partial(self._send_lease, queue, fields, wait_seconds, request_id),
         )
         messages = LeasedMessages(leased.messages)

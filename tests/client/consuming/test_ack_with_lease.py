@@ -127,6 +127,14 @@ async def test_lease_reports_the_ack_and_the_next_message(client, network, fault
 
 
 @with_jobs
+async def test_the_id_of_an_empty_poll_can_ack_other_receipts_at_an_older_node(client, network) -> None:
+    network.faults = [older_node]
+    for message in await client.lease("jobs", max=JOBS):
+        await client.lease("jobs", ack=[message.receipt], request_id="r")
+    assert await counts(client) == (0, 0, JOBS)
+
+
+@with_jobs
 async def test_a_refused_field_is_tried_again_only_after_a_minute(client, network) -> None:
     messages, network.faults = await client.lease("jobs", lease_seconds=600), [older_node]
     for pause_seconds in (0, 0, 61, 0):
