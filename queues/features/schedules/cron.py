@@ -137,3 +137,29 @@ def next_match(cron: str, time_zone: str, after_ms: int) -> int | None:
         if candidate_ms > after_ms:
             return candidate_ms
     return None
+
+
+def count_ahead(schedule: Schedule, tick_ms: int, before_ms: int) -> tuple[int, int]:
+    """Count the ticks that follow a cron schedule's tick in the same day, or else in the same hour.
+
+    Return the time of the last one and their number. That is (`tick_ms`, 0) unless all of them are before `before_ms`,
+    and before the next daylight saving change.
+    """
+    assert schedule.cron is not None, schedule
+    zone = load_zone(schedule.time_zone)
+    tick = datetime.fromtimestamp(tick_ms // 1000, zone)
+    hours, minutes = _times_of_day(schedule.cron)
+    if tick.hour in hours and tick.minute in minutes:  # not so for a tick that a daylight saving change has moved
+        for last_hour in (hours[-1], tick.hour):
+            last_ms = tick_ms + 60_000 * (60 * (last_hour - tick.hour) + minutes[-1] - tick.minute)
+            if last_ms < before_ms and datetime.fromtimestamp(last_ms // 1000, zone).utcoffset() == tick.utcoffset():
+                later_hours = hours.index(last_hour) - hours.index(tick.hour)
+                return last_ms, (later_hours + 1) * len(minutes) - minutes.index(tick.minute) - 1
+    return tick_ms, 0
+
+
+@lru_cache(256)
+def _times_of_day(cron: str) -> tuple[list[int], list[int]]:
+    """Return the hours and the minutes that the expression matches, in order."""
+    parsed = _parse(cron, datetime.fromtimestamp(0, UTC))
+    return sorted(parsed.hours), sorted(parsed.minutes)

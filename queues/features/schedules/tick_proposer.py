@@ -21,8 +21,8 @@ _log = structlog.get_logger("raftq.schedules")
 
 #: A tick counts as missed when it is overdue by more than this many milliseconds of wall time.
 MISSED_MS = 60_000
-#: `TICKS_MAX` limits the `Tick` commands proposed per call. `STEPS_MAX` limits the missed cron ticks that one such
-#: command skips.
+#: `TICKS_MAX` limits the `Tick` commands proposed per call. `STEPS_MAX` limits the steps in which one such command
+#: skips missed cron ticks. Most steps cover a day.
 TICKS_MAX, STEPS_MAX = 20, 20
 #: Time after which this node retries a schedule whose cron expression or time zone it could not evaluate.
 _RETRY_MS = 60_000
@@ -38,11 +38,14 @@ def build_tick(schedule: ScheduleRecord, now_ms: int) -> Tick:
     if definition.interval_ms is not None:
         intervals = (first_ms - 1 - due_ms) // definition.interval_ms
         last_ms, missed = due_ms + intervals * definition.interval_ms, 1 + intervals
+        next_ms = cron.next_after(definition, last_ms)
     else:
-        last_ms, missed = due_ms, 1
-    next_ms = cron.next_after(definition, last_ms)
-    while next_ms is not None and next_ms < first_ms and missed < STEPS_MAX:
-        last_ms, missed, next_ms = next_ms, missed + 1, cron.next_after(definition, next_ms)
+        last_ms, missed, next_ms = due_ms, 0, due_ms
+        for _ in range(STEPS_MAX):
+            last_ms, later = cron.count_ahead(definition, next_ms, first_ms)
+            missed, next_ms = missed + 1 + later, cron.next_after(definition, last_ms)
+            if next_ms is None or next_ms >= first_ms:
+                break
     if definition.missed == "skip" or (next_ms is not None and next_ms < first_ms):
         return Tick(schedule.key, due_ms, next_ms, None, missed)
     return Tick(schedule.key, due_ms, next_ms, last_ms, missed - 1)

@@ -180,18 +180,45 @@ def test_missed_ticks(expression: str | None, missed: Any) -> None:
         assert proposed == Tick("default/s", due, 11 * step, 10 * step, 4)
 
 
-def test_ticks_of_a_long_downtime_are_skipped_in_steps() -> None:
-    given, start = schedule("* * * * *"), ms("2026-01-01")
-    now = start + 1_000 * 60_000 + MISSED
-    due: int | None = start
+def catch_up(given: Schedule, due: int | None, now: int) -> list[Tick]:
     found = []
     while due is not None and due < now - MISSED:
         found.append(tick_proposer.build_tick(record(given, due), now))
         due = found[-1].next_ms
+    return found
+
+
+def test_ticks_of_a_long_downtime_are_skipped_in_a_few_bounded_steps() -> None:
+    start, ticks = ms("2026-03-01"), 60 * 1440
+    now = start + ticks * 60_000 + MISSED
+    found = catch_up(schedule("* * * * *", "Europe/Berlin"), start, now)
     assert [tick.at_ms for tick in found if tick.at_ms is not None] == [now - MISSED - 60_000]
-    assert sum(tick.skipped for tick in found) == 999
-    assert max(tick.skipped for tick in found) <= tick_proposer.STEPS_MAX
+    assert sum(tick.skipped for tick in found) == ticks - 1
+    assert max(tick.skipped for tick in found) <= tick_proposer.STEPS_MAX * 1440
+    assert len(found) <= 5
     assert tick_proposer.build_tick(record(schedule(), 1), 1 << 62).skipped > 1 << 50, "an interval takes no steps"
+
+
+@pytest.mark.parametrize(
+    ("zone", "day"),
+    [
+        *[("Europe/Berlin", day) for day in ("2026-03-28", "2026-10-24")],
+        *[("Australia/Lord_Howe", day) for day in ("2026-04-04", "2026-10-03")],
+        *[("America/Santiago", day) for day in ("2026-04-03", "2026-09-05")],
+    ],
+)
+@pytest.mark.parametrize(
+    "expression",
+    ["*/7 * * * *", "*/20 2 * * *", "15,45 0-3,23 * * *", "30 1,2 * * *", "0 2,3 * * *", "5 */2 * * SAT,SUN"],
+)
+def test_skipping_whole_days_counts_the_same_ticks_across_daylight_saving(zone: str, day: str, expression: str) -> None:
+    given, times = schedule(expression, zone), [ms(day, zone)]
+    while times[-1] < times[0] + 80 * HOUR:
+        times.append(cron.next_after(given, times[-1]) or 0)
+    for end in range(2, len(times), max(len(times) // 12, 1)):
+        found = catch_up(given, times[1], times[end] + MISSED)
+        assert (found[-1].at_ms, found[-1].next_ms) == (times[end - 1], times[end])
+        assert sum(tick.skipped for tick in found) == end - 2
 
 
 def test_an_unknown_time_zone_does_not_stop_other_schedules() -> None:
