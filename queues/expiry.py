@@ -420,6 +420,8 @@ def _clean_up_deleted_queues(step: ExpiryStep) -> None:
         _before_leftover_delete(state, deleted)
         state.txn.delete(deleted)
         state.queues.pending_cleanup.on_remove(deleted)
+        for feature in state.hooks.features:
+            feature.after_cleanup(keys.queue_of(deleted))
 
 
 def _before_leftover_delete(state: State, key: bytes) -> None:

@@ -260,6 +260,9 @@ class Feature:
         `queue.number` is unused afterwards.
         """
 
+    def after_cleanup(self, queue_number: int) -> None:
+        """Called when the last leftover record of a purged or deleted queue was removed."""
+
     def on_queue_delete(self, key: str) -> None:
         """Called when a queue is deleted, and also for the name that stands for all partitions of a
         partitioned queue.

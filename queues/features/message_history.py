@@ -128,6 +128,10 @@ class MessageHistory(Feature):
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.number in self._queues
 
+    @override
+    def after_cleanup(self, queue_number: int) -> None:
+        self._queues.discard(queue_number)
+
     # Live messages
 
     def find(self, position: MessagePosition) -> HistoryRecord | None:

@@ -222,6 +222,10 @@ class Results(Feature):
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.number in self.queues or queue.key in self._retention_ms
 
+    @override
+    def after_cleanup(self, queue_number: int) -> None:
+        self.queues.discard(queue_number)
+
     # Progress and cancellation of live messages
 
     def find(self, position: MessagePosition) -> JobRecord | None:

@@ -74,6 +74,10 @@ class FairQueues(Feature):
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.key in self._rotation.fair_queues or queue.number in self._subqueues.queues
 
+    @override
+    def after_cleanup(self, queue_number: int) -> None:
+        self._subqueues.queues.discard(queue_number)
+
     # Hooks for queues
 
     @override
