@@ -223,7 +223,14 @@ def unknown_queue(key: str) -> Refused:
     return Refused("unknown_queue", f"there is no queue {key}")
 
 
-def too_many_queues() -> Refused:
+def no_queue_numbers() -> Refused:
+    detail = "the cluster has used up its 4 billion numbers for new queues, topics and purges: move to a new cluster"
+    return Refused("no_queue_numbers", detail)
+
+
+def too_many_queues(state: State) -> Refused:
+    if not state.queues.has_numbers(queue_store.QUEUES_MAX):
+        return no_queue_numbers()
     return Refused("too_many_queues", f"there are {queue_store.QUEUES_MAX} queues already: delete some")
 
 

@@ -123,7 +123,7 @@ def enqueue(state: State, meta: Meta, command: Enqueue) -> tuple[Enqueued | Refu
             return unknown_queue(command.queue), []
         queue = state.queues.create(command.queue, DEFAULTS, meta.index)
         if queue is None:
-            return too_many_queues(), []
+            return too_many_queues(state), []
     refusal = check_limits(state, meta, queue, command.parts, counts)
     if refusal is not None:
         return refusal, []

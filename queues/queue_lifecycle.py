@@ -78,7 +78,9 @@ def define(
         return refusal, []
     if queue is None:
         queue = state.queues.create(command.queue, settings, meta.index)
-        return too_many_queues() if queue is None else QueueDefined(queue.number, created=True, settings=settings), []
+        if queue is None:
+            return too_many_queues(state), []
+        return QueueDefined(queue.number, created=True, settings=settings), []
     ready = change_settings(state, meta, queue, settings, queue_count)
     for feature in state.hooks.features:
         feature.after_define(queue, command)

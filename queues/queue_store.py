@@ -6,7 +6,7 @@ records later. Invariant: at the end of every entry, a cached record equals the 
 
 from __future__ import annotations
 
-from raftq.queues import keys, records
+from raftq.queues import keys, records, versions
 from raftq.queues.blocks import BlockStore
 from raftq.queues.counters import ChangeTracker, Counters
 from raftq.queues.invariants import raise_invariant_broken
@@ -16,6 +16,9 @@ from raftq.replication.state_machine import Tables
 
 #: Maximum number of queues, so that a client that keeps inventing queue names cannot fill every node.
 QUEUES_MAX = 100_000
+#: Queue numbers have 32 bits, and are never reused. Each new queue, partition and topic takes one, and so does a purge.
+#: The numbers above these limits are left for purges, and then for the dead-letter queues that no command can refuse.
+NEW_NUMBER_MAX, PURGE_NUMBER_MAX = (1 << 32) - (1 << 24), (1 << 32) - (1 << 20)
 #: Maximum number of decoded queue records in the cache.
 _CACHE_MAX = 10_000
 
@@ -94,7 +97,10 @@ class QueueStore:
 
     def has_room(self, more: int = 1) -> bool:
         """Return whether `more` additional queues can be created."""
-        return self._cluster.queues + more <= QUEUES_MAX
+        return self._cluster.queues + more <= QUEUES_MAX and self.has_numbers(more)
+
+    def has_numbers(self, count: int = 1, number_max: int = NEW_NUMBER_MAX) -> bool:
+        return self._cluster.last_queue + count <= number_max or self._cluster.version < versions.QUEUE_NUMBER_LIMIT
 
     def create(self, key: str, settings: QueueSettings, index: int, *, limited: bool = True) -> QueueRecord | None:
         """Create a queue. Return None if `limited` is set and there are too many queues."""

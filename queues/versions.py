@@ -174,3 +174,5 @@ REVOKED_RELEASES: Final = 17
 ACKED_LEASE_BITS: Final = 17
 #: The single leases of concurrent requests can share a command, and so can their acks.
 COALESCED_JOBS: Final = 17
+#: New queues, topics and purges are refused before the queue numbers run out. Before, the entry raised an exception.
+QUEUE_NUMBER_LIMIT: Final = 17

@@ -18,12 +18,23 @@ import msgspec
 from msgspec.structs import replace
 
 from raftq.queues import queue_lifecycle, records
-from raftq.queues.command_base import HANDLER_SPECS, HANDLERS, Effect, Handler, Refused, Reply, handles, too_many_queues
+from raftq.queues.command_base import (
+    HANDLER_SPECS,
+    HANDLERS,
+    Effect,
+    Handler,
+    Refused,
+    Reply,
+    handles,
+    no_queue_numbers,
+    too_many_queues,
+)
 from raftq.queues.features.purges import Purged, PurgeQueue, PurgeQueueAndIds
 from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
 from raftq.queues.leases import Lease, Leased
 from raftq.queues.queue_lifecycle import DefineQueue, DeleteQueue, QueueDefined, QueueDeleted
+from raftq.queues.queue_store import PURGE_NUMBER_MAX
 from raftq.queues.records import QueueRecord
 from raftq.queues.skip_budget import SkipBudget
 from raftq.queues.state import PartitionedName, State
@@ -184,10 +195,10 @@ def _create(state: State, meta: Meta, command: DefineQueue, count: int) -> Queue
     if refusal is not None:
         return refusal
     if not state.queues.has_room(count):
-        return too_many_queues()
+        return too_many_queues(state)
     cluster.last_queue += 1
     for key in record.partitions:
-        state.queues.create(key, new_settings, meta.index)
+        state.queues.create(key, new_settings, meta.index, limited=False)
     state.component(Partitions).put(record)
     return QueueDefined(record.number, created=True, settings=new_settings)
 
@@ -228,6 +239,8 @@ def delete(state: State, meta: Meta, command: DeleteQueue) -> tuple[QueueDeleted
 
 
 def purge(state: State, meta: Meta, command: PurgeQueue) -> tuple[Purged | Refused, list[Effect]]:
+    if not state.queues.has_numbers(PARTITIONS_MAX, PURGE_NUMBER_MAX):
+        return no_queue_numbers(), []
     count = 0
     for key in state.partitioned[command.queue].queues:
         reply, _ = HANDLERS[type(command)](state, meta, replace(command, queue=key))

@@ -19,9 +19,11 @@ from raftq.queues.command_base import (
     Reply,
     RequestKey,
     handles,
+    no_queue_numbers,
     ready_effects,
     unknown_queue,
 )
+from raftq.queues.queue_store import PURGE_NUMBER_MAX
 from raftq.queues.records import QueueKey, QueueRecord
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
@@ -69,6 +71,8 @@ def purge(state: State, _meta: Meta, command: PurgeQueue) -> tuple[Purged | Refu
         return unknown_queue(command.queue), []
     count = queue.ready + queue.leased + queue.delayed
     if count:
+        if not state.queues.has_numbers(1, PURGE_NUMBER_MAX):
+            return no_queue_numbers(), []
         for observer in state.hooks.observers:
             observer.before_purge(queue, deletes_queue=False)
         clear(state, queue)

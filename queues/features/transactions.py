@@ -225,7 +225,7 @@ class _Validator:
         if not operation.auto_create:
             return Refused("unknown_queue", f"there is no queue {operation.queue}")
         if not self._state.queues.has_room(len(self.created) + 1):
-            return too_many_queues()
+            return too_many_queues(self._state)
         self.created.append(operation.queue)
         return None
 

@@ -15,7 +15,7 @@ from itertools import islice
 import msgspec
 
 from raftq.queues import records, versions
-from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles
+from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, no_queue_numbers
 from raftq.queues.enqueue import DEFAULTS
 from raftq.queues.features import partitions
 from raftq.queues.features.metadata import METADATA_BYTES_MAX, Metadata, NamedValueTable, apply_changes
@@ -273,6 +273,8 @@ def define(state: State, meta: Meta, command: DefineTopic) -> tuple[TopicDefined
     if command.partitions is not None and not 1 <= command.partitions <= PARTITIONS_MAX:
         return Refused("invalid", f"partitions: must be a number from 1 to {PARTITIONS_MAX}"), []
     existing = topics.find(command.topic)
+    if existing is None and not state.queues.has_numbers():
+        return no_queue_numbers(), []
     topic = existing or topics.create(command.topic, meta.index)
     if topic is None:
         return Refused("too_many_topics", f"there are {TOPICS_MAX} topics already: delete some"), []
