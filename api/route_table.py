@@ -192,7 +192,14 @@ ROUTES: tuple[Route, ...] = (
         resp.MessagePage,
         query=f"{SEARCH} batch group worker state wait",
     ),
-    get("all_messages", "/v1/messages", message_search.find, TOKEN, message_search.SearchResponse, query=SEARCH),
+    get(
+        "all_messages",
+        "/v1/messages",
+        message_search.find,
+        TOKEN,
+        message_search.SearchResponse,
+        query=f"{SEARCH} group",
+    ),
     get(
         "stories",
         "/v1/messages/{id}/story",

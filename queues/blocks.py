@@ -10,6 +10,10 @@ its live messages, and is rewritten only a few times. Its key, its count and the
 so references to it stay valid. Most blocks are sparse only shortly before they are deleted. So the removal that makes a
 block sparse only sets a timer, and an `Expire` step compacts the block if it still exists then.
 
+A *sweep*, from `versions.SWEEPS` on, compacts every block that has removed messages, sparse or not. Otherwise a deleted
+message would be in each new backup for as long as its neighbours wait. A removal schedules one sweep for the cluster,
+by wall time. A swept block's bitmap ends with a zero byte, so later sweeps need not read the block.
+
 A large message has a block of its own. Most commands need only the block's *outline*: the bytes before the body, with
 the size, the enqueue time and the group key. So a `LargeBlock` holds only the outline, and reads the body on demand.
 From `versions.OUTLINES` on, the outline is also stored as a record, because a checksum cannot verify part of a record.
@@ -34,7 +38,7 @@ import msgspec
 
 from raftq.queues import keys, message_format, versions
 from raftq.queues.invariants import raise_invariant_broken
-from raftq.queues.records import Cluster, Head, MessagePosition, MessageRange, decode_bits
+from raftq.queues.records import Cluster, Head, MessagePosition, MessageRange, decode_bits, encode_bits
 from raftq.queues.timer_index import TimerIndex
 from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Tables
@@ -49,6 +53,11 @@ COALESCE_BYTES_MAX = 4096
 #: Delay before a sparse block (a record whose messages are mostly removed) is compacted. The due time is rounded down
 #: to a whole second, so that timers set for one block within that second become a single timer.
 COMPACTION_DELAY_MS = 10_000
+#: Sweeps begin at multiples of this interval. It is half of the day that the manual promises, which leaves them time.
+SWEEP_INTERVAL_MS = 12 * 3_600_000
+#: The due times in COMPACTION_TIMER of the running sweep, of the next one, and of the sweep after the upgrade to
+#: `versions.SWEEPS`. That one reads all blocks, because the bitmaps of older versions may end with a zero byte anyway.
+_RUNNING_SWEEP_MS, _NEXT_SWEEP_MS, UPGRADE_SWEEP_MS = 0, 1, 2
 #: One `Expire` command has a limited work budget, in which removing a record costs 1 unit. Compacting this many bytes
 #: also costs 1 unit.
 COMPACTION_BYTES_PER_UNIT = 1024
@@ -257,10 +266,14 @@ def sparseness(count: int, live: int) -> int:
 
 
 class BlockStore:
-    def __init__(self, txn: Tables, cluster: Cluster, compaction_timers: TimerIndex) -> None:
+    def __init__(
+        self, txn: Tables, cluster: Cluster, compaction_timers: TimerIndex, cleanup_timers: TimerIndex
+    ) -> None:
         self._txn = txn
         self._cluster = cluster
-        self._compaction_timers = compaction_timers
+        self._compaction_timers, self._cleanup_timers = compaction_timers, cleanup_timers
+        #: The due time of the latest sweep that this object has scheduled. It only avoids writing that timer again.
+        self._sweep_ms = 0
         #: Queue number -> the queue's block that is still buffered in memory.
         self.open: dict[int, _OpenBlock] = {}
         #: Buffered bitmaps of removed messages: the block's position -> (current bits, number of messages in the block,
@@ -332,13 +345,19 @@ class BlockStore:
         """Write all buffered blocks and bitmaps to the tables."""
         for queue in list(self.open):
             self.close(queue)
-        compaction_enabled = self._cluster.version >= versions.COMPACTION
+        if not self._dirty_bitmaps:
+            return
+        version = self._cluster.version
         for position, (bits, count, before) in self._dirty_bitmaps.items():
             key = keys.position_key(keys.REMOVED, *position)
-            self._txn.put(key, bits.to_bytes((count + 7) // 8, "little"))
-            if compaction_enabled and bits.bit_count() * 4 > count * 3:
+            length = bits.bit_length() if version >= versions.SWEEPS else count
+            self._txn.put(key, bits.to_bytes((length + 7) // 8, "little"))
+            if version >= versions.COMPACTION and bits.bit_count() * 4 > count * 3:
                 self._schedule_compaction(key, bits, count, before)
         self._dirty_bitmaps.clear()
+        if self._sweep_ms <= (now_ms := self._cluster.wall_ms) and version >= versions.SWEEPS:
+            self._sweep_ms = keys.after(now_ms - now_ms % SWEEP_INTERVAL_MS, SWEEP_INTERVAL_MS)
+            self._cleanup_timers.add(self._sweep_ms, keys.REMOVED)
 
     def _schedule_compaction(self, key: bytes, bits: int, count: int, before: int) -> None:
         """Set a timer to compact the block, if the newly removed messages have made it sparse, or sparser."""
@@ -613,6 +632,12 @@ class BlockStore:
         self.flush()
         self._compaction_timers.add(self._cluster.lease_ms, keys.REMOVED)
 
+    def begin_sweep(self, due_ms: int = _NEXT_SWEEP_MS) -> None:
+        """Make the next `Expire` commands erase the bytes of all messages that were removed until now."""
+        self.flush()
+        if next(iter(self._txn.keys(keys.REMOVED, keys.REMOVED_END)), None) is not None:
+            self._compaction_timers.add(due_ms, keys.REMOVED)
+
     def compact_sparse(self, now_ms: int, limit: int) -> None:
         """Compact the sparse blocks whose timers are due, until the work budget `limit` is used up."""
         for ms, key in self._compaction_timers.due(now_ms):
@@ -621,23 +646,31 @@ class BlockStore:
             self.flush()
             self._compaction_timers.remove(ms, key)
             if len(key) == keys.POSITION_KEY_BYTES:
-                limit -= self._compact(key)
+                limit -= 1 if ms == _RUNNING_SWEEP_MS and self._is_swept(key) else self._compact(key)
                 continue
             found = next(iter(self._txn.keys(key, keys.REMOVED_END)), None)
-            if found is not None:
+            if found is not None and self._cluster.version < versions.SWEEPS:
                 self._compaction_timers.add(ms, found + b"\0")
                 limit -= self._compact(found)
+            elif found is not None:
+                due_ms = _RUNNING_SWEEP_MS if ms == _NEXT_SWEEP_MS else ms
+                self._compaction_timers.add(due_ms, found + b"\0")
+                self._compaction_timers.add(due_ms, found)  # so that a quarantine can hold the block back
+                limit -= 1
+
+    def _is_swept(self, key: bytes) -> bool:
+        return (self._txn.get(key) or b"").endswith(b"\0")
 
     def _compact(self, key: bytes) -> int:
-        """Rewrite the block whose bitmap is at `key` without the bytes of its removed messages, if the block is sparse.
+        """Rewrite the block whose bitmap is at `key` without the bytes of its removed messages.
 
-        Return the cost, where removing one record costs 1.
+        Before `versions.SWEEPS`, do so only if the block is sparse. Return the cost, where removing one record costs 1.
         """
         bitmap = self._txn.get(key) or b""
-        gone = decode_bits(bitmap)
+        gone, has_sweeps = decode_bits(bitmap), self._cluster.version >= versions.SWEEPS
         # A lower bound for the block's message count: the bitmap has 8 messages per byte, and 1 or more in its last.
         count_min = len(bitmap) * 8 - 7
-        if not gone or gone.bit_count() * 4 <= count_min * 3:
+        if not gone or (gone.bit_count() * 4 <= count_min * 3 and not has_sweeps):
             return 1
         for table in (keys.BLOCK, keys.SIDE_BLOCK):
             block = self.find(table + key[1:])
@@ -645,7 +678,9 @@ class BlockStore:
                 break
         else:
             raise_invariant_broken(f"bitmap {key.hex()} has no block")
-        if gone.bit_count() * 4 > block.count * 3:
+        if has_sweeps:
+            self._txn.put(key, encode_bits(gone) + b"\0")
+        if has_sweeps or gone.bit_count() * 4 > block.count * 3:
             blob = message_format.without_removed(block.value, gone, BLOB_OFFSET)
             if len(blob) < len(block.value) - BLOB_OFFSET:
                 self._txn.put(table + key[1:], encode_block(block.enqueued_at_ms, blob))

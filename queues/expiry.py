@@ -6,9 +6,9 @@ this order:
 1. Expired leases.
 2. Wall-time timers, the earliest first: delays, dedup ids, cached replies, retention, and the handlers that features
    have added to `QUEUE_TIMER_HANDLERS` and `GLOBAL_TIMER_HANDLERS`.
-3. Cleanup timers, of records that only have to be deleted.
+3. Cleanup timers, of records that only have to be deleted, and of the next sweep.
 4. Leftover records of deleted queues.
-5. Expired bitmaps of acked leases, and the compaction of sparse blocks.
+5. Expired bitmaps of acked leases, and the compaction of sparse and swept blocks.
 
 Each message and each removed record uses 1 unit of the step's budget; long records and compacted blocks use more. The
 bytes of the messages that a step moves or may read are limited too. So a step takes a bounded time, however much is
@@ -171,6 +171,9 @@ def expire(state: State, meta: Meta, command: Expire) -> tuple[Expired, list[Eff
             break
         if key[:1] == keys.REQUEST:
             step.remove(state.cleanup_timers, ms, key)
+        elif key == keys.REMOVED:
+            state.cleanup_timers.remove(ms, key)
+            state.blocks.begin_sweep()
         else:
             GLOBAL_TIMER_HANDLERS[key[:1]](step, key)
     _clean_up_deleted_queues(step)

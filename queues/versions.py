@@ -176,3 +176,5 @@ ACKED_LEASE_BITS: Final = 17
 COALESCED_JOBS: Final = 17
 #: New queues, topics and purges are refused before the queue numbers run out. Before, the entry raised an exception.
 QUEUE_NUMBER_LIMIT: Final = 17
+#: Sweeps erase the bytes of removed messages from their blocks. Before, they stayed until the block was sparse.
+SWEEPS: Final = 17

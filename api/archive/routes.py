@@ -5,6 +5,7 @@ Invariant: every handler that returns archived messages requires both `admin` an
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any, Final, cast, get_args
 
 from raftq.api.archive import schemas
@@ -18,10 +19,17 @@ from raftq.api.request import auth, grants
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose, read_before_change
-from raftq.api.request.reads import PAGE_MAX, int_parameter, requested_view, require_queue, try_to_catch_up
+from raftq.api.request.reads import (
+    PAGE_MAX,
+    int_parameter,
+    linearizable_view,
+    requested_view,
+    require_queue,
+    try_to_catch_up,
+)
 from raftq.api.request.search_text import search_forms
 from raftq.api.routes.messages import large_json, message_content
-from raftq.queues import commands, replies
+from raftq.queues import commands, replies, versions
 from raftq.queues.archive import queries
 from raftq.queues.archive.queries import AFTER_ENTRY, Item, Position, Query, Span
 from raftq.queues.archive.records import FINISHED, PURGE_OUTCOMES, PURGED, TAKEN
@@ -36,6 +44,8 @@ _NUMBER_MAX: Final = 1 << 60
 #: The highest value that a request may give for each numeric parameter, as in the OpenAPI document.
 _PARAMETER_MAX: Final = {"since_ms": 10**13, "until_ms": 10**13, "until_index": 10**15}
 _OVERVIEW_QUEUES_MAX: Final = 10_000
+#: `forget` waits for about 20 seconds, which is less than the usual timeouts of clients and proxies.
+_SWEEP_POLL_SECONDS, _SWEEP_POLLS_MAX = 0.05, 400
 
 
 async def list_messages(ctx: RequestContext) -> Response:
@@ -275,10 +285,23 @@ def _settings_response(ctx: RequestContext, mode: ArchiveMode) -> Response:
 async def forget(ctx: RequestContext) -> Response:
     """POST /v1/queues/{queue}/archive/forget: Erase everything that is archived of a queue, which need not exist any
     more. No request returns those messages afterwards. A node that is down erases its files when it is back.
+    The response waits until no new backup can contain a message that has left the queue.
     """
     await ctx.decode(request_schemas.EMPTY)
     _, committed = await propose(ctx, commands.ForgetArchive(ctx.queue), replies.ArchiveChanged, ctx.queue)
     if ctx.shared.archive is not None:
         await try_to_catch_up(ctx)
         await ctx.shared.archive.coverage()  # waits for this node's writer, which erases the files
+    await _wait_for_sweep(ctx)
     return ctx.respond(schemas.ArchiveForgotten(committed.wall_ms))
+
+
+async def _wait_for_sweep(ctx: RequestContext) -> None:
+    """Raises ReplicaError, and Problem 503 if the sweep takes too long. A repetition skips what was swept meanwhile."""
+    for _ in range(_SWEEP_POLLS_MAX):
+        view = await linearizable_view(ctx)
+        if view.version < versions.SWEEPS or not view.is_erasing() or ctx.disconnected:
+            return
+        await asyncio.sleep(_SWEEP_POLL_SECONDS)
+    detail = "The archive is erased, but the tables still contain removed messages: repeat the request."
+    raise problems.Problem("outcome-unknown", detail, applied="unknown", retry_after=1)

@@ -170,9 +170,9 @@ async def _describe_hits(ctx: RequestContext, hits: Iterable[_Hit]) -> list[resp
 
 
 async def find(ctx: RequestContext) -> Response:
-    """GET /v1/messages?text=&filter=&reason=&limit=&cursor=&consistency=: Find messages in any state, in all queues of
-    the namespace that the token may read. A page ends after a few thousand messages, and may be empty although there
-    are more: continue with its cursor.
+    """GET /v1/messages?text=&filter=&reason=&group=&limit=&cursor=&consistency=: Find messages in any state, in all
+    queues of the namespace that the token may read. A page ends after a few thousand messages, and may be empty
+    although there are more: continue with its cursor.
     """
     page = _NamespacePage(ctx, int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX))
     reads = page.read(name_parameter(ctx, "cursor"))

@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 
 from raftq.queues import records, versions
+from raftq.queues.blocks import UPGRADE_SWEEP_MS
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, unknown_queue
 from raftq.queues.features.metadata import exists
 from raftq.queues.features.partitions import Partitions
@@ -174,6 +175,8 @@ def forget(state: State, meta: Meta, command: ForgetArchive) -> tuple[ArchiveCha
     if (refusal := _refuse_partition(state, command.queue)) is not None:
         return refusal, []
     state.component(ArchiveOptions).forget(command.queue, meta)
+    if state.cluster.version >= versions.SWEEPS:
+        state.blocks.begin_sweep()
     return ArchiveChanged(), []
 
 
@@ -184,6 +187,13 @@ class ArchiveReads(Reads):
 
     def archive_mode(self, key: str) -> ModeRecord:
         return self._state.component(ArchiveOptions).modes.get(key, ModeRecord())
+
+    def is_erasing(self) -> bool:
+        """Return whether `Expire` steps are erasing removed messages, in a sweep or after a purge or deletion."""
+        due_ms = self._state.compaction_timers.earliest()
+        return (
+            due_ms is not None and due_ms <= UPGRADE_SWEEP_MS
+        ) or self._state.queues.pending_cleanup.get() is not None
 
     def forgotten(self, key: str) -> Forgotten:
         """Return the log entry up to which the queue's archive is erased. Its index is 0 if there is none."""

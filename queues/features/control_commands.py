@@ -8,7 +8,7 @@ another cluster from the same log or backup. So an old receipt never settles a m
 
 from __future__ import annotations
 
-from raftq.queues import keys, leases, records, versions
+from raftq.queues import blocks, keys, leases, records, versions
 from raftq.queues.command_base import Effect, Reply, handles, ready_effects, unknown_version
 from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
@@ -64,6 +64,8 @@ def set_version(state: State, _meta: Meta, command: SetVersion) -> tuple[Version
         state.waiting.index_ready(state.queues.peek_number)
     if before < versions.TIMER_TURNS <= command.version:
         state.timer_turns.upgrade()
+    if before < versions.SWEEPS <= command.version:
+        state.blocks.begin_sweep(blocks.UPGRADE_SWEEP_MS)
     return VersionSet(command.version, changed=True), []
 
 

@@ -30,7 +30,7 @@ def test_the_procedure_erases_one_persons_messages_and_keeps_other_waiting_messa
         queue = client.queue(QUEUE)
         for number, delay in enumerate([0, 0, 0, 0, 3600]):
             queue.enqueue(ADDRESS, group=PERSON, delay_seconds=delay, dedup_id=str(number))
-        queue.enqueue("bob@example.org", group="customer-7")
+        queue.enqueue("bob@example.org", group=f"{PERSON}0")
         done, failed, dead = client.lease(QUEUE, max=3, lease_seconds=3600)
         client.ack(QUEUE, [done.receipt], results=[ADDRESS])
         client.reject(QUEUE, [failed.receipt], reason=f"{ADDRESS} has bounced")
@@ -47,6 +47,8 @@ def test_the_procedure_erases_one_persons_messages_and_keeps_other_waiting_messa
         ]
 
         assert DEAD in first_search
+        assert "bob" not in first_search
+        assert done.id in first_search
         assert QUEUE not in last_search
         assert [message.body for message in client.peek(QUEUE).messages] == ["bob@example.org"]
         assert (client.stats(QUEUE)["delayed"], client.stats(DEAD)["ready"]) == (0, 0)

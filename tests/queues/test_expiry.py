@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftq.queues import expiry, keys
+from raftq.queues.blocks import SWEEP_INTERVAL_MS
 from raftq.queues.commands import (
     Ack,
     DefineQueue,
@@ -106,6 +107,8 @@ def test_the_remains_of_a_deleted_queue_are_removed_in_steps(driver: Driver) -> 
     while driver.do(Expire(3)).more:
         steps += 1
     assert steps > 5
+    driver.wall_ms += SWEEP_INTERVAL_MS  # the ack has scheduled a sweep
+    assert not driver.do(Expire(3)).more
     assert driver.machine.next_due() == (None, None)
     assert [key for key in driver.txn.values if key[:1] != keys.CLUSTER] == []
 

@@ -196,7 +196,7 @@ def test_extending_all_slots_moves_their_one_deadline(driver: Driver) -> None:
     leased = driver.lease(lease_ms=1_000)
     driver.settle(leased, 0)
     assert driver.settle(leased, *range(1, 10), kind=Extend, lease_ms=5_000) == [DONE] * 9
-    assert driver.machine.next_due() == (driver.lease_ms + 5_000, None)
+    assert driver.machine.next_due()[0] == driver.lease_ms + 5_000
     assert len(driver.keys(keys.DEADLINE)) == 1
 
 

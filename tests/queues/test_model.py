@@ -190,7 +190,7 @@ class MachineModel(
         self.outcomes.append((reply, effects))
         expected, expected_effects = self.model.apply(meta, command)
         if isinstance(expected, Expired):
-            expected.more = expected.more or (self.sparse_ms or meta.lease_ms + 1) <= meta.lease_ms
+            expected.more = expected.more or (self.sparse_ms is not None and self.sparse_ms <= meta.lease_ms)
             expected.more = expected.more or (self.kept_ms or meta.wall_ms + 1) <= meta.wall_ms or self.moves
         if isinstance(expected, Expired) and uncounted:
             assert isinstance(reply, Expired)
@@ -1122,6 +1122,7 @@ class MachineModel(
 @pytest.mark.timeout(600 + EXAMPLES)
 def test_the_state_machine_equals_the_model_through_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftq.queues.blocks.COMPACTION_DELAY_MS", 500)
+    monkeypatch.setattr("raftq.queues.blocks.SWEEP_INTERVAL_MS", 5_000)
     monkeypatch.setattr("raftq.queues.retries.MOVED_BYTES_MAX", 1_500)
     monkeypatch.setattr("raftq.queues.blocks.OUTLINED_BYTES", 16)
     monkeypatch.setattr("raftq.queues.features.groups.fair_queues.MAIN_LIST_BYTES", 200)

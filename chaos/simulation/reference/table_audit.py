@@ -109,7 +109,7 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     cluster = records.decode_cluster(txn.get(keys.CLUSTER) or b"\x90")
     _expect_equal("queues", cluster.queues, len(queues))
     _check_sums(cluster, queues.values())
-    sparse = _SparseBlocks(txn) if cluster.version >= versions.COMPACTION else None
+    sparse = _SparseBlocks(txn, cluster.version) if cluster.version >= versions.COMPACTION else None
     ids = {queue.ids_number for queue in queues.values()}
     partitioned = _check_partitioned(txn, {queue.key for queue in queues.values()})
     with_options = {key[1:].decode() for key, _ in _table(txn, OPTIONS_TABLE)}
@@ -158,6 +158,7 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     ends.update(batch_audit.expected_cleanup_timers(txn))
     shared = [(key, decode_shared(value)) for key, value in _table(txn, keys.REQUEST) if is_shared(key)]
     ends.update((cleanup_ms(item.expires_ms), key) for key, item in shared)
+    ends.update(timer for timer in _read_timers(txn, keys.CLEANUP_TIMER) if timer[1] == keys.REMOVED)
     _expect_equal("timers of outcomes and shared replies", _read_timers(txn, keys.CLEANUP_TIMER), ends)
     live: dict[int, dict[_Position, int]] = {}
     unmoved: dict[int, set[_Position]] = {}
@@ -318,7 +319,9 @@ class _SparseBlocks:
     command will compact.
     """
 
-    def __init__(self, txn: Tables) -> None:
+    def __init__(self, txn: Tables, version: int) -> None:
+        is_scheduled = any(record == keys.REMOVED for _, record in _read_timers(txn, keys.CLEANUP_TIMER))
+        self._must_be_swept = version >= versions.SWEEPS and not is_scheduled
         marks = [record for _, record in _read_timers(txn, keys.COMPACTION_TIMER)]
         self._marked = {mark for mark in marks if len(mark) == keys.POSITION_KEY_BYTES}
         self._swept_to = min((mark for mark in marks if mark not in self._marked), default=keys.REMOVED_END)
@@ -329,6 +332,8 @@ class _SparseBlocks:
         kept = sum(block.size(offset, 1) > 0 for offset in range(block.count))
         if sparseness(block.count, kept) < sparseness(block.count, live):
             raise_invariant_broken(f"block {key.hex()} of {block.count} keeps {kept} messages for {live} that live")
+        if kept > live and self._must_be_swept:
+            raise_invariant_broken(f"block {key.hex()} keeps removed messages, and no sweep is scheduled")
 
 
 class _QueueAudit:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from raftq.node.archive import scan
 from raftq.storage import damaged_files
 from tests.api.archive.conftest import BUDGET, Cluster
+from tests.api.routes.messages.test_leases import until
 from tests.api.token_helpers import bearer
 
 MESSAGES = "/v1/queues/jobs/messages"
@@ -170,9 +172,11 @@ async def test_forget_erases_one_queue_also_on_a_node_that_was_down(cluster: Clu
     await client.enqueue("secret")
     await client("POST", "/v1/queues/jobs/purge")
     second.is_down = True
-    forgotten_ms = (await client("POST", f"{ARCHIVE}/forget")).json["forgotten_at_ms"]
-    assert b"secret" not in first.content()
+    forget = asyncio.create_task(client("POST", f"{ARCHIVE}/forget"))
+    await until(lambda: b"secret" not in first.content())
+    assert not forget.done(), "the tables still have the purged message"
     cluster.expire()
+    forgotten_ms = (await forget).json["forgotten_at_ms"]
     await second.restart(first.copy_of_tables())
     await cluster.run_jobs("new")
     for node, member in enumerate(cluster.members):

@@ -31,6 +31,7 @@ STEP_LIMITS: dict[str, tuple[int, ...]] = {
     "blocks.COALESCE_BYTES_MAX": _SIZES,
     "blocks.COMPACTION_BYTES_PER_UNIT": _SIZES,
     "blocks.OUTLINED_BYTES": _SIZES,
+    "blocks.SWEEP_INTERVAL_MS": (500, 5_000),
     "blocks._BODIES_BYTES_MAX": _SIZES,
     "blocks._CACHE_BYTES_MAX": _SIZES,
     "blocks._LARGE_BYTES": _SIZES,
