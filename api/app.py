@@ -223,10 +223,7 @@ class Api:
         """Turn the exception of a refused or failed request into its response."""
         is_for_leader = isinstance(error, NotLeader) and not isinstance(error, Halted)  # nothing was applied
         if is_for_leader and ctx.route is not None and leader_redirect.should_redirect(ctx):
-            try:
-                return leader_redirect.redirect(ctx)
-            except Problem as no_leader:
-                return no_leader.response()
+            return leader_redirect.redirect(ctx).response()
         if isinstance(error, Problem):
             await ctx.throttle_refusal(error)
             return error.response()

@@ -6,6 +6,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -79,8 +80,11 @@ func handle(one message) []string {
 
 // ackAndLease needs one request for both. It sends the ack alone if the worker is stopping, or if the node is too old.
 func ackAndLease(stop context.Context, receipts []string) []message {
+	random := make([]byte, 16)
+	rand.Read(random)
+	id := fmt.Sprintf("%x", random)
 	if receipts != nil && time.Since(refusedAt) > time.Minute {
-		found := post(stop, "lease", fields{"ack": receipts, "lease_seconds": leaseSeconds, "wait_seconds": 5})
+		found := post(stop, "lease", fields{"ack": receipts, "lease_seconds": leaseSeconds, "wait_seconds": 5, "request_id": id})
 		if found.Acked != nil {
 			return found.Messages
 		}
@@ -89,10 +93,11 @@ func ackAndLease(stop context.Context, receipts []string) []message {
 	if receipts != nil {
 		post(context.Background(), "ack", fields{"receipts": receipts})
 	}
-	return post(stop, "lease", fields{"lease_seconds": leaseSeconds, "wait_seconds": 5}).Messages
+	return post(stop, "lease", fields{"lease_seconds": leaseSeconds, "wait_seconds": 5, "request_id": id}).Messages
 }
 
-// post asks one node after another until one has done it. Repeating is safe: a receipt settles its message only once.
+// post asks one node after another until one has done it. Repeating is safe: a receipt settles its message only once,
+// and a lease request with the same id returns the same message.
 // Cancelling ctx ends the retries, but not a running request: its response may contain a leased message.
 func post(ctx context.Context, operation string, given fields) response {
 	body, _ := json.Marshal(given)
@@ -121,6 +126,10 @@ func post(ctx context.Context, operation string, given fields) response {
 		switch answer.StatusCode {
 		case 400, 401, 403, 422: // would never succeed
 			os.Exit(1)
+		case 404:
+			if operation != "lease" { // the queue was deleted
+				return found
+			}
 		}
 		seconds, _ := strconv.Atoi(answer.Header.Get("Retry-After"))
 		time.Sleep(time.Duration(1+seconds) * time.Second)

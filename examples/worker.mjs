@@ -2,6 +2,7 @@
 //
 //     RAFTQ_URL=http://127.0.0.1:7701,http://127.0.0.1:7702 node examples/worker.mjs
 
+import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 
 const queue = "invites";
@@ -36,7 +37,7 @@ async function handle({ receipt, body, failures }) {
 // One request does both. The ack is sent alone if the worker is stopping, or if the node runs raftq 0.7 or older.
 let refusedAt = -Infinity;
 async function ackAndLease(receipts) {
-  const lease = { lease_seconds, wait_seconds: 5 };
+  const lease = { lease_seconds, wait_seconds: 5, request_id: randomUUID() };
   if (receipts.length && performance.now() - refusedAt > 60_000) {
     const { acked, messages } = await post("lease", { ack: receipts, ...lease });
     if (acked) return messages;
@@ -46,7 +47,8 @@ async function ackAndLease(receipts) {
   return (await post("lease", lease)).messages;
 }
 
-// Ask one node after another until one has done it. Repeating is safe: a receipt settles its message only once.
+// Ask one node after another until one has done it. Repeating is safe: a receipt settles its message only once,
+// and a lease request with the same id returns the same message.
 async function post(operation, fields) {
   for (;; nodes.push(nodes.shift())) {
     if (stopping && operation === "lease") return { messages: [] };
@@ -57,6 +59,7 @@ async function post(operation, fields) {
       const found = await answer.json();
       if (answer.ok || found.field === "ack") return found;
       console.error(found.detail);
+      if (answer.status === 404 && operation !== "lease") return found; // the queue was deleted
       if ([400, 401, 403, 422].includes(answer.status)) process.exit(1); // would never succeed
       seconds += Number(answer.headers.get("Retry-After"));
     } catch (error) {

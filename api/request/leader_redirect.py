@@ -46,17 +46,16 @@ def _points_to_this_node(ctx: RequestContext, url: str) -> bool:
     return url in ctx.node.api_url.split(",")
 
 
-def redirect(ctx: RequestContext) -> Response:
-    """Return the 307 redirect to the leader. Raises Problem 503 if no leader is known."""
+def redirect(ctx: RequestContext) -> Problem:
+    """Return the 307 redirect to the leader, or the problem 503 if no leader is known."""
     ctx.redirected = True
     url = ctx.node.leader_url(ctx.request.headers.get(hdrs.HOST))
     if url is None:
-        raise problems.no_leader()
+        return problems.no_leader()
     # Keep the original path and query, and escape only the characters that a header cannot contain.
     location = url + quote(ctx.target.encode("utf-8", "surrogateescape"), safe=_SAFE)
     detail = f"The leader is at {url}: follow Location (curl -L), or send {FORWARD}: proxy."
-    problem = Problem("not-leader", detail)
-    return Response(problem.body(), problem.status, problems.CONTENT_TYPE, [(hdrs.LOCATION, location)])
+    return Problem("not-leader", detail, header=(hdrs.LOCATION, location))
 
 
 def add_leader_header(ctx: RequestContext, response: Response) -> None:

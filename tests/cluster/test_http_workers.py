@@ -10,13 +10,14 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import ClassVar
 
 import pytest
 
-from raftq import Client
+from raftq import Client, NotFound
 from raftq.node.local_cluster import LocalCluster
 from raftq.node.polling import wait_until
 from raftq.testing import Server
@@ -178,6 +179,34 @@ def test_it_acks_with_its_next_lease_unless_the_node_has_refused_that(
             node.shutdown()
     expected = ["lease", "both", *(["ack", "lease", "ack", "lease", "ack"] if is_older_node else ["both", "both"])]
     assert [each for each in requests if each != "extend"][: len(expected)] == expected
+
+
+def test_it_gets_the_message_of_a_lost_response_and_stops_although_its_queue_is_deleted(
+    start: Worker, invited: Callable[[], list[str]], raftq_server: Server
+) -> None:
+    leases = []
+
+    class Losing(Busy):
+        def do_POST(self) -> None:
+            body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            if self.path.endswith("/lease") and not leases:
+                leases.append(client.lease("invites", lease_seconds=3600, request_id=body.get("request_id", "none")))
+                return
+            if "ack" in body:
+                with suppress(NotFound):
+                    client.queue("invites").delete()
+                process.terminate()
+            self._answer(307, "Location", raftq_server.url + self.path)
+
+    with Client(raftq_server.url) as client, ThreadingHTTPServer(("127.0.0.1", 0), Losing) as node:
+        client.queue("invites").enqueue_many([{"body": {"to": name}} for name in ("ada", "bob")])
+        process = start(f"http://127.0.0.1:{node.server_port}")
+        threading.Thread(target=node.serve_forever).start()
+        try:
+            assert process.wait(SECONDS) == 0
+        finally:
+            node.shutdown()
+    assert invited() == ["ada"]
 
 
 def test_it_stops_at_sigterm_while_no_node_is_reachable(start: Worker, tmp_path: Path) -> None:

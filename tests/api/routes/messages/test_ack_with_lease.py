@@ -161,3 +161,24 @@ async def test_a_failed_ack_strands_no_leased_message(client: Client, request_id
     repeated = await client("POST", LEASE, request)
     assert (repeated.json["acked"], bodies(repeated)) == (done(receipt), ["b"])
     assert len(proposed(client, commands.Release)) == (request_id is None)
+
+
+async def test_a_redirect_during_the_wait_reports_the_ack(client: Client) -> None:
+    [receipt] = await leased_receipts(client, "a")
+    request = asyncio.create_task(client("POST", LEASE, {"ack": [receipt], "wait_seconds": 30}))
+    await until(client.node.api.shared.waiters.waiting)
+    client.node.follow("http://127.0.0.1:1")
+    client.node.api.shared.waiters.wake_all()
+    reply = await request
+    assert (reply.status, reply.json["acked"]) == (307, done(receipt))
+    assert reply.headers["Location"] == f"http://127.0.0.1:1{LEASE}"
+
+
+async def test_under_max_leased_a_waiting_worker_gets_the_lease_that_the_ack_frees(client: Client) -> None:
+    await client("PUT", "/v1/queues/jobs", {"max_leased": 1})
+    [receipt] = await leased_receipts(client, "a", "b")
+    poll = asyncio.create_task(client("POST", LEASE, {"wait_seconds": 30}))
+    await until(client.node.api.shared.waiters.waiting)
+    reply = await client("POST", LEASE, {"ack": [receipt]})
+    assert (bodies(reply), reply.json["acked"]) == ([], done(receipt))
+    assert bodies(await poll) == ["b"]
