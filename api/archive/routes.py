@@ -5,7 +5,7 @@ Invariant: every handler that returns archived messages requires both `admin` an
 
 from __future__ import annotations
 
-import asyncio
+import time
 from typing import Any, Final, cast, get_args
 
 from raftq.api.archive import schemas
@@ -44,8 +44,8 @@ _NUMBER_MAX: Final = 1 << 60
 #: The highest value that a request may give for each numeric parameter, as in the OpenAPI document.
 _PARAMETER_MAX: Final = {"since_ms": 10**13, "until_ms": 10**13, "until_index": 10**15}
 _OVERVIEW_QUEUES_MAX: Final = 10_000
-#: `forget` waits for about 20 seconds, which is less than the usual timeouts of clients and proxies.
-_SWEEP_POLL_SECONDS, _SWEEP_POLLS_MAX = 0.05, 400
+#: How long `forget` waits for its sweep. That is less than the usual timeouts of clients and proxies.
+_SWEEP_SECONDS_MAX: Final = 20.0
 
 
 async def list_messages(ctx: RequestContext) -> Response:
@@ -292,16 +292,17 @@ async def forget(ctx: RequestContext) -> Response:
     if ctx.shared.archive is not None:
         await try_to_catch_up(ctx)
         await ctx.shared.archive.coverage()  # waits for this node's writer, which erases the files
-    await _wait_for_sweep(ctx)
+    await _finish_sweep(ctx)
     return ctx.respond(schemas.ArchiveForgotten(committed.wall_ms))
 
 
-async def _wait_for_sweep(ctx: RequestContext) -> None:
+async def _finish_sweep(ctx: RequestContext) -> None:
     """Raises ReplicaError, and Problem 503 if the sweep takes too long. A repetition skips what was swept meanwhile."""
-    for _ in range(_SWEEP_POLLS_MAX):
+    deadline = time.monotonic() + _SWEEP_SECONDS_MAX
+    while time.monotonic() < deadline and not ctx.disconnected:
         view = await linearizable_view(ctx)
-        if view.version < versions.SWEEPS or not view.is_erasing() or ctx.disconnected:
+        if view.version < versions.SWEEPS or not view.is_erasing():
             return
-        await asyncio.sleep(_SWEEP_POLL_SECONDS)
+        await propose(ctx, commands.Expire(), replies.Expired, ctx.queue)
     detail = "The archive is erased, but the tables still contain removed messages: repeat the request."
     raise problems.Problem("outcome-unknown", detail, applied="unknown", retry_after=1)

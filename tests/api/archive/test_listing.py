@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pytest
 
+from raftq.api.archive import routes
 from raftq.node.archive import scan
 from raftq.storage import damaged_files
 from tests.api.archive.conftest import BUDGET, Cluster
-from tests.api.routes.messages.test_leases import until
 from tests.api.token_helpers import bearer
 
 MESSAGES = "/v1/queues/jobs/messages"
@@ -172,11 +171,9 @@ async def test_forget_erases_one_queue_also_on_a_node_that_was_down(cluster: Clu
     await client.enqueue("secret")
     await client("POST", "/v1/queues/jobs/purge")
     second.is_down = True
-    forget = asyncio.create_task(client("POST", f"{ARCHIVE}/forget"))
-    await until(lambda: b"secret" not in first.content())
-    assert not forget.done(), "the tables still have the purged message"
+    forgotten_ms = (await client("POST", f"{ARCHIVE}/forget")).json["forgotten_at_ms"]
+    assert b"secret" not in first.content()
     cluster.expire()
-    forgotten_ms = (await forget).json["forgotten_at_ms"]
     await second.restart(first.copy_of_tables())
     await cluster.run_jobs("new")
     for node, member in enumerate(cluster.members):
@@ -212,3 +209,17 @@ async def test_a_node_without_an_archive_says_so_and_observes_nothing(cluster: C
     await cluster.run_jobs(1)
     page, [member] = await cluster.page(), cluster.members
     assert (page["enabled"], page["messages"], member.machine._hooks.observers, member.files()) == (False, [], (), [])
+
+
+async def test_forget_succeeds_only_when_the_tables_have_no_removed_message(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = await cluster.start()
+    await client.enqueue("secret", "kept")
+    await cluster.settle("ack", await client.lease())
+    with monkeypatch.context() as patched:
+        patched.setattr(routes, "_SWEEP_SECONDS_MAX", 0)
+        assert (await client("POST", f"{ARCHIVE}/forget")).json["applied"] == "unknown"
+    assert (await client("POST", f"{ARCHIVE}/forget")).status == 200
+    values = b"".join(cluster.members[0].tables.values.values())
+    assert (b"secret" in values, b"kept" in values) == (False, True)
