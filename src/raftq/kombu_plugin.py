@@ -16,3 +16,7 @@ with suppress(Exception):  # if kombu moves its table, programs with other broke
     from kombu.transport import TRANSPORT_ALIASES
 
     TRANSPORT_ALIASES["raftq"] = TRANSPORT_ALIASES["raftqs"] = "raftq.celery.transport:Transport"
+
+    # The client needs this small module, which cannot be imported after the main thread has ended. A program may send
+    # its first task that late, from another thread or an exit handler.
+    import concurrent.futures.thread  # noqa: F401

@@ -41,3 +41,16 @@ for _ in range(2): app.send_task("job")
 print(*(name for name in ("aiohttp", "celery.worker.consumer", "raftq.client.worker") if name in sys.modules))"""
     assert run(program, CELERY_BROKER_URL=site.url(), RAFTQ_CA=site.ca_file, DEFECTS_OF_RAFTQ="") == []
     assert site.tasks() == ["job", "job"]
+
+
+@pytest.mark.parametrize("later", ["atexit.register(send)", "threading.Thread(target=send).start()"])
+def test_the_first_task_may_be_sent_after_the_main_thread_has_ended(site, later):
+    program = f"""import atexit, threading, time, celery
+app = celery.Celery()
+def send():
+    while threading.main_thread().is_alive() and threading.current_thread().name != "MainThread":
+        time.sleep(0.01)
+    app.send_task("job")
+{later}"""
+    run(program, CELERY_BROKER_URL=site.url(), RAFTQ_CA=site.ca_file, DEFECTS_OF_RAFTQ="")
+    assert site.tasks() == ["job"]
