@@ -121,6 +121,15 @@ def test_a_sweep_removes_only_the_queues_whose_consumers_have_expired(site, monk
         assert "killed" not in names(site)
 
 
+def test_a_consumer_holds_exactly_one_token_after_a_renewal(site):
+    with site.app().connection() as connection:
+        connection.Consumer([temporary()], callbacks=[print]).consume()
+        queue = connection.transport._declared.removable["listener"]
+        run(connection, lambda _: queue._renew())
+        register = temporary_queues.register_of("listener")
+        assert (site.tasks(register, "leased"), site.tasks(register, "ready")) == ([None], [])
+
+
 def test_a_listener_works_without_grants_for_the_clean_up(site):
     app = site.app("admin:listener", "consume:listener", "produce:listener", "admin:shop*", "read:shop*")
     with app.connection() as connection:

@@ -14,6 +14,7 @@ from kombu import Queue
 from raftq.bench.cluster import wait_until
 from raftq.celery import declare
 from raftq.celery.broadcasts import Broadcasts
+from tests.celery.test_transport import receive
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
@@ -46,6 +47,13 @@ def test_a_pool_process_sends_its_events_before_it_exits(site, monkeypatch):
         events.send("task-progress")
     worker_process_shutdown.send(sender=None)
     assert len(site.tasks("celeryev")) == 1
+
+
+def test_a_closed_connection_returns_its_unacked_task_without_a_failure(site):
+    (app := site.app()).send_task("job")
+    with app.connection() as connection:
+        receive(connection, [Queue("celery")], 1)
+    assert [message.failures for message in site.client.peek("celery", state="ready").messages] == [0]
 
 
 def test_a_task_that_arrives_for_a_cancelled_consumer_is_kept(site):

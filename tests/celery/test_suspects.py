@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 
 import pytest
@@ -9,6 +10,7 @@ from celery.worker import state
 from kombu import Queue
 
 from raftq.bench.cluster import wait_until
+from raftq.celery.broadcasts import Broadcasts
 from raftq.requests import DIED_ALONE
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
@@ -84,6 +86,27 @@ def test_a_suspect_waits_in_the_cluster_until_the_tasks_of_other_queues_have_fin
         assert held == [running]
         state.active_requests.clear() if acks == "early" else running.ack()
         assert take(connection, held).headers["task"] == "poison"
+
+
+def test_a_task_that_was_leased_just_before_the_turn_of_a_suspect_does_not_start(site, app, monkeypatch):
+    async def read_commands(_):
+        """Only the first task waits here, until the suspect runs."""
+        if not calls:
+            calls.append("first")
+            while not held:
+                await asyncio.sleep(0.01)
+
+    monkeypatch.setattr(Broadcasts, "read_commands", read_commands)
+    app.send_task("early", queue="other")
+    calls, held = [], []
+    with app.connection() as connection, connection.Consumer([Queue("other")], on_message=held.append) as consumer:
+        wait_until(lambda: calls, "the task is about to start")
+        consumer.add_queue(Queue("celery"))
+        consumer.consume()
+        while not held:
+            connection.drain_events(timeout=120)
+        wait_until(lambda: site.tasks("other", "ready") or connection.transport.inbox.deliver_next(), "it is released")
+        assert [message.headers["task"] for message in held] == ["poison"]
 
 
 def test_tasks_that_were_only_requeued_run_together(site):

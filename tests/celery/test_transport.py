@@ -6,17 +6,18 @@ import asyncio
 import json
 import math
 import secrets
+import zlib
 from datetime import UTC, datetime
 
 import pytest
 from celery.exceptions import ImproperlyConfigured
-from kombu import Exchange, Queue, binding
+from kombu import Exchange, Message, Queue, binding
 from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 
-from raftq import AsyncClient, Busy, OutcomeUnknown, Refused
+from raftq import AsyncClient, Busy, NewMessage, OutcomeUnknown, Refused
 from raftq.bench.cluster import wait_until
-from raftq.celery import declare, routing
+from raftq.celery import declare, envelope, large_replies, routing
 from raftq.celery.broker import close_brokers
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
@@ -77,6 +78,21 @@ def test_a_reply_may_exceed_the_size_limit(site):
         node = app.control.mailbox.Node("worker", channel=connection.channel())
         node.reply(reply, queue.exchange.name, queue.routing_key, "ticket")
         assert receive(connection, [queue], 1)[0].payload == reply
+
+
+def test_the_parts_of_concurrent_replies_do_not_mix():
+    bodies = [{"worker": letter * 2**20} for letter in "ab"]
+    first, second = (large_replies.split(NewMessage(body=body), str(number)) for number, body in enumerate(bodies))
+    assembler = large_replies.Assembler()
+    joined = [assembler.add(part.body) for pair in zip(first, second, strict=True) for part in pair]
+    assert [body for body in joined if body] == bodies
+
+
+def test_a_large_task_that_celery_has_compressed_is_not_compressed_again():
+    body = zlib.compress(b"x" * 2**20, level=0)
+    content = {"content_type": "application/data", "content_encoding": "binary", "properties": {}}
+    packed = envelope.pack(content | {"body": body, "headers": {"compression": "application/x-gzip"}}, "", "celery")
+    assert Message(**envelope.unpack(packed.body)).body == b"x" * 2**20
 
 
 def test_a_refused_event_does_not_take_others_with_it(site):
