@@ -109,6 +109,17 @@ def test_a_task_that_was_leased_just_before_the_turn_of_a_suspect_does_not_start
         assert [message.headers["task"] for message in held] == ["poison"]
 
 
+def test_a_closed_channel_stops_polling_for_the_settlement_of_its_suspect(app, monkeypatch):
+    """The poll would outlive the client, and raise an error in the background thread."""
+    held = []
+    with app.connection() as connection:
+        connection.Consumer([Queue("celery")], on_message=held.append).consume()
+        take(connection, held)
+        suspects = connection.default_channel.receiver._suspects
+        monkeypatch.setattr(type(suspects.client._leases), "is_pending", lambda *_: True)
+    assert not suspects.has_turn
+
+
 def test_tasks_that_were_only_requeued_run_together(site):
     app, held = site.app(), []
     for name in "first", "second":

@@ -133,6 +133,8 @@ class Receiver:
 
     async def close(self, timeout_seconds: float) -> None:
         """Send the pending settlements, and release all other tasks."""
+        if self._suspects is not None:
+            self._suspects.stop()
         for tag in list(self._readers):
             await self.cancel(tag)
         self._settlements.extend((receipt, "release", None) for receipt in self._held)

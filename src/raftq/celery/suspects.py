@@ -46,7 +46,8 @@ class Suspects:
     ) -> None:
         self.client, self._held, self._lease_seconds, self._wake = client, held, lease_seconds, wake
         self._consumers: set[Consumer] = set()
-        self._isolation = Isolation(self._consumers, self, lambda: False, asyncio.Event())
+        self._stopping = asyncio.Event()
+        self._isolation = Isolation(self._consumers, self, lambda: False, self._stopping)
         self.settings: defaultdict[str, SettingsCache] = defaultdict(SettingsCache)
         self._failure_limits: dict[str, float] = {}
         self._has_settled = asyncio.Event()
@@ -117,6 +118,10 @@ class Suspects:
                 if not delivery.settling and delivery not in self._held.values():
                     self.client.leases.release([delivery])
                 raise
+
+    def stop(self) -> None:
+        """Stop polling for the settlement of a lone attempt, because the client may be closed next."""
+        self._stopping.set()
 
     def on_settled(self) -> None:
         self._has_settled.set()
