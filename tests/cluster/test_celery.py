@@ -16,7 +16,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 
 def test_an_old_task_passes_its_calls_on(raftq_server: Server, tmp_path: Path) -> None:
-    page = "".join(block.text for block in blocks.of(blocks.ROOT / "docs" / "celery.md"))
+    found = blocks.of(blocks.ROOT / "docs" / "celery.md")
+    page = "".join(block.text for block in found if block.language == "python")
     (tmp_path / "shop.py").write_text(page.replace("127.0.0.1:7701", raftq_server.url.removeprefix("http://")))
     environ = os.environ | {"RAFTQ_URL": raftq_server.url, "PYTHONWARNINGS": "ignore"}
 
