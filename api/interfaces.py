@@ -101,7 +101,7 @@ class BackupRefused(Exception):
 
 
 class Backup(Protocol):
-    """A snapshot of a node's tables, in a temporary file that exists while the backup is being read."""
+    """A snapshot of a node's tables, which is read once from start to end."""
 
     #: Index of the last log entry that the backup includes.
     @property
@@ -111,7 +111,9 @@ class Backup(Protocol):
     def cluster_id(self) -> str: ...
 
     @property
-    def size_bytes(self) -> int: ...
+    def size_bytes(self) -> int | None:
+        """None for a streamed backup."""
+        ...
 
     async def read(self) -> bytes:
         """Return the next chunk of the file, or empty bytes at its end."""
@@ -208,10 +210,10 @@ class Node(Protocol):
         """
         ...
 
-    def backup(self) -> AbstractAsyncContextManager[Backup]:
+    def backup(self, *, streamed: bool) -> AbstractAsyncContextManager[Backup]:
         """Make a backup of everything that this node has applied. Raises BackupRefused.
 
-        The backup's file is deleted when the context manager exits.
+        Unless it is `streamed`, the backup is first written to a file, which is deleted when the context manager exits.
         """
         ...
 

@@ -1100,7 +1100,7 @@ class Client(SyncClient[AsyncClient]):
         Args:
             target: A path either gets the complete backup or stays unchanged. After an error, a file object may
                 contain a partial backup.
-            silent_seconds: How long the node may take to send the first byte.
+            silent_seconds: How long the node may send nothing. The whole backup can take any time.
 
         Raises:
             OSError: The target cannot be written.

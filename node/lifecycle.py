@@ -91,7 +91,7 @@ class Node:
         members.own, members.on_report = self._report, self._old_site.on_report
         self.replica.fail_if_folder_is_empty()
         self._background_tasks: list[asyncio.Future[None]] = []
-        self._backups = Backups(environment.folder, self.replica.backup, self._spare_bytes)
+        self._backups = Backups(environment.folder, self.replica.backup, self.replica.stream_backup, self._spare_bytes)
 
     async def start(self, api_socket: socket.socket) -> None:
         """Start the replica, then serve the API on `api_socket`.
@@ -159,14 +159,14 @@ class Node:
         urls = self.replica.api_url(self._leader) if self._leader else None
         return urls and advertised_urls.url_for_client(urls, self.api_url, host)
 
-    def backup(self) -> AbstractAsyncContextManager[Backup]:
+    def backup(self, *, streamed: bool) -> AbstractAsyncContextManager[Backup]:
         """Return a context manager that creates a backup.
 
         Raises BackupRefused if this node is not a voter yet, since its data may be incomplete.
         """
         if not any(peer.voter for peer in self.replica.status().peers if peer.id == self.config.node_id):
             raise BackupRefused("this node does not vote, and may not have all data yet: ask another node")
-        return self._backups.backup()
+        return self._backups.backup(streamed=streamed)
 
     def _spare_bytes(self) -> int:
         environment = self.environment

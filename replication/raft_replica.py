@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,7 @@ from raftq.replication.raft.state import PeerMessage
 from raftq.replication.replica import EmptyFolderRefused, PeerStatus, Status, View
 from raftq.replication.reseed.approvals import ReseedApprovals
 from raftq.replication.reseed.empty_folder import EmptyFolder
+from raftq.replication.snapshots.backup_stream import STOPPING, BackupStream
 from raftq.storage.errors import EnvironmentDamaged
 from raftq.storage.snapshot import SnapshotError, SnapshotHead
 
@@ -118,13 +119,26 @@ class RaftReplica(Cycle[View]):
             self._peers.send([target], message, lane="work")
 
     async def backup(self, path: Path) -> SnapshotHead:
-        if self._verifier.corruption.error is None:
-            await self._checkpoint_now()
-            try:
-                return await self._snapshots.backup(path)
-            except EnvironmentDamaged as error:
-                self.on_scan_failed(error)
-        raise SnapshotError("its data is damaged")
+        async with self._starting_backup():
+            return await self._snapshots.backup(path)
+
+    async def stream_backup(self) -> BackupStream:
+        """Begin a backup that needs no file. The caller must close it. Raises SnapshotError."""
+        async with self._starting_backup():
+            return self._snapshots.stream_backup()
+
+    @asynccontextmanager
+    async def _starting_backup(self) -> AsyncIterator[None]:
+        if self._verifier.corruption.error is not None:
+            raise SnapshotError("its data is damaged")
+        await self._checkpoint_now()
+        if not self._applier.has_tables:
+            raise SnapshotError(STOPPING)
+        try:
+            yield
+        except EnvironmentDamaged as error:
+            self.on_scan_failed(error)
+            raise SnapshotError("its data is damaged") from error
 
     async def _checkpoint_now(self) -> None:
         """Wait until a checkpoint has written everything that is applied now."""

@@ -211,6 +211,11 @@ class Database:
         """Bytes in free LMDB pages, which new records can use, as of the last checkpoint."""
         return self._free_pages.reusable_bytes
 
+    @property
+    def freed_bytes(self) -> int:
+        """Running total of the bytes in the LMDB pages that checkpoints have freed. Only differences have a meaning."""
+        return self._free_pages.freed_bytes
+
     def bytes_to_reclaim(self, reserve_bytes: int) -> int:
         """Return how many bytes of free LMDB pages to give back to the file system.
 

@@ -74,6 +74,8 @@ class FreePages:
         #: Bytes of pages that were freed but still count in `used_bytes`, because LMDB reuses them only after two more
         #: commits.
         self.released_bytes = 0
+        #: Running total of the bytes that commits have freed. A reader keeps all that are freed after it has begun.
+        self.freed_bytes = 0
         #: Free bytes that `reclaim` has left allocated, because their runs of pages are too short.
         self._scattered_bytes = 0
         #: False once punching a hole has failed on this file system.
@@ -104,7 +106,7 @@ class FreePages:
         While the oldest reader stays the same, the previous count is reused, and only newer free list records are
         added.
         """
-        oldest = min(oldest_reader, tree.transaction)
+        oldest, counted = min(oldest_reader, tree.transaction), self._last_count.newest
         if self._last_count.oldest != oldest:
             self._last_count = _PageCount(oldest, oldest - 1, 0)
         pages = self._last_count.pages
@@ -112,6 +114,8 @@ class FreePages:
             if record.transaction <= self._last_count.newest:
                 break
             pages += record.pages
+            if record.transaction > counted:
+                self.freed_bytes += record.pages * self._page_bytes
         self._last_count = _PageCount(oldest, tree.transaction, pages)
         return pages
 

@@ -112,6 +112,31 @@ class StreamedResponse(Response):
         self.keep_alive = self.keep_alive and not self._left
 
 
+class ChunkedResponse(Response):
+    """A response to a GET in HTTP/1.1 whose size is not known in advance.
+
+    If the handler does not call `end`, the connection is closed without the last chunk, so that the client notices.
+    """
+
+    _has_ended: bool = False
+
+    async def begin(self, connection: ClientConnection, request: Request) -> None:
+        self.keep_alive = request.keep_alive
+        lines = common_header_lines(self.status, self.content_type), _date(int(time.time())), self._extra_headers()
+        await connection.write(b"".join((*lines, b"Transfer-Encoding: chunked\r\n\r\n")))
+
+    async def send(self, connection: ClientConnection, chunk: bytes) -> None:
+        assert chunk, "an empty chunk would end the body"
+        await connection.write(b"%x\r\n%b\r\n" % (len(chunk), chunk))
+
+    async def end(self, connection: ClientConnection) -> None:
+        await connection.write(b"0\r\n\r\n")
+        self._has_ended = True
+
+    async def write(self, connection: ClientConnection, request: Request) -> None:  # noqa: ARG002 - all is sent
+        self.keep_alive = self.keep_alive and self._has_ended
+
+
 @lru_cache(256)
 def common_header_lines(status: int, content_type: str, caching: str = NO_STORE) -> bytes:
     """Return the status line and the headers that are the same for all responses with these arguments."""

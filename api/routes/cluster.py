@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable
+import secrets
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from typing import TypeVar
 
 import msgspec
 import structlog
-from aiohttp import hdrs
+from aiohttp import HttpVersion11, hdrs
 
 from raftq.api.http import identifiers, problems, request_schemas, response_schemas
+from raftq.api.http.headers import END_MARKER, PREFER, PREFER_STREAM
 from raftq.api.http.problems import Problem
-from raftq.api.http.responses import Response, StreamedResponse
-from raftq.api.interfaces import BackupRefused
+from raftq.api.http.responses import ChunkedResponse, Response, StreamedResponse
+from raftq.api.interfaces import Backup, BackupRefused
 from raftq.api.request import advertised_urls, attempts, leader_retries, reads
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
@@ -226,27 +230,62 @@ async def snapshot(ctx: RequestContext) -> Response:
     """GET /v1/cluster/snapshot: Download a backup.
 
     Any node except a standby responds, once it has applied all acknowledged changes. A node without a leader sends what
-    it has applied. `Raftq-Index` is the last log index in the backup.
+    it has applied. `Raftq-Index` is the last log index in the backup. With `Prefer: raftq-stream`, the node starts to
+    send at once, and appends the value of `Raftq-End-Marker` to a complete backup.
     """
     await _catch_up(ctx)
     try:
-        async with ctx.node.backup() as backup:
+        async with ctx.node.backup(streamed=_prefers_stream(ctx)) as backup:
             name = f"{backup.cluster_id}-{backup.index}.snapshot"
             headers = [
                 ("Raftq-Index", str(backup.index)),
                 ("Content-Disposition", f'attachment; filename="{name}"'),
+                # nginx would spool 1 GiB to its disk, and then read nothing until a slow client has taken all of it.
+                ("X-Accel-Buffering", "no"),
             ]
-            response = StreamedResponse(content_type="application/octet-stream", headers=headers)
+            if backup.size_bytes is None:
+                return await _send_with_end_marker(ctx, backup, headers)
+            response = StreamedResponse(content_type=response_schemas.BINARY, headers=headers)
             await response.begin(ctx.connection, ctx.request, backup.size_bytes)
-            try:
-                while chunk := await backup.read():
-                    async with asyncio.timeout(ctx.node.limits.read_seconds):
-                        await response.send(chunk)
-            except Exception as error:  # Part of the body was sent, so it is too late for an error response.
-                _log.warning("a backup was not sent completely", reason=str(error) or type(error).__name__)
+            with _logging_incomplete_backup():
+                await _send_chunks(ctx, backup, response.send)
             return response
     except BackupRefused as error:
         raise Problem("conflict", f"{error}.") from error
+
+
+def _prefers_stream(ctx: RequestContext) -> bool:
+    request = ctx.request
+    preferences = {item.strip().lower() for value in request.headers.getall(PREFER, ()) for item in value.split(",")}
+    return PREFER_STREAM in preferences and request.method == "GET" and request.version == HttpVersion11
+
+
+async def _send_with_end_marker(ctx: RequestContext, backup: Backup, headers: list[tuple[str, str]]) -> Response:
+    """The last chunk of HTTP does not prove that a backup is complete, because a proxy may add it to a cut-off body."""
+    marker, connection = secrets.token_hex(16), ctx.connection
+    response = ChunkedResponse(content_type=response_schemas.BINARY, headers=[*headers, (END_MARKER, marker)])
+    await response.begin(connection, ctx.request)
+    with _logging_incomplete_backup():
+        await _send_chunks(ctx, backup, partial(response.send, connection))
+        async with asyncio.timeout(ctx.node.limits.read_seconds):
+            await response.send(connection, marker.encode())
+            await response.end(connection)
+    return response
+
+
+async def _send_chunks(ctx: RequestContext, backup: Backup, send: Callable[[bytes], Awaitable[None]]) -> None:
+    while chunk := await backup.read():
+        async with asyncio.timeout(ctx.node.limits.read_seconds):
+            await send(chunk)
+
+
+@contextmanager
+def _logging_incomplete_backup() -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:  # Part of the body was sent, so it is too late for an error response.
+        reason = "the client stopped reading" if isinstance(error, TimeoutError) else str(error)
+        _log.warning("a backup was not sent completely", reason=reason or type(error).__name__)
 
 
 async def _catch_up(ctx: RequestContext) -> None:

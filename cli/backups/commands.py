@@ -9,10 +9,10 @@ import shutil
 import stat
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, BinaryIO
 
 import click
 from click.core import ParameterSource
@@ -44,6 +44,8 @@ from raftq.node.local_cluster import FIRST_PORT
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
+
+    from raftq.client.client import AsyncClient
 
 
 _STREAM = Path("-")
@@ -114,9 +116,22 @@ def _backup_to_file(file: Path) -> tuple[str, BackedUp]:
     with _replacing(file) as staging:
         part = staging.with_name(f"{staging.name}.part")
         size = lambda: part.stat().st_size if part.exists() else 0  # noqa: E731
-        saved = call_cluster(lambda client: with_byte_count(size, client.backup(staging)), hints=_HINTS)
+        saved = _download(staging, size)
         head = restore.verify_backup(staging)
     return head.cluster_id, saved
+
+
+def _download(target: Path | BinaryIO, size: Callable[[], int]) -> BackedUp:
+    """Save a backup to `target`, and show its `size` meanwhile. Raises Fatal."""
+    from raftq.client.connection.request_retries import DownloadFailed  # imported lazily, as in `call_cluster`
+
+    async def download(client: AsyncClient) -> BackedUp:
+        try:
+            return await with_byte_count(size, client.backup(target))
+        except DownloadFailed as error:  # the node runs, so the advice of `_HINTS` would mislead
+            raise Fatal(Exit.UNAVAILABLE, str(error)) from error
+
+    return call_cluster(download, hints=_HINTS)
 
 
 def _backup_offline(file: Path, given: Sequence[Path], stop_at_memory_error: bool) -> None:
@@ -187,7 +202,7 @@ class _CountingWriter(io.BufferedWriter):
 def _backup_to_stdout() -> BackedUp:
     """Stream a backup to standard output. Raises Fatal, and BrokenPipeError if the pipe's reader has exited."""
     with _standard_output() as out:
-        return call_cluster(lambda client: with_byte_count(lambda: out.size, client.backup(out)), hints=_HINTS)
+        return _download(out, lambda: out.size)
 
 
 @contextmanager

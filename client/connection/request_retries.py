@@ -18,7 +18,7 @@ import random
 import socket
 import time
 import traceback
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
@@ -83,6 +83,10 @@ _DISCOVERY_RETRIES = 5
 _DISCOVERY_DELAY_SECONDS = 1.0
 
 _log = Log("raftq.client")
+
+
+class DownloadFailed(Unavailable):
+    """A node that runs did not send all of a download."""
 
 
 class Patience(msgspec.Struct, frozen=True, kw_only=True):
@@ -469,13 +473,17 @@ class RequestSender:
         raise AssertionError("delays never end")
 
     async def download(
-        self, path: str, read_timeout_seconds: float, on_chunk: Callable[[bytes], Awaitable[None]]
+        self,
+        path: str,
+        headers: Mapping[str, str],
+        read_timeout_seconds: float,
+        on_chunk: Callable[[bytes], Awaitable[None]],
     ) -> tuple[str, Response]:
         """Send a GET request, and stream the response body to `on_chunk`.
 
         The URLs that the client was created with are tried in order, until a node responds and does not refuse the
-        request. Returns that node's URL and the response. A download that has started is not retried. Raises Refused or
-        Unavailable.
+        request. Returns that node's URL and the response. A download that has started is not retried. Raises Refused,
+        DownloadFailed or Unavailable.
         """
         self._loop.enter()
         error: Refused | Unavailable | None = None
@@ -487,10 +495,14 @@ class RequestSender:
             # `_get_cluster` may have found that the configured URL has a wrong path, and removed that path
             url = url if url in self.discovery.seeds else without_path(url)
             try:
-                exchange = Exchange("GET", url + path, self._headers, None, read_timeout_seconds)
+                exchange = Exchange("GET", url + path, {**self._headers, **headers}, None, read_timeout_seconds)
                 response = await self._transport.receive(exchange, on_chunk)
-            except (NotSent, Lost) as failure:
+            except NotSent as failure:
                 raise Unavailable(f"{url}: {failure}") from failure
+            except Lost as failure:
+                if isinstance(failure.__cause__, TimeoutError):
+                    raise DownloadFailed(f"{url} sent nothing for {read_timeout_seconds:g} seconds") from failure
+                raise DownloadFailed(f"the connection to {url} ended early") from failure
             outcome = _classify_response(response, url)
             if isinstance(outcome, Response):
                 return url, outcome

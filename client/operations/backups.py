@@ -9,14 +9,19 @@ import shutil
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Final
 
+from raftq.client.connection.request_retries import DownloadFailed
 from raftq.client.connection.transport import Response
-from raftq.client.errors import Unavailable
 from raftq.client.models import BackedUp
 
 #: Downloads a backup and passes each chunk to a callback. Returns the node's URL, and its response without the body.
 Download = Callable[[Callable[[bytes], Awaitable[None]]], Awaitable[tuple[str, Response]]]
+
+#: Asks the node to send the backup while it reads its tables, followed by the value of `Raftq-End-Marker`. An older
+#: node ignores this header, writes the backup to its disk first, and sends a `Content-Length`.
+PREFER_STREAM: Final = {"Prefer": "raftq-stream"}
+_END_MARKER_BYTES: Final = 32
 
 
 async def save_backup(target: Path | BinaryIO, download: Download) -> BackedUp:
@@ -71,24 +76,40 @@ def _resolve_target(target: Path) -> Path:
 
 async def _save(file: BinaryIO, download: Download) -> BackedUp:
     size = 0
+    tail = b""  # the last bytes are held back, because they may be the end marker
 
     async def write(chunk: bytes) -> None:
-        nonlocal size
+        nonlocal size, tail
+        data = tail + chunk
+        data, tail = data[:-_END_MARKER_BYTES], data[-_END_MARKER_BYTES:]
         try:
-            await asyncio.to_thread(file.write, chunk)
+            await asyncio.to_thread(file.write, data)
         except OSError as error:
             raise _WriteFailed(error) from error
-        size += len(chunk)
+        size += len(data)
 
     try:
         url, response = await download(write)
     except _WriteFailed as error:
         raise error.error from None
+    except DownloadFailed as error:
+        raise _incomplete(str(error), size + len(tail)) from error
     headers = response.headers
-    if "Raftq-Index" not in headers or headers.get("Content-Length") != str(size):
-        expected = headers.get("Content-Length", "an unknown number")
-        raise Unavailable(f"{url} sent an incomplete backup: {size} of {expected} bytes")
-    return BackedUp(index=int(headers["Raftq-Index"]), bytes=size, url=url)
+    if (marker := headers.get("Raftq-End-Marker")) is not None:
+        is_complete, rest = tail == marker.encode(errors="replace"), b""
+    else:
+        is_complete, rest = headers.get("Content-Length") == str(size + len(tail)), tail
+    if not is_complete or "Raftq-Index" not in headers:
+        raise _incomplete(f"{url} did not send its end", size + len(tail))
+    await asyncio.to_thread(file.write, rest)
+    return BackedUp(index=int(headers["Raftq-Index"]), bytes=size + len(rest), url=url)
+
+
+def _incomplete(reason: str, size: int) -> DownloadFailed:
+    advice = "see that node's log, and try again or use another node"
+    if not size:
+        advice += ". A node before 0.8.0 sends nothing until it has written the whole backup to its own disk"
+    return DownloadFailed(f"the backup is incomplete after {size:,} bytes, because {reason}: {advice}")
 
 
 class _WriteFailed(Exception):

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 from raftq.client.connection.request_retries import ApiRequest
 from raftq.client.models import BackedUp, Changed, Cluster, Led, Quarantine, Quarantines, VerificationStarted
-from raftq.client.operations.backups import save_backup
+from raftq.client.operations.backups import PREFER_STREAM, save_backup
 from raftq.client.operations.base import BaseOperations, decode_response
 
 
@@ -130,9 +130,10 @@ class ClusterOperations(BaseOperations):
         Args:
             target: A path either gets the complete backup or stays unchanged. After an error, a file object may
                 contain a partial backup.
-            silent_seconds: How long the node may take to send the first byte.
+            silent_seconds: How long the node may send nothing. The whole backup can take any time.
 
         Raises:
             OSError: The target cannot be written.
         """
-        return await save_backup(target, partial(self._caller.download, "/v1/cluster/snapshot", silent_seconds))
+        download = partial(self._caller.download, "/v1/cluster/snapshot", PREFER_STREAM, silent_seconds)
+        return await save_backup(target, download)

@@ -26,6 +26,7 @@ from raftq.replication.network.snapshot_transfer import (
     checksum,
     has_room,
 )
+from raftq.replication.snapshots.backup_stream import STOPPING, BackupStream
 from raftq.shielding import shield
 from raftq.storage import snapshot
 from raftq.storage.environment import Environment
@@ -84,7 +85,8 @@ class SnapshotSender:
         self._file = environment.folder / "snapshots" / "outgoing.snapshot"
         for leftover in (self._file, self._file.with_name(self._file.name + PART)):
             leftover.unlink(missing_ok=True)
-        self._threads = ThreadTasks(on_failure)
+        self._threads, self._on_failure = ThreadTasks(on_failure), on_failure
+        self._streams: list[BackupStream] = []
         self.request_stop = self._threads.request_stop
         self._now = float("-inf")
         self._snapshot: _Snapshot | None = None
@@ -121,6 +123,9 @@ class SnapshotSender:
         node was a follower in between and compacted its log.
         """
         self._now = now
+        self._streams = [stream for stream in self._streams if not stream.is_closed]
+        for stream in self._streams:
+            stream.tick(now)
         if self._busy:
             return
         if self._snapshot is None:
@@ -170,10 +175,18 @@ class SnapshotSender:
             # Shield the task: if the caller is cancelled, the thread still runs, and `interrupt` must wait for it.
             return await shield(self._threads.track(asyncio.to_thread(self._write, path)))
         except Interrupted:
-            raise SnapshotError(f"{path} was not written: the node stops, or installs a snapshot") from None
+            raise SnapshotError(f"{path} was not written: {STOPPING}") from None
+
+    def stream_backup(self) -> BackupStream:
+        """Begin a backup that needs no file. The caller must close it. Raises EnvironmentDamaged."""
+        stream = BackupStream(self._environment, self._cluster_id, self._reserve_bytes, self._threads, self._on_failure)
+        self._streams.append(stream)
+        return stream
 
     async def interrupt(self) -> None:
         """Stop all threads that read the tables, wait for them, and delete the current snapshot."""
+        for stream in self._streams:
+            stream.close(STOPPING)
         await self._threads.interrupt()
         if self._snapshot is not None:
             self._discard()

@@ -259,8 +259,8 @@ class LocalBackup:
 
     cluster_id = "c1"
 
-    def __init__(self, index: int, body: bytes, fault: Exception | None) -> None:
-        self.index, self.size_bytes = index, len(body)
+    def __init__(self, index: int, body: bytes, fault: Exception | None, *, streamed: bool) -> None:
+        self.index, self.size_bytes = index, None if streamed else len(body)
         self._pieces = [body[at : at + 100_000] for at in range(0, len(body), 100_000)]
         self._fault, self._read = fault, 0
 
@@ -314,12 +314,12 @@ class LocalNode:
         return self.url_of_leader and advertised_urls.url_for_client(self.url_of_leader, self.api_url, host)
 
     @asynccontextmanager
-    async def backup(self) -> AsyncIterator[LocalBackup]:
+    async def backup(self, *, streamed: bool) -> AsyncIterator[LocalBackup]:
         if self.backups:
             raise BackupRefused("there is one already: wait")
         self.backups += 1
         try:
-            yield LocalBackup(self.replica.index, self.backup_body, self.backup_fault)
+            yield LocalBackup(self.replica.index, self.backup_body, self.backup_fault, streamed=streamed)
         finally:
             self.backups -= 1
 

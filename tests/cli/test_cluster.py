@@ -180,6 +180,13 @@ async def test_a_backup(raftq: Raftq, node: Node) -> None:
     assert {path.name: path.read_bytes() for path in raftq.folder.glob("b*")} == {"b": b"the last one"}
 
 
+async def test_a_backup_that_breaks_off_points_to_the_log_of_its_node(raftq: Raftq) -> None:
+    raftq.node.backup_body, raftq.node.backup_fault = bytes(300_000), OSError("disk")
+    ended = await raftq("backup", "b")
+    assert (ended.code, "see that node's log" in ended.error) == (Exit.UNAVAILABLE, True)
+    assert "which nodes run" not in ended.error
+
+
 async def test_only_a_verified_backup_is_recorded(raftq: Raftq, request: pytest.FixtureRequest) -> None:
     assert (await raftq("backup", "b")).code != 0
     assert raftq.node.replica.stale().backups().completed_ms is None

@@ -106,7 +106,7 @@ def test_a_backup_under_load_becomes_a_new_cluster(old: Up, up: Callable[..., Up
     load.check()
     head = snapshot.check(tmp_path / "b.snapshot")
     assert str(head.index) in said.replace(",", "")
-    assert not list((Path(follower.data) / "snapshots").iterdir())
+    assert not list(Path(follower.data).glob("snapshots/*"))
 
     data = tmp_path / "new"
     port = free_port_range(3, PEER_PORT_OFFSET)

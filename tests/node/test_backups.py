@@ -26,12 +26,23 @@ async def write(path: Path) -> SnapshotHead:
     return HEAD
 
 
+class Stream:
+    is_closed = False
+
+    @classmethod
+    async def begin(cls) -> Stream:
+        return cls()
+
+    def close(self) -> None:
+        self.is_closed = True
+
+
 def files(folder: Path) -> list[str]:
     return [path.name for path in folder.rglob("*") if path.is_file()]
 
 
 async def test_a_backup_is_read_in_pieces_and_leaves_no_file(tmp_path: Path) -> None:
-    backups = Backups(tmp_path, write, lambda: 0)
+    backups = Backups(tmp_path, write, Stream.begin, lambda: 0)
     for _ in range(2):
         async with backups.backup() as backup:
             assert (backup.index, backup.cluster_id, backup.size_bytes) == (7, "c1", len(BODY))
@@ -43,7 +54,7 @@ async def test_a_backup_is_read_in_pieces_and_leaves_no_file(tmp_path: Path) -> 
 
 
 async def test_one_at_a_time(tmp_path: Path) -> None:
-    backups = Backups(tmp_path, write, lambda: 0)
+    backups = Backups(tmp_path, write, Stream.begin, lambda: 0)
     with suppress(ZeroDivisionError):
         async with backups.backup():
             with pytest.raises(BackupRefused, match="already"):
@@ -55,7 +66,16 @@ async def test_one_at_a_time(tmp_path: Path) -> None:
 
 async def test_a_backup_without_space_is_refused(tmp_path: Path) -> None:
     with pytest.raises(BackupRefused, match="not enough space"):
-        await Backups(tmp_path, write, lambda: -1).backup().__aenter__()
+        await Backups(tmp_path, write, Stream.begin, lambda: -1).backup().__aenter__()
+
+
+async def test_a_streamed_backup_needs_no_space_and_is_closed_at_the_end(tmp_path: Path) -> None:
+    backups = Backups(tmp_path, write, Stream.begin, lambda: -1)
+    async with backups.backup(streamed=True) as stream:
+        with pytest.raises(BackupRefused, match="already"):
+            await backups.backup(streamed=True).__aenter__()
+        assert not stream.is_closed
+    assert stream.is_closed
 
 
 @pytest.mark.parametrize("error", [OSError(28, "No space left on device"), SnapshotError("the node stops")])
@@ -67,7 +87,7 @@ async def test_a_failed_backup_can_be_tried_again(tmp_path: Path, error: Excepti
             raise error
         return await write(path)
 
-    backups = Backups(tmp_path, fail, lambda: 0)
+    backups = Backups(tmp_path, fail, Stream.begin, lambda: 0)
     with pytest.raises(BackupRefused, match="ask another node"):
         await backups.backup().__aenter__()
     failing = False
@@ -80,7 +100,7 @@ def test_the_remains_of_a_crash_are_deleted(tmp_path: Path) -> None:
     folder.mkdir()
     for name in ("backup.snapshot", "backup.snapshot.part", "outgoing.snapshot"):
         (folder / name).write_bytes(b"x")
-    Backups(tmp_path, write, lambda: 0)
+    Backups(tmp_path, write, Stream.begin, lambda: 0)
     assert files(tmp_path) == ["outgoing.snapshot"]
 
 

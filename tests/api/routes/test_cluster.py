@@ -174,6 +174,34 @@ async def test_an_incomplete_backup_breaks_the_connection(client: Client) -> Non
     assert client.node.backups == 0
 
 
+async def test_a_stream_ends_with_its_marker(client: Client) -> None:
+    client.node.backup_body = os.urandom(234_567)
+    for _ in range(2):  # the connection can be reused afterwards
+        reply = await client("GET", "/v1/cluster/snapshot", headers={"Prefer": "wait=5, raftq-stream"})
+        assert (reply.headers["Raftq-Index"], "Content-Length" in reply.headers) == ("1", False)
+        assert reply.data == client.node.backup_body + reply.headers["Raftq-End-Marker"].encode()
+
+
+async def response_until_closed(client: Client, version: bytes) -> bytes:
+    reader, writer = await asyncio.open_connection("127.0.0.1", client.node.port)
+    writer.write(b"GET /v1/cluster/snapshot HTTP/%b\r\nHost: x\r\nPrefer: raftq-stream\r\n\r\n" % version)
+    async with asyncio.timeout(10):
+        response = await reader.read(-1)
+    writer.close()
+    return response
+
+
+async def test_an_incomplete_stream_has_no_marker_and_no_last_chunk(client: Client) -> None:
+    client.node.backup_body, client.node.backup_fault = bytes(300_000), OSError("the disk is gone")
+    response = await response_until_closed(client, b"1.1")
+    assert response.partition(b"\r\n\r\n")[2] == b"186a0\r\n" + bytes(100_000) + b"\r\n"
+
+
+async def test_http_1_0_gets_no_stream_because_it_has_no_chunks(client: Client) -> None:
+    head, _, body = (await response_until_closed(client, b"1.0")).partition(b"\r\n\r\n")
+    assert (b"Content-Length: 6" in head, body) == (True, b"tables")
+
+
 async def test_digest(client: Client) -> None:
     reply = await client("GET", "/v1/cluster/digest")
     assert reply.json == {"index": 1, "nodes": {"n1": "abc", "n2": None}}

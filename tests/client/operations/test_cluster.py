@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import io
 import os
@@ -16,6 +17,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection.transport import Exchange, Lost, Response
 from raftq.client.errors import NotFound, OutcomeUnknown, Refused, Unavailable
 from raftq.replication.replica import ChangeRefused
+from tests.api.fake_node import LocalBackup
 from tests.client.fake_nodes import IMPATIENT, FaultyTransport, Node, ScriptedTransport, answer, client_of, running
 
 
@@ -185,6 +187,43 @@ async def test_an_incomplete_backup_does_not_replace_the_old_one(node: Node, tmp
         with pytest.raises(Unavailable):
             await client.backup(tmp_path / "b")
     assert contents(tmp_path) == {"b": b"the last one"}
+
+
+def sending(headers: dict[str, str], body: bytes) -> ScriptedTransport:
+    cluster, backup = answer({"cluster_id": "c", "nodes": []}), Response(200, {"Raftq-Index": "7", **headers}, body)
+    return ScriptedTransport(lambda exchange: cluster if exchange.url.endswith("/v1/cluster") else backup)
+
+
+@pytest.mark.parametrize("missing", [1, 32, 50, 132])
+async def test_a_cut_off_stream_fails_although_a_proxy_ends_it_properly(tmp_path: Path, missing: int) -> None:
+    body = (bytes(100) + b"m" * 32)[:-missing]
+    transport = sending({"Raftq-End-Marker": "m" * 32, "Content-Length": str(len(body))}, body)
+    async with AsyncClient("http://127.0.0.1:1", patience=IMPATIENT, transport=transport) as client:
+        with pytest.raises(Unavailable, match="incomplete"):
+            await client.backup(tmp_path / "b")
+    assert contents(tmp_path) == {}
+
+
+@pytest.mark.parametrize("size", [5, 100])
+async def test_a_backup_of_an_older_node_is_complete_without_a_marker(tmp_path: Path, size: int) -> None:
+    body = os.urandom(size)
+    transport = sending({"Content-Length": str(size)}, body)
+    async with AsyncClient("http://127.0.0.1:1", patience=IMPATIENT, transport=transport) as client:
+        assert (await client.backup(tmp_path / "b")).bytes == size
+    assert (contents(tmp_path), transport.seen[-1].headers["Prefer"]) == ({"b": body}, "raftq-stream")
+
+
+async def test_a_silent_node_is_named_as_the_cause(node: Node, client: AsyncClient, monkeypatch) -> None:
+    silence = asyncio.Event()
+
+    async def read(_backup: LocalBackup) -> bytes:
+        await silence.wait()
+        return b""
+
+    monkeypatch.setattr(LocalBackup, "read", read)
+    with pytest.raises(Unavailable, match=f"{node.url} sent nothing for 0.05 seconds: see that node's log"):
+        await client.backup(io.BytesIO(), silent_seconds=0.05)
+    silence.set()
 
 
 async def test_an_error_of_the_file_is_raised_unchanged(node: Node, tmp_path: Path) -> None:
