@@ -221,7 +221,10 @@ class Database:
 
         Pages are given back after checkpoints. Return 0 if further checkpoints would release no more pages.
         """
-        return 0 if not reserve_bytes or self._free_pages.is_settled else self.missing_bytes(reserve_bytes)
+        pages = self._free_pages
+        if not reserve_bytes or (pages.is_settled and not pages.was_released(self._oldest_reader)):
+            return 0
+        return self.missing_bytes(reserve_bytes)
 
     def missing_bytes(self, reserve_bytes: int) -> int:
         """Return how far the free disk space is below its target.

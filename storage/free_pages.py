@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import os
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from time import perf_counter
 from typing import Final, NamedTuple
@@ -125,6 +125,11 @@ class FreePages:
         reusable, and `reclaim` has too little to return to the file system.
         """
         return self.released_bytes < _RECLAIM_BYTES_MIN and not self._can_reclaim
+
+    def was_released(self, oldest_reader: Callable[[], int]) -> bool:
+        """Return whether a reader that kept many pages at the last count has ended since."""
+        last = self._last_count
+        return last.pages * self._page_bytes >= _RECLAIM_BYTES_MIN and oldest_reader() > last.oldest
 
     @property
     def _can_reclaim(self) -> bool:

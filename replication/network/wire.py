@@ -214,8 +214,8 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
     "sources": _SOURCES,
     # A client waits for the digest at this log index, so it is not throttled.
     "digest_awaited": {"index": Number},
-    # The sender still works on its digests up to this log index.
-    "digest_running": {"index": Number},
+    # The sender still works on its digests up to this log index. A repair needs the digest at `required`.
+    "digest_running": {"index": Number, "required": NotRequired[Number]},
     # The last result that the sender knows: an encoded `verification_results.Verification`.
     "verified": {"result": bytes},
     # The sender exits, because its data is damaged.

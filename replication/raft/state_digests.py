@@ -6,7 +6,7 @@ throttled, unless a client waits for the digest.
 
 Invariants: a digest covers exactly the tables at its index. A node hashes one state at a time and keeps few other read
 transactions open, because LMDB has a limited number of readers. LMDB cannot reuse pages while a transaction is
-open, so a node drops a digest before that fills its disk.
+open, so a node drops a digest when its disk runs low. A digest for a repair goes on until it would fill the disk.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from collections.abc import Callable
 
 import structlog
 
+from raftq.replication.long_read import LongRead
 from raftq.replication.raft.metadata_keys import decode_clocks
 from raftq.replication.raft.state import PeerMessage
 from raftq.storage import digest
@@ -33,8 +34,10 @@ _WAITING_MAX = 4
 _PAUSE_FACTOR, _PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX = 9, 0.002, 0.1
 #: Number of chunks in one step of a digest that is not throttled.
 _FAST_CHUNKS = 32
-#: The throttle ends when this much disk space was used up during a digest.
+#: The throttle ends when this much disk space was used up, or kept from reuse, during a digest.
 _THROTTLED_GROWTH_BYTES_MAX = 1 << 30
+#: The throttle ends when a repair has waited this long. A throttled digest of 100 GB takes hours.
+_REPAIR_WAIT_SECONDS = 60.0
 
 _log = structlog.get_logger("raftq.replica")
 
@@ -52,6 +55,8 @@ class Digests:
         self.extra_fields: Callable[[], PeerMessage] = dict
         #: Digests up to this log index are not throttled.
         self.hurried = 0
+        #: Log index of the last digest that a repair needs, and the event loop's time since which the repair waits.
+        self.required, self._required_at = 0, 0.0
         self._is_draining = False
         #: Log index of a requested digest. Applying pauses until a checkpoint has reached this index and `begin` was
         #: called.
@@ -59,7 +64,7 @@ class Digests:
         self._results: dict[int, dict[str, str]] = {}
         #: One event for each running `gather` call. They are set when a digest arrives.
         self._changed: list[asyncio.Event] = []
-        self._waiting: deque[digest.TablesState] = deque()
+        self._waiting: deque[tuple[digest.TablesState, LongRead]] = deque()
         self._hashing: asyncio.Task[None] | None = None
         #: Log index of the newest requested digest, until this node has computed or dropped it.
         self.newest: int | None = None
@@ -70,6 +75,11 @@ class Digests:
     def hurry(self, index: int) -> None:
         """Stop throttling the digests up to `index`, because a client waits for that one."""
         self.hurried = max(self.hurried, index)
+
+    def require(self, index: int) -> None:
+        """Keep working on the digest at `index` although the disk runs low, because a repair waits for it."""
+        if index > self.required:
+            self.required, self._required_at = index, asyncio.get_running_loop().time()
 
     def reset(self) -> None:
         """Drop the pending digest request, because a snapshot has replaced the tables."""
@@ -85,9 +95,9 @@ class Digests:
         state = digest.TablesState(self._environment)
         assert state.applied == requested, f"the digest at {requested} would be of {state.applied}"
         self.on_begin(requested, decode_clocks(self._environment.value("clocks")).wall_ms)
-        self._waiting.append(state)
+        self._waiting.append((state, LongRead(self._environment, self._reserve_bytes)))
         if len(self._waiting) > _WAITING_MAX:
-            self._waiting.popleft().close()
+            self._waiting.popleft()[0].close()
         if self._hashing is None:
             self._hashing = asyncio.get_running_loop().create_task(self._hash(announce))
 
@@ -96,7 +106,7 @@ class Digests:
         self._is_draining = True
         while self._waiting or self._hashing is not None:
             while self._waiting:
-                self._waiting.popleft().close()
+                self._waiting.popleft()[0].close()
             if self._hashing is not None:
                 await asyncio.wait([self._hashing])
         self._is_draining = False
@@ -104,9 +114,9 @@ class Digests:
     async def _hash(self, announce: Callable[[int, str], None]) -> None:
         try:
             while self._waiting:
-                state = self._waiting.popleft()
+                state, read = self._waiting.popleft()
                 try:
-                    result = await self._hash_in_steps(state)
+                    result = await self._hash_in_steps(state, read)
                 except StorageError as error:
                     self.on_failure(error, state.applied)
                     result = None
@@ -121,18 +131,23 @@ class Digests:
         finally:
             self._hashing = None
 
-    async def _hash_in_steps(self, state: digest.TablesState) -> str | None:
+    async def _hash_in_steps(self, state: digest.TablesState, read: LongRead) -> str | None:
         """Return the digest of `state`, or None if it was dropped."""
         loop, first_room = asyncio.get_running_loop(), self._room_bytes()
         # A disk that is below its reserve already takes only leases and acks, and still gets a chance.
         growth_max = max(first_room // 2, self._reserve_bytes // 8)
         while not self._is_draining:
             growth = first_room - self._room_bytes()
-            if growth > growth_max:
+            is_low = growth > growth_max or read.should_yield()
+            if read.exhausts_disk() or (is_low and state.applied != self.required):
                 _log.warning("the verification of the data was stopped, because it would fill the disk")
                 break
-            is_fast = state.applied <= self.hurried or growth > min(growth_max // 4, _THROTTLED_GROWTH_BYTES_MAX)
             began = loop.time()
+            is_fast = (
+                state.applied <= self.hurried
+                or max(growth, read.kept_bytes) > min(growth_max // 4, _THROTTLED_GROWTH_BYTES_MAX)
+                or (state.applied <= self.required and began - self._required_at >= _REPAIR_WAIT_SECONDS)
+            )
             if (result := await asyncio.to_thread(state.step, _FAST_CHUNKS if is_fast else 1)) is not None:
                 return result
             if not is_fast:

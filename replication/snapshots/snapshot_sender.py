@@ -8,6 +8,7 @@ of the data folder, or as a `LiveSnapshot` if the disk has no room for the file.
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -95,6 +96,8 @@ class SnapshotSender:
         #: True while a snapshot is being created, or the file of the previous one is being deleted.
         self._busy = False
         self._paused_until = float("-inf")
+        #: True if the disk got full during the last snapshot. The next snapshot then takes no room for a file.
+        self._ran_out_of_room = False
         #: When the snapshot was created or last requested, and whether any follower has requested it.
         self._used_at = 0.0
         self._was_requested = False
@@ -136,6 +139,7 @@ class SnapshotSender:
         elif not has_room(self._environment, self._reserve_bytes):
             # Drop the snapshot to save disk space: the log cannot be compacted past it, and keeps growing.
             self._pause("the disk is almost full")
+            self._ran_out_of_room = True
             self._discard()
         elif now - self._used_at > self._retention_seconds():
             if not self._was_requested:
@@ -200,13 +204,16 @@ class SnapshotSender:
         self._busy = True
         self.pinned_index = environment.applied()
         fits = environment.free_bytes() >= environment.tables_bytes() + self._reserve_bytes
-        self._threads.start(self._create(self._create_file if fits else self._create_live))
+        make = self._create_file if fits and not self._ran_out_of_room else self._create_live
+        self._ran_out_of_room = False
+        self._threads.start(self._create(make))
 
     async def _create(self, make: Callable[[], _Snapshot]) -> None:
         try:
             self._snapshot = await asyncio.get_running_loop().run_in_executor(None, make)
         except OSError as exc:
             self._pause(str(exc))
+            self._ran_out_of_room = exc.errno == errno.ENOSPC
         except Interrupted:
             pass
         finally:
@@ -220,15 +227,15 @@ class SnapshotSender:
         return _Snapshot(self._read, self._file.unlink, head, head.id, self._file.stat().st_size)
 
     def _create_live(self) -> _Snapshot:
-        live = LiveSnapshot(self._environment, self._cluster_id, on_chunk=self._threads.check)
+        live = LiveSnapshot(self._environment, self._cluster_id, on_chunk=self._check_between_chunks)
         return _Snapshot(live.read, live.close, live.head, live.head.id, live.bytes)
 
     def _write(self, path: Path) -> SnapshotHead:
-        def on_chunk() -> None:
-            self._threads.check()
-            check_room(self._environment, self._reserve_bytes)
+        return snapshot.write(self._environment, path, self._cluster_id, on_chunk=self._check_between_chunks)
 
-        return snapshot.write(self._environment, path, self._cluster_id, on_chunk=on_chunk)
+    def _check_between_chunks(self) -> None:
+        self._threads.check()
+        check_room(self._environment, self._reserve_bytes)
 
     def _read(self, offset: int, count: int) -> bytes:
         with self._file.open("rb") as file:

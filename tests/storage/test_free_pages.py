@@ -98,6 +98,20 @@ def test_pages_that_a_reader_needs_do_not_count_and_stay(database: Database) -> 
     assert database.reusable_bytes > 15 * MIB
 
 
+def test_an_idle_node_notices_that_a_reader_has_released_its_pages(database: Database) -> None:
+    """No write may come that would count them, because a disk that is low refuses enqueues."""
+    fill(database)
+    freed_bytes = database.freed_bytes
+    with database.begin_read():
+        empty(database)
+        commit(database, {b"key": b"other"})
+        assert database.freed_bytes - freed_bytes == pytest.approx(20_000_000, abs=MIB)
+        assert database.bytes_to_reclaim(EVERYTHING) == 0
+    while database.bytes_to_reclaim(EVERYTHING):
+        commit(database, {}, EVERYTHING)
+    assert database.used_bytes() < MIB
+
+
 def test_free_pages_are_given_back_while_little_disk_is_free(database: Database) -> None:
     fill(database)
     size = database.used_bytes()

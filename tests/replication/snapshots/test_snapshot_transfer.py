@@ -657,6 +657,17 @@ async def test_a_snapshot_is_given_up_when_the_disk_gets_full(pair: Pair, monkey
     await pair.until(pair.receiver.ready)
 
 
+async def test_a_snapshot_file_that_fills_the_disk_is_not_tried_again(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The file fits when it is begun, but new messages and the pages that it keeps take room too."""
+    folder = pair.leader.folder
+    monkeypatch.setattr(pair.leader, "free_bytes", lambda: 0 if any(folder.glob("snapshots/*")) else 2 * RESERVE)
+    await pair.until(pair.receiver.ready)
+    await pair.install()
+    assert digest(pair.follower) == digest(pair.leader)
+
+
 async def test_a_leader_with_a_full_disk_makes_no_snapshot(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pair.leader, "free_bytes", lambda: RESERVE // 4 - 1)
     for _ in range(300):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 from collections.abc import Callable
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from raftq.replication.raft import state_digests
 from raftq.replication.raft.progress import Flow
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.verification.timing import VerificationTiming
@@ -17,6 +19,7 @@ from raftq.replication.verification_results import Verification
 from raftq.storage.checksums import add_checksum
 from raftq.storage.database import Database
 from raftq.storage.digest import TablesState
+from raftq.storage.environment import Environment
 from raftq.storage.errors import EnvironmentDamaged, TablesDiffer
 from tests.replication.halts.faulty_machine import Put
 from tests.replication.halts.test_halts import cluster_in
@@ -159,6 +162,70 @@ async def test_a_long_digest_lets_entries_be_applied_and_can_be_dropped(
             monkeypatch.setattr(leader.environment, "free_bytes", lambda: 0)
             assert (await result_after(leader, 0)).result == "unfinished"
         assert not cluster.fatal
+
+
+class Disk:
+    """Replaces the free space of a node, and the running total of its freed pages."""
+
+    def __init__(self, environment: Environment, monkeypatch: pytest.MonkeyPatch, free_bytes: int) -> None:
+        self.free_bytes, self.freed_bytes, self.looks = free_bytes, 0, 0
+        monkeypatch.setattr(environment, "free_bytes", lambda: self.free_bytes)
+        monkeypatch.setattr(type(environment), "freed_bytes", property(self._look))
+
+    def _look(self, _environment: Environment) -> int:
+        self.looks += 1
+        return self.freed_bytes
+
+    async def until_noticed(self) -> None:
+        looks = self.looks
+        await until(lambda: self.looks > looks + 50)
+
+
+async def test_a_verification_yields_if_it_keeps_more_than_is_left(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a purge, the data file does not grow."""
+    monkeypatch.setattr(TablesState, "step", lambda _state, _chunks: None)
+    async with replicas(tmp_path, size=1, verify_interval=0) as cluster:
+        leader = await cluster.leader()
+        disk = Disk(leader.environment, monkeypatch, free_bytes=4 << 30)
+        index = await leader.verify()
+        await disk.until_noticed()
+        disk.freed_bytes = 2 << 30
+        await disk.until_noticed()
+        assert leader.status().verification.running
+        disk.freed_bytes = 7 << 30
+        assert (await result_after(leader, index)).result == "unfinished"
+
+
+async def test_the_comparison_for_a_repair_stops_only_before_it_exhausts_the_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with replicas(tmp_path, verify_interval=0) as cluster:
+        leader = await enqueue_everywhere(cluster)
+        follower, step = next(node for node in cluster.running.values() if node is not leader), TablesState.step
+        monkeypatch.setattr(
+            TablesState, "step", lambda state, chunks: None if state._database is follower.environment else step(state)
+        )
+        disk = Disk(follower.environment, monkeypatch, free_bytes=4 << 30)
+        comparison, digests = asyncio.create_task(leader._verifier.run()), follower._applier.digests
+        await until(lambda: digests.newest == digests.required and digests.due is None)
+        disk.freed_bytes, disk.free_bytes = 7 << 30, 1 << 30
+        await disk.until_noticed()
+        assert digests.newest is not None
+        disk.free_bytes = 1 << 20
+        await until(lambda: digests.newest is None)
+        comparison.cancel()
+
+
+async def test_the_throttle_ends_when_a_repair_has_waited_long(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(state_digests, "_REPAIR_WAIT_SECONDS", 0)
+    monkeypatch.setattr(TablesState, "step", lambda _state, chunks: "digest" if chunks > 1 else None)
+    async with replicas(tmp_path, size=1, verify_interval=0) as cluster:
+        leader = await cluster.leader()
+        await leader.verify()  # the comparison waits behind this throttled digest
+        async with asyncio.timeout(60):
+            assert (await leader._verifier.run()).result == "passed"
 
 
 async def test_no_scan_starts_by_itself_while_a_damaged_node_would_cost_the_majority(tmp_path: Path) -> None:
