@@ -812,6 +812,12 @@ class ClusterNode(Model, kw_only=True):
     recovery_point_ms: int | None = None
     #: For a standby: True if its free disk space is below its reserve.
     disk_low: bool = False
+    #: While the node copies the data: preparing (the leader reads it), sending or loading. Only the leader knows this.
+    copy_stage: str | None = None
+    #: The bytes that are done in this stage of the copy. None if unknown.
+    copy_bytes: int | None = None
+    #: The size of the copy. None until the leader has prepared it.
+    copy_total_bytes: int | None = None
     #: Why the responding node cannot connect to this one, although a process runs at its address. Otherwise None.
     handshake_failure: str | None = None
 

@@ -76,6 +76,7 @@ class RaftReplica(Cycle[View]):
         is_earlier_folder = is_self and self.config.join and member.uuid != self.config.node_uuid
         is_voter = member.voter and not is_earlier_folder
         role: Any = "unknown"
+        copy = self._snapshots.progress(node)
         lag = self._lags.of(node) if member.standby else None
         if member.standby:
             role = "standby"
@@ -102,6 +103,9 @@ class RaftReplica(Cycle[View]):
             lag_seconds=None if lag is None or lag.lag_ms is None else lag.lag_ms / 1000,
             recovery_point_ms=None if lag is None else lag.recovery_point_ms,
             disk_low=member.standby and node in self._lags.low_disks,
+            copy_stage=copy.stage,
+            copy_bytes=copy.done_bytes,
+            copy_total_bytes=copy.total_bytes,
         )
 
     def api_url(self, node: str) -> str | None:

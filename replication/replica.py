@@ -118,6 +118,9 @@ class Committed(msgspec.Struct, gc=False):
     size: int = 0
 
 
+CopyStage = Literal["preparing", "sending", "loading"]
+
+
 class PeerStatus(msgspec.Struct):
     """The status of one member, as seen by this node or its leader."""
 
@@ -155,6 +158,13 @@ class PeerStatus(msgspec.Struct):
     recovery_point_ms: int | None = None
     #: For a standby: True if its free disk space is below its reserve. When the disk is full, it gets no more entries.
     disk_low: bool = False
+    #: While the member copies the data: `preparing` (the leader reads it), `sending` or `loading`. Only the leader
+    #: knows this.
+    copy_stage: CopyStage | None = None
+    #: The bytes that are done in this stage of the copy. null if unknown.
+    copy_bytes: int | None = None
+    #: The size of the copy. null until the leader has prepared it.
+    copy_total_bytes: int | None = None
 
 
 ProblemKind = Literal["disk-low", "disk-near", "disk-slow", "clock", "ahead", "lag", "behind"]

@@ -22,10 +22,18 @@ _CACHED_PARTS = 4
 class LiveSnapshot:
     """A snapshot whose bytes are generated on demand. It is thread-safe."""
 
-    def __init__(self, database: Database, cluster_id: str, *, on_chunk: Callable[[], None] = lambda: None) -> None:
+    def __init__(
+        self,
+        database: Database,
+        cluster_id: str,
+        *,
+        on_chunk: Callable[[], None] = lambda: None,
+        on_progress: Callable[[int], None] = lambda _bytes: None,
+    ) -> None:
         """Read all tables once, to compute the size and the digest.
 
-        `on_chunk` is called after each chunk, and may raise to cancel. Raises EnvironmentDamaged.
+        `on_chunk` is called after each chunk, and may raise to cancel. `on_progress` gets the number of bytes read so
+        far. Raises EnvironmentDamaged.
         """
         self._lock, self._closed = Lock(), False
         #: For each part of the snapshot file (header, chunks of records, trailer): its byte offset, and the table key
@@ -46,6 +54,7 @@ class LiveSnapshot:
                 self._offsets.append(self.bytes)
                 self._keys.append(key)
                 self.bytes += len(part)
+                on_progress(self.bytes)
         except BaseException:
             self._txn.abort()
             raise

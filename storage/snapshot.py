@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import struct
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -45,6 +45,8 @@ PART = ".part"
 
 #: `write` syncs the file, and `load` commits its LMDB transaction, each time it has processed this many bytes.
 _SYNC_BYTES = 2 * 1024 * 1024
+#: `load` calls `on_chunk` each time it has verified this many chunks of the loaded tables.
+_DIGEST_CHUNKS = 8
 
 _MAGIC = b"RAFTQSNP"
 _GZIP_MAGIC = b"\x1f\x8b"
@@ -94,12 +96,18 @@ class SnapshotHead(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def write(
-    database: Database, path: Path, cluster_id: str, *, on_chunk: Callable[[], None] = lambda: None
+    database: Database,
+    path: Path,
+    cluster_id: str,
+    *,
+    on_chunk: Callable[[], None] = lambda: None,
+    on_progress: Callable[[int], None] = lambda _bytes: None,
 ) -> SnapshotHead:
     """Write a snapshot of the last checkpoint to `path`, while the node keeps running.
 
     This uses one read transaction and may run in any thread. `on_chunk` is called after each chunk, and may sleep or
-    raise. Raises OSError and EnvironmentDamaged, in which case the file does not exist.
+    raise. `on_progress` gets the number of bytes written so far. Raises OSError and EnvironmentDamaged, in which case
+    the file does not exist.
     """
     with database.begin_read() as txn, _atomic_file(path) as file:
         content = SnapshotContent(database, txn, cluster_id)
@@ -112,6 +120,7 @@ def write(
             if unsynced >= _SYNC_BYTES:  # one large sync at the end would delay the node's log writes
                 sync_data(file.fileno())
                 unsynced = 0
+            on_progress(file.tell())
             if key is not None:
                 on_chunk()
     return content.head
@@ -165,11 +174,17 @@ def check(path: Path) -> SnapshotHead:
 
 
 def load(
-    path: Path, folder: Path, *, on_chunk: Callable[[], None] = lambda: None, consume: bool = False
+    path: Path,
+    folder: Path,
+    *,
+    on_chunk: Callable[[], None] = lambda: None,
+    on_progress: Callable[[int], None] = lambda _bytes: None,
+    consume: bool = False,
 ) -> SnapshotHead:
     """Load the snapshot at `path` into a new, durable LMDB database in the new directory `folder`.
 
     `Environment.install` adds the log and the metadata. `on_chunk` is called after each chunk, and may sleep or raise.
+    `on_progress` gets the number of bytes of the file that are loaded. After the last one, the tables are verified.
     With `consume`, holes are punched in the snapshot file as it is loaded, if the file system allows, to make room: the
     caller must then delete the file, even after an error. Raises the errors of `check`, and StorageError, in which case
     `folder` does not exist.
@@ -179,8 +194,8 @@ def load(
     try:
         database = Database(folder)
         try:
-            head = _fill(path, database, on_chunk, consume)
-            if (found := digest.digest(database)[1]) != head.digest:
+            head = _fill(path, database, on_chunk, on_progress, consume)
+            if (found := _digest(database, on_chunk)) != head.digest:
                 raise EnvironmentDamaged(
                     f"{folder}: the loaded tables have the digest {found} instead of {head.digest}"
                 )
@@ -265,7 +280,17 @@ def _part(kind: int, count: int, data: bytes) -> bytes:
     return header + _CHECKSUM.pack(xxh3_64_intdigest(header)) + data
 
 
-def _fill(path: Path, database: Database, on_chunk: Callable[[], None], consume: bool) -> SnapshotHead:
+def _digest(database: Database, on_chunk: Callable[[], None]) -> str:
+    """Hash the tables in steps, so that a node that stops need not wait for all of them."""
+    with closing(digest.TablesState(database)) as state:
+        while (result := state.step(_DIGEST_CHUNKS)) is None:
+            on_chunk()
+    return result
+
+
+def _fill(
+    path: Path, database: Database, on_chunk: Callable[[], None], on_progress: Callable[[int], None], consume: bool
+) -> SnapshotHead:
     """Load the snapshot into the tables in several transactions, because LMDB holds a transaction's
     changes in memory.
     """
@@ -276,6 +301,7 @@ def _fill(path: Path, database: Database, on_chunk: Callable[[], None], consume:
         while more:
             with database.begin_write() as txn:
                 more = _fill_some(chunks, database.records, txn, on_chunk)
+            on_progress(file.tell())
             if consume:
                 with suppress(OSError):
                     hole_punching.punch(file.fileno(), 0, file.tell())

@@ -26,6 +26,7 @@ from raftq.cli.common.connection import (
     store_cleaned_option,
     wants_json,
 )
+from raftq.cli.common.copy_progress import CopyStatus
 from raftq.cli.common.option_types import FOLDER
 from raftq.cli.common.output import echo
 from raftq.cli.local.local_nodes import read_node, require_running_cluster, wait_or_fail
@@ -204,7 +205,7 @@ class _JoinProgress:
 
     def __init__(self, node: str, replaces: str | None) -> None:
         self._node, self._replaces = node, replaces
-        self._last_line = ""
+        self._last_line, self._copy = "", CopyStatus()
         self._reachable_at = time.monotonic()
 
     async def follow(self, client: AsyncClient) -> None:
@@ -243,7 +244,8 @@ class _JoinProgress:
             return f"{self._node} votes; waiting for the removal of {self._replaces}"
         if leader.match_index is None:  # a follower responded: only the leader knows the match indexes
             return f"{self._node} is catching up"
-        return f"{self._node} has {member.match_index or 0:,} of {leader.match_index:,} entries"
+        entries = f"{self._node} has {member.match_index or 0:,} of {leader.match_index:,} entries"
+        return self._copy.line(member) or entries
 
     def _show(self, line: str) -> None:
         if line != self._last_line:

@@ -15,6 +15,7 @@ from functools import partial
 
 import msgspec
 
+from raftq.cli.common.copy_progress import CopyStatus
 from raftq.cli.common.output import echo
 from raftq.cli.setup import client_env, credentials, folder_sync, live_cluster, ssh
 from raftq.cli.setup.agent import InstalledNode, Request
@@ -246,6 +247,7 @@ class Deployment:
             body = {"id": name, "peer_address": address, "replaces": replaces} | ({"standby": True} if standby else {})
             self.cluster.call_leader("POST", "/v1/cluster/nodes", dict, body)
         deadline = time.monotonic() + live_cluster.WAIT_SECONDS
+        copy, shown = CopyStatus(), ""
         while True:
             cluster = self.cluster.wait_for_leader()
             member = find_member(cluster, name)
@@ -254,6 +256,9 @@ class Deployment:
                 if (member.voter or has_caught_up) and (replaces == name or find_member(cluster, replaces) is None):
                     break
                 deadline = time.monotonic() + live_cluster.WAIT_SECONDS  # loading a snapshot may take long
+                if (line := copy.line(member)) not in ("", shown):
+                    shown = line
+                    echo(f"  {line}")
             if time.monotonic() > deadline:
                 problem = "is short of disk space" if member and member.disk_low else f"is not reachable at {address}"
                 raise Fatal(Exit.NOT_READY, f"the node {problem}: see sudo journalctl -u raftq, and deploy again")

@@ -5,7 +5,7 @@ duplicated, delayed or reordered. So each message names its snapshot, each chunk
 digest, and the follower requests missing chunks again.
 
     snapshot_offer {type, term, id, index, snapshot_term, bytes}     leader to follower
-    snapshot_ask   {type, term, id, offset}                          follower to leader; offset = bytes: it is loading
+    snapshot_ask   {type, term, id, offset, loaded}                  follower to leader; offset = bytes: it is loading
     snapshot_chunk {type, term, id, offset, data, checksum}          leader to follower, on the bulk connection
 """
 

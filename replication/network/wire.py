@@ -267,7 +267,8 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
         "id": str,
         **_SOURCES,
     },
-    "snapshot_ask": {"term": Number, "id": str, "offset": Number},
+    # "loaded": how many bytes of the complete download are loaded. Older versions do not send it.
+    "snapshot_ask": {"term": Number, "id": str, "offset": Number, "loaded": NotRequired[Number]},
     "snapshot_chunk": {"term": Number, "id": str, "offset": Number, "data": bytes, "checksum": int},
 }
 

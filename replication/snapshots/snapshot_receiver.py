@@ -63,6 +63,8 @@ class _Download:
         self.bytes: int = message["bytes"]
         #: Bytes written to the file so far. None until the file has been checked for an earlier partial download.
         self.written_bytes: int | None = None
+        #: Bytes of the complete file that are loaded into the new tables. The loading thread updates this.
+        self.loaded_bytes = 0
         #: Byte offset of a chunk in the snapshot file -> when that chunk was first requested.
         self.requested_at: dict[int, float] = {}
         #: Byte offset in the snapshot file -> a chunk that has arrived and is not written yet.
@@ -314,7 +316,7 @@ class SnapshotReceiver:
                 download.requested_at.setdefault(offset, self._now)
                 self._send([download.node], message | {"offset": offset})
         if download.written_bytes == download.bytes:
-            self._send([download.node], message | {"offset": download.bytes})
+            self._send([download.node], message | {"offset": download.bytes, "loaded": download.loaded_bytes})
         download.last_request = self._now
 
     def _pause(self, event: str, reason: str, seconds: float = PAUSE_SECONDS) -> None:
@@ -348,10 +350,13 @@ class SnapshotReceiver:
                 raise Interrupted
             check_room(self._environment, self._reserve_bytes)
 
+        def on_progress(size: int) -> None:
+            download.loaded_bytes = size
+
         incoming, part = self._environment.incoming, self._part(download)
         consume = self._environment.free_bytes() < download.bytes + self._reserve_bytes
         try:
-            head = snapshot.load(part, incoming, on_chunk=on_chunk, consume=consume)
+            head = snapshot.load(part, incoming, on_chunk=on_chunk, on_progress=on_progress, consume=consume)
         finally:
             if consume:
                 part.unlink()

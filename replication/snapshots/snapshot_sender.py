@@ -27,6 +27,7 @@ from raftq.replication.network.snapshot_transfer import (
     checksum,
     has_room,
 )
+from raftq.replication.replica import CopyStage
 from raftq.replication.snapshots.backup_stream import STOPPING, BackupStream
 from raftq.shielding import shield
 from raftq.storage import snapshot
@@ -44,6 +45,14 @@ RETENTION_SECONDS_MIN: Final = 5.0
 LOAD_SECONDS: Final = 600.0
 
 _log = structlog.get_logger(__name__)
+
+
+class CopyProgress(NamedTuple):
+    """See the fields `copy_*` of `replica.PeerStatus`."""
+
+    stage: CopyStage | None = None
+    done_bytes: int | None = None
+    total_bytes: int | None = None
 
 
 class _Snapshot(NamedTuple):
@@ -105,6 +114,10 @@ class SnapshotSender:
         self._contacted_at: dict[str, float] = {}
         #: Follower -> when it last requested a chunk.
         self._requested_at: dict[str, float] = {}
+        #: Bytes of the snapshot that is being created, or None. Its thread updates this.
+        self._prepared_bytes: int | None = None
+        #: Follower -> how far it has got with the current snapshot.
+        self._progress: dict[str, CopyProgress] = {}
         #: (follower, offset) of the chunks that are being read from disk.
         self._reading: set[tuple[str, int]] = set()
         #: Total snapshot bytes sent, including retransmitted chunks.
@@ -117,6 +130,12 @@ class SnapshotSender:
     def serves(self, node: str) -> bool:
         """Return whether a snapshot is being created, or `node` has recently requested a chunk."""
         return self._busy or self._now - self._requested_at.get(node, float("-inf")) < LOAD_SECONDS
+
+    def progress(self, node: str) -> CopyProgress:
+        """Return how far the copy for `node`, which needs a snapshot, has got."""
+        if self._snapshot is not None:
+            return self._progress.get(node, CopyProgress("sending", 0, self._snapshot.bytes))
+        return CopyProgress() if self._prepared_bytes is None else CopyProgress("preparing", self._prepared_bytes)
 
     def tick(self, now: float, followers: Collection[str], log_first: int) -> None:
         """Create, offer or delete the snapshot as needed. `followers` are the connected followers that need one, and
@@ -160,6 +179,10 @@ class SnapshotSender:
             return
         self._used_at = self._contacted_at[node] = self._requested_at[node] = self._now
         self._was_requested = True
+        if offset < current.bytes:
+            self._progress[node] = CopyProgress("sending", offset, current.bytes)
+        else:
+            self._progress[node] = CopyProgress("loading", message.get("loaded"), current.bytes)
         chunk = (node, offset)
         if not 0 <= offset < current.bytes or chunk in self._reading:
             return
@@ -201,7 +224,7 @@ class SnapshotSender:
         if not has_room(environment, self._reserve_bytes):
             self._pause(f"the disk of {environment.folder} is too full")
             return
-        self._busy = True
+        self._busy, self._prepared_bytes = True, 0
         self.pinned_index = environment.applied()
         fits = environment.free_bytes() >= environment.tables_bytes() + self._reserve_bytes
         make = self._create_file if fits and not self._ran_out_of_room else self._create_live
@@ -217,21 +240,28 @@ class SnapshotSender:
         except Interrupted:
             pass
         finally:
-            self._busy = False
+            self._busy, self._prepared_bytes = False, None
             self._used_at, self._was_requested = self._now, False
             self.pinned_index = None if self._snapshot is None else self._snapshot.head.index
 
     def _create_file(self) -> _Snapshot:
         self._file.parent.mkdir(mode=0o700, exist_ok=True)
-        head = self._write(self._file)
+        head = self._write(self._file, self._on_prepared)
         return _Snapshot(self._read, self._file.unlink, head, head.id, self._file.stat().st_size)
 
     def _create_live(self) -> _Snapshot:
-        live = LiveSnapshot(self._environment, self._cluster_id, on_chunk=self._check_between_chunks)
+        live = LiveSnapshot(
+            self._environment, self._cluster_id, on_chunk=self._check_between_chunks, on_progress=self._on_prepared
+        )
         return _Snapshot(live.read, live.close, live.head, live.head.id, live.bytes)
 
-    def _write(self, path: Path) -> SnapshotHead:
-        return snapshot.write(self._environment, path, self._cluster_id, on_chunk=self._check_between_chunks)
+    def _on_prepared(self, size: int) -> None:
+        self._prepared_bytes = size
+
+    def _write(self, path: Path, on_progress: Callable[[int], None] = lambda _bytes: None) -> SnapshotHead:
+        return snapshot.write(
+            self._environment, path, self._cluster_id, on_chunk=self._check_between_chunks, on_progress=on_progress
+        )
 
     def _check_between_chunks(self) -> None:
         self._threads.check()
@@ -274,6 +304,7 @@ class SnapshotSender:
         close = self._snapshot.close
         self._snapshot = self.pinned_index = None
         self._contacted_at.clear()
+        self._progress.clear()
         self._busy = True
         self._threads.start(self._delete(close))
 

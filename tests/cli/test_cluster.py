@@ -13,6 +13,7 @@ import pytest
 
 from raftq.cli.cluster import cluster_members
 from raftq.cli.cluster.restart_safety import check_restarts
+from raftq.cli.common import copy_progress
 from raftq.client.models import Cluster, ClusterNode
 from raftq.node.cluster_file import ClusterFile
 from raftq.node.exit_codes import Exit, Fatal
@@ -121,6 +122,33 @@ async def test_replace_waits_until_the_new_node_votes_and_the_old_one_is_removed
         ],
     )
     assert node.replica.asked == [("add", "n4", "h:1", "n2")]
+
+
+async def test_a_copy_shows_its_progress_in_bytes(raftq: Raftq, node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cluster_members, "POLL_SECONDS", 0)
+    monkeypatch.setattr(copy_progress, "_REPEAT_SECONDS", 0)
+    size = 2_000_000_000
+    stages = [("preparing", 1_500_000, None), ("sending", size // 4, size), ("loading", None, size)]
+    stages += [("loading", size // 2, size), ("loading", size, size)]
+    show = cluster_members._JoinProgress._show
+
+    def show_and_advance(progress: cluster_members._JoinProgress, line: str) -> None:
+        show(progress, line)
+        *_, learner = node.replica.members
+        learner.reachable, learner.voter = True, not stages
+        if stages:
+            learner.copy_stage, learner.copy_bytes, learner.copy_total_bytes = stages.pop(0)
+
+    monkeypatch.setattr(cluster_members._JoinProgress, "_show", show_and_advance)
+    ended = await raftq("cluster", "add", "n4", "--peer-address", "h:1")
+    assert ended.out.splitlines()[2:] == [
+        "the leader prepares a copy for n4: 1.5 MB",
+        "n4 has received 500.0 of 2,000.0 MB",
+        "n4 loads 2,000.0 MB",
+        "n4 has loaded 1,000.0 of 2,000.0 MB",
+        "n4 has loaded 2,000.0 MB, and verifies them",
+        "n4 votes",
+    ]
 
 
 @pytest.mark.parametrize(

@@ -667,3 +667,19 @@ def test_a_restore_onto_a_full_disk_leaves_no_data(path: Path, tmp_path: Path, m
     with pytest.raises(StorageFull):
         snapshot.restore(path, tmp_path / "new", named={}, values={})
     assert not (tmp_path / "new").exists()
+
+
+def test_a_load_can_be_stopped_while_it_verifies_the_tables(tmp_path: Path) -> None:
+    """That takes minutes for large data, and a node that stops waits for it."""
+    environment, path, loaded = Environment(tmp_path / "node"), tmp_path / "file", [0]
+    save(environment, [(b"key%05d" % number, b"value") for number in range(3000)])
+    snapshot.write(environment, path, CLUSTER)
+    environment.close()
+
+    def stop_after_the_last_byte() -> None:
+        if loaded[-1] == path.stat().st_size:
+            raise InterruptedError
+
+    with pytest.raises(InterruptedError):
+        snapshot.load(path, tmp_path / "loaded", on_chunk=stop_after_the_last_byte, on_progress=loaded.append)
+    assert not (tmp_path / "loaded").exists()

@@ -710,6 +710,19 @@ async def test_a_deposed_leader_sends_no_chunks_of_a_deleted_snapshot(pair: Pair
     assert pair.kinds("snapshot_chunk") == []
 
 
+async def test_the_leader_knows_the_progress_of_each_stage_in_bytes(pair: Pair, threads: None) -> None:
+    assert pair.sender.progress("n2") == (None, None, None)
+    begun, go_on = held_up(pair)
+    await pair.until(begun.is_set)
+    stage, done, total = pair.sender.progress("n2")
+    assert (stage, done > 400 * 90, total) == ("preparing", True, None)
+    go_on.set()
+    await pair.until(lambda: pair.sender.progress("n2").stage == "sending" and pair.sender.progress("n2").done_bytes)
+    size = pair.kinds("snapshot_offer")[0]["bytes"]
+    assert pair.sender.progress("n2").done_bytes < pair.sender.progress("n2").total_bytes == size
+    await pair.until(lambda: pair.sender.progress("n2") == ("loading", size, size))
+
+
 # Backups and interruption
 
 
