@@ -239,6 +239,10 @@ class HaltSummary(msgspec.Struct, frozen=True):
     risk: str
 
 
+#: The `Reseed.reason` while only the digests are missing.
+COMPARING = "the other nodes are comparing their data"
+
+
 class Reseed(msgspec.Struct, frozen=True):
     """A member that waits to copy the data again, is copying it, or has just finished, as seen by the leader."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftq.api.monitoring.causes.cause_types import Finding, Level, make_finding
-from raftq.replication.replica import Reseed, Status
+from raftq.replication.replica import COMPARING, Reseed, Status
 
 #: A node that waits for longer than this probably needs a person. An empty folder must wait for a minute anyway.
 STUCK_SECONDS: Final = 90.0
@@ -52,6 +52,7 @@ def finding(status: Status, reseed: Reseed, now_ms: int) -> Finding:
         state = f"runs with {what}, and takes no part until it is replaced"
     if reseed.is_blocked:
         advice = f"{MACHINE_ADVICE} {advice}"
-    may_resolve = reseed.automatic and not reseed.is_blocked and reseed.seconds < STUCK_SECONDS
+    is_comparing = reseed.reason == COMPARING and status.verification.running  # that takes long for large data
+    may_resolve = reseed.automatic and not reseed.is_blocked and (reseed.seconds < STUCK_SECONDS or is_comparing)
     level: Level = "look" if is_standby or may_resolve else "stuck"
     return make_finding("reseed", None, since_ms, level=level, node=node, state=state, advice=advice)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from raftq.api.monitoring.causes import node_rules
 from raftq.api.monitoring.causes.cause_types import Cause
-from raftq.replication.replica import Reseed
+from raftq.replication.replica import COMPARING, Reseed
 from raftq.replication.verification_results import VerificationStatus
 from tests.api.monitoring.causes.test_node_rules import NOW_MS, peer, status
 from tests.node.test_old_site import RECOVERY
@@ -27,6 +27,13 @@ def test_a_node_that_asks_is_not_reported_as_silent_and_is_stuck_if_it_waits_for
     assert (cause.type, cause.level, cause.node) == ("reseed", "look", "n3")
     assert cause.text == "`n3` has damaged data, and waits to copy the data again: n4 is a learner."
     assert [cause.level for cause in causes(500.0, seconds=90.0)] == ["stuck"]
+
+
+def test_a_long_comparison_of_large_data_is_not_stuck() -> None:
+    seen = status(peer("n2"), peer("n3", 500.0), reseeds=[replace(WAITING, seconds=900.0, reason=COMPARING)])
+    for running, level in ((True, "look"), (False, "stuck")):
+        seen.verification = VerificationStatus(running=running)
+        assert [found.cause.level for found in node_rules.find(seen, NOW_MS)] == [level]
 
 
 def test_an_empty_folder_without_the_setting_is_stuck_at_once_and_names_the_command() -> None:
