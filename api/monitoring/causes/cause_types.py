@@ -451,8 +451,9 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "{advice}",
         "A node has damaged data or an empty folder, and must copy the data from the other nodes (a *re-seed*). The "
         "node first waits for the leader's permission. The cause is reported from then until one hour after the copy. "
-        "The level becomes `stuck` if the node has waited for 90 seconds. If the node needs your approval, lacks disk "
-        "space, or was already re-seeded within 24 hours, the level is `stuck` from the start.",
+        "The level becomes `stuck` if the node has waited for 90 seconds, unless the other nodes are still comparing "
+        "their data. If the node needs your approval, lacks disk space, or was already re-seeded within 24 hours, the "
+        "level is `stuck` from the start.",
     ),
     "clock": CauseTemplate(
         "look",
