@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import math
+import random
 import secrets
 import zlib
 from datetime import UTC, datetime
@@ -115,6 +116,12 @@ def test_a_retry_policy_does_not_break_later_connections(site):
     (app := site.app()).send_task("job", retry_policy={"retry_errors": (KeyError,), "on_revive": None})
     with app.connection() as connection:
         assert receive(connection, [Queue("celery")], 1)
+
+
+def test_a_worker_starts_if_its_revoked_tasks_are_too_many_to_send(site, caplog):
+    revoked = random.Random(0).randbytes(2**20).hex()  # too large even when it is compressed
+    site.app().control.broadcast("hello", {"from_node": "worker", "revoked": {revoked: 1}})
+    assert "cannot ask the other workers" in caplog.text
 
 
 def test_a_full_cluster_fails_a_command_and_does_not_block_a_reply(site, monkeypatch):

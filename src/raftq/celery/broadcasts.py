@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from celery import current_app
-from kombu import serialization
+from kombu import compression, serialization
 from kombu.exceptions import OperationalError
 from msgspec.structs import replace
 
@@ -53,7 +53,9 @@ def _is_hello(command: NewMessage) -> bool:
     """Return whether this process's own command is the one with which a new worker asks for the revoked tasks."""
     content = envelope.unpack(command.body)
     assert content is not None
-    body = serialization.loads(content["body"], content["content_type"], content["content_encoding"], force=True)
+    data, method = content["body"], content["headers"].get("compression")
+    data = compression.decompress(data, method) if method else data
+    body = serialization.loads(data, content["content_type"], content["content_encoding"], force=True)
     return isinstance(body, dict) and body.get("method") == "hello"
 
 
