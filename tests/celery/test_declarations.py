@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import ssl
+
+import aiohttp
 import pytest
 from kombu import Queue, binding
 from kombu.exceptions import OperationalError
@@ -10,6 +13,8 @@ from raftq.bench.cluster import wait_until
 from raftq.celery import declare, routing, temporary_queues
 from raftq.celery.broker import broker_for
 from raftq.celery.settings import read_settings
+from raftq.client.client import AsyncClient
+from raftq.client.errors import Unavailable
 from tests.celery.test_transport import SHOP, receive
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
@@ -100,6 +105,72 @@ def test_a_temporary_queue_stays_if_it(site, monkeypatch, reason):
         assert run(connection, routing.route, "shop", "order.new") == ["listener"]
 
 
+def test_a_task_that_is_sent_just_before_the_deletion_is_not_deleted(site, monkeypatch):
+    async def delete_late(client, queue, real=routing.delete_queue):
+        headers = {"Authorization": f"Bearer {site.token}", "Raftq-Namespace": site.namespace}
+        body = {"messages": [{"body": {"headers": {}}, "attributes": {"task": "job"}}]}
+        url, context = f"{site.node_url}/v1/queues/{queue}/messages", ssl.create_default_context(cafile=site.ca_file)
+        async with aiohttp.ClientSession() as http, http.post(url, json=body, headers=headers, ssl=context) as response:
+            assert response.status == 429  # a client waits for room, and then creates the queue again
+        await real(client, queue)
+
+    monkeypatch.setattr(routing, "delete_queue", delete_late)
+    with site.app().connection() as connection, connection.Consumer([temporary()], callbacks=[print]):
+        pass
+    assert names(site) == []
+
+
+def test_a_queue_that_a_worker_claims_during_its_removal_keeps_its_bindings_and_limit(site, monkeypatch):
+    async def unbind_late(client, *arguments, real=routing.unbind):
+        await temporary_queues.keep(client, "listener")
+        return await real(client, *arguments)
+
+    monkeypatch.setattr(routing, "unbind", unbind_late)
+    with site.app().connection() as connection:
+        with connection.Consumer([temporary()], callbacks=[print]):
+            site.client.change_queue("listener", {"max_bytes": 5000})
+        assert run(connection, routing.route, "shop", "order.new") == ["listener"]
+    assert site.client.queue_settings("listener")["max_bytes"] == 5000
+
+
+@pytest.mark.parametrize("successor", ["listener", "worker"])
+def test_the_next_consumer_opens_a_queue_whose_removal_was_interrupted(site, monkeypatch, successor):
+    async def fail(*_):
+        raise Unavailable("no node responded")
+
+    monkeypatch.setattr(routing, "delete_queue", fail)
+    with site.app().connection() as connection, connection.Consumer([temporary()], callbacks=[print]):
+        pass
+    app = site.app(task_queues=[temporary()] if successor == "worker" else None)
+    monkeypatch.setattr("raftq.celery.channel.current_app", app)
+    with app.connection() as connection, connection.Consumer([temporary()], callbacks=[print]):
+        assert site.client.queue_settings("listener")["max_bytes"] is None
+
+
+def test_a_consumer_restores_a_queue_that_its_predecessor_has_just_deleted(site, monkeypatch):
+    monkeypatch.setattr(temporary_queues, "RENEWAL_SECONDS", 9000)
+    monkeypatch.setattr("raftq.celery.receiver._MISSING_QUEUE_SECONDS", 0.01)
+    with site.app().connection() as connection, connection.Consumer([temporary()], callbacks=[print]):
+        [topic] = [each["name"] for each in site.client.topics()]
+        site.client.delete_queue("listener")
+        wait_until(lambda: site.client.subscriptions(topic), "the queue is bound again")
+        assert run(connection, routing.route, "shop", "order.new") == ["listener"]
+
+
+def test_a_sweep_does_not_read_the_register_of_every_other_listener(site, monkeypatch):
+    async def peek(client, queue, real=AsyncClient.peek, **options):
+        peeked.append(queue)
+        return await real(client, queue, **options)
+
+    peeked = []
+    for number in range(12):
+        site.client.define_queue(temporary_queues.register_of(f"listener{number}"))
+    monkeypatch.setattr(AsyncClient, "peek", peek)
+    with site.app().connection() as connection:
+        run(connection, temporary_queues.sweep)
+    assert len(peeked) == 10
+
+
 def test_a_worker_keeps_a_queue_that_a_producer_has_created_as_temporary(site, monkeypatch):
     site.app().send_task("job", queue=temporary())
     declare_as_worker = site.app(task_queues=[temporary()])
@@ -125,7 +196,7 @@ def test_a_consumer_holds_exactly_one_token_after_a_renewal(site):
     with site.app().connection() as connection:
         connection.Consumer([temporary()], callbacks=[print]).consume()
         queue = connection.transport._declared.removable["listener"]
-        run(connection, lambda _: queue._renew())
+        run(connection, lambda _: queue.renew())
         register = temporary_queues.register_of("listener")
         assert (site.tasks(register, "leased"), site.tasks(register, "ready")) == ([None], [])
 

@@ -209,10 +209,12 @@ class Channel(base.StdChannel):
         self._consumers[consumer_tag], self._has_consumed = (callback, no_ack), True
         declared, listener = self._declared, self._declared.listeners.get(queue)
         declared.unconsumed.discard(queue)
+        restore = None
         if queue in declared.temporary and not listener and queue not in current_app.amqp.queues:
             self._temporary[consumer_tag] = self._removable(queue)
             self._broker.run(self._temporary[consumer_tag].join())
-        self._broker.run(self.receiver.start(consumer_tag, listener or valid_name(queue)))
+            restore = self._temporary[consumer_tag].renew
+        self._broker.run(self.receiver.start(consumer_tag, listener or valid_name(queue), restore))
         return consumer_tag
 
     def basic_cancel(self, consumer_tag: str, **_: Any) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal
@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 Verb = Literal["ack", "nack", "back off", "reject", "release"]
 #: The arguments of a `kombu.Message`, or the error that has ended a consumer.
 Received = dict[str, Any] | Exception
+#: Creates a temporary queue again, which its previous consumer may delete while the next one is starting.
+Restore = Callable[[], Awaitable[None]] | None
 
 #: Celery's pools for threads and gevent do not wake its main loop to ack a task. So the loop is woken at this interval
 #: while the prefetch limit is reached.
@@ -115,9 +117,9 @@ class Receiver:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    async def start(self, tag: str, source: str | Listener) -> None:
+    async def start(self, tag: str, source: str | Listener, restore: Restore = None) -> None:
         self._loop = asyncio.get_running_loop()
-        self._readers[tag] = self._spawn(self._read(tag, source))
+        self._readers[tag] = self._spawn(self._read(tag, source, restore))
 
     async def cancel(self, tag: str) -> None:
         self._readers.pop(tag).cancel()
@@ -140,16 +142,16 @@ class Receiver:
         self._settlements.extend((receipt, "release", None) for receipt in self._held)
         await self.finish_settlements(timeout_seconds)
 
-    async def _read(self, tag: str, source: str | Listener) -> None:
+    async def _read(self, tag: str, source: str | Listener, restore: Restore) -> None:
         try:
             if isinstance(source, Listener):
                 await source.follow(partial(self._hand_over, tag))
             else:
-                await self._consume(tag, source)
+                await self._consume(tag, source, restore)
         except Exception as error:
             self._hand_over(tag, error)
 
-    async def _consume(self, tag: str, queue: str) -> None:
+    async def _consume(self, tag: str, queue: str, restore: Restore) -> None:
         if self._suspects is None:
             from raftq.celery.suspects import Suspects  # it imports most of raftq's worker, which no producer needs
 
@@ -161,6 +163,8 @@ class Receiver:
             except NotFound:
                 _log.warning(f"the queue {queue} was deleted: waiting until it exists again")
                 await asyncio.sleep(_MISSING_QUEUE_SECONDS)
+                if restore is not None:
+                    await restore()
 
     async def _receive_tasks(self, tag: str, consumer: Consumer, suspects: Suspects) -> None:
         """Return when the turn of a suspect has closed the consumer."""

@@ -11,6 +11,7 @@ expires, and then another listener's sweep removes the queue. Leases stand still
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
@@ -30,6 +31,10 @@ ABSENCE_SECONDS = 3600.0
 #: How often a consumer replaces its token, restores its queue and bindings, and sweeps.
 RENEWAL_SECONDS = 300.0
 _TOKENS_MAX: Final = 100
+#: A sweep ends after this many registers that are in use. Every listener sweeps, so the total work stays linear.
+_SWEPT_IN_USE_MAX: Final = 10
+#: The `max_bytes` of a queue that is being removed. No message fits.
+_CLOSED: Final = 1
 
 _log = RateLimitedLog(Log("raftq.celery"))
 
@@ -65,7 +70,7 @@ class TemporaryQueue:
     async def join(self) -> None:
         self._consumers += 1
         if self._consumers == 1:
-            await self._renew()
+            await self.renew()
             self._renewals = asyncio.create_task(self._renew_forever())
 
     async def leave(self) -> None:
@@ -92,9 +97,9 @@ class TemporaryQueue:
             with _tolerating_errors(self.name):
                 await sweep(self.client)
             await asyncio.sleep(RENEWAL_SECONDS)
-            await self._renew()
+            await self.renew()
 
-    async def _renew(self) -> None:
+    async def renew(self) -> None:
         """Declare again, because the previous consumer may have removed the queue while this one was starting."""
         with _tolerating_errors(self.name):
             await self.declare()
@@ -102,6 +107,7 @@ class TemporaryQueue:
                 await self._replace_token()
             for exchange, kind, key in self.bindings:
                 await routing.bind(self.client, exchange, kind, self.name, key, is_temporary=True)
+            await _reopen(self.client, self.name)
 
     async def _replace_token(self) -> None:
         """A lease of several days would be reported as a stuck job. Tokens are interchangeable, so any one will do."""
@@ -120,32 +126,55 @@ async def keep(client: AsyncClient, queue: str) -> None:
     with suppress(RaftqError):
         await client.queue_settings(register_of(queue))  # a read needs no admin token, and no write
         await client.delete_queue(register_of(queue))
+    with suppress(RaftqError):
+        await _reopen(client, queue)
+
+
+async def _reopen(client: AsyncClient, queue: str, max_bytes: int | None = None) -> None:
+    """Accept messages again after a removal that was abandoned or interrupted."""
+    with suppress(NotFound):
+        if (await client.queue_settings(queue))["max_bytes"] == _CLOSED:
+            await client.change_queue(queue, {"max_bytes": None if max_bytes == _CLOSED else max_bytes})
 
 
 async def sweep(client: AsyncClient) -> None:
     """Remove the queues whose consumers were all killed."""
-    for register in await client.queues(prefix=REGISTER_PREFIX):
+    registers, in_use = await client.queues(prefix=REGISTER_PREFIX), 0
+    random.shuffle(registers)
+    for register in registers:
+        if in_use == _SWEPT_IN_USE_MAX:
+            return
+        in_use += 1
         with suppress(NotFound, msgspec.ValidationError):
             for message in (await client.peek(register["name"], limit=1)).messages:
                 token = msgspec.convert(message.body, Token)
                 if message.failures and register_of(token.queue) == register["name"]:
+                    in_use -= 1
                     await _remove_if_unused(client, token)
 
 
 async def _remove_if_unused(client: AsyncClient, token: Token) -> None:
-    """Raises NotFound if the queue has no register."""
-
     async def is_used() -> bool:
-        return bool((await client.stats(register))["leased"]) or await _holds_tasks(client, token.queue)
+        try:
+            return bool((await client.stats(register))["leased"]) or await _holds_tasks(client, token.queue)
+        except NotFound:  # a queue without a register is never removed
+            return True
 
     register = register_of(token.queue)
     if await is_used():
         return
     # Nodes have no conditional delete. So stop the inflow first, and then check again.
     removed = [each for exchange in token.exchanges for each in await routing.unbind(client, exchange, token.queue)]
+    max_bytes = None
+    with suppress(NotFound):  # tasks are also sent by the queue's name, without a binding
+        max_bytes = (await client.queue_settings(token.queue))["max_bytes"]
+        await client.change_queue(token.queue, {"max_bytes": _CLOSED})
     if await is_used():
-        for exchange, kind, key in removed:
-            await routing.bind(client, exchange, kind, token.queue, key, is_temporary=True)
+        with suppress(NotFound):
+            await client.queue_settings(token.queue)  # a binding would create a queue that another process has removed
+            await _reopen(client, token.queue, max_bytes)
+            for exchange, kind, key in removed:
+                await routing.bind(client, exchange, kind, token.queue, key, is_temporary=True)
         return
     with suppress(NotFound):
         await routing.delete_queue(client, token.queue)
