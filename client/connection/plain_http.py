@@ -6,6 +6,7 @@ import asyncio
 import io
 import ssl
 from collections.abc import Mapping
+from contextlib import suppress
 from email.message import Message
 from http.client import HTTPException, parse_headers
 from typing import Final, NamedTuple
@@ -31,18 +32,27 @@ class PlainHttp:
 
     async def connect(self, url: SplitResult, context: ssl.SSLContext | None) -> Connection:
         """Raises OSError."""
-        for connection, (loop, timer) in list(self._idle.items()):
-            if connection.origin == (url.netloc, context) and loop is asyncio.get_running_loop():
-                del self._idle[connection]
-                timer.cancel()
-                if not connection.reader.at_eof() and not connection.writer.is_closing():
+        while connection := self._take_idle((url.netloc, context)):
+            is_usable = False
+            try:
+                if is_usable := await _is_quiet(connection):
                     return connection
-                connection.writer.transport.abort()
+            finally:
+                if not is_usable:
+                    connection.writer.transport.abort()
         port = url.port or (443 if context else 80)
         streams = await asyncio.open_connection(
             url.hostname, port, ssl=context, happy_eyeballs_delay=_HAPPY_EYEBALLS_SECONDS
         )
         return Connection(*streams, (url.netloc, context))
+
+    def _take_idle(self, origin: tuple[str, ssl.SSLContext | None]) -> Connection | None:
+        for connection, (loop, timer) in self._idle.items():
+            if connection.origin == origin and loop is asyncio.get_running_loop():
+                del self._idle[connection]
+                timer.cancel()
+                return connection
+        return None
 
     async def send(
         self, connection: Connection, method: str, url: SplitResult, headers: Mapping[str, str], body: bytes | None
@@ -72,6 +82,17 @@ class PlainHttp:
         for connection in list(self._idle):
             self._close(connection)
         await asyncio.sleep(0)  # the event loop closes the sockets
+
+
+async def _is_quiet(connection: Connection) -> bool:
+    """False if an idle connection has ended, or has received something, such as a proxy's 408."""
+    with suppress(OSError):
+        try:
+            async with asyncio.timeout(0):
+                await connection.reader.read(1)
+        except TimeoutError:
+            return not connection.reader.at_eof() and not connection.writer.is_closing()
+    return False
 
 
 def _request_head(method: str, url: SplitResult, headers: Mapping[str, str], body: bytes | None) -> bytes:

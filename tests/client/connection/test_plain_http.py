@@ -97,3 +97,8 @@ async def test_a_refused_connection_has_sent_nothing(transport):
         pass
     with pytest.raises(NotSent, match="cannot reach"):
         await transport.send(exchange)
+
+
+async def test_a_proxys_farewell_on_an_idle_connection_is_not_the_next_response(transport):
+    async with server(OK + b"HTTP/1.1 408 Request Timeout\r\nContent-Length: 0\r\n\r\n") as (exchange, _):
+        assert [(await transport.send(exchange)).status for _ in range(2)] == [200, 200]
