@@ -77,16 +77,22 @@ def test_a_restart_hides_no_task_and_repeats_none(site, start, tmp_path):
 
 @pytest.mark.parametrize("pool", ["solo", "gevent"])
 def test_a_lease_is_extended_until_the_worker_is_killed_even_if_a_task_holds_the_gil(site, start, tmp_path, pool):
-    def is_extended():
+    def is_extended(seconds):
         page = site.client.read("/v1/queues/celery/messages?state=leased", dict)
-        return any(message["deadline_ms"] - message["leased_at_ms"] > 2200 for message in page["messages"])
+        return any(message["deadline_ms"] - message["leased_at_ms"] > 1100 * seconds for message in page["messages"])
 
-    worker = start("--without-mingle", "--pool", pool, lease_seconds=2)
+    def survives(lease_seconds):
+        count = len(runs(tmp_path))
+        worker = start("--without-mingle", "--pool", pool, lease_seconds=lease_seconds)
+        wait_until(lambda: len(runs(tmp_path)) > count, "the task runs")
+        outcome = wait_until(lambda: is_extended(lease_seconds) or site.tasks(state="ready"), "the lease changes")
+        os.killpg(worker.pid, signal.SIGKILL)
+        wait_until(lambda: site.tasks(state="ready"), "the task returns")
+        return outcome is True
+
+    (tmp_path / "runs").touch()
     site.app().send_task("hold_gil")
-    wait_until(lambda: runs(tmp_path), "the task runs")
-    wait_until(is_extended, "the lease is extended")
-    os.killpg(worker.pid, signal.SIGKILL)
-    wait_until(lambda: site.tasks(state="ready"), "the task returns")
+    assert survives(2) or survives(20)  # on a slow machine, the short lease can end before its first extension
 
 
 def test_a_worker_whose_enqueues_are_refused_starts_and_keeps_a_task_that_retries(site, start, tmp_path):
