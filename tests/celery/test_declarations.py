@@ -78,6 +78,13 @@ def test_an_exclusive_queue_without_a_consumer_ends_with_its_connection(site):
     assert names(site) == []
 
 
+@pytest.mark.parametrize("serializer", ["json", "pickle"])
+def test_a_task_of_protocol_1_keeps_its_temporary_queue(site, serializer):
+    with (app := site.app(task_protocol=1, task_serializer=serializer)).connection() as connection:
+        app.send_task("job", queue=Queue("listener", SHOP, "a", exclusive=True), connection=connection)
+    assert site.tasks("listener") == ["job"]
+
+
 def test_a_consumer_that_starts_again_restores_its_queue_and_bindings(site):
     with site.app().connection() as connection:
         with (consumer := connection.Consumer([temporary()], callbacks=[print])):

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import base64
 import math
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 import msgspec
 from celery.utils.time import maybe_make_aware
-from kombu import compression
+from kombu import compression, serialization
 from kombu.utils import json
 
 from raftq.client.models import NewMessage
@@ -75,12 +76,24 @@ def pack(message: dict[str, Any], exchange: str, routing_key: str) -> NewMessage
         )
     # Celery's workers read a naive `eta` as UTC, whatever their time zone.
     eta = maybe_make_aware(datetime.fromisoformat(headers["eta"])) if headers.get("eta") else None
-    attributes = {"task": _printable(headers.get("task")), "routing_key": exchange and routing_key}
+    attributes = {"task": _printable(_task_name(message)), "routing_key": exchange and routing_key}
     return NewMessage(
         body=_as_standard_json(text),
         attributes={name: value for name, value in attributes.items() if value},
         eta=min(eta, datetime.now(UTC) + _DELAY_MAX) if eta else None,
     )
+
+
+def _task_name(message: dict[str, Any]) -> Any:
+    """With `task_protocol = 1`, only the body shows that a message is a task."""
+    headers = message["headers"]
+    if "task" not in headers and {"correlation_id", "reply_to"} <= message["properties"].keys():
+        with suppress(Exception):  # any other message, with any serializer
+            data, method = message["body"], headers.get("compression")
+            data = compression.decompress(data, method) if method else data
+            body = serialization.loads(data, message["content_type"], message["content_encoding"], force=True)
+            return str(body["task"])[:200]
+    return headers.get("task")
 
 
 def size_advice(message: NewMessage) -> str:
