@@ -108,7 +108,8 @@ class CertificateAuthority:
         # Write the key first. `__init__` takes an existing certificate to mean that the CA is complete, so a crash must
         # not leave a certificate without its key.
         secret_file.replace(self.folder / "ca.key", _key_to_pem(key))
-        secret_file.replace(self.certificate, builder.sign(key, SHA256()).public_bytes(Encoding.PEM))
+        certificate = builder.sign(key, SHA256()).public_bytes(Encoding.PEM)
+        secret_file.replace(self.certificate, certificate, mode=0o644)  # it is public, and its copies keep the mode
 
 
 def _builder(

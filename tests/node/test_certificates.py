@@ -207,7 +207,8 @@ def test_unusable_files_are_refused_at_the_start(authority: CertificateAuthority
 
 
 def test_only_the_owner_can_read_an_authority(authority: CertificateAuthority) -> None:
-    assert {path.stat().st_mode & 0o777 for path in authority.folder.iterdir()} == {0o600}
+    modes = {path.name: path.stat().st_mode & 0o777 for path in authority.folder.iterdir()}
+    assert (modes.pop("ca.crt"), set(modes.values())) == (0o644, {0o600}), "only the CA's certificate is public"
     assert authority.folder.stat().st_mode & 0o777 == 0o700
 
 
