@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -34,24 +34,32 @@ from raftq.storage.fsync import create_folder, sync_folder
 from raftq.storage.snapshot import SnapshotHead
 
 
-def verify_backup(file: Path) -> SnapshotHead:
+def verify_backup(file: Path, on_chunk: Callable[[bytes], None] = lambda _chunk: None) -> SnapshotHead:
     """Read and verify a whole backup. Raises Fatal(FILE_REFUSED)."""
     try:
         with data_folders.errors_as_fatal(file.parent):
-            return snapshot.check(file)
+            return snapshot.check(file, on_chunk)
     except OSError as error:
         raise Fatal(Exit.FILE_REFUSED, f"cannot read {file}: {error.strerror}") from error
 
 
 def restore_node(
-    file: Path, folder: Path, *, cluster_id: str, node_id: str, members: dict[str, str], wall_ms: int
+    file: Path,
+    folder: Path,
+    *,
+    cluster_id: str,
+    node_id: str,
+    members: dict[str, str],
+    wall_ms: int,
+    restarts_retention: bool = False,
+    head: SnapshotHead | None = None,
 ) -> SnapshotHead:
     """Create the data folder of one node of the new cluster, whose initial members are `members`.
 
-    `wall_ms` is the time of the restore, and must be the same for all nodes. Raises Fatal. A folder that already has
-    data is not changed.
+    `wall_ms` is the time of the restore. It and `restarts_retention` must be the same for all nodes. `head` is the
+    result of `verify_backup`, if the caller has it. Raises Fatal. A folder that already has data is not changed.
     """
-    head = verify_backup(file)
+    head = head or verify_backup(file)
     if head.cluster_id == cluster_id:
         raise Fatal(
             Exit.CONFIG,
@@ -60,20 +68,20 @@ def restore_node(
         )
     named = {
         identity.IDENTITY_KEY: identity.encode(identity.new(cluster_id, node_id)),
-        BACKUP: identify_backup(head, wall_ms).encode(),
+        BACKUP: identify_backup(head, wall_ms, restarts_retention).encode(),
     }
     values = {MEMBERSHIP: Memberships((0, membership.bootstrap(members))).encode()}
-    command = incarnation_entry(decode_clocks(head.clocks), wall_ms)
+    command = incarnation_entry(decode_clocks(head.clocks), wall_ms, restarts_retention)
     with data_folders.keep_owner(folder), data_folders.errors_as_fatal(folder), _restore_marker(folder):
         return snapshot.restore(file, folder, named=named, values=values, command=command)
 
 
-def identify_backup(head: SnapshotHead, wall_ms: int) -> str:
+def identify_backup(head: SnapshotHead, wall_ms: int, restarts_retention: bool = False) -> str:
     """Return a text that is equal for two restores if they start from the same tables and the same log.
 
     Nodes compare the text and show it to operators, so its format must not change.
     """
-    first_entry = incarnation_entry(decode_clocks(head.clocks), wall_ms)
+    first_entry = incarnation_entry(decode_clocks(head.clocks), wall_ms, restarts_retention)
     content = f"{head.cluster_id} {head.term} {head.digest} ".encode() + first_entry
     return f"backup {xxh3_64_hexdigest(content)} at entry {head.index}"
 
@@ -106,7 +114,7 @@ def _restore_marker(folder: Path) -> Iterator[None]:
     mark.unlink(missing_ok=True)
 
 
-def incarnation_entry(clocks: Clocks, wall_ms: int) -> bytes:
+def incarnation_entry(clocks: Clocks, wall_ms: int, restarts_retention: bool = False) -> bytes:
     """Build the first log entry after a restore or recovery, which invalidates old lease receipts and skips old message
     ids.
 
@@ -116,7 +124,9 @@ def incarnation_entry(clocks: Clocks, wall_ms: int) -> bytes:
     version. A leader would raise it only after hearing from every member, and would reuse old ids until then.
     """
     now = clocks._replace(wall_ms=max(clocks.wall_ms, wall_ms))
-    steps = (SetVersion(commands.SkipIds.since), Incarnate(), commands.SkipIds())
+    steps: list[commands.Command] = [SetVersion(commands.SkipIds.since), Incarnate(), commands.SkipIds()]
+    if restarts_retention:
+        steps += SetVersion(commands.RestartRetention.since), commands.RestartRetention()
     return entries.encode(now, [commands.encode(step) for step in steps], REGULAR)
 
 
@@ -124,16 +134,24 @@ def is_incarnation_entry(entry: bytes) -> bool:
     """Return whether this command entry of the log is the one that a restore or a recovery adds
     (`incarnation_entry`).
     """
-    return entry == incarnation_entry(entries.clocks(entry, 1), 0)
+    return any(entry == incarnation_entry(entries.clocks(entry, 1), 0, restarts) for restarts in (False, True))
 
 
-def restore_local_cluster(file: Path, folder: Path, size: int, port: int) -> tuple[LocalClusterState, SnapshotHead]:
+def restore_local_cluster(
+    file: Path,
+    folder: Path,
+    size: int,
+    port: int,
+    *,
+    restarts_retention: bool = False,
+    head: SnapshotHead | None = None,
+) -> tuple[LocalClusterState, SnapshotHead]:
     """Restore the backup as a local cluster in `folder`, ready for `raftq up`. Raises Fatal."""
     folder = folder.absolute()
     is_new = not folder.exists()
     lock = FolderLock(folder, f"another process uses {folder}: restore into another --data")
     try:
-        return _create_local_cluster(file, folder, size, port)
+        return _create_local_cluster(file, folder, size, port, restarts_retention, head)
     except BaseException:
         if is_new:
             with suppress(OSError):  # rmdir fails if another process has written to the folder
@@ -143,7 +161,9 @@ def restore_local_cluster(file: Path, folder: Path, size: int, port: int) -> tup
         lock.unlock()
 
 
-def _create_local_cluster(file: Path, folder: Path, size: int, port: int) -> tuple[LocalClusterState, SnapshotHead]:
+def _create_local_cluster(
+    file: Path, folder: Path, size: int, port: int, restarts_retention: bool, head: SnapshotHead | None
+) -> tuple[LocalClusterState, SnapshotHead]:
     """Create the nodes' data folders, and write `cluster.json` last.
 
     After any error, including Ctrl-C, delete what was created.
@@ -163,6 +183,8 @@ def _create_local_cluster(file: Path, folder: Path, size: int, port: int) -> tup
                 node_id=member.id,
                 members=members,
                 wall_ms=now_ms,
+                restarts_retention=restarts_retention,
+                head=head,
             )
         cluster_file.create(state)
     except BaseException:
@@ -170,4 +192,5 @@ def _create_local_cluster(file: Path, folder: Path, size: int, port: int) -> tup
         for member in state.nodes:
             shutil.rmtree(member.data, ignore_errors=True)
         raise
+    assert head is not None
     return state, head

@@ -374,7 +374,7 @@ def _end_delay(step: ExpiryStep, queue: QueueRecord, key: bytes) -> None:
     step.result.delays += count
 
 
-def _discard_old(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
+def discard_old(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
     """Dead-letter or discard the queue's messages that are past retention.
 
     The search may find nothing, because the message that set the timer may be leased or removed by now. It then still
@@ -395,7 +395,6 @@ def _discard_old(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
 
 
 QUEUE_TIMER_HANDLERS[keys.DELAYED] = _end_delay
-QUEUE_TIMER_HANDLERS[keys.QUEUE] = _discard_old
 
 
 def _clean_up_deleted_queues(step: ExpiryStep) -> None:

@@ -178,3 +178,5 @@ COALESCED_JOBS: Final = 17
 QUEUE_NUMBER_LIMIT: Final = 17
 #: Sweeps erase the bytes of removed messages from their blocks. Before, they stayed until the block was sparse.
 SWEEPS: Final = 17
+#: A restore can restart the retention of all messages.
+RESTARTED_RETENTION: Final = 17

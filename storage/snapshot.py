@@ -164,12 +164,12 @@ class SnapshotContent:
         return _part(_CHUNK, *next(digest.pack_chunks(self._records, self._txn, key)))
 
 
-def check(path: Path) -> SnapshotHead:
+def check(path: Path, on_chunk: Callable[[bytes], None] = lambda _chunk: None) -> SnapshotHead:
     """Read and verify the whole snapshot file. Raises OSError, SnapshotDamaged and SnapshotForeign."""
     with path.open("rb", buffering=0) as file:
         reader = _SnapshotReader(path, file)
-        for _count, _chunk in reader.chunks():
-            pass
+        for _count, chunk in reader.chunks():
+            on_chunk(chunk)
         return reader.head
 
 

@@ -201,6 +201,12 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "advice": "",
     },
     "missed-backup": {"last_backup": "The cluster's last complete backup was 3 h ago"},
+    "expiring-token": {"token": "3f9a0c41d7e2", "state": "expires in 12 days, at 9 March 14:00 UTC"},
+    "discarded-messages": {
+        "time": "08:15 UTC",
+        "did": "discarded 1,000 messages",
+        "advice": "[Replay them](archive.md) with `--outcome expired`, or redrive them from the dead-letter queue.",
+    },
     "dropped-log-lines": {"lines": "1,200 lines"},
     "lagging-node": {"entries": "4,000 entries", "did": "reduced its lag", "length": "2 min"},
     "lagging-standby": {

@@ -56,6 +56,8 @@ _HARM: Final[dict[CauseType, int]] = {
     "no-majority": _FAILS_ALL_WORK,
     "other-cluster": _FAILS_ALL_WORK,
     "certificate": _ENDANGERS_WORK,
+    "expiring-token": _ENDANGERS_WORK,
+    "discarded-messages": _ENDANGERS_WORK,
     "few-voters": _ENDANGERS_WORK,
     "silent-node": _ENDANGERS_WORK,
     "disk": _ENDANGERS_WORK,

@@ -67,8 +67,10 @@ def authenticate(ctx: RequestContext, route: Route) -> None:
         return
     if not same:
         raise problems.unknown_credentials()
-    if grants.has_expired(ctx.node, record):
-        raise _unauthorized(_EXPIRED)
+    if record.expires_ms is not None:
+        ctx.shared.members.expiring_tokens.record_use(record, ctx.node.replica.wall_ms())
+        if grants.has_expired(ctx.node, record):
+            raise _unauthorized(_EXPIRED)
     ctx.token = record
 
 

@@ -275,6 +275,8 @@ async def _authenticate(ctx: RequestContext, signed: signature.Signature | None)
     token = await signature.identify(ctx, signed)
     assert signed is not None
     signature.verify(ctx, signed, token, await ctx.read(ctx.node.limits.batch_bytes))
+    if token.expires_ms is not None:
+        ctx.shared.members.expiring_tokens.record_use(token, ctx.node.replica.wall_ms())
     ctx.token = token
     auth.enter_namespace(ctx, token)
 

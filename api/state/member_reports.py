@@ -13,8 +13,10 @@ from time import monotonic
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from raftq.api.interfaces import Node
+from raftq.api.state.expiring_tokens import ExpiringTokens
 from raftq.replication.network.wire import Recovery
 from raftq.replication.replica import ReplicaError
 
@@ -56,6 +58,8 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     certificate: CertificateExpiry | None = None
     #: The lines that the member has dropped since its stderr was last read.
     dropped_log_lines: int = 0
+    #: The ids of the tokens that expire soon, and that were used on the member.
+    expiring_tokens: Sequence[str] = ()
 
 
 class MemberReports:
@@ -69,6 +73,10 @@ class MemberReports:
         #: Member -> its last report, and when that arrived.
         self._reports: dict[str, tuple[MemberReport, float]] = {}
         self._is_due = asyncio.Event()
+        self.expiring_tokens = ExpiringTokens()
+
+    def own_with_tokens(self) -> MemberReport:
+        return replace(self.own(), expiring_tokens=self.expiring_tokens.in_use(self._node.replica.wall_ms()))
 
     @property
     def recoveries(self) -> Sequence[Recovery]:
@@ -86,7 +94,7 @@ class MemberReports:
             node: report if now - at < _FRESH_SECONDS else MemberReport(certificate=report.certificate)
             for node, (report, at) in self._reports.items()
         }
-        return reports | {self._node.replica.status().node_id: self.own()}
+        return reports | {self._node.replica.status().node_id: self.own_with_tokens()}
 
     def poll_soon(self) -> None:
         """Poll without the usual delay, so that a node which has found its leader learns of a stop at once."""

@@ -9,6 +9,7 @@ import shutil
 import stat
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
@@ -18,7 +19,7 @@ import click
 from click.core import ParameterSource
 
 from raftq import disk_errors, text_files
-from raftq.cli.backups.backup_age import backup_warning
+from raftq.cli.backups.backup_age import backup_time_ms, backup_warning
 from raftq.cli.backups.completion_report import report_completion
 from raftq.cli.cluster.node import load_config, setting_flags
 from raftq.cli.common.connection import (
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
     from raftq.client.client import AsyncClient
+    from raftq.storage.snapshot import SnapshotHead
 
 
 _STREAM = Path("-")
@@ -256,6 +258,12 @@ def _staging_file(file: Path) -> Iterator[Path]:
     help="For a single node: time of the restore in milliseconds since 1970, the same for every node. The cluster's "
     "clock starts no earlier. Rarely needed.  [when FILE was made]",
 )
+@click.option(
+    "--restart-retention",
+    "restarts_retention",
+    is_flag=True,
+    help="Let the retention of all messages count from the restore. For a single node, this needs --at-ms.",
+)
 @queue_option("--queue", help="Restore only this queue, into the running cluster at --url.")
 @click.option("--as", "target", metavar="NAME", help="With --queue: restore the queue under this name.  [its old name]")
 @click.option(
@@ -278,6 +286,7 @@ def restore(
     nodes: int | None,
     port: int | None,
     at_ms: int | None,
+    restarts_retention: bool,
     queue: str | None,
     target: str | None,
     adds: bool,
@@ -291,9 +300,9 @@ def restore(
     same as for raftq node), it creates the data folder of that node. Do this for every node, with the same FILE,
     cluster_id and members, before you start any node.
 
-    The new cluster has all messages of the backup. Messages that were leased are ready again, and receipts of the old
-    cluster return `gone`. Work that was finished after the backup runs again. If FILE is -, the backup comes from
-    standard input.
+    The new cluster has all messages of the backup, but discards those that are past their queue's retention. The
+    command first lists these queues. Messages that were leased are ready again, and receipts of the old cluster return
+    `gone`. Work that was finished after the backup runs again. If FILE is -, the backup comes from standard input.
 
     With --queue, the command restores one queue into a running cluster instead. It restores the queue's settings and
     subscriptions, and enqueues its messages again, with new ids. It prints what it could not restore.
@@ -325,9 +334,12 @@ def restore(
                 "--nodes and --port are for raftq up, and the settings of a node are given, too: leave one of them out"
             )
             raise click.UsageError(line)
+        if restarts_retention and at_ms is None:
+            now_ms = time.time_ns() // 1_000_000
+            raise click.UsageError(f"--restart-retention needs the same time on every node: add --at-ms {now_ms}")
         node_config = load_config(config_file, flags)
         with _rereadable_file(file) as backup_file:
-            _restore_node(backup_file, at_ms or 0, node_config)
+            _restore_node(backup_file, at_ms or 0, restarts_retention, node_config)
         return
     if node_flags := [
         config_sources.flag(name) for name, value in flags.items() if value is not None and name != "data"
@@ -341,6 +353,7 @@ def restore(
             text_files.expand_path(flags["data"] or "data"),
             nodes or 3,
             FIRST_PORT if port is None else port,
+            restarts_retention,
         )
 
 
@@ -350,7 +363,12 @@ def _rereadable_file(file: Path) -> Iterator[Path]:
 
     Standard input or a pipe is first copied to a temporary file. Raises Fatal.
     """
-    if file != _STREAM and not file.is_fifo():
+    try:
+        is_stream = file == _STREAM or file.is_fifo()
+    except OSError as error:
+        advice = "pipe it in instead, as in cat FILE | sudo -u raftq raftq restore -"
+        raise Fatal(Exit.FILE_REFUSED, f"cannot read {file}: {error.strerror}: {advice}") from error
+    if not is_stream:
         yield file
         return
     if file == _STREAM and sys.stdin.isatty():
@@ -372,7 +390,22 @@ def _rereadable_file(file: Path) -> Iterator[Path]:
             raise Fatal(error.code, str(error).replace(copy.name, name)) from error
 
 
-def _restore_node(file: Path, at_ms: int, node_config: Config) -> None:
+def _verify(file: Path, restarts_retention: bool, *, is_single_node: bool) -> SnapshotHead:
+    """Verify the backup, and print which messages the new cluster would discard. Raises Fatal."""
+    from raftq.cli.backups.expiring_queues import ExpiringQueues
+    from raftq.node import restore
+
+    queues, now_ms = ExpiringQueues(), time.time_ns() // 1_000_000
+    head = restore.verify_backup(file, queues.on_chunk)
+    if not restarts_retention and (lines := queues.lines(backup_time_ms(head), now_ms)):
+        flags = f"--restart-retention --at-ms {now_ms} on every node" if is_single_node else "--restart-retention"
+        echo("Warning: these messages are past their retention when the new cluster starts, or within an hour:")
+        echo("\n".join(lines))
+        echo(f"To keep them, do not start this cluster. Restore into empty folders again, with {flags}.")
+    return head
+
+
+def _restore_node(file: Path, at_ms: int, restarts_retention: bool, node_config: Config) -> None:
     from raftq.node import restore
 
     if node_config.join:
@@ -384,6 +417,8 @@ def _restore_node(file: Path, at_ms: int, node_config: Config) -> None:
         node_id=node_config.node_id,
         members=node_config.first_members,
         wall_ms=at_ms,
+        restarts_retention=restarts_retention,
+        head=_verify(file, restarts_retention, is_single_node=True),
     )
     echo(backup_warning(head))
     echo(
@@ -391,13 +426,15 @@ def _restore_node(file: Path, at_ms: int, node_config: Config) -> None:
         f"with the data of {head.cluster_id} at entry {head.index:,}. "
         f"Restore all members before you start one: {', '.join(node_config.first_members)}"
     )
-    echo(f"Use a copy of the same file on each. All must print: {restore.identify_backup(head, at_ms)}")
+    identity = restore.identify_backup(head, at_ms, restarts_retention)
+    echo(f"Use a copy of the same file on each. All must print: {identity}")
 
 
-def _restore_local(file: Path, data: Path, nodes: int, port: int) -> None:
+def _restore_local(file: Path, data: Path, nodes: int, port: int, restarts_retention: bool) -> None:
     from raftq.node import restore
 
-    state, head = restore.restore_local_cluster(file, data, nodes, port)
+    head = _verify(file, restarts_retention, is_single_node=False)
+    state, _ = restore.restore_local_cluster(file, data, nodes, port, restarts_retention=restarts_retention, head=head)
     echo(backup_warning(head))
     echo(
         f"{data} is the new cluster {state.cluster_id} of {nodes} nodes, with the data of {head.cluster_id} at entry "

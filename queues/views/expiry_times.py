@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from raftq.queues import keys, message_age
 from raftq.queues.delivery import Delivery
 from raftq.queues.features import message_ttl
+from raftq.queues.features.late_retention import LateRetention
 from raftq.queues.leases import Leased
 from raftq.queues.reads import PeekedMessage
 from raftq.queues.reads.base import BaseReads
@@ -67,6 +68,8 @@ class ExpiryReads(BaseReads):
                 delay = message_age.decode_delay_end(value)
                 for offset in range(max(begin, 0), min(begin + delay.count, count)):
                     times[offset] = delay.ended_ms + retention_ms
+            if (restarted_ms := self._state.component(LateRetention).restarted_ms) is not None:
+                times = [max(time_ms or 0, restarted_ms + retention_ms) for time_ms in times]
         if self._has_ttls(queue):
             for begin, value in self._covering_records(message_ttl.EXPIRATION, queue, priority, first, count):
                 ttl = message_ttl.decode(value)

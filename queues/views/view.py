@@ -10,6 +10,7 @@ from raftq.queues.features.batches.batch_reads import BatchReads
 from raftq.queues.features.batches.part_reads import PartReads
 from raftq.queues.features.groups.group_pauses import GroupPauseReads
 from raftq.queues.features.ids_after_restore import IdSkipReads
+from raftq.queues.features.late_retention import LateRetentionReads
 from raftq.queues.features.lease_limits import LeaseLimits
 from raftq.queues.features.message_history import HistoryReads
 from raftq.queues.features.metadata import MetadataReads
@@ -68,6 +69,7 @@ class View(
     ExpiryReads,
     HoldReads,
     IdSkipReads,
+    LateRetentionReads,
     BackupReads,
     DurableSubscriptionReads,
     MetadataReads,

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from raftq.node.exit_codes import Exit
+from raftq.cli.backups.commands import _rereadable_file
+from raftq.node.exit_codes import Exit, Fatal
 from raftq.node_process import RAFTQ
 from tests.cli.conftest import Raftq
 from tests.cli.pseudo_terminal import Terminal
@@ -97,3 +98,15 @@ async def test_a_backup_does_not_replace_the_data_of_a_node(raftq: Raftq, backup
         assert (ended.code, "part of the data of a node" in ended.error) == (Exit.FILE_REFUSED, True)
         assert file.read_bytes() == before
     assert (await raftq("backup", str(folder / "backup.raftq"))).code == 0
+
+
+def test_a_file_in_a_closed_folder_is_refused_in_one_line(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(_path: Path) -> bool:
+        raise PermissionError(13, "Permission denied")
+
+    monkeypatch.setattr(Path, "is_fifo", refuse)
+    with (
+        pytest.raises(Fatal, match="cannot read backup: Permission denied: pipe it in"),
+        _rereadable_file(Path("backup")),
+    ):
+        pass

@@ -941,6 +941,10 @@ class MachineModel(
             self.do(SetVersion(commands.SkipIds.since))
         self.do(commands.SkipIds())
 
+    @rule()
+    def restart_retention(self) -> None:
+        self.do(commands.RestartRetention())
+
     def take_digest(self) -> None:
         """Take the digest in an entry of its own."""
         self.end_entry()

@@ -62,6 +62,8 @@ const CAUSE_TYPES = {
   clock: { title: "A clock is wrong" },
   "missed-backup": { title: "A nightly backup was missed" },
   certificate: { title: "A certificate expires" },
+  "expiring-token": { title: "A token in use expires" },
+  "discarded-messages": { title: "Old messages were discarded" },
   "other-cluster": { title: "Another cluster runs" },
   "few-voters": { title: "Too few voters" },
 };

@@ -21,11 +21,13 @@ from raftq.api.monitoring.causes import (
     backup_rules,
     batch_rules,
     certificate_rules,
+    discard_rules,
     failure_rules,
     node_rules,
     quarantine_rules,
     queue_rules,
     recovery_rules,
+    token_rules,
 )
 from raftq.api.monitoring.causes.cause_types import Finding
 from raftq.api.monitoring.causes.consumer_activity import UNKNOWN_ACTIVITY, query_consumer_activity
@@ -133,7 +135,12 @@ class CauseFinder:
                     *await self._scan_pages(self._schedule_page),
                     *self._batch_findings,
                 ]
+                view, now_ms = self._node.replica.stale(), self._node.replica.wall_ms()
                 self._findings += [*self._find_for_nodes(), *self._find_missed_backups()]
+                self._findings += [
+                    *token_rules.find(view, self._members.all(), now_ms),
+                    *discard_rules.find(view, now_ms),
+                ]
                 self._findings_at = monotonic()
             quarantines = quarantine_rules.find_all(self._node.replica.stale())  # cheap, so never cached
             return [*quarantines, *self._findings] if quarantines else self._findings
@@ -149,6 +156,7 @@ class CauseFinder:
         return [
             *(finding for finding in self._find_for_nodes() if finding.cause.headline),
             *(finding for name in names for finding in quarantine_rules.find_for_queue(view, name)),
+            *discard_rules.find(view, self._node.replica.wall_ms(), keys),
             *await self._find_failures(names),
             *await self._evaluate(states, detailed=True),
         ]

@@ -59,6 +59,8 @@ CauseType = Literal[
     "reseed",
     "clock",
     "certificate",
+    "expiring-token",
+    "discarded-messages",
     "other-cluster",
     "few-voters",
 ]
@@ -473,6 +475,23 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "CA as in docs/security.md.",
         "A certificate that a member depends on expires within 30 days: its own, an intermediate CA's, or the root "
         "CA's. Standbys are included. The level becomes `stuck` when the certificate has expired.",
+    ),
+    "expiring-token": CauseTemplate(
+        "look",
+        "The token `{token}` is in use, and {state}.",
+        "",
+        "`raftq tokens list` shows its name and grants. Create a new token, give it to the programs, and then run "
+        "`raftq tokens revoke {token}`.",
+        "A token that was valid for at least a week was used in the last 27 hours, and has less than 30 days and less "
+        "than a fifth of its lifetime left. The level becomes `stuck` when the token has expired.",
+    ),
+    "discarded-messages": CauseTemplate(
+        "look",
+        "At {time}, `{queue}` {did} that were long past their retention, as after a shutdown or a restore.",
+        "",
+        "{advice}",
+        "In the last 24 hours, messages were removed more than 10 minutes after their retention had ended. A shorter "
+        "`retention_seconds` can cause that too. A node forgets this cause when it restarts.",
     ),
     "missed-backup": CauseTemplate(
         "look",

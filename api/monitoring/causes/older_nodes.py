@@ -18,10 +18,13 @@ from raftq.api.monitoring.causes.metrics_summary import CauseLabels
 #: A type that a release does not know -> the closest type that it knows. The texts of a cause stay the same.
 Translation = Mapping[CauseType, CauseType]
 
-ALL_TYPES: Final = "-0.7"
+ALL_TYPES: Final = "-0.8"
 
+#: Each type that was added after 0.7.0 -> the closest type of 0.4.0.
+TYPES_AFTER_0_7: Final[Translation] = {"expiring-token": "clock", "discarded-messages": "clock"}
 #: Each type that was added after 0.6.0 -> the closest type of 0.4.0.
 TYPES_AFTER_0_6: Final[Translation] = {
+    **TYPES_AFTER_0_7,
     "slow-disk": "lagging-node",
     "dropped-log-lines": "lagging-node",
     "missed-backup": "disk",
@@ -56,7 +59,12 @@ OLDER_TYPES: Final[Translation] = {
 
 def parse_request(name: str) -> tuple[str, Translation]:
     """Return the name of a peer request without its suffix, and the translation that its sender needs."""
-    translations: dict[str, Translation] = {ALL_TYPES: {}, "-0.6": TYPES_AFTER_0_6, "-0.5": TYPES_AFTER_0_5}
+    translations: dict[str, Translation] = {
+        ALL_TYPES: {},
+        "-0.7": TYPES_AFTER_0_7,
+        "-0.6": TYPES_AFTER_0_6,
+        "-0.5": TYPES_AFTER_0_5,
+    }
     for suffix, types in translations.items():
         if name.endswith(suffix):
             return name.removesuffix(suffix), types

@@ -296,6 +296,8 @@ class Queue:
     first_queue_number: int
     #: Wall time of the last applied command.
     now_ms: int
+    #: Wall time of the cluster's latest `RestartRetention`.
+    retention_restarted_ms: int | None = None
     options: dict[str, int] = field(default_factory=dict)
     #: For a partition, all partitions of its queue, including itself. They share one `max_leased`.
     partitions: list[Queue] = field(default_factory=list, repr=False)
@@ -547,6 +549,12 @@ class Queue:
         if version >= versions.MESSAGE_AGES and not message.deliveries:
             message.delay_ended_ms = ended_ms
         self.make_ready(message)
+
+    @property
+    def restarted_retention_end_ms(self) -> int:
+        """No message passes retention before this time."""
+        restarted_ms = self.retention_restarted_ms
+        return 0 if restarted_ms is None else restarted_ms + (self.settings.retention_ms or 0)
 
     def past_retention(self) -> list[Message]:
         """Return the ready messages that are older than the queue's retention.

@@ -56,6 +56,7 @@ from raftq.queues.features.groups.tables import (
     decode_group_lease,
     decode_rate_window,
 )
+from raftq.queues.features.late_retention import RETENTION_RESTART
 from raftq.queues.features.partitions import PARTITIONED, decode_partitioned
 from raftq.queues.features.pauses import PAUSE, decode_pause
 from raftq.queues.features.quarantine.quarantines import QUARANTINE
@@ -409,6 +410,8 @@ class _QueueAudit:
         due_ms = queue.retention_due_ms
         enqueued_ms = {position: self.stored[position][0].enqueued_at_ms for position in self.live}
         oldest_ms = age_audit.check(self.txn, queue, enqueued_ms, self.ready)
+        if oldest_ms is not None and (restarted := self.txn.get(RETENTION_RESTART)) is not None:
+            oldest_ms = max(oldest_ms, records.decode_int(restarted))
         if retention_ms is None:
             _expect_equal(f"retention timer of {queue.key}, which has no retention", due_ms, None)
         elif oldest_ms is not None and (due_ms is None or due_ms > max(oldest_ms + retention_ms, now_ms + 1)):

@@ -6,6 +6,7 @@ from typing import Any
 
 from raftq.queues import commands as c
 from raftq.queues.features.ids_after_restore import SkipIds
+from raftq.queues.features.late_retention import RestartRetention
 from raftq.queues.features.queue_options import OPTIONS
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
 from tests.queues.swarm.workload import Workload, generates
@@ -127,7 +128,7 @@ def expire(load: Workload, kind: Any) -> Any:
     return kind(1_000 if load.uses("long steps") else load.pick(2, 3))
 
 
-@generates(Incarnate, SkipIds, TakeDigest, weight=0.3)
+@generates(Incarnate, SkipIds, RestartRetention, TakeDigest, weight=0.3)
 def control(_load: Workload, kind: Any) -> Any:
     return kind()
 

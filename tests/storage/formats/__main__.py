@@ -102,6 +102,7 @@ from raftq.queues.commands import (
     ReleaseLater,
     ReleaseWithReason,
     RequestKey,
+    RestartRetention,
     ResumeSchedule,
     RevokeToken,
     SaveReplayState,
@@ -211,6 +212,7 @@ class Story:
         await self._backups()
         await self._large()
         await self._do(SkipIds())
+        await self._do(RestartRetention())
         await self._do(TakeDigest())
 
     async def _do(self, command: Command) -> Any:

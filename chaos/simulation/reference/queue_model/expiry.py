@@ -149,6 +149,8 @@ def _run_timers(model: ModelState, meta: Meta, step: _Step, turn: int | None) ->
         elif isinstance(record, HeldDedupId):
             step.reads_left -= size_of([record.message]) if record.message in owner.messages else 0
             done.records_removed += model.message_options.check_held_id(owner, record)
+        elif isinstance(record, Queue) and record.restarted_retention_end_ms > meta.wall_ms:
+            record.retention_check_ms = record.restarted_retention_end_ms
         elif isinstance(record, Queue | ExpiringMessages):
             dead = _select_expired(owner, record, step.budget + 1, step.bytes_left)
             step.budget -= max(len(dead) - 1, 0)

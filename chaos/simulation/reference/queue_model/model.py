@@ -110,7 +110,7 @@ class Model(ModelState):
         if self.skip_after is not None and meta.index > self.skip_after:
             skip_ids(self, meta)
         for queue in self.queues.values():
-            queue.now_ms = meta.wall_ms
+            queue.now_ms, queue.retention_restarted_ms = meta.wall_ms, self.retention_restarted_ms
         reply = self._apply_idempotently(meta, command)
         self.batches.after_command(meta)
         for queue in self.queues.values():
@@ -174,6 +174,11 @@ class Model(ModelState):
                     return TOO_EARLY
                 self.skip_after = meta.index
                 return replies.IdSkipRequested()
+            case commands.RestartRetention():
+                if self.version < command.since:
+                    return TOO_EARLY
+                self.retention_restarted_ms = meta.wall_ms
+                return replies.RetentionRestarted()
             case commands.Expire():
                 return expire(self, meta, command.limit)
             case commands.Transact():

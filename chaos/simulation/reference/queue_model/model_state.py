@@ -51,6 +51,7 @@ class ModelState(ABC):
         self.revocations: list[commands.Attempt] = []
         self.message_options = MessageOptions()
         self.last_queue = self.last_lease = self.incarnation = 0
+        self.retention_restarted_ms: int | None = None
         self.version = 1
         #: The queue number whose timers have the next turn, or None if the last `Expire` left no due timer behind.
         self.next_timer_turn: int | None = None

@@ -1,0 +1,41 @@
+"""A backup that is older than a queue's retention."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+import time
+
+import pytest
+
+from raftq import Client
+from raftq.node.polling import wait_until
+from raftq.testing import Server
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+
+def raftq(*words: object) -> subprocess.CompletedProcess[str]:
+    return subprocess.run([sys.executable, "-m", "raftq.cli", *map(str, words)], capture_output=True, text=True)
+
+
+def test_a_restore_says_what_will_expire_and_can_keep_it(tmp_path):
+    backup = tmp_path / "backup"
+    with Server() as server, Client(server.url) as client:
+        for name, seconds in (("invoices", 1800), ("mails", 10 * 86_400)):
+            client.define_queue(name, {"retention_seconds": seconds})
+            client.queue(name).enqueue(1)
+        client.backup(backup)
+    node = ["--node-id=n1", "--cluster-id=restored"]
+    warned = raftq("restore", backup, *node, "--data", tmp_path / "warned").stdout
+    assert re.search(r"invoices \(retention 30.*: all 1 messages will be discarded", warned), warned
+    assert ("mails" in warned, "--restart-retention --at-ms" in warned) == (False, True)
+    assert "add --at-ms" in raftq("restore", backup, *node, "--data", tmp_path / "kept", "--restart-retention").stderr
+
+    later_ms = time.time_ns() // 1_000_000 + 86_400_000
+    kept = raftq("restore", backup, *node, "--data", tmp_path / "kept", "--restart-retention", "--at-ms", later_ms)
+    assert (kept.returncode, "invoices" in kept.stdout) == (0, False), kept
+    with Server(*node, f"--data={tmp_path / 'kept'}") as server, Client(server.url) as client:
+        [message] = wait_until(lambda: client.lease("invoices"), 60, "the old message")
+        assert message.expires_at_ms == later_ms + 1_800_000
