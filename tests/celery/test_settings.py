@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
+from celery import Celery
 from celery.exceptions import ImproperlyConfigured
 from kombu import Connection
 
-from raftq.celery.routing import matches
+from raftq.celery.routing import matches, route
 from raftq.celery.settings import read_settings
 
 
@@ -66,3 +69,36 @@ def test_a_ca_in_broker_use_ssl_is_refused_even_with_tls():
 )
 def test_topic_patterns_match_whole_words(pattern, matching):
     assert [key for key in ("", "a", "ab", "a.b", "a.b.c") if matches("topic", pattern, key)] == matching.split()
+
+
+def test_nodes_with_different_namespaces_are_refused():
+    with pytest.raises(ImproperlyConfigured, match="different namespaces"):
+        read_settings(Connection("raftq://a/shop;raftq://b/mail"))
+
+
+def test_the_settings_that_inspect_shows_have_no_token():
+    app = Celery(set_as_current=False)
+    app.conf.update(broker_read_url="raftq://:rq_1@a;raftq://:rq_1@b", broker_write_url=["raftqs://:rq_1@a"])
+    app.connection_for_read().transport  # noqa: B018 - a worker has loaded the transport
+    shown = str(app.conf.table()) + app.bugreport()
+    assert ("rq_1" in shown, "raftq://:********@b" in shown) == (False, True)
+
+
+async def test_the_first_route_through_many_keys_reads_only_a_few_topics_at_a_time():
+    reading = []
+
+    class Client:
+        in_flight = 0
+
+        async def topics(self, prefix):
+            return [{"name": f"{prefix}{number:020x}"} for number in range(50)]
+
+        async def subscriptions(self, _topic):
+            self.in_flight += 1
+            await asyncio.sleep(0)
+            reading.append(self.in_flight)
+            self.in_flight -= 1
+            return [{"queue": "jobs", "filter": {"topic": ["#"]}}]
+
+    assert await route(Client(), "many-keys", "a") == ["jobs"]
+    assert (len(reading), max(reading)) == (51, 4)

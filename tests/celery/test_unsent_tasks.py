@@ -134,6 +134,20 @@ def test_a_finished_task_fails_after_its_last_attempt(site, make_shop, monkeypat
     assert (result.state, site.tasks(), site.tasks("dead")) == ("FAILURE", [], ["job"])
 
 
+def test_a_task_fails_visibly_if_max_failures_is_lowered_while_it_runs(site, make_shop):
+    shop = make_shop()
+
+    @shop.app.task(name="lower", shared=False)
+    def lower():
+        site.client.change_queue("celery", {"max_failures": 1})
+
+    result = (lower.s() | shop.job.s()).delay()
+    shop.run_next_task("no route")
+    assert site.tasks("dead") == []
+    shop.run_next_task("no route")
+    assert (result.state, site.tasks("dead")) == ("FAILURE", ["lower"])
+
+
 def test_the_delay_of_a_requeued_task_grows_with_its_failures(site, make_shop, monkeypatch):
     shop = make_shop()
     monkeypatch.setattr(receiver, "BACKOFF_SECONDS", (0, 900))

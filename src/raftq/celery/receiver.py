@@ -103,14 +103,21 @@ class Receiver:
             if (delivery := self._held.pop(receipt, None)) is not None:
                 self._first_receipts.pop(delivery.id, None)
                 if verb == "back off":
-                    seconds = BACKOFF_SECONDS[min(delivery.failures, len(BACKOFF_SECONDS) - 1)]
-                    self._spawn(_settle(delivery, "nack", delay_seconds=seconds, reason=reason))
+                    self._spawn(self._back_off(delivery, reason))
                 else:
                     self._spawn(_settle(delivery, verb))
                 if self._suspects is not None:
                     self._suspects.on_settled()
         if not self.is_full:
             self._has_room.set()
+
+    async def _back_off(self, delivery: Delivery, reason: str | None) -> None:
+        assert self._suspects is not None
+        if await self._suspects.has_become_last_attempt(delivery):
+            await _settle(delivery, "release")  # a dead letter would stay PENDING, but the next run stores its failure
+        else:
+            seconds = BACKOFF_SECONDS[min(delivery.failures, len(BACKOFF_SECONDS) - 1)]
+            await _settle(delivery, "nack", delay_seconds=seconds, reason=reason)
 
     def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         self._tasks.add(task := asyncio.create_task(coroutine))

@@ -33,6 +33,8 @@ _SUBSCRIPTIONS_MAX: Final = 64
 #: The attribute in the filter of a stand-in.
 _STANDS_FOR: Final = "stands_for"
 _HASHED_KEYS_MAX: Final = 10_000
+#: Each concurrent read of a topic needs a connection of its own.
+_CONCURRENT_READS_MAX: Final = 4
 
 #: Topic -> the exchange type and the key whose hash is in its name. An entry can never become stale.
 _hashed_keys: dict[str, tuple[str, str]] = {}
@@ -193,13 +195,15 @@ async def delete_own_topics(client: AsyncClient, queue: str, exchanges: Iterable
 
 async def route(client: AsyncClient, exchange: str, routing_key: str) -> list[str]:
     """Return the queues that get a message. Raises NoRoute if there is none."""
-    queues: set[str] = set()
+    queues, reads = set[str](), asyncio.Semaphore(_CONCURRENT_READS_MAX)
     if len(_hashed_keys) > _HASHED_KEYS_MAX:  # the topics of temporary queues come and go
         _hashed_keys.clear()
 
     async def add_queues(topic: str) -> None:
         if (known := _hashed_keys.get(topic)) is None or matches(*known, routing_key):
-            for queue, kind, key in await _bindings(client, topic):
+            async with reads:
+                bindings = await _bindings(client, topic)
+            for queue, kind, key in bindings:
                 if topic != exchange:
                     _hashed_keys[topic] = kind, key
                 if matches(kind, key, routing_key):

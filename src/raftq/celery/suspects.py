@@ -86,6 +86,16 @@ class Suspects:
                 )
         return delivery.failures + 1 >= self._failure_limits[delivery.queue]
 
+    async def has_become_last_attempt(self, delivery: Delivery) -> bool:
+        """Like `is_last_attempt`, with the current settings: `max_failures` may have changed since the task started."""
+        with suppress(RaftqError):
+            settings = await self.settings[delivery.queue].read(self.client, delivery.queue)
+            self._failure_limits[delivery.queue] = poison.failure_limit(settings)
+            if delivery.failures + 1 >= self._failure_limits[delivery.queue]:
+                del self.settings[delivery.queue]
+                return True
+        return False
+
     async def first_suspect(self, deliveries: Iterable[Delivery]) -> Delivery | None:
         for delivery in deliveries:
             if await self._isolation.treatment(_Task(self, delivery)) != "none":
