@@ -9,6 +9,7 @@ from celery import Celery
 from celery.exceptions import ImproperlyConfigured
 from kombu import Connection
 
+from raftq.celery import worker_hooks
 from raftq.celery.routing import matches, route
 from raftq.celery.settings import read_settings
 
@@ -79,7 +80,7 @@ def test_nodes_with_different_namespaces_are_refused():
 def test_the_settings_that_inspect_shows_have_no_token():
     app = Celery(set_as_current=False)
     app.conf.update(broker_read_url="raftq://:rq_1@a;raftq://:rq_1@b", broker_write_url=["raftqs://:rq_1@a"])
-    app.connection_for_read().transport  # noqa: B018 - a worker has loaded the transport
+    worker_hooks.install()
     shown = str(app.conf.table()) + app.bugreport()
     assert ("rq_1" in shown, "raftq://:********@b" in shown) == (False, True)
 

@@ -34,9 +34,12 @@ def drain(cluster: LocalCluster, node: str) -> list[object]:
     """Lease and ack all ready messages, and return their bodies."""
     url = f"{cluster.url(node)}/v1/queues/jobs"
     found: list[object] = []
-    while messages := ask("POST", f"{url}/lease", {"max": 1000}).json()["messages"]:
+    while True:
+        leased = ask("POST", f"{url}/lease", {"max": 1000})
+        assert leased.status == 200, leased.text
+        if not (messages := leased.json()["messages"]):
+            return found
         found += [message["body"] for message in messages]
         receipts = {"receipts": [message["receipt"] for message in messages]}
         results = ask("POST", f"{url}/ack", receipts).json()["results"]
         assert all(result["status"] == "done" for result in results)
-    return found

@@ -158,7 +158,7 @@ class Safety:
 
     def _on_carried_acks(self, process, queue, exchange, response, receipts):
         self._check(not decode(exchange.body)["wait_seconds"], "ack-behind-long-poll", receipts)
-        body = (decode if response.status == 200 else json.decode)(response.body)
+        body = (decode if response.status == 200 else json.decode)(response.body or b"{}")  # empty: a disconnect
         for item in body.get("acked", ()):
             self._world.trace(process.name, "ack with lease", self._leased[item["receipt"]].number, item["status"])
             self._on_lease_end(process, item["receipt"])
