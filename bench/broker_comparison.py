@@ -205,6 +205,7 @@ def _unpack() -> None:
     if not _DEBIAN.exists():
         print_progress("unpacking RabbitMQ and NATS")
         new, apt = _DEBIAN.with_suffix(".new"), _DEBIAN.with_suffix(".apt")
+        shutil.rmtree(new, ignore_errors=True)  # left by a failed attempt
         _DEBIAN.parent.mkdir(exist_ok=True)
         known = subprocess.run(["/usr/bin/apt-config", "dump"], capture_output=True, text=True, check=True).stdout
         apt.write_text("".join(line for line in known.splitlines(keepends=True) if line.startswith("Acquire")))
