@@ -29,6 +29,7 @@ from raftq.replication.network.snapshot_transfer import (
 )
 from raftq.replication.replica import CopyStage
 from raftq.replication.snapshots.backup_stream import STOPPING, BackupStream
+from raftq.replication.snapshots.snapshot_receiver import PART_SECONDS
 from raftq.shielding import shield
 from raftq.storage import snapshot
 from raftq.storage.environment import Environment
@@ -39,6 +40,9 @@ from raftq.storage.snapshot import PART, SnapshotError, SnapshotHead
 OFFER_SECONDS: Final = 0.5
 #: A snapshot that no follower has requested for this long is deleted, and the log after it may be compacted again.
 RETENTION_SECONDS: Final = 30.0
+#: A large snapshot is expensive to repeat. So an unfinished download may pause one second for each of these many bytes,
+#: up to the time for which the follower keeps its partial file.
+_RETENTION_BYTES_PER_SECOND: Final = 20_000_000
 #: The shorter retention of an unused snapshot while the disk is almost full.
 RETENTION_SECONDS_MIN: Final = 5.0
 #: Time that a follower may take to load a snapshot after its last request.
@@ -160,7 +164,7 @@ class SnapshotSender:
             self._pause("the disk is almost full")
             self._ran_out_of_room = True
             self._discard()
-        elif now - self._used_at > self._retention_seconds():
+        elif now - self._used_at > self._retention_seconds(self._snapshot):
             if not self._was_requested:
                 self._paused_until = now + PAUSE_SECONDS
             self._discard()
@@ -272,8 +276,12 @@ class SnapshotSender:
             file.seek(offset)
             return file.read(count)
 
-    def _retention_seconds(self) -> float:
-        return RETENTION_SECONDS if self._environment.free_bytes() >= 4 * self._reserve_bytes else RETENTION_SECONDS_MIN
+    def _retention_seconds(self, current: _Snapshot) -> float:
+        if self._environment.free_bytes() < 4 * self._reserve_bytes:
+            return RETENTION_SECONDS_MIN
+        if self._progress and all(progress.stage == "loading" for progress in self._progress.values()):
+            return RETENTION_SECONDS
+        return max(RETENTION_SECONDS, min(current.bytes / _RETENTION_BYTES_PER_SECOND, PART_SECONDS))
 
     def _offer(self, current: _Snapshot, nodes: list[str]) -> None:
         if nodes:

@@ -18,6 +18,7 @@ import pytest
 from raftq.replication.network import snapshot_transfer
 from raftq.replication.network.snapshot_transfer import WINDOW
 from raftq.replication.raft.journal import NO_OP
+from raftq.replication.snapshots import snapshot_sender
 from raftq.replication.snapshots.snapshot_receiver import GIVE_UP_SECONDS, PART_SECONDS, SnapshotReceiver
 from raftq.replication.snapshots.snapshot_sender import RETENTION_SECONDS, SnapshotSender
 from raftq.storage import hole_punching, snapshot
@@ -655,6 +656,15 @@ async def test_a_snapshot_is_given_up_when_the_disk_gets_full(pair: Pair, monkey
     await pair.until(lambda: not pair.sender.active)
     monkeypatch.undo()
     await pair.until(pair.receiver.ready)
+
+
+async def test_a_large_snapshot_outlasts_a_reboot_of_its_receiver(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot_sender, "_RETENTION_BYTES_PER_SECOND", 1)
+    await pair.until(lambda: pair.here() >= 9 * CHUNK)
+    pair.sender.tick(pair.now + PART_SECONDS - 1, [], 0)
+    assert pair.sender.pinned_index is not None
+    pair.sender.tick(pair.now + PART_SECONDS + 1, [], 0)
+    assert pair.sender.pinned_index is None
 
 
 async def test_a_snapshot_file_that_fills_the_disk_is_not_tried_again(
