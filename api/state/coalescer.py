@@ -130,7 +130,7 @@ class Coalescer:
 
     def _open_group(self, key: Hashable) -> _Group:
         group = self._groups[key] = _Group(key, self._loop.time() + _WAIT_SECONDS_MAX)
-        if self._in_flight[key] >= _CROWD:
+        if self._kind.awaits_outcome and self._in_flight[key] >= _CROWD:
             group.timer = self._loop.call_later(_WAIT_SECONDS_MAX, self._propose_group, group)
         else:
             group.timer = self._loop.call_soon(self._propose_group, group)

@@ -31,6 +31,9 @@ class Kind(NamedTuple):
     split: Callable[[Committed, int], list[Committed]]
     #: Returns whether sharing is worthwhile for this queue now.
     suits: Callable[[View, str], bool] = lambda _view, _queue: True
+    #: Whether the requests of a crowd gather until the next outcome. That would make workers move in step, so that the
+    #: leader is idle while their command is replicated.
+    awaits_outcome: bool = False
 
 
 def _describe_enqueue(command: Enqueue) -> tuple[Hashable, int] | None:
@@ -113,7 +116,7 @@ def _split_acks(shared: Committed, _count: int) -> list[Committed]:
 
 
 KINDS: Final[dict[type[Any], Kind]] = {
-    Enqueue: Kind(EnqueueSingles.since, _describe_enqueue, _join_enqueues, _split_enqueues),
+    Enqueue: Kind(EnqueueSingles.since, _describe_enqueue, _join_enqueues, _split_enqueues, awaits_outcome=True),
     LeaseBy: Kind(LeaseSingles.since, _describe_lease, _join_leases, _split_leases, _has_small_messages),
     Ack: Kind(AckSingles.since, _describe_ack, _join_acks, _split_acks),
 }
