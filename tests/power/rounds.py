@@ -79,6 +79,9 @@ class Rounds:
             while self._rng.random() < _AGAIN:
                 unsynced.append(self._cut(within=20))
             self._wait_ready()
+        except TimeoutError:
+            self._wait_ready()  # nodes that cannot start change nothing, so the next cut never comes
+            raise
         finally:
             self.load.end()
         self._check()
