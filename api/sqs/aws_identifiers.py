@@ -27,7 +27,7 @@ DEFAULT_REGION = "us-east-1"
 _ID = re.compile("[!-~]{1,128}")
 #: Format of a receipt handle, joined by dots: the receipt (which starts with the queue number), the message's priority
 #: and sequence number, and optionally its delivery count.
-_HANDLE = re.compile(r"(([0-9]+)\.[^.]*\.[^.]*)\.([0-9]+)\.([0-9]+)(?:\.([0-9]{1,18}))?")
+_HANDLE = re.compile(r"((0|[1-9][0-9]{0,18})\.[^.]*\.[^.]*)\.([0-9])\.(0|[1-9][0-9]{0,18})(?:\.([0-9]{1,18}))?")
 _MS_BITS, _QUEUE_BITS, _NUMBER_BITS = 48, 32, 42
 #: Maximum length of a queue URL. Limited because `parse_url` and `urlsplit` cache recent URLs.
 _URL_CHARACTERS_MAX = 2048
@@ -153,8 +153,7 @@ class ReceiptHandle(Struct, gc=False):
 def parse_handle(text: str) -> ReceiptHandle:
     """Parse a receipt handle. Raises SqsError if it is malformed."""
     parts = _HANDLE.fullmatch(text)
-    position = None if parts is None else identifiers.parse_message_id("-".join(parts.group(2, 3, 4)))
-    if parts is None or position is None:
+    if parts is None or ((queue_number := int(parts[2])) | (number := int(parts[4]))) >> 63:
         detail = f'The input receipt handle "{text:.200}" is not a valid receipt handle.'
         raise SqsError("ReceiptHandleIsInvalid", detail)
-    return ReceiptHandle(parts[1], *position, int(parts[5] or 0))
+    return ReceiptHandle(parts[1], queue_number, int(parts[3]), number, int(parts[5] or 0))
