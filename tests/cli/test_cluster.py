@@ -350,11 +350,13 @@ async def test_a_refusal_says_what_to_do(raftq: Raftq, node: Node) -> None:
 async def test_a_cluster_is_restored_into_the_home_folder(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
     """A shell passes ~ on in --data=~/new. `raftq up --data ~/new` would start an empty cluster elsewhere."""
     folders = []
+    head = SimpleNamespace(cluster_id="c1", index=1, clocks=b"")
 
-    def local(_file: Path, folder: Path, _size: int, _port: int) -> tuple[SimpleNamespace, SimpleNamespace]:
+    def local(_file: Path, folder: Path, *_args: int, **_options: object) -> tuple[SimpleNamespace, SimpleNamespace]:
         folders.append(folder)
-        return SimpleNamespace(cluster_id="c2"), SimpleNamespace(cluster_id="c1", index=1, clocks=b"")
+        return SimpleNamespace(cluster_id="c2"), head
 
+    monkeypatch.setattr("raftq.node.restore.verify_backup", lambda *_args: head)
     monkeypatch.setattr("raftq.node.restore.restore_local_cluster", local)
     raftq.environment["HOME"] = "/home/ada"
     assert (await raftq("restore", "b", "--data=~/new")).code == 0

@@ -180,7 +180,8 @@ def test_certificates_for_tests_are_made_and_added_to(tmp_path: Path, capsys: py
     for node in ("n1", "n2", "n3"):
         files = TlsFiles("peer", authority.certificate_path(node), authority.key_path(node), authority.certificate)
         assert Certificates(files, mutual=True).warnings() == []
-    assert {path.stat().st_mode & 0o777 for path in tmp_path.iterdir()} == {0o600}
+    modes = {path.name: path.stat().st_mode & 0o777 for path in tmp_path.iterdir()}
+    assert (modes.pop("ca.crt"), set(modes.values())) == (0o644, {0o600})
 
 
 @pytest.mark.parametrize("name", ["ca", "CA"])

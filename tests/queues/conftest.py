@@ -10,7 +10,7 @@ import pytest
 
 from raftq.chaos.simulation.reference import table_audit
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
-from raftq.queues import message_format
+from raftq.queues import keys, message_format
 from raftq.queues.commands import Ack, Command, Enqueue, EnqueuePart, Lease, Slots
 from raftq.queues.machine import Machine
 from raftq.queues.replies import Effect, Leased, Reply
@@ -70,6 +70,14 @@ class Driver:
         clear(commands)
         table_audit.check(self.txn)
         return replies
+
+    def next_work(self) -> tuple[int | None, int | None]:
+        """Return `Machine.next_due` without the sweep, which every removal of a message schedules."""
+        txn = deepcopy(self.txn)
+        for key in self.keys(keys.CLEANUP_TIMER):
+            if keys.timer_record(key) == keys.REMOVED:
+                txn.delete(key)
+        return Machine(txn).next_due()
 
     def restart(self) -> None:
         self.machine = Machine(self.txn)

@@ -37,7 +37,7 @@ def test_leased_messages_are_ready_without_a_failure(driver: Driver) -> None:
     assert driver.do(Incarnate()) == Incarnated(1, 2)
     assert driver.effects == [QueueReady(QUEUE, 3)]
     assert driver.keys(keys.LEASE) == driver.keys(keys.DEADLINE) == []
-    assert driver.machine.next_due() == (None, None)
+    assert driver.next_work() == (None, None)
     info = driver.info()
     assert (info.ready, info.leased, info.released, info.expired) == (3, 0, 2, 0)
     again = driver.lease()

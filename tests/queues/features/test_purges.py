@@ -228,7 +228,7 @@ def test_a_delayed_message_can_be_deleted(driver: Driver) -> None:
     assert (driver.info().delayed, driver.machine.next_due()) == (2, (None, driver.wall_ms + 1_000))
     for number in (1, 3):
         delete(driver, number)
-    assert (driver.info().delayed, driver.info().bytes, driver.machine.next_due()) == (0, 0, (None, None))
+    assert (driver.info().delayed, driver.info().bytes, driver.next_work()) == (0, 0, (None, None))
 
 
 def test_invalid_message_ids_are_refused(driver: Driver) -> None:

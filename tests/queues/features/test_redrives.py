@@ -44,7 +44,7 @@ def die(driver: Driver, *bodies: bytes, queue: str = QUEUE, priority: int = 0, a
 def run(driver: Driver, steps: int = 100) -> Any:
     """Let the redrive take its steps, and return its state."""
     for _ in range(steps):
-        due_ms = driver.machine.next_due()[1]
+        due_ms = driver.next_work()[1]
         if due_ms is None:
             break
         driver.wall_ms = max(driver.wall_ms, due_ms)
@@ -163,7 +163,7 @@ def test_a_redrive_can_be_cancelled(driver: Driver) -> None:
     driver.do(Redrive(DEAD, per_second=10))
     run(driver, 3)
     cancelled = driver.do(CancelRedrive(DEAD))
-    assert (cancelled.state, cancelled.moved, driver.machine.next_due()[1]) == ("cancelled", 3, None)
+    assert (cancelled.state, cancelled.moved, driver.next_work()[1]) == ("cancelled", 3, None)
     assert driver.do(CancelRedrive(DEAD)) == cancelled
     assert run(driver) == cancelled
     driver.do(Redrive(DEAD))

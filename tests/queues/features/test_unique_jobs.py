@@ -187,7 +187,7 @@ def test_the_record_of_an_id_is_removed_some_time_after_its_message(driver: Driv
     driver.settle(driver.lease(), 0)
     pass_ms(driver, 60_000)
     assert not driver.keys(HELD_ID)
-    assert driver.machine.next_due()[1] is None
+    assert driver.next_work()[1] is None
 
 
 @pytest.mark.machine_version(versions.DEDUP_ID_OWNERS - 1)

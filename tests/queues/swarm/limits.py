@@ -119,6 +119,7 @@ FIXED: set[str] = {
     "tokens.DIGEST_BYTES",
     "topics.conditions._INT_MAX",
     "versions.MAX_LEASED",
+    "versions.QUEUE_NUMBER_LIMIT",
     "versions.UNLIMITED_FIRST_TOKENS",
     "versions.VERSION_MAX",
     # Above these, input is refused or cut
@@ -138,6 +139,8 @@ FIXED: set[str] = {
     "pauses.WORKER_PAUSE_MS_MAX",
     "queue_moves.UNREADABLE_MAX",
     "queue_store.QUEUES_MAX",
+    "queue_store.NEW_NUMBER_MAX",
+    "queue_store.PURGE_NUMBER_MAX",
     "records.MAX_FAILURES",
     "results.SMALL_BYTES_MAX",
     "results._TINY_BYTES_MAX",
@@ -173,6 +176,7 @@ FIXED: set[str] = {
     "schedules.tick_proposer.STEPS_MAX",
     "schedules.tick_proposer.TICKS_MAX",
     # Memory of an observer, on which no command depends
+    "late_retention._QUEUES_MAX",
     "views.failure_streaks._PARTITIONS_MAX",
     "views.failure_streaks._REASON_CHARACTERS_MAX",
 }

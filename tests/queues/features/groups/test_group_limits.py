@@ -342,7 +342,7 @@ def test_a_change_of_the_limit_goes_through_many_keys_in_steps(
     driver.restart()
     assert driver.do(Expire(2)).more
     assert not driver.do(Expire(20)).more
-    assert driver.machine.next_due()[1] is None
+    assert driver.next_work()[1] is None
     if limit == 3:
         assert names(driver) == [f"{letter}{at}" for at in (1, 2) for letter in "abcdefg"]
 
