@@ -23,6 +23,26 @@ def as_json(message: Message) -> dict[str, Any]:
     return fields | {"encoding": "base64"} if isinstance(message.body, bytes) else fields
 
 
+def state_text(message: Message) -> str:
+    """Return the message's state: `dead` for a waiting dead letter, and `retry` for a delay after an attempt."""
+    if message.state == "ready" and message.dead_letter is not None:
+        return "dead"
+    return "retry" if message.state == "delayed" and message.deliveries else message.state or "-"
+
+
+def attempts(message: Message) -> int:
+    """Return how often a worker got the message. For a dead letter, these are the attempts in its queue of origin."""
+    return (message.dead_letter or message).deliveries
+
+
+def last_error(message: Message) -> str | None:
+    """Return the reject reason of a rejected dead letter, otherwise the reason of the message's last failure."""
+    dead = message.dead_letter
+    if dead is not None and (message.nack_reason is None or dead.reason.startswith("rejected: ")):
+        return dead.reason
+    return message.nack_reason
+
+
 def print_traceback(message: Message) -> None:
     """Print where the job of a dead letter has failed, if that is known. Long lines are not truncated."""
     if message.dead_letter is not None and message.dead_letter.traceback:

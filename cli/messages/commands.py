@@ -279,27 +279,28 @@ async def _peek_pages(
             return
 
 
-def _failure_reason(message: Message) -> str | None:
-    """Return the reject reason of a rejected dead letter, otherwise the reason of the message's last failure."""
-    dead = message.dead_letter
-    if dead is not None and (message.nack_reason is None or dead.reason.startswith("rejected: ")):
-        return dead.reason
-    return message.nack_reason
-
-
 def _columns(first: Sequence[Message]) -> Columns:
-    """Choose the table's columns. `expires` and `reason` appear only if a message on the first page has a value."""
-    has_reasons = any(message.dead_letter or message.nack_reason for message in first)
-    expires = any(message.expires_at_ms for message in first)
-    head = "id", "enqueued", *(["expires"] if expires else []), "failures", *(["reason"] if has_reasons else []), "body"
-
-    def row(message: Message) -> tuple[str, ...]:
-        reason = _failure_reason(message) or "-"
-        times = message.enqueued_at_ms, *([message.expires_at_ms] if expires else [])
-        first = message.id, *map(format_utc, times), str(message.failures)
-        return *first, *([reason] if has_reasons else []), message_output.one_line(message.body)
-
-    return Columns(head, row)
+    """Choose the table's columns. Optional columns appear only if a message on the first page has a value for them."""
+    has_dead = any(message.dead_letter for message in first)
+    has_due = any(message.due_ms for message in first)
+    columns: list[tuple[str, bool, Callable[[Message], str]]] = [
+        ("id", True, lambda message: message.id),
+        ("state", has_dead or has_due, message_output.state_text),
+        ("from", has_dead, lambda message: message.dead_letter.queue if message.dead_letter else "-"),
+        ("enqueued", True, lambda message: format_utc(message.enqueued_at_ms)),
+        ("due", has_due, lambda message: format_utc(message.due_ms)),
+        ("expires", any(message.expires_at_ms for message in first), lambda message: format_utc(message.expires_at_ms)),
+        ("failures", not has_dead, lambda message: str(message.failures)),
+        ("attempts", has_dead, lambda message: str(message_output.attempts(message))),
+        (
+            "reason",
+            any(map(message_output.last_error, first)),
+            lambda message: message_output.last_error(message) or "-",
+        ),
+        ("body", True, lambda message: message_output.one_line(message.body)),
+    ]
+    cells = {name: cell for name, is_shown, cell in columns if is_shown}
+    return Columns(tuple(cells), lambda message: tuple(cell(message) for cell in cells.values()))
 
 
 @messages.command()
@@ -383,8 +384,9 @@ def _show_message(queue: str, message_id: str, wait: float) -> None:
     if print_if_json(message_output.as_json(message) | extra):
         return
     _print_headline(history)
-    fields = "id", "state", "group", "priority", "deliveries", "failures"
-    rows = [(name, format_value(getattr(message, name))) for name in fields]
+    rows = [("id", message.id), ("state", message_output.state_text(message))]
+    rows += [("group", format_value(message.group)), ("priority", str(message.priority))]
+    rows += [(name, format_value(getattr(message.dead_letter or message, name))) for name in ("deliveries", "failures")]
     rows += [("failed with", message.nack_reason or "-")]
     rows += [("enqueued", format_utc(message.enqueued_at_ms)), ("due", format_utc(message.due_ms))]
     rows += [("expires", format_utc(message.expires_at_ms))]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator
+from time import monotonic
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import urlencode
 
@@ -11,16 +12,20 @@ import click
 import msgspec
 
 from raftq.cli.archive import output as archive_output
+from raftq.cli.common import message_output
 from raftq.cli.common.connection import call_cluster, queue_options
 from raftq.cli.common.output import echo
 from raftq.cli.common.paged_lists import Columns, print_pages
 from raftq.cli.common.table_output import format_utc
+from raftq.client.models import Message
 from raftq.terminals import escape_unprintable
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
 _PAGE_MESSAGES = 100
+#: Hits are collected for this long before they are printed, so that the hits of different queues share column widths.
+_COLLECT_SECONDS = 3.0
 
 
 class SearchHit(NamedTuple):
@@ -45,8 +50,14 @@ def find(text: str | None, group: str | None) -> None:
     wanted = [f"the {name} {value}" for name, value in (("text", text), ("group key", group)) if value is not None]
 
     async def search(client: AsyncClient) -> AsyncIterator[list[SearchHit]]:
+        pending: list[SearchHit] = []
+        printed_at = monotonic()
         async for hits in _search(client, text, group):
-            yield [hit for hit in hits if group is None or hit.message.get("group") == group]
+            pending += [hit for hit in hits if group is None or hit.message.get("group") == group]
+            if len(pending) >= _PAGE_MESSAGES or monotonic() - printed_at >= _COLLECT_SECONDS:
+                yield pending
+                pending, printed_at = [], monotonic()
+        yield pending
 
     async def run(client: AsyncClient) -> None:
         if not await print_pages(search(client), "messages", lambda _: _COLUMNS, _as_json):
@@ -63,10 +74,8 @@ async def _search(client: AsyncClient, text: str | None, group: str | None) -> A
     unfinished: list[tuple[str, str]] = []
     while True:
         page = await client.read(_search_path("/v1/messages", text, cursor, group=group), dict[str, Any])
-        for queue in page["queues"]:
-            yield [SearchHit(queue["queue"], message) for message in queue["messages"]]
-            if queue["cursor"] is not None:
-                unfinished.append((queue["queue"], queue["cursor"]))
+        yield [SearchHit(queue["queue"], message) for queue in page["queues"] for message in queue["messages"]]
+        unfinished += [(queue["queue"], queue["cursor"]) for queue in page["queues"] if queue["cursor"] is not None]
         cursor = page["cursor"]
         if cursor is None:
             break
@@ -93,10 +102,12 @@ def _search_path(path: str, text: str | None, cursor: str | None, **extra: str |
 def _row(hit: SearchHit) -> tuple[str, ...]:
     message = hit.message
     body = message["body"] if isinstance(message["body"], str) else msgspec.json.encode(message["body"]).decode()
+    status = msgspec.convert({name: message[name] for name in ("id", "state", "deliveries", "dead_letter")}, Message)
     return (
         hit.queue,
-        message["id"],
-        message["state"],
+        status.id,
+        message_output.state_text(status),
+        status.dead_letter.queue if status.dead_letter else "-",
         format_utc(message["enqueued_at_ms"]),
         escape_unprintable(body),
     )
@@ -106,4 +117,4 @@ def _as_json(hit: SearchHit) -> dict[str, Any]:
     return {"queue": hit.queue} | hit.message
 
 
-_COLUMNS = Columns(("queue", "id", "state", "enqueued", "body"), _row)
+_COLUMNS = Columns(("queue", "id", "state", "from", "enqueued", "body"), _row)

@@ -199,8 +199,22 @@ async def test_dead_letters_are_listed_with_their_reasons(raftq: Raftq) -> None:
     [leased] = (await raftq("lease", "jobs", "--json")).json["messages"]
     await raftq("messages", "reject", "jobs", leased["receipt"], "--reason=no image")
     head, row = (await raftq("messages", "peek", "dead")).out.splitlines()
-    assert head.split() == ["id", "enqueued", "failures", "reason", "body"]
-    assert row.endswith("  rejected: no image  cat.png")
+    assert head.split() == ["id", "state", "from", "enqueued", "attempts", "reason", "body"]
+    assert row.split()[1:3] == ["dead", "jobs"]
+    assert row.endswith(" 1  rejected: no image  cat.png")
+    assert (await raftq("messages", "find", "cat.png")).out.splitlines()[1].split()[2:4] == ["dead", "jobs"]
+    shown = [line.split() for line in (await raftq("messages", "show", "dead", row.split()[0])).out.splitlines()]
+    assert (["state", "dead"] in shown, ["deliveries", "1"] in shown) == (True, True)
+
+
+async def test_delayed_messages_are_listed_with_their_due_times_and_retries_are_marked(raftq: Raftq) -> None:
+    await raftq("enqueue", "jobs", "failed")
+    [leased] = (await raftq("lease", "jobs", "--json")).json["messages"]
+    await raftq("nack", "jobs", leased["receipt"], "--delay=60")
+    await raftq("enqueue", "jobs", "planned", "--delay=60")
+    head, *rows = (await raftq("messages", "peek", "jobs", "--state=delayed")).out.splitlines()
+    assert head.split() == ["id", "state", "enqueued", "due", "failures", "body"]
+    assert [row.split()[1] for row in rows] == ["retry", "delayed"]
 
 
 async def test_a_worker_in_a_shell_reports_progress_learns_of_a_cancellation_and_gives_a_result(raftq: Raftq) -> None:
@@ -302,8 +316,9 @@ async def test_a_text_finds_messages_of_all_queues(raftq: Raftq) -> None:
     await raftq("lease", "orders")
     found = await raftq("messages", "find", "4711")
     head, *rows = [line.split() for line in found.out.splitlines()]
-    assert head == ["queue", "id", "state", "enqueued", "body"]
-    assert sorted((row[0], row[2], " ".join(row[5:])) for row in rows) == [
+    assert head == ["queue", "id", "state", "from", "enqueued", "body"]
+    assert len({line.index(row[2]) for line, row in zip(found.out.splitlines()[1:], rows, strict=True)}) == 1
+    assert sorted((row[0], row[2], " ".join(row[6:])) for row in rows) == [
         ("mails", "ready", "to 4711"),
         ("orders", "leased", "customer 4711"),
     ]

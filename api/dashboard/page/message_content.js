@@ -4,6 +4,7 @@ import { fact, h } from "./dom.js";
 import { bodyBytes, bytes, hex, time } from "./format.js";
 import { batchUrl } from "./links.js";
 import { compact, indented, membersOf, rawMembersOf } from "./lossless_json.js";
+import { attemptsOf, originOf, stateText } from "./message_state.js";
 
 const body = (message) => {
   const data = bodyBytes(message);
@@ -34,7 +35,9 @@ export const progressFacts = (stored) => {
 
 /** Return the elements that show a message's body and fields. */
 export const messageContent = (message) => {
-  const facts = { state: message.state, priority: message.priority, group: message.group, size: bytes(bodyBytes(message).length), ...(message.progress && progressFacts(message.progress)) };
+  const due = message.due_ms ? time(message.due_ms) : null;
+  const life = { state: stateText(message), from: originOf(message) || null, attempts: attemptsOf(message) || null, due };
+  const facts = { ...life, priority: message.priority, group: message.group, size: bytes(bodyBytes(message).length), ...(message.progress && progressFacts(message.progress)) };
   if (message.expires_at_ms) facts.expires = time(message.expires_at_ms);
   if (message.cancelled) facts.cancelled = "its worker will stop";
   const traceback = message.dead_letter?.traceback;

@@ -8,11 +8,9 @@ import { cancelMessageButton } from "./message_actions.js";
 import { messageContent } from "./message_content.js";
 import { messageFields, readMessage } from "./message_form.js";
 import { messageHistory } from "./message_history.js";
+import { lastError } from "./message_state.js";
 import { may } from "./permissions.js";
 import { urlOf } from "./routing.js";
-
-/** Return the reason of a message's last failure, or an empty string. */
-export const lastError = (message) => message.nack_reason ?? message.reason ?? message.dead_letter?.reason ?? "";
 
 /** Let the user edit a message, enqueue the copy (for a dead letter, into its source queue), then delete the original. */
 const sendAgain = async (queue, message) => {

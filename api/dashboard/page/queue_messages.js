@@ -2,20 +2,26 @@
 
 import { debounce, h, render, simpleTable } from "./dom.js";
 import { mayReadArchive } from "./finished_job_list.js";
-import { age, bodyPreview, clock, count } from "./format.js";
+import { age, bodyPreview, clock, count, time } from "./format.js";
 import { onKey } from "./keyboard_shortcuts.js";
 import { live } from "./live_state.js";
 import { ACTIONS, runBulkAction } from "./message_actions.js";
-import { lastError, messagePanel } from "./message_panel.js";
+import { messagePanel } from "./message_panel.js";
 import { CONDITIONS, findMessages, isMessageId, readMessage } from "./message_search.js";
+import { attemptsOf, isDead, isRetry, lastError, originOf, stateText } from "./message_state.js";
 import { may } from "./permissions.js";
 import { storeFilter, urlOf, withFilter } from "./routing.js";
 
 const PAGE_SIZE = 50;
 const STATES = ["ready", "leased", "delayed", "any"];
 /** Columns that are shown only if some message has a value for them: label -> function that returns the value. */
-const OPTIONAL_COLUMNS = { Group: (message) => message.group, "Last error": lastError, Failures: (message) => message.failures };
-const COLUMNS = { Selected: "check", Id: "id", Body: "", Group: "group", State: "state", "Last error": "error", Failures: "number", Age: "number" };
+const OPTIONAL_COLUMNS = { Group: (message) => message.group, From: originOf, "Last error": lastError, Attempts: (message) => message.failures || message.dead_letter || isRetry(message) };
+const COLUMNS = { Selected: "check", Id: "id", Body: "", Group: "group", From: "origin", State: "state", "Last error": "error", Attempts: "number attempts", Age: "number age" };
+
+const stateCell = (message) => {
+  if (message.worker) return h("td", { class: "state", title: message.worker }, `${message.worker}, ${age(message.leased_at_ms)}`);
+  return h("td", { class: isDead(message) ? "state level stuck" : "state", title: message.due_ms ? time(message.due_ms) : null }, stateText(message));
+};
 
 /** Return the tab. `initial` is the filter from the URL: state, search text, reason, group, batch, worker, and the `message` that is open. */
 export const messages = (queue, initial) => {
@@ -135,12 +141,13 @@ export const messages = (queue, initial) => {
     const cells = {
       Selected: h("td", { class: "check" }, box(message.id)),
       Id: h("td", { class: "id" }, h("a", { href: messageUrl(message.id) }, message.id)),
-      Body: h("td", { class: "body" }, bodyPreview(message)),
-      Group: h("td", { class: "group" }, message.group ?? ""),
-      State: h("td", { class: "state", title: message.worker }, message.worker ? `${message.worker}, ${age(message.leased_at_ms)}` : message.state),
+      Body: h("td", { class: "body", title: bodyPreview(message) }, bodyPreview(message)),
+      Group: h("td", { class: "group", title: message.group }, message.group ?? ""),
+      From: h("td", { class: "origin", title: originOf(message) || null }, originOf(message)),
+      State: stateCell(message),
       "Last error": h("td", { class: "error", title: lastError(message) || null }, lastError(message)),
-      Failures: h("td", { class: message.failures ? "number" : "number zero" }, count(message.failures)),
-      Age: h("td", { class: "number" }, age(message.enqueued_at_ms)),
+      Attempts: h("td", { class: `number attempts${attemptsOf(message) ? "" : " zero"}` }, count(attemptsOf(message))),
+      Age: h("td", { class: "number age" }, age(message.enqueued_at_ms)),
     };
     return h("tr", { "data-key": message.id, "aria-current": message.id === opened ? "true" : null }, Object.keys(columns).map((name) => cells[name]));
   };

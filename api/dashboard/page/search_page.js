@@ -9,6 +9,7 @@ import { get } from "./http.js";
 import { queueLink } from "./links.js";
 import { live } from "./live_state.js";
 import { compact } from "./lossless_json.js";
+import { originOf, stateText } from "./message_state.js";
 import { may } from "./permissions.js";
 import { urlOf, withFilter } from "./routing.js";
 import { Table } from "./table.js";
@@ -72,7 +73,7 @@ export const searchPage = (params) => {
       { name: "message", label: "Message", kind: "short", value: (message) => message.at, cell: (message) => [h("a", { href: messageUrl(message) }, message.id), h("span", { class: "note narrow" }, message.excerpt)] },
       { name: "queue", label: "Queue", kind: "place lead", value: (message) => message.queue, cell: (message) => queueLink(message.queue) },
       { name: "text", label: "Text", kind: "body", cell: (message) => h("span", { title: message.excerpt }, message.excerpt) },
-      { name: "state", label: "State", kind: "place lead", value: (message) => message.state, cell: (message) => (message.worker ? h("span", { title: message.worker }, message.worker) : message.state) },
+      { name: "state", label: "State", kind: "place lead", value: (message) => message.state, cell: (message) => (message.worker ? h("span", { title: message.worker }, message.worker) : h("span", { title: message.state }, message.state)) },
       { name: "age", label: "Age", number: true, value: (message) => -message.enqueued_at_ms, cell: (message) => age(message.enqueued_at_ms) },
     ],
     { key: (message) => `${message.queue} ${message.id}` },
@@ -111,7 +112,8 @@ export const searchPage = (params) => {
         searched += step.searched;
         for (const message of step.messages) {
           const key = `${message.queue} ${message.id}`;
-          const { queue, id, state, worker, enqueued_at_ms } = message; // do not keep the body, which may be large
+          const { queue, id, worker, enqueued_at_ms } = message; // do not keep the body, which may be large
+          const state = `${stateText(message)}${originOf(message) && `, from ${originOf(message)}`}`;
           const stage = step.inArchive ? { state: `finished: ${outcomeOf(message).label}`, isFinished: true } : { state, worker };
           results.set(key, { at: results.get(key)?.at ?? results.size, queue, id, ...stage, enqueued_at_ms, excerpt: excerpt(message, text) });
         }
