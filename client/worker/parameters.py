@@ -25,6 +25,7 @@ from raftq.client.worker.delivery import HandlerDelivery, Rejected
 from raftq.client.worker.json_round_trip import first_difference
 from raftq.client.worker.thread_pool import name_of
 from raftq.client.worker.type_conversion import reader, result_reader
+from raftq.requests import INVALID_BODY
 
 #: raftq's types that annotations may use even if the program imports them only under `if TYPE_CHECKING`.
 RAFTQ_TYPES = {"Delivery": Delivery, "SyncDelivery": SyncDelivery}
@@ -276,7 +277,7 @@ class BodyConverter:
         is_result = self.kind is bytes and delivery.parts is not None and RESULT_MARK in delivery.attributes
         value, errors = self._convert(delivery.body, is_result=is_result)
         if errors:
-            raise Rejected(f"the body does not fit the handler: {_reason(errors[-1])}") from errors[-1]
+            raise Rejected(f"{INVALID_BODY}: {_reason(errors[-1])}") from errors[-1]
         return value
 
     def fits(self, body: Any) -> bool:

@@ -41,6 +41,9 @@ REQUEST_PROGRESS_BYTES_MAX = 1024 * 1024
 PREFER_JSON_TEXT = "json-text"
 #: Begins the `expiry_reason` of a lone attempt. Workers and nodes of all versions recognize it, so it never changes.
 DIED_ALONE = "its worker died while it ran alone in "
+#: Begins the reason with which a worker rejects a body of the wrong type. `raftq why` recognizes it, so it never
+#: changes.
+INVALID_BODY = "the body does not fit the handler"
 #: A smaller body travels as a msgpack value, since converting it costs a node little.
 TEXT_BODY_BYTES_MIN = 512
 #: Prefix of every value that a client's codec has encoded.

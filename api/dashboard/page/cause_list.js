@@ -1,6 +1,6 @@
 // Renders the causes of stuck work as a list, each with the button that helps to resolve it.
 
-import { alwaysShowsAdvice, causeTitle, remedyButton, secondaryLink } from "./cause_types.js";
+import { alwaysShowsAdvice, causeTitle, quotesError, remedyButton, secondaryLink } from "./cause_types.js";
 import { h, render } from "./dom.js";
 import { age, count, inLocalTime } from "./format.js";
 import { completeCommands } from "./http.js";
@@ -31,6 +31,12 @@ const typeOf = (cause) => `${cause.type} ${cause.queue}`;
 
 /** Render a cause's text: highlight the names and commands between backticks, and convert times to local time. */
 const formatSentence = (text) => text.split("`").map((part, index) => (index % 2 ? h("span", { class: "term" }, part) : inLocalTime(part)));
+
+/** Return the error of a cause for a phone, which does not show the cause's text. A token without the scope `read` gets no error. */
+const errorLine = ({ reason, text, schedule }) => {
+  const error = reason ?? (schedule ? text.replaceAll("`", "") : text.match(/"(.*?)"(?:, \d| and \d|\.$)/)?.[1]);
+  return Boolean(error) && h("small", { class: "error" }, error);
+};
 
 const headings = () =>
   h(
@@ -74,6 +80,7 @@ export const causeList = ({ onQueuePage = false } = {}) => {
         h("small", {}, ended ? endedText(cause, isMuted) : formatSentence(cause.text)),
         (onQueuePage || alwaysShowsAdvice(cause)) && !ended && h("small", {}, formatSentence(completeCommands(cause.help))),
       ),
+      !onQueuePage && !ended && quotesError(cause) && errorLine(cause),
       h("div", { class: "number" }, h("span", { class: cause.waiting ? null : "zero" }, cause.waiting !== undefined && count(cause.waiting)), h("small", {}, cause.since_ms && age(cause.since_ms))),
       !onQueuePage && (cause.queue ? sparklines.cell(cause.queue) : h("span")),
       h("div", { class: "acts" }, !ended && [remedyButton(cause, onQueuePage), moreMenu(cause)]),

@@ -9,6 +9,10 @@ import { urlOf, withFilter } from "./routing.js";
 
 const resume = (cause) => togglePause(cause.partitioned_queue ?? cause.queue, true);
 
+const resumeGroup = (cause) => togglePause(cause.partitioned_queue ?? cause.queue, true, cause.group);
+
+const pause = (cause) => togglePause(cause.queue, false, null, cause.help.match(/ --for (\d+)m/)?.[1]);
+
 const tab = (path) => (cause) => urlOf("queues", cause.queue, path);
 const message = (cause) => withFilter(urlOf("queues", cause.queue), { state: "any", message: cause.message });
 
@@ -18,20 +22,21 @@ const endOne = (cause) => (cause.message ? endLease(cause.queue, cause.message) 
 
 /**
  * Cause type -> its `title` and its remedy. `button` is the label, and the button either opens a URL (`open`) or runs an action (`act`), which needs
- * the scope `admin`. If a type has both, `link` is the label for the URL. Types without a remedy link to their queue, schedule, batch or node.
+ * the scope `admin`. If a type has both, `link` is the label for the URL, and `mayAct` says whether the action fits the cause's advice.
+ * Types without a remedy link to their queue, schedule, batch or node.
  */
 const CAUSE_TYPES = {
-  "no-consumer": { title: "No consumer" },
+  "no-consumer": { title: "No consumer", button: "Show workers", open: tab("workers") },
   "silent-worker": { title: "A worker is silent", button: "End leases", act: (cause) => endLeases(cause.queue, cause.worker) },
-  "long-lease": { title: "A job is running long", button: "Show workers", open: tab("workers") },
+  "long-lease": { title: "A job is running long", button: "End leases", act: (cause) => endLeases(cause.queue, cause.worker), link: "Show workers", open: tab("workers") },
   "blocked-group": { title: "One message blocks its group", button: "End lease", act: endOne, link: "Open message", open: message },
   "failing-message": { title: "A message keeps failing", button: "Open message", open: message },
-  "failing-queue": { title: "All jobs fail", button: "Show workers", open: tab("workers") },
+  "failing-queue": { title: "All jobs fail", button: "Pause", act: pause, mayAct: ({ help }) => help.includes("`raftq queues pause "), link: "Show workers", open: tab("workers") },
   "failing-worker": { title: "One worker fails", button: "Show workers", open: tab("workers") },
   "all-delayed": { title: "All messages are delayed", button: "Show them", open: delayed },
   paused: { title: "Paused", button: "Resume", act: resume },
   "timed-pause": { title: "Paused temporarily", button: "Resume", act: resume },
-  "paused-group": { title: "A group is paused", button: "Show groups", open: tab("groups") },
+  "paused-group": { title: "A group is paused", button: "Resume", act: resumeGroup, mayAct: ({ group }) => Boolean(group), link: "Show groups", open: tab("groups") },
   full: { title: "The queue is full", button: "Show settings", open: tab("settings") },
   "group-limit": { title: "Groups are at their limit" },
   "large-group": { title: "One group has most messages" },
@@ -77,16 +82,26 @@ const NEED_A_COMMAND = new Set(["quarantined", "halted", "damaged-node", "differ
 /** Return whether every list shows the advice of a cause, and not only the list on its queue's page. */
 export const alwaysShowsAdvice = ({ type }) => NEED_A_COMMAND.has(type);
 
+/** Cause types whose text quotes the error of a job, which even the short rows on a phone show. */
+const QUOTE_AN_ERROR = new Set(["failing-message", "failing-queue", "failing-worker", "failing-schedule", "dead-letters"]);
+
+export const quotesError = ({ type }) => QUOTE_AN_ERROR.has(type);
+
 const defaultLink = (cause) => {
   if (cause.queue) return ["Open queue", urlOf("queues", cause.queue)];
   if (cause.batch) return ["Show batch", batchUrl(cause.batch)];
   return cause.schedule ? ["Open schedules", urlOf("schedules")] : ["Open cluster", urlOf("cluster")];
 };
 
+const offersAction = (cause) => {
+  const { act, mayAct = () => true } = CAUSE_TYPES[cause.type] ?? {};
+  return Boolean(act) && mayAct(cause) && may("admin", cause.queue);
+};
+
 /** Return the button that helps to resolve a cause, or false if it would only link to the queue's page that is already open. */
 export const remedyButton = (cause, onQueuePage) => {
   const { button: text, act, link = text, open } = CAUSE_TYPES[cause.type] ?? {};
-  if (act && may("admin", cause.queue)) return h("button", { click: () => act(cause) }, text);
+  if (offersAction(cause)) return h("button", { click: () => act(cause) }, text);
   if (onQueuePage && !open) return false;
   const [label, url] = open ? [link, open(cause)] : defaultLink(cause);
   return h("a", { class: "button", href: url }, label);
@@ -95,5 +110,5 @@ export const remedyButton = (cause, onQueuePage) => {
 /** Return the link of a cause that has both an action and a link, or false. */
 export const secondaryLink = (cause) => {
   const { link, open } = CAUSE_TYPES[cause.type] ?? {};
-  return Boolean(link) && h("a", { href: open(cause) }, link);
+  return Boolean(link) && offersAction(cause) && h("a", { href: open(cause) }, link);
 };

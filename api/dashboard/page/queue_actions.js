@@ -82,13 +82,13 @@ export const pauseText = (pause) => {
   return `paused by ${who}${pause.until_ms === null ? "" : ` until ${time(pause.until_ms)}`}`;
 };
 
-/** With a `group` key, pause or resume only that group. */
-export const togglePause = (name, paused, group) =>
+/** With a `group` key, pause or resume only that group. `suggestedMinutes` is the preset length of a pause. */
+export const togglePause = (name, paused, group, suggestedMinutes) =>
   requestDialog({
     title: `${paused ? "Resume" : "Pause"} ${group ? `the group ${group} of ${name}` : name}?`,
     text: paused ? "Workers get its messages again." : `The ${group ? "group" : "queue"} still accepts messages, but delivers none.`,
     button: paused ? "Resume" : "Pause",
-    fields: paused ? [] : [field(PAUSE_LABEL, "minutes", { type: "number", min: 0.1, step: "any", placeholder: "until it is resumed" })],
+    fields: paused ? [] : [field(PAUSE_LABEL, "minutes", { type: "number", min: 0.1, step: "any", value: suggestedMinutes, placeholder: "until it is resumed" })],
     buildRequest: ({ minutes }) => ({
       method: "POST",
       path: path`v1/queues/${name}/${paused ? "resume" : "pause"}`,

@@ -35,7 +35,7 @@ from raftq.api.monitoring.causes.dead_letter_reasons import DeadLetterReasons
 from raftq.api.monitoring.causes.failure_rules import FailureFacts
 from raftq.api.monitoring.causes.job_progress import Progress, ProgressTracker
 from raftq.api.monitoring.causes.queue_rules import FAILURES_MIN, GROWING_MINUTES, MinuteStats, QueueFacts
-from raftq.api.monitoring.causes.worker_rules import SILENT_MS, LeaseFacts
+from raftq.api.monitoring.causes.worker_rules import SLOW_MS_MIN, LeaseFacts
 from raftq.api.monitoring.stats_history import MINUTE_MS, StatsHistory
 from raftq.api.monitoring.time_series import HOUR_MS
 from raftq.api.state.consumer_records import ConsumerTracker
@@ -66,8 +66,8 @@ _PART_RECORDS_PER_STEP = 200
 _PART_STEPS_MAX = 200
 #: Time budget per search for counting dead-letter reasons. The next search continues with the remaining queues.
 _REASON_COUNT_SECONDS = 0.3
-#: How long the diagnosis of all queues is reused while no queue changes. This is acceptable because few problems
-#: disappear without a change of their queue.
+#: How long the diagnosis of all queues is reused while no queue changes and no job runs. This is acceptable because
+#: few problems disappear without a change of their queue.
 _IDLE_CACHE_SECONDS = 15.0
 #: How long the diagnosis of an idle queue is cached while its inputs stay the same. The short time applies if no
 #: problem was found yet, or if the queue has delayed messages, because the text may then say how soon one is due.
@@ -125,7 +125,8 @@ class CauseFinder:
             if monotonic() - self._findings_at >= _CACHE_SECONDS:
                 await self._refresh_queues()
                 self._dead_letter_reasons.retain(self._queues)
-                if monotonic() - self._queue_findings_at >= _IDLE_CACHE_SECONDS:
+                has_leases = self._node.replica.stale().sums()["leased"] > 0
+                if has_leases or monotonic() - self._queue_findings_at >= _IDLE_CACHE_SECONDS:
                     self._queue_findings = await self._evaluate(list(self._queues.values()), detailed=False)
                     self._queue_findings_at = monotonic()
                 await self._refresh_batches()
@@ -253,7 +254,7 @@ class CauseFinder:
     ) -> list[Finding]:
         now_ms = self._node.replica.wall_ms()
         busy = [queue for queue in queues if queue.leased]
-        started_before_ms = now_ms if detailed else now_ms - SILENT_MS
+        started_before_ms = now_ms if detailed else now_ms - SLOW_MS_MIN
         leases = dict(await self._scanner.map_in_steps(busy, partial(self._old_leases_by_queue, started_before_ms), 1))
         suspects = [
             queue for queue in queues if detailed or queue.key in leases or queue_rules.has_old_backlog(queue, now_ms)

@@ -157,10 +157,10 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`{worker}` has worked on a message of `{queue}` since {since}. {usual}. {wait}.",
         "{advice} `raftq leases end {queue} --worker {worker}` gives its messages to other workers. The worker may "
         "still be running, so the work may be done twice.",
-        "A worker is alive, but one of its jobs has run ten times as long as the queue's average job. Jobs are "
-        "reported only after 5 minutes, but `raftq why QUEUE` reports them after 1 minute. The level becomes `stuck` "
-        "if every running job is this slow and messages are waiting. A job whose progress is seen to change is not "
-        "reported.",
+        "A worker is alive, but one of its jobs has run ten times as long as the queue's average job, and for at "
+        "least a minute. The level becomes `stuck` if every running job is this slow and messages have waited for 5 "
+        "minutes. A job whose progress is seen to change is not reported. If no job of the queue was acked lately, a "
+        "long job may be normal: only `raftq why QUEUE` then reports it, at the level `look`.",
     ),
     "blocked-group": CauseTemplate(
         "stuck",
@@ -168,8 +168,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "A message of `{queue}` blocks its group: `{worker}` has leased it since {since}, {until}. {wait}.",
         "{advice} `raftq leases end {queue} --group {group}` gives the message to another worker. The "
         "first worker may still be running, so the work may be done twice.",
-        "A silent or slow worker holds a message that has a group key. The setting `max_leased_per_group` allows no "
-        "further lease in this group, so the group's other messages must wait.",
+        "A [silent](#silent-worker) or [slow](#long-lease) worker holds a message that has a group key. The setting "
+        "`max_leased_per_group` allows no further lease in this group, so the group's other messages must wait.",
     ),
     "failing-message": CauseTemplate(
         "look",
@@ -190,7 +190,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "Every job has failed for 10 seconds, including at least 5 jobs that had never failed before. Nacks, rejects, "
         "expired leases and releases with a delay all count as failures. The cause disappears as soon as a job is "
         "acked. If workers only release messages, which may be intended, the cause has the level `look`, and appears "
-        "only after one minute and 50 releases.",
+        "only after one minute and 50 releases. If the bodies do not fit the handler, the advice is instead to run "
+        "`raftq check` and to roll back.",
     ),
     "failing-worker": CauseTemplate(
         "look",
@@ -201,7 +202,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`circuit_breaker_seconds`, so that a broken worker does not use up the retries of good messages.",
         "Every job of one worker fails, with the same thresholds as for `failing-queue`. The other workers mostly "
         "succeed, so the messages are not the problem. raftq identifies a worker by its `Raftq-Worker` header. "
-        "Without that header, it uses the worker's token or address.",
+        "Without that header, it uses the worker's token or address. If the bodies do not fit the handler, the advice "
+        "is instead to run `raftq check` and to roll back.",
     ),
     "all-delayed": CauseTemplate(
         "look",
@@ -520,14 +522,31 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
 }
 assert set(TEMPLATES) == set(get_args(CauseType))
 
+#: Replaces the advice if the bodies do not fit the handler. A worker rejects such a message at once, so neither a retry
+#: nor a circuit breaker applies.
+INVALID_BODY_HELP: Final[Mapping[CauseType, str]] = {
+    "failing-queue": "Roll back the release of the workers or producers that changed the body. `raftq queues "
+    "consumers {queue}` shows the workers' versions, and `raftq check MODULE:NAME` shows whether a release accepts the "
+    "messages. Afterwards, redrive any dead letters.",
+    "failing-worker": "Roll back `{worker}`, whose release expects another body. `raftq queues consumers {queue}` "
+    "shows the workers' versions, and `raftq check MODULE:NAME` shows whether a release accepts the messages. "
+    "Afterwards, redrive any dead letters.",
+}
+
 
 def make_finding(
-    kind: CauseType, key: str | None, since_ms: int | None, *, level: Level | None = None, **facts: Any
+    kind: CauseType,
+    key: str | None,
+    since_ms: int | None,
+    *,
+    level: Level | None = None,
+    help_template: str | None = None,
+    **facts: Any,
 ) -> Finding:
     """Build a finding by filling in the text template of the cause type `kind`.
 
     Each keyword argument in `facts` fills the placeholder of the same name. If `Cause` has a field of that name, it
-    fills that field too.
+    fills that field too. `level` and `help_template` replace those of the template.
     """
     template = TEMPLATES[kind]
     redacted_text = template.redacted_text or template.text
@@ -538,7 +557,7 @@ def make_finding(
             type=kind,
             level=level or template.level,
             text=text.format_map(visible_facts),
-            help=template.help.format_map(_ShellQuotedFacts(visible_facts)),
+            help=(help_template or template.help).format_map(_ShellQuotedFacts(visible_facts)),
             since_ms=since_ms,
             **{name: value for name, value in visible_facts.items() if name in Cause.__struct_fields__},
         )

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from raftq.api.http import identifiers
 from raftq.api.monitoring.causes.cause_types import (
+    INVALID_BODY_HELP,
     CauseType,
     Finding,
     Level,
@@ -28,6 +29,7 @@ from raftq.queues.views.failure_streaks import (
     QueueStreaks,
     Streak,
 )
+from raftq.requests import INVALID_BODY
 
 #: A streak (a run of consecutive jobs without an ack) is reported once it includes this many messages that had never
 #: failed before.
@@ -138,6 +140,7 @@ def _make_finding(
         facts.streaks.key,
         streak.since_ms,
         level=level,
+        help_template=INVALID_BODY_HELP[kind] if INVALID_BODY in reason else None,
         queue=identifiers.queue_name(facts.streaks.key),
         attempts=f"{streak.jobs:,}",
         failed=failed,

@@ -20,10 +20,9 @@ from raftq.queues.active_leases import ActiveLease
 
 #: Minimum time without a sign of life before a worker is reported as silent, however short its lease is.
 SILENT_MS: Final = 300_000
-#: A lease is slow if it has lasted `_SLOW_FACTOR` times the queue's average, and at least `_SLOW_MS_MIN`. That minimum
-#: is lower when a client queries one queue (key True) than for the list of all queues (key False).
+#: A lease is slow if it has lasted `_SLOW_FACTOR` times the queue's average, and at least `SLOW_MS_MIN`.
 _SLOW_FACTOR: Final = 10
-_SLOW_MS_MIN: Final = {False: SILENT_MS, True: 60_000}
+SLOW_MS_MIN: Final = 60_000
 #: The report about a silent worker names the start of its lease, and the time of its last sign of life. If they are
 #: closer than this, the report omits the second time.
 _SAME_TIME_MS: Final = 60_000
@@ -64,21 +63,27 @@ def find(
 ) -> Iterator[Finding]:
     """Yield causes for blocked groups, for silent workers (one cause for all leases of a worker), and
     for slow workers.
+
+    Invariant: `detailed` adds only causes of the level `look`, so the list of all queues omits nothing that is stuck.
     """
     if consumers.workers is None:
         return
     silent: dict[str, list[ActiveLease]] = {}
     slow: dict[str, tuple[ActiveLease, bool]] = {}
     paces = [_pace(item, workload, now_ms, detailed=detailed) for item in leases]
+    has_average = workload.average_lease_ms is not None
     for item, pace in zip(leases, paces, strict=True):
         lease, may_progress = item.lease, pace == "may-progress"
         if not is_silent(lease, consumers.workers.get(lease.worker, 0), now_ms):
             if pace != "normal" and item.waiting:
-                yield _blocked_group_cause(queue, item, now_ms, "and still extends its lease", may_progress)
-            elif pace != "normal" and (workload.waiting or workload.average_lease_ms is not None):
+                level: Level = "stuck" if has_average and not may_progress else "look"
+                advice = _CHECK_PROGRESS if may_progress else _RESTART if has_average else _MAY_HANG
+                yield _blocked_group_cause(queue, item, now_ms, "and still extends its lease", level, advice)
+            elif pace != "normal" and (workload.waiting or has_average):
                 slow.setdefault(lease.worker, (lease, may_progress))
         elif item.waiting:
-            yield _blocked_group_cause(queue, item, now_ms, f"until {format_time(lease.deadline_ms, now_ms)}")
+            until = f"until {format_time(lease.deadline_ms, now_ms)}"
+            yield _blocked_group_cause(queue, item, now_ms, until, "stuck", _RESTART)
         else:
             silent.setdefault(lease.worker, []).append(lease)
     for worker, worker_leases in silent.items():
@@ -97,7 +102,7 @@ def find(
         )
     if slow:
         waited_ms = now_ms - workload.oldest_ms if workload.waiting and workload.oldest_ms is not None else 0
-        is_stuck = all(pace == "slow" for pace in paces) and waited_ms >= SILENT_MS
+        is_stuck = has_average and all(pace == "slow" for pace in paces) and waited_ms >= SILENT_MS
         for lease, may_progress in slow.values():
             advice = _CHECK_PROGRESS if may_progress else _MAY_HANG
             yield _long_lease_cause(queue, lease, workload, now_ms, "stuck" if is_stuck else "look", advice)
@@ -114,7 +119,7 @@ def _pace(
     # only if the client queries this one queue (`detailed`).
     if workload.average_lease_ms is None and not detailed:
         return "normal"
-    slow_before_ms = now_ms - max(_SLOW_MS_MIN[detailed], _SLOW_FACTOR * (workload.average_lease_ms or 0))
+    slow_before_ms = now_ms - max(SLOW_MS_MIN, _SLOW_FACTOR * (workload.average_lease_ms or 0))
     progress = item.progress
     if item.lease.since_ms > slow_before_ms:
         return "normal"
@@ -158,14 +163,14 @@ def _last_seen_ms(lease: ActiveLease, last_requests: Mapping[str, int]) -> int:
     return max(lease.seen_ms, last_requests.get(lease.worker, 0))
 
 
-def _blocked_group_cause(queue: str, item: LeaseFacts, now_ms: int, until: str, may_progress: bool = False) -> Finding:
+def _blocked_group_cause(queue: str, item: LeaseFacts, now_ms: int, until: str, level: Level, advice: str) -> Finding:
     lease, waiting, _ = item
     return make_finding(
         "blocked-group",
         queue,
         lease.since_ms,
-        level="look" if may_progress else "stuck",
-        advice=_CHECK_PROGRESS if may_progress else _RESTART,
+        level=level,
+        advice=advice,
         queue=identifiers.queue_name(queue),
         message=identifiers.message_id(lease.queue_number, lease.priority, lease.number),
         group=lease.group,

@@ -209,7 +209,7 @@ async def test_a_queue_at_max_leased_says_so_instead_of_lacking_workers(client: 
     text = "`jobs` is at its concurrency limit: `max_leased` allows 1 message to be leased at once. 1 message waits."
     assert (found["type"], found["text"], found["waiting"]) == ("lease-limit", text, 1)
     client.replica.later(400)
-    assert sorted(await types(client, CAUSES)) == ["lease-limit look", "long-lease stuck"]
+    assert sorted(await types(client, CAUSES)) == ["lease-limit look", "long-lease look"]
 
 
 async def test_a_partition_that_waits_for_the_leases_of_another_does_not_lack_workers(client: Client) -> None:
@@ -343,8 +343,10 @@ async def test_a_worker_that_is_alive_and_takes_much_longer_than_others_is_named
             extended = {"receipts": [message["receipt"]], "lease_seconds": 60}
             await client("POST", "/v1/queues/jobs/extend", extended)
 
-    await go_on(60)
-    assert await types(client) == []
+    await go_on(30)
+    assert await types(client) == await types(client, CAUSES) == []
+    await go_on(30)
+    assert await types(client) == ["long-lease look"]
     [found] = (await client("GET", CAUSES)).json["causes"]
     assert (found["type"], found["worker"], found["message"]) == ("long-lease", "worker-3", message["id"])
     assert found["text"].startswith(f"`worker-3` has worked on {message['id']} of `jobs` since ")
@@ -382,6 +384,24 @@ async def test_a_queue_names_the_group_that_waits_its_message_and_worker(client:
     [found] = (await client("GET", CAUSES)).json["causes"]
     assert found["type"] == "group-limit"
     assert " `ada` waits for 1-0-1, which `worker-3` has leased since " in found["text"]
+
+
+@pytest.mark.parametrize(("acked", "level"), [(3, "stuck"), (0, "look")])
+async def test_the_list_of_all_queues_has_each_hung_job_that_its_queue_calls_stuck(
+    client: Client, acked: int, level: str
+) -> None:
+    await client("PUT", "/v1/queues/jobs", {"max_leased_per_group": 1})
+    await client.node.api.shared.history.sample_queues()
+    for _ in range(acked):
+        await client.enqueue("short")
+        await client("POST", "/v1/queues/jobs/ack", {"receipts": [(await client.lease())[0]["receipt"]]})
+        client.replica.later(60)
+        await client.node.api.shared.history.sample_queues()
+    await client("POST", "/v1/queues/jobs/messages", {"messages": [{"body": 1, "group": "ada"}] * 3})
+    await client.lease(lease_seconds=600)
+    client.replica.later(61)
+    assert await types(client, CAUSES) == [f"blocked-group {level}"]
+    assert await types(client) == (["blocked-group stuck"] if acked else [])
 
 
 async def test_a_job_of_an_hour_that_extends_its_lease_is_no_cause(client: Client) -> None:

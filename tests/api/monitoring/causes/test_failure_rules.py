@@ -16,6 +16,7 @@ from raftq.queues import commands
 from raftq.queues.views import failure_streaks
 from raftq.queues.views.failure_streaks import FailureReads, FailureStreaks
 from raftq.replication.replica import ChangeRefused
+from raftq.requests import INVALID_BODY
 from raftq.storage.errors import EnvironmentDamaged
 from tests.api.conftest import Client, Serve
 from tests.api.observed_machine import restart
@@ -94,6 +95,21 @@ async def test_a_queue_that_is_empty_because_all_messages_died_is_named_for_a_mi
     assert cause["text"].endswith('on 1 worker, last with "AttributeError: url".')
     client.replica.later(60)
     assert await blamed(client) == []
+
+
+@pytest.mark.parametrize(("others", "kind"), [((), "failing-queue"), (("worker-2",), "failing-worker")])
+async def test_invalid_bodies_get_the_advice_to_check_and_roll_back(
+    client: Client, others: tuple[str, ...], kind: str
+) -> None:
+    for _ in range(14):
+        await job(client, "worker-1", "reject", reason=f"{INVALID_BODY}: Object missing required field `guest`")
+        for worker in others:
+            await job(client, worker, "ack")
+    [cause] = await blamed(client)
+    assert cause["type"] == kind
+    assert cause["help"].startswith("Roll back")
+    assert "raftq check" in cause["help"]
+    assert "circuit_breaker" not in cause["help"]
 
 
 async def test_the_reason_needs_the_scope_read(client: Client) -> None:
