@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from pathlib import PurePath
 from traceback import walk_tb
-from types import FrameType
+from types import FrameType, TracebackType
 from typing import NamedTuple
 
 from raftq.requests import TRACEBACK_BYTES_MAX
@@ -42,6 +42,17 @@ def traceback_of(error: BaseException | None, module: str = "") -> str | None:
     own = [[frame for frame in stack if not frame.is_installed or frame.package == package] for stack in stacks]
     frames = next(filter(None, own + stacks), [])
     return truncate("\n".join(frame.text for frame in frames[-FRAMES_MAX:])) or None
+
+
+def from_first_own_frame(error: BaseException) -> TracebackType | None:
+    """Return the error's traceback without the frames that only lead to the application's code, for a log.
+
+    If the application has no frame in it, return all of it: the error may be a defect of raftq.
+    """
+    entry = error.__traceback__
+    while entry is not None and _frame(entry.tb_frame, entry.tb_lineno) is None:
+        entry = entry.tb_next
+    return entry or error.__traceback__
 
 
 def truncate(traceback: str, bytes_max: int = TRACEBACK_BYTES_MAX) -> str:

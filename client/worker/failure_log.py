@@ -9,9 +9,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from dataclasses import dataclass
+from types import TracebackType
 
 from raftq.client import errors
 from raftq.client.consuming.delivery import Delivery
+from raftq.client.encoding.tracebacks import from_first_own_frame
 from raftq.client.errors import LeaseLost, RaftqError
 from raftq.client.log import Log
 from raftq.client.worker.delivery import Rejected
@@ -52,10 +54,7 @@ class FailureLog:
             return
         has_trace = (is_new or not is_retried) and not isinstance(error, Rejected | JobCrashed)
         trace = error if has_trace else None
-        if trace is not None and isinstance(error.__cause__, RemoteTraceback):
-            # drop the worker's own frames: the cause has the traceback from the handler's process
-            trace = error.with_traceback(None)
-        _log.log(level, "%s failed: %s", label(delivery), one_line(error), exc_info=trace)
+        _log.log(level, "%s failed: %s", label(delivery), one_line(error), exc_info=_exc_info(trace))
 
     def log_stuck(self, delivery: Delivery, reason: str, error: BaseException | None) -> None:
         """Log an error, once per message, that the message keeps failing and will be retried forever."""
@@ -71,7 +70,7 @@ class FailureLog:
                 label(delivery),
                 delivery.failures + 1,
                 reason,
-                exc_info=error,
+                exc_info=_exc_info(error),
             )
 
     def _admit(self, kind: _FailureKey) -> bool:
@@ -104,6 +103,14 @@ class FailureLog:
         _log_omitted(kind, ended)
         if ended.lines:
             self._periods[kind] = _Period(self._timer(kind))
+
+
+def _exc_info(error: BaseException | None) -> tuple[type[BaseException], BaseException, TracebackType | None] | None:
+    """Return the error for a log record, without the worker's own frames."""
+    if error is None:
+        return None
+    # The cause of an error from a handler's process has the traceback.
+    return type(error), error, None if isinstance(error.__cause__, RemoteTraceback) else from_first_own_frame(error)
 
 
 def _log_omitted(kind: _FailureKey, period: _Period) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from raftq.client.consuming.leases import WorkSpec
-from raftq.client.encoding.tracebacks import Frame, RemoteCause, stacks_of
+from raftq.client.encoding.tracebacks import Frame, RemoteCause, from_first_own_frame, stacks_of
 from raftq.client.worker.delivery import Rejected
 
 #: Identifies a handler: its queue, and the group keys that it consumes.
@@ -122,7 +122,7 @@ class RemoteError(NamedTuple):
             type(error).__name__,
             isinstance(error, Rejected),
             text,
-            "".join(traceback.format_exception(error)),
+            "".join(traceback.format_exception(type(error), error, from_first_own_frame(error))),
             f"{frames[-1].filename}:{frames[-1].lineno}" if frames else "",
             stacks_of(error),
         )

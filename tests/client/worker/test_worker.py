@@ -6,6 +6,7 @@ import asyncio
 import logging
 import sys
 import threading
+import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -201,6 +202,9 @@ async def test_a_message_is_dead_lettered_after_its_retries(
         ("ERROR", True),
     ]
     assert caplog.messages[-1].endswith("delivery 3 was dead-lettered to dead")
+    for record in failures[::2]:
+        assert record.exc_info is not None
+        assert traceback.extract_tb(record.exc_info[2])[0].filename == __file__, "the worker's frames are left out"
 
 
 async def test_handlers_without_options_have_those_of_the_worker(client: AsyncClient) -> None:
