@@ -19,7 +19,7 @@ from raftq.node.exit_codes import Exit
 class CommandEntry(NamedTuple):
     #: Module that defines the click command. The command's function has the same name as the key in `COMMANDS`.
     module: str
-    #: One-line summary in `raftq --help`. A test checks that it equals the first sentence of the command's own help.
+    #: One-line summary in `raftq --help-all`. A test checks that it is the first sentence of the command's own help.
     summary: str
 
 
@@ -174,18 +174,44 @@ class LazyGroup(click.Group):
         )
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
-        widest = max(map(len, COMMANDS))
-        for title, names in sections().items():
-            with formatter.section(title):
-                formatter.write_dl([(name.ljust(widest), COMMANDS[name].summary) for name in names])
+        """Describe the commands of the first section, and only name the others, so that the help fits on a screen."""
+        (first_title, first_names), *others = sections().items()
+        _write_summaries(formatter, first_title, first_names)
+        with formatter.section("More commands"):
+            formatter.write_dl([(title, ", ".join(names)) for title, names in others])
 
-    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
-        with formatter.section("Exit codes"):
-            formatter.write_dl([(str(int(code)), code.meaning) for code in Exit])
+
+def _write_summaries(formatter: click.HelpFormatter, title: str, names: list[str]) -> None:
+    widest = max(map(len, COMMANDS))
+    with formatter.section(title):
+        formatter.write_dl([(name.ljust(widest), COMMANDS[name].summary) for name in names])
+
+
+def _print_full_help(context: click.Context, _parameter: click.Parameter, is_set: bool) -> None:
+    if not is_set or context.resilient_parsing:
+        return
+    from raftq.cli.common.output import echo
+
+    formatter = context.make_formatter()
+    for title, names in sections().items():
+        _write_summaries(formatter, title, names)
+    with formatter.section("Exit codes"):
+        formatter.write_dl([(str(int(code)), code.meaning) for code in Exit])
+    for line in formatter.getvalue().splitlines():
+        echo(line)
+    context.exit()
 
 
 @click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120})
 @click.version_option(package.__version__, prog_name="raftq")
+@click.option(
+    "--help-all",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_print_full_help,
+    help="Describe all commands and exit codes, and exit.",
+)
 @click.pass_context
 def raftq(context: click.Context) -> None:
     """raftq: a message queue for work you cannot lose, on a cluster of equal nodes.

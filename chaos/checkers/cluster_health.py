@@ -123,6 +123,8 @@ def check_availability(db: HistoryDb) -> Verdict:
         text += f"; during defects, the other queues paused for {paused:.1f} s at most"
         if paused > PAUSE_SECONDS and db.run.nemeses == ["defect"]:
             findings.append(Finding(f"the other queues did not resume within {PAUSE_SECONDS:g} s"))
+    if findings:
+        text += ". A machine that lacks CPU time can cause this: repeat the run on an idle one"
     return Verdict("violated" if findings else "valid", text, counts, findings)
 
 

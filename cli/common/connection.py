@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 import click
 
 from raftq import terminals, text_files, units
+from raftq.cli.common.local_node_check import require_local_node
 from raftq.cli.common.option_types import FILE
 from raftq.cli.common.output import echo, echo_exact
 from raftq.cli.common.suggested_commands import complete_commands
@@ -119,6 +120,10 @@ def store_cleaned_option(
     elif value is not None and not value.exists():
         value = Path(units.strip_quotes(str(value)))
     if value is not None:
+        try:
+            units.check_one_line("it", str(value))
+        except ValueError as error:
+            raise click.BadParameter(str(error)) from None
         context.meta[f"raftq.{parameter.name}"] = value
     return value
 
@@ -254,6 +259,8 @@ def call_cluster(
         ) as client:
             return await operation(client)
 
+    if not (url or click.get_current_context().meta.get("raftq.url")):
+        require_local_node(lambda: _read_local_cluster(LOCAL_CLUSTER))
     with errors_as_fatal(hints or ErrorHints()), _warnings_on_stderr():
         return asyncio.run(run())
 

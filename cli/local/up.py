@@ -15,6 +15,7 @@ from raftq.cli.common.option_types import Number
 from raftq.cli.common.output import echo
 from raftq.cli.local.failover_tour import Tour, curl_flags
 from raftq.cli.local.local_nodes import data_option
+from raftq.cli.local.server_extra import require_server_extra
 from raftq.cli.local.supervisor import Supervisor, print_event
 from raftq.cli.main import interrupt_on_signals
 from raftq.client.validation import checked_token
@@ -63,6 +64,7 @@ def up(
     """
     if tour and nodes is not None and nodes < 3:
         raise Fatal(Exit.USAGE, "the tour kills the leader and needs 3 nodes: leave out --nodes")
+    require_server_extra()
     interrupt_on_signals()
     if secure or ((state := ClusterFile(data).read()) is not None and state.secure):
         os.umask(0o077)  # the nodes inherit the umask, so their files are private too

@@ -148,7 +148,7 @@ def run(
         urls=dict(map(_parse_node, urls)),
         commands={name: command for name, command in commands.items() if command},
     )
-    folder = out or Path("chaos-runs", f"{cluster}-{workload}-{nemesis.replace(',', '+').replace(':', '-')}-{seed}")
+    folder = out or _unused_folder(f"{cluster}-{workload}-{nemesis.replace(',', '+').replace(':', '-')}-{seed}")
     echo(plan.command)
     try:
         folder.mkdir(parents=True)
@@ -162,6 +162,15 @@ def run(
         raise click.UsageError(str(error)) from error
     echo(f"the history is in {history}")
     raise SystemExit(judge_history(history, folder / "report.html", folder / "porcupine.jsonl"))
+
+
+def _unused_folder(name: str) -> Path:
+    """Return the folder for a run. A repetition of the run gets a number."""
+    folder, number = Path("chaos-runs", name), 1
+    while folder.exists():
+        number += 1
+        folder = Path("chaos-runs", f"{name}.{number}")
+    return folder
 
 
 @chaos.command("list")

@@ -46,8 +46,13 @@ def urls() -> str:
 
 
 def access() -> Access:
-    names = "RAFTQ_NAMESPACE", "RAFTQ_TOKEN", "RAFTQ_CA"
-    return Access(*(units.strip_quotes(os.environ.get(name, "")) or None for name in names))
+    """Raises ValueError."""
+    return Access(*map(variable, ("RAFTQ_NAMESPACE", "RAFTQ_TOKEN", "RAFTQ_CA")))
+
+
+def variable(name: str) -> str | None:
+    """Return the value of an environment variable, or None if it is empty. Raises ValueError."""
+    return units.check_one_line(name, units.strip_quotes(os.environ.get(name, ""))) or None
 
 
 def proxy_variable(url: str) -> str | None:

@@ -111,6 +111,17 @@ def strip_quotes(value: str) -> str:
     return value.strip("'\" \t\r\n\ufeff")
 
 
+def check_one_line(name: str, value: str) -> str:
+    """Return an environment variable's value. Raises ValueError if it has several lines.
+
+    If the lines of an .env file end in a bare carriage return, the first variable gets all later lines, which may
+    contain secrets. So the error does not quote the value.
+    """
+    if "\r" in value or "\n" in value:
+        raise ValueError(f"{name} contains a line break: save your environment file with Unix line endings")
+    return value
+
+
 def _text(value: str | float, *, has_decimals: bool = False) -> str:
     """Return the value as text with normalized whitespace. Raises Ambiguous.
 

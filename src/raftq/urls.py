@@ -39,7 +39,7 @@ def node_url(text: str, *, secure: bool = False, exact: bool = False) -> str:
     secure: a URL without a scheme means https, not http. Use it if there is a token or a CA.
     exact: refuse a URL without a scheme or with a path. Use it for URLs that are passed on to others.
     """
-    url = _strip_quotes(text)
+    url = units.check_one_line("the URL", _strip_quotes(text))
     if "://" not in url and not exact and not _INCOMPLETE.match(url):
         url = f"{'https' if secure else 'http'}://{url}"
     try:
@@ -65,6 +65,8 @@ def node_urls(value: str | Iterable[str], *, secure: bool = False, exact: bool =
     texts = list(value) if isinstance(value, Iterable) and not isinstance(value, str) else [value]
     if len(texts) == 1 and isinstance(texts[0], DefaultUrl):
         return texts  # parsing would return a plain string
+    for text in texts:
+        units.check_one_line("the URL", _strip_quotes(text).replace("\r\n", "").replace("\n", ""))
     parts = [part for text in texts for part in _strip_quotes(text).split(",") if _strip_quotes(part)]
     urls = [node_url(part, secure=secure, exact=exact) for part in parts]
     if not urls:

@@ -14,8 +14,14 @@ from raftq.cli.main import run
 from raftq.node.exit_codes import Exit, Fatal
 
 
-def test_help_lists_every_command_and_exit_code() -> None:
-    said = CliRunner().invoke(raftq, ["--help"]).output
+def test_help_names_every_command_on_one_screen() -> None:
+    said = CliRunner().invoke(raftq, ["--help"], terminal_width=80).output
+    assert set(COMMANDS) <= set(said.replace(",", " ").split())
+    assert len(said.splitlines()) <= 36
+
+
+def test_the_full_help_describes_every_command_and_exit_code() -> None:
+    said = CliRunner().invoke(raftq, ["--help-all"]).output
     for name in COMMANDS:
         assert f"\n  {name} " in said
     for code in Exit:

@@ -1,0 +1,16 @@
+"""Checks that the packages of the extra `server` are installed, before a command starts nodes that need them."""
+
+from __future__ import annotations
+
+from importlib.util import find_spec
+
+from raftq.node.exit_codes import Exit, Fatal
+
+#: The modules without which a node does not start.
+_MODULES = ("cronsim", "cryptography", "lmdb", "prometheus_client", "pysyncobj", "structlog", "xxhash")
+
+
+def require_server_extra() -> None:
+    """Raises Fatal."""
+    if missing := [name for name in _MODULES if find_spec(name) is None]:
+        raise Fatal(Exit.CONFIG, f"a node needs {', '.join(missing)}: pip install 'raftq[server]'")
