@@ -496,7 +496,7 @@ class Cancelled(Model, kw_only=True):
 class QueueConsumer(Model, kw_only=True):
     """A worker that leases messages of a queue."""
 
-    #: The worker's name: host and process id for a Python client, or whatever name another client sends.
+    #: The worker's name: `HOST:PID` or `NAME@HOST:PID` for a Python client, or whatever another client sends.
     worker: str
     #: True if the worker has a long poll waiting now.
     waiting: bool = False
@@ -508,6 +508,10 @@ class QueueConsumer(Model, kw_only=True):
     holds_since_ms: int | None = None
     #: The raftq version of a Python worker. None for other clients, and before 0.7.0.
     version: str | None = None
+    #: The version of the worker's application, and when the worker started. None if the worker or the node does not
+    #: report them.
+    app_version: str | None = None
+    started_at_ms: int | None = None
 
 
 class QueueConsumers(Model, kw_only=True):

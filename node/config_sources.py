@@ -27,7 +27,7 @@ BOOTSTRAP_RECORD = "bootstrap-record"
 #: RAFTQ_* variables that are not node settings: those of client commands, and those that Kubernetes sets for a service
 #: named raftq.
 _UNRELATED_VARIABLES = re.compile(
-    r"RAFTQ_(URL|TOKEN|CA|NAMESPACE|([A-Z0-9_]+_)?(SERVICE_(HOST|PORT)|PORT)(_[A-Z0-9_]+)?)"
+    r"RAFTQ_(URL|TOKEN|CA|NAMESPACE|WORKER_NAME|APP_VERSION|([A-Z0-9_]+_)?(SERVICE_(HOST|PORT)|PORT)(_[A-Z0-9_]+)?)"
 )
 #: An unknown RAFTQ_* variable that is at least this similar to a setting's name (difflib's ratio, 0 to 1) is refused as
 #: a typo. Other unknown variables are ignored, since they may belong to other programs.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Any
@@ -12,6 +13,7 @@ from msgspec import UNSET, UnsetType
 from raftq.api.http import identifiers, problems
 from raftq.api.http.response_schemas import Action, Count, Milliseconds, ResponseStruct
 from raftq.api.http.responses import Response
+from raftq.api.monitoring import version_marks
 from raftq.api.monitoring.action_aggregation import merge_actions
 from raftq.api.monitoring.activity_log import ACTIONS_MAX
 from raftq.api.monitoring.causes.cause_history import as_action
@@ -72,10 +74,11 @@ async def history_of_queue(ctx: RequestContext) -> Response:
     shared = monitoring_state(ctx)
     if range_ms is None:
         return _respond(ctx, shared.history.queue_samples(info, HOUR_MS, MINUTE_MS))
-    actions = (await _query_actions(shared, _ACTIONS_MAX, info.key)).actions
-    return _respond_with_marks(
-        ctx, shared.history.queue_samples(info, range_ms), range_ms, [*filter(None, map(_pause_mark, actions))]
+    versions, activity = await asyncio.gather(
+        version_marks.of_queue(ctx), _query_actions(shared, _ACTIONS_MAX, info.key)
     )
+    marks = [*versions, *filter(None, map(_pause_mark, activity.actions))]
+    return _respond_with_marks(ctx, shared.history.queue_samples(info, range_ms), range_ms, marks)
 
 
 async def history_of_all(ctx: RequestContext) -> Response:
@@ -84,7 +87,8 @@ async def history_of_all(ctx: RequestContext) -> Response:
     history, range_ms = monitoring_state(ctx).history, _range_ms(ctx)
     if range_ms is None:
         return _respond(ctx, history.cluster_samples(HOUR_MS, MINUTE_MS))
-    return _respond_with_marks(ctx, history.cluster_samples(range_ms), range_ms, [])
+    marks = await version_marks.of_namespace(ctx)
+    return _respond_with_marks(ctx, history.cluster_samples(range_ms), range_ms, marks)
 
 
 def _range_ms(ctx: RequestContext) -> int | None:

@@ -13,7 +13,7 @@ from raftq.api.http.problems import Problem
 from raftq.api.http.response_schemas import Count, ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.interfaces import Node
-from raftq.api.monitoring import diagnosis_routes, producers, restart_safety, secret_status
+from raftq.api.monitoring import diagnosis_routes, producers, restart_safety, secret_status, version_marks
 from raftq.api.monitoring.causes import older_nodes
 from raftq.api.monitoring.causes.consumer_activity import local_activity
 from raftq.api.monitoring.monitoring_state import MonitoringState
@@ -82,6 +82,8 @@ async def handle_peer_request(shared: MonitoringState, name: str, data: bytes) -
             return msgspec.msgpack.encode(shared.consumers.for_queue(msgspec.msgpack.decode(data, type=str)))
         case "all-consumers":
             return msgspec.msgpack.encode(await shared.consumers.for_namespace(msgspec.msgpack.decode(data, type=str)))
+        case version_marks.PEER_CALL:
+            return msgspec.msgpack.encode(shared.consumers.starts(msgspec.msgpack.decode(data, type=str)))
         case "producers":
             return msgspec.msgpack.encode(producers.local_producers(shared, msgspec.msgpack.decode(data, type=str)))
         case "node":

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Literal, NamedTuple, Protocol
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from raftq.api.http.response_schemas import Milliseconds, ResponseStruct
 from raftq.api.interfaces import Node
@@ -47,14 +48,17 @@ class HistoryMark(ResponseStruct):
     """An event that may explain a change in the history's values."""
 
     at_ms: Milliseconds
-    #: A node became the leader, a node restarted, or the queue was paused or resumed.
-    kind: Literal["leader", "restart", "pause", "resume"]
+    #: A node became the leader, a node restarted, the queue was paused or resumed, or a worker started with another
+    #: version of its application.
+    kind: Literal["leader", "restart", "pause", "resume", "version"]
     #: The new leader, or the node that started.
     node: str | None = None
     #: The previous leader.
     before: str | None = None
     #: Name of the token that paused or resumed the queue, or the address of the client.
     by: str | None = None
+    #: Only for the kind `version`: the application's version.
+    version: str | UnsetType = UNSET
 
 
 class SavedHistory(msgspec.Struct):

@@ -44,6 +44,10 @@ class Consumer(ResponseStruct):
     holds_since_ms: Milliseconds | None
     #: The raftq version from the header `User-Agent: raftq/VERSION`, which the Python client sends. null if unknown.
     version: str | None
+    #: The version of the worker's application, and when the worker started, from the header `Rq-Application`. null if
+    #: unknown.
+    app_version: str | None
+    started_at_ms: Milliseconds | None
 
 
 class ConsumerList(ResponseStruct):
@@ -118,7 +122,7 @@ async def consumers(ctx: RequestContext) -> Response:
 
 
 def _without_queue(row: QueueConsumer) -> Consumer:
-    return Consumer(row.worker, row.waiting, row.leased, row.asked_at_ms, row.holds, row.holds_since_ms, row.version)
+    return Consumer(*[getattr(row, name) for name in Consumer.__struct_fields__])
 
 
 class _WorkerTable:
@@ -148,7 +152,7 @@ class _WorkerTable:
     def _row(self, queue: str, worker: str) -> QueueConsumer:
         row = self.rows.get((queue, worker))
         if row is None:
-            row = QueueConsumer(worker, False, 0, 0, 0, None, None, queue, False)
+            row = QueueConsumer(worker, False, 0, 0, 0, None, None, None, None, queue, False)
             self.rows[queue, worker] = row
         return row
 
@@ -165,6 +169,10 @@ class _WorkerTable:
                 if (asked_at_ms := round(consumer.asked_at * 1000)) >= row.asked_at_ms:
                     product, _, version = consumer.user_agent.partition("/")
                     row.asked_at_ms, row.version = asked_at_ms, version if product == "raftq" else None
+                if consumer.started_at_ms and consumer.started_at_ms > (row.started_at_ms or 0):
+                    row.started_at_ms, row.app_version = consumer.started_at_ms, consumer.app_version or None
+                elif row.started_at_ms is None and row.asked_at_ms == asked_at_ms:
+                    row.app_version = consumer.app_version or row.app_version
 
     def add_leases(self, leases: Sequence[tuple[str, ActiveLease]], *, may_be_silent: bool) -> None:
         now_ms = self._ctx.node.replica.wall_ms()

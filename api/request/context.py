@@ -20,7 +20,7 @@ from aiohttp.web_request import BaseRequest
 from raftq import encoding
 from raftq.api.http import content_types, decode_errors, identifiers, list_length_check, problems
 from raftq.api.http.fast_parser import BufferedRequest, Request
-from raftq.api.http.headers import WORKER
+from raftq.api.http.headers import APPLICATION, WORKER
 from raftq.api.http.problems import Problem
 from raftq.api.http.request_schemas import Schema
 from raftq.api.http.responses import JSON, MSGPACK, SMALL_BYTES, Response
@@ -122,6 +122,10 @@ class RequestContext:
     @property
     def user_agent(self) -> str:
         return self.request.headers.get(hdrs.USER_AGENT, "")
+
+    @property
+    def application(self) -> str:
+        return self.request.headers.get(APPLICATION, "")
 
     @property
     def has_body(self) -> bool:

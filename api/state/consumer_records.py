@@ -6,12 +6,15 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
+from raftq.api.state import worker_starts
 from raftq.api.state.monitoring_file import MonitoringFile
+from raftq.api.state.worker_starts import WorkerStart
 from raftq.queues.views.view import Delivery
 
 #: Maximum number of consumers tracked over all queues, and of queues restored after a restart.
@@ -22,6 +25,7 @@ _IDLE_SECONDS_MAX = 600.0
 GAP_SECONDS = 300.0
 _PERIODS_MAX = 8
 _USER_AGENT_CHARACTERS_MAX = 40
+_APPLICATION_CHARACTERS_MAX = 100
 #: Number of queues that are read before yielding to the event loop.
 _QUEUES_PER_STEP = 500
 #: Interval at which the active periods are saved to disk.
@@ -38,6 +42,10 @@ class Consumer(msgspec.Struct, gc=False):
     leased: int = 0
     #: The start of the `User-Agent` header of the last lease request.
     user_agent: str = ""
+    #: The start of the `Rq-Application` header of the last lease request, and its values. Nodes before 0.8.0 lack them.
+    application: str | UnsetType = UNSET
+    started_at_ms: int | None | UnsetType = UNSET
+    app_version: str | None | UnsetType = UNSET
 
 
 class ActivePeriod(msgspec.Struct, array_like=True, gc=False):
@@ -50,12 +58,13 @@ class ActivePeriod(msgspec.Struct, array_like=True, gc=False):
 
 
 class _QueueConsumers:
-    __slots__ = ("consumers", "periods")
+    __slots__ = ("consumers", "periods", "starts")
 
-    def __init__(self, periods: Iterable[ActivePeriod] = ()) -> None:
+    def __init__(self, periods: Iterable[ActivePeriod] = (), starts: Sequence[WorkerStart] = ()) -> None:
         #: Worker name -> consumer, in LRU order: the most recently active consumer is last.
         self.consumers: OrderedDict[str, Consumer] = OrderedDict()
         self.periods = deque(periods, maxlen=_PERIODS_MAX)
+        self.starts = starts
 
 
 class SavedConsumers(msgspec.Struct):
@@ -64,6 +73,8 @@ class SavedConsumers(msgspec.Struct):
     since: float
     #: Queue key -> the periods in which its consumers were active.
     visits: dict[str, list[ActivePeriod]]
+    #: Queue key -> the starts of its workers that have named a version.
+    starts: dict[str, Sequence[WorkerStart]] = {}
 
 
 class ConsumerTracker:
@@ -87,7 +98,7 @@ class ConsumerTracker:
             if (saved := self._file.read()) is not None:
                 self.since = saved.since
                 for queue, periods in list(saved.visits.items())[-_TRACKED_MAX:]:
-                    self._queues[queue] = _QueueConsumers(periods)
+                    self._queues[queue] = _QueueConsumers(periods, saved.starts.get(queue, ()))
             self._save_task = asyncio.create_task(self._save_periodically(self._file))
 
     async def _save_periodically(self, file: MonitoringFile[SavedConsumers]) -> None:
@@ -96,7 +107,7 @@ class ConsumerTracker:
             await self._write(file)
 
     async def _write(self, file: MonitoringFile[SavedConsumers]) -> None:
-        saved = SavedConsumers(self.since, {queue: self.active_periods(queue) for queue in self._queues})
+        saved = SavedConsumers(self.since, {queue: self.active_periods(queue) for queue in self._queues}, self.starts())
         await asyncio.to_thread(file.write, saved)
 
     async def close(self) -> None:
@@ -105,7 +116,9 @@ class ConsumerTracker:
             await asyncio.gather(self._save_task, return_exceptions=True)
             await self._write(self._file)
 
-    def record_request(self, queue: str, worker: str, wall_ms: int, user_agent: str = "") -> Consumer:
+    def record_request(
+        self, queue: str, worker: str, wall_ms: int, user_agent: str = "", application: str = ""
+    ) -> Consumer:
         """Record a lease request of this worker at `wall_ms`, and return its consumer record."""
         tracked = self._queues.get(queue)
         if tracked is None:
@@ -121,6 +134,8 @@ class ConsumerTracker:
         else:
             tracked.consumers.move_to_end(worker)
         consumer.user_agent = user_agent[:_USER_AGENT_CHARACTERS_MAX] if user_agent.isascii() else ""
+        if application and application != consumer.application:
+            _record_application(tracked, consumer, application, wall_ms)
         now = consumer.asked_at = wall_ms / 1000
         periods = tracked.periods
         if periods and now - periods[-1].ended <= GAP_SECONDS:
@@ -140,10 +155,16 @@ class ConsumerTracker:
             self._count -= len(oldest.consumers)
 
     def record_lease(
-        self, queue: str, worker: str, wall_ms: int, messages: list[Delivery | None], user_agent: str = ""
+        self,
+        queue: str,
+        worker: str,
+        wall_ms: int,
+        messages: list[Delivery | None],
+        user_agent: str = "",
+        application: str = "",
     ) -> None:
         """Record that the worker has leased these messages at `wall_ms`."""
-        self.record_request(queue, worker, wall_ms, user_agent).leased += len(messages)
+        self.record_request(queue, worker, wall_ms, user_agent, application).leased += len(messages)
         period = self._queues[queue].periods[-1]
         if period.waited is None and messages and (first := messages[0]) is not None:
             period.waited = max(wall_ms - first.enqueued_at_ms, 0) / 1000
@@ -176,6 +197,10 @@ class ConsumerTracker:
             tracked.periods[-1].ended = self._wall_ms() / 1000
         return list(tracked.periods)
 
+    def starts(self, prefix: str = "") -> dict[str, Sequence[WorkerStart]]:
+        """Return the starts of workers that have named a version, for each queue whose key has the prefix."""
+        return {key: queue.starts for key, queue in self._queues.items() if queue.starts and key.startswith(prefix)}
+
     def last_request_times(self, queue: str) -> dict[str, float]:
         """Return worker name -> time of its last lease request for the queue.
 
@@ -185,6 +210,16 @@ class ConsumerTracker:
         now = self._wall_ms() / 1000
         consumers = () if tracked is None else tracked.consumers.values()
         return {item.worker: now if item.waiting else item.asked_at for item in consumers}
+
+
+def _record_application(tracked: _QueueConsumers, consumer: Consumer, header: str, wall_ms: int) -> None:
+    header = header[:_APPLICATION_CHARACTERS_MAX].encode("utf-8", "replace").decode()  # it may not be UTF-8
+    if header == consumer.application:
+        return
+    started_at_ms, version = worker_starts.parse_header(header, wall_ms)
+    consumer.application, consumer.started_at_ms, consumer.app_version = header, started_at_ms, version
+    if version is not None:
+        tracked.starts = worker_starts.compact([*tracked.starts, WorkerStart(started_at_ms or wall_ms, version)])
 
 
 def usual_wait(periods: Iterable[ActivePeriod], since: float) -> float:

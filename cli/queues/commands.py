@@ -102,6 +102,8 @@ def consumers(queue: str) -> None:
     rows = [
         (
             item.worker,
+            item.app_version or "-",
+            format_utc(item.started_at_ms),
             item.version or "-",
             f"{item.leased:,}",
             "yes" if item.waiting else "no",
@@ -111,7 +113,8 @@ def consumers(queue: str) -> None:
         )
         for item in workers
     ]
-    print_table([("worker", "version", "leased", "waits now", "last request", "holds now", "since"), *rows])
+    head = "worker", "app version", "started", "raftq", "leased", "waits now", "last request", "holds now", "since"
+    print_table([head, *rows])
 
 
 @queues.command()

@@ -76,6 +76,8 @@ from raftq.urls import DEFAULT_URL
 )
 @click.option("--grace", type=Duration(0), help="How long running handlers get to finish after SIGTERM.")
 @click.option("--until-empty", is_flag=True, help="Exit when the worker's queues are empty.")
+@click.option("--name", help="Show the worker as NAME@HOST:PID.  [RAFTQ_WORKER_NAME]")
+@click.option("--app-version", help="Version of your application, for lists and charts.  [RAFTQ_APP_VERSION]")
 @outbox_option
 @click.option("--health-port", type=Number(0, 65535), help="Port for /healthz and /metrics.")
 @click.option("--health-host", help="Address for /healthz and /metrics.  [127.0.0.1]")
@@ -91,6 +93,8 @@ def worker(
     max_process_memory: int | None,
     grace: float | None,
     until_empty: bool,
+    name: str | None,
+    app_version: str | None,
     outbox: str | None,
     health_port: int | None,
     health_host: str | None,
@@ -131,6 +135,7 @@ def worker(
     loaded.grace_seconds = loaded.grace_seconds if grace is None else grace
     loaded.health_port = loaded.health_port if health_port is None else health_port
     loaded.health_host = health_host or loaded.health_host
+    loaded._name, loaded._app_version = name or loaded._name, app_version or loaded._app_version
     if outbox:
         attach_relay(loaded, outbox)
     loaded.counts.on_abandoned_calls = replace_default_executor

@@ -13,9 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
 import random
-import socket
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -47,6 +45,7 @@ from raftq.client.connection.transport import (
     Socket,
     Transport,
 )
+from raftq.client.connection.worker_identity import WORKER_HEADER, process_name
 from raftq.client.errors import Busy, OutcomeUnknown, RaftqError, Refused, Unavailable, error_for_refusal
 from raftq.client.lease_guard.guard import ClusterAccess
 from raftq.client.log import Log
@@ -313,7 +312,7 @@ class RequestSender:
         self._proxy_watches: dict[str, ProxyWatch] = {}
         self._transport = transport
         # Nodes show the `Raftq-Worker` name in their list of a queue's consumers.
-        self._headers = Headers({"Accept": MSGPACK, "Raftq-Worker": f"{socket.gethostname()}:{os.getpid()}"})
+        self._headers = Headers({"Accept": MSGPACK, WORKER_HEADER: process_name()})
         self._headers["User-Agent"] = f"raftq/{__version__}"
         self._headers["Prefer"] = PREFER_JSON_TEXT
         if namespace is not None:
@@ -323,7 +322,7 @@ class RequestSender:
         self._body_headers = Headers({**self._headers, "Content-Type": MSGPACK})
         # Without the worker's name, the probes of all clients are equal, so a node parses them only once.
         self._probe_headers = Headers({**self._headers, "Cache-Control": "max-stale=1"})
-        del self._probe_headers["Raftq-Worker"]
+        del self._probe_headers[WORKER_HEADER]
         self._discovery_task: asyncio.Task[None] | None = None
         #: The releases that the nodes ran at the last probe, as far as the probed node knew them.
         self.releases: set[str] = set()
@@ -332,6 +331,11 @@ class RequestSender:
         self._in_flight = 0
         #: The slow operation for which a warning was logged, until it completes.
         self._warned: _RetryState | None = None
+
+    def identify(self, worker_headers: Mapping[str, str]) -> None:
+        """Send these headers with all further requests, except probes."""
+        self._headers = Headers({**self._headers, **worker_headers})
+        self._body_headers = Headers({**self._body_headers, **worker_headers})
 
     def begin(self) -> None:
         """Reset the state that belongs to an event loop. Called when the client is first used in a loop."""

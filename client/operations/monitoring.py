@@ -38,7 +38,8 @@ class MonitoringOperations(BaseOperations):
 
         Args:
             range_seconds: A different time range, up to a day. The response then also has `step_seconds`, the
-                interval between values, and `marks`: leader changes, node restarts and pauses of the queue.
+                interval between values, and `marks`: leader changes, node restarts, pauses of the queue, and new
+                application versions of workers.
 
         Raises:
             NotFound: The queue does not exist.

@@ -21,6 +21,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection import environment
 from raftq.client.connection.event_loop_binding import running_loop
 from raftq.client.connection.request_retries import Patience
+from raftq.client.connection.worker_identity import check_identity, worker_headers
 from raftq.client.encoding.codec import Codec, PayloadCodec
 from raftq.client.log import Log
 from raftq.client.validation import (
@@ -81,6 +82,9 @@ class Worker:
         patience: The timeouts of requests, including those of a handler's `enqueue`. A web server needs less than
             the default of 30 seconds: `Patience(timeout_seconds=2)`.
         codec: As for AsyncClient.
+        name: The worker appears as `NAME@HOST:PID` instead of `HOST:PID`. The default is RAFTQ_WORKER_NAME.
+        app_version: The version of your application, such as a tag or a commit. Lists of workers show it, and the
+            dashboard's charts mark each new version. The default is RAFTQ_APP_VERSION.
         retries, timeout_seconds, dead_letter_queue, circuit_breaker_seconds: Defaults for handlers that do not set
             them; see `handler`. Each handler has its own circuit breaker.
 
@@ -114,7 +118,10 @@ class Worker:
         timeout_seconds: float | None = None,
         dead_letter_queue: str | None = None,
         circuit_breaker_seconds: float | None = None,
+        name: str | None = None,
+        app_version: str | None = None,
     ) -> None:
+        check_identity(name, app_version)
         check_count("concurrency", concurrency, 1)
         check_count("total_concurrency", total_concurrency, 1)
         check_count("processes", processes, 1)
@@ -131,6 +138,7 @@ class Worker:
         self.concurrency, self.total_concurrency, self.processes = concurrency, total_concurrency, processes
         self.max_jobs_per_process, self.max_process_memory_bytes = max_jobs_per_process, max_process_memory_bytes
         self.grace_seconds = grace_seconds
+        self._name, self._app_version = name, app_version
         self.health_port, self.health_host = health_port, health_host
         self._retries, self._timeout_seconds = retries, timeout_seconds
         self._circuit_breaker_seconds = circuit_breaker_seconds
@@ -543,6 +551,7 @@ class Worker:
         bindings = self._select_bindings(queues)
         if self._middlewares:
             refuse_middlewares(handler for binding in bindings for handler in binding.handlers)
+        headers = worker_headers(self._name, self._app_version)
         replacement = self.max_jobs_per_process, self.max_process_memory_bytes
         limits = Limits(self.concurrency, self.total_concurrency, self.processes if processes else 0, *replacement)
         self._run = run = WorkerRun(bindings, self.counts, limits, self.grace_seconds)
@@ -551,6 +560,8 @@ class Worker:
         on_start = self._lifespans.for_parent(self._on_start) if run.has_processes else self._on_start
         with self._signals(signals), unawaited_coroutines.detection_enabled():
             async with self._health(), self._client.opened() as (client, loop):
+                for each in (client, *(binding.client for binding in bindings if binding.client is not None)):
+                    each._caller.identify(headers)
                 if not isinstance(self.urls, AsyncClient):
                     urls = self.urls or environment.urls()
                     nodes = urls if isinstance(urls, str) else ", ".join(urls)

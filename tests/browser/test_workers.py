@@ -26,7 +26,7 @@ def test_the_workers_of_all_queues_are_on_one_page(page: Any, url: str, client: 
     page.get_by_label("Filter by worker or queue").fill("postman-7")
     rows = page.get_by_role("row").filter(has_text="postman-7")
     rows.nth(1).wait_for()
-    assert [row.get_by_role("cell").nth(3).inner_text() for row in rows.all()] == ["3", "3"]
+    assert [row.get_by_role("cell").nth(5).inner_text() for row in rows.all()] == ["3", "3"]
     rows.filter(has_text="parcels").get_by_role("link", name="parcels").click()
     page.get_by_role("heading", name="parcels").wait_for()
     page.go_back()

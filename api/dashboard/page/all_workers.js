@@ -8,7 +8,7 @@ import { queueLink, runningJobsLink } from "./links.js";
 import { may } from "./permissions.js";
 import { storeFilter, urlOf } from "./routing.js";
 import { Table } from "./table.js";
-import { mayHang, workerState } from "./worker_state.js";
+import { mayHang, startedAgo, workerState } from "./worker_state.js";
 
 const POLL_MS = 5000;
 /** The second poll comes sooner than the others, because rates need two samples. */
@@ -57,9 +57,11 @@ export const allWorkers = ({ filter: initial }) => {
         name: "worker",
         label: "Worker",
         value: (worker) => `${worker.silent ? 0 : mayHang(worker, worker.queue) ? 1 : 2} ${worker.worker}`,
-        cell: (worker) => [h("strong", { title: worker.worker }, worker.worker), h("span", { class: "note narrow" }, worker.version && `${worker.version} · `, state(worker))],
+        cell: (worker) => [h("strong", { title: worker.worker }, worker.worker), h("span", { class: "note narrow" }, worker.app_version && `${worker.app_version} · `, state(worker))],
       },
-      { name: "version", label: "Version", kind: "version", value: (worker) => worker.version ?? "", cell: (worker) => worker.version ?? "–" },
+      { name: "app", label: "App version", kind: "app-version", value: (worker) => worker.app_version ?? "", cell: (worker) => h("span", { title: worker.app_version }, worker.app_version ?? "–") },
+      { name: "started", label: "Started", number: true, value: (worker) => worker.started_at_ms, cell: startedAgo },
+      { name: "version", label: "raftq", kind: "version", value: (worker) => worker.version ?? "", cell: (worker) => worker.version ?? "–" },
       { name: "queue", label: "Queue", kind: "lead", value: (worker) => worker.queue, cell: (worker) => queueLink(worker.queue) },
       { name: "holds", label: "Leased", number: true, kind: "lead", unit: "leased", value: (worker) => worker.holds, cell: (worker) => runningJobsLink(worker.queue, worker) },
       { name: "since", label: "Leased for", number: true, value: (worker) => -(worker.holds_since_ms ?? Infinity), cell: (worker) => age(worker.holds_since_ms) },
@@ -84,7 +86,7 @@ export const allWorkers = ({ filter: initial }) => {
   const saveFilter = () => storeFilter({ text: filter.value.trim(), ...table.order() });
   const update = (resort = false) => {
     const text = filter.value.trim().toLowerCase();
-    table.show(workers.filter((worker) => keyOf(worker).toLowerCase().includes(text)), resort);
+    table.show(workers.filter((worker) => `${keyOf(worker)} ${worker.app_version ?? ""}`.toLowerCase().includes(text)), resort);
   };
   const load = async () => {
     clearTimeout(timer);

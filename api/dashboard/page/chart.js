@@ -75,7 +75,7 @@ const formatValue = (value) => (value === null ? "–" : value < 10 && !Number.i
 const drawMarks = (marks, x, right) => {
   let free = LEFT;
   const positions = marks.map((item) => x(item.at));
-  return marks.map(({ at, text }, number) => {
+  return marks.map(({ at, text, kind }, number) => {
     const position = positions[number];
     const size = text.length * CHARACTER_WIDTH;
     const isFree = (from) => from >= free && from + size <= right && !positions.some((item) => item > from && item < from + size);
@@ -83,7 +83,7 @@ const drawMarks = (marks, x, right) => {
     if (from !== undefined) free = from + size;
     return svg(
       "g",
-      { class: "mark" },
+      { class: kind === "version" ? "mark deployment" : "mark" },
       svg("title", {}, `${clock(at, true)} ${text}`),
       svg("line", { x1: position, x2: position, y1: 4, y2: HEIGHT - BOTTOM }),
       from !== undefined && svg("text", { x: from, y: 12 }, text),
@@ -94,7 +94,7 @@ const drawMarks = (marks, x, right) => {
 /**
  * Return a chart with one line for each of `names`, coloured by the CSS class `line-NAME`.
  *
- * `update(points, marks)` draws the data. A point has the time `at` and a value or null for each name; a mark has a time and a text.
+ * `update(points, marks)` draws the data. A point has the time `at` and a value or null for each name; a mark has a time, a text and a kind.
  * `point(at)` shows the values at that time, or the newest values for null.
  * onPoint: called with the time that the user points at.
  * minStep: the smallest tick interval of the y axis.

@@ -85,6 +85,7 @@ const MARK_LABELS = {
   leader: (mark) => `leader ${mark.before} → ${mark.node}`,
   restart: (mark) => `${mark.node} restarted`,
   pause: (mark) => `paused by ${mark.by}`,
+  version: (mark) => `version ${mark.version}`,
   resume: (mark) => `resumed by ${mark.by}`,
 };
 
@@ -142,7 +143,7 @@ const charts = (recent, url, { coversSameQueues = () => true, isPaused = () => f
       const age = Date.now() - hour.until_ms;
       const clockOffset = age - Math.min(Math.max(age, 0), (hour.step_seconds + 2) * SECOND);
       rows = points.map((item) => ({ ...item, at: item.at + clockOffset }));
-      marks = (day || hour).marks.map((mark) => ({ at: mark.at_ms + clockOffset, text: MARK_LABELS[mark.kind](mark) }));
+      marks = (day || hour).marks.map((mark) => ({ at: mark.at_ms + clockOffset, text: MARK_LABELS[mark.kind]?.(mark) ?? mark.kind, kind: mark.kind }));
     } catch {
       // Without the node's history, the points sampled in the browser are still drawn.
     }

@@ -8,9 +8,9 @@ import { runningJobsLink } from "./links.js";
 import { may } from "./permissions.js";
 import { polled, scrollRegion } from "./polling.js";
 import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
-import { workerState } from "./worker_state.js";
+import { startedAgo, workerState } from "./worker_state.js";
 
-const COLUMNS = { Worker: "", Version: "", Status: "", Leased: "number", "Leased for": "number", "Total deliveries": "number", Actions: "" };
+const COLUMNS = { Worker: "", "App version": "", Started: "", raftq: "", Status: "", Leased: "number", "Leased for": "number", "Total deliveries": "number", Actions: "" };
 const PRODUCER_COLUMNS = { Program: "", Token: "", Messages: "number" };
 
 const producers = async (queue) => {
@@ -30,6 +30,8 @@ export const workers = (queue) => {
       "tr",
       { "data-key": worker.worker },
       h("td", {}, worker.worker),
+      h("td", {}, worker.app_version ?? "–"),
+      h("td", {}, startedAgo(worker)),
       h("td", {}, worker.version ?? "–"),
       h("td", {}, workerState(worker, queue)),
       [runningJobsLink(queue, worker), age(worker.holds_since_ms), count(worker.leased)].map((text) => h("td", { class: "number" }, text)),

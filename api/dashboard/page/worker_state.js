@@ -2,7 +2,7 @@
 
 import { currentCauses } from "./diagnostics_cache.js";
 import { h } from "./dom.js";
-import { age } from "./format.js";
+import { age, time } from "./format.js";
 
 const HANG_CAUSES = new Set(["long-lease", "blocked-group", "silent-worker"]);
 
@@ -10,6 +10,8 @@ const HANG_CAUSES = new Set(["long-lease", "blocked-group", "silent-worker"]);
 export const mayHang = (worker, queue) =>
   worker.holds > 0 &&
   (currentCauses() ?? []).some((cause) => HANG_CAUSES.has(cause.type) && cause.worker === worker.worker && [cause.queue, cause.queue.replace(/\.\d+$/, "")].includes(queue));
+
+export const startedAgo = ({ started_at_ms: at }) => (at ? h("span", { title: time(at) }, `${age(at)} ago`) : "–");
 
 /** A worker with free slots keeps requesting messages while one of its handlers hangs, so its leases matter more than its requests. */
 export const workerState = (worker, queue) => {

@@ -18,6 +18,7 @@ from raftq.client.blocking.sync_base import LoopThread
 from raftq.client.client import AsyncClient
 from raftq.client.connection.request_retries import Patience
 from raftq.client.connection.transport import AiohttpTransport
+from raftq.client.connection.worker_identity import worker_headers
 from raftq.client.errors import OutcomeUnknown, RaftqError, Refused, Unavailable
 from raftq.client.models import NewMessage
 from raftq.client.transactions import Enqueue
@@ -64,6 +65,7 @@ class Broker:
             transport=AiohttpTransport(ca_file=settings.ca_file, defers_import=True),
             patience=patience,
         )
+        self.client._caller.identify(worker_headers())
         self.broadcasts = broadcasts.Broadcasts(self.client)
         self.priorities = Priorities(is_reversed=settings.reverse_priorities)
         self._thread = LoopThread(self.client, patience)

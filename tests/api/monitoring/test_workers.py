@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from raftq.api.monitoring import workers
+from raftq.api.state import worker_starts
+from raftq.api.state.consumer_records import ConsumerTracker
 from raftq.replication.replica import PeerStatus
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer, guarded
@@ -124,3 +127,67 @@ async def test_a_list_that_was_cut_says_so(client: Client, monkeypatch: pytest.M
     monkeypatch.setattr(workers, "_WORKERS_MAX", 2)
     found = await listed(client)
     assert ([one["worker"] for one in found["consumers"]], found["complete"]) == (["w1", "w2"], False)
+
+
+async def start(client: Client, worker: str, version: str, queue: str = "jobs") -> int:
+    """Let a worker start a minute from now, and return that time."""
+    client.replica.later(60)
+    application = f"started={client.replica.clock_ms}; version={version}"
+    headers = {"Raftq-Worker": worker, "Raftq-Forward": "proxy", "Rq-Application": application}
+    assert (await client("POST", f"/v1/queues/{queue}/lease", {}, headers=headers)).status == 200
+    return int(client.replica.clock_ms)
+
+
+async def version_marks(client: Client, path: str, **options: Any) -> list[tuple[int, str]]:
+    marks = (await client("GET", f"{path}/history?range=24h", **options)).json["marks"]
+    return [(mark["at_ms"], mark["version"]) for mark in marks if mark["kind"] == "version"]
+
+
+async def test_a_deployment_and_a_rollback_are_marked_but_a_restart_is_not(client: Client) -> None:
+    await client.enqueue(1)
+    await client.enqueue(1, queue="mail")
+    starts = [(await start(client, f"w{at}", version), version) for at, version in enumerate("1112212")]
+    await start(client, "mailer", "2", "mail")
+    expected = [starts[0], starts[3], starts[5], starts[6]]
+    assert await version_marks(client, "/v1/queues/jobs") == await version_marks(client, "/v1") == expected
+    rows = {row["worker"]: (row["started_at_ms"], row["app_version"]) for row in (await listed(client))["consumers"]}
+    assert [rows[f"w{at}"] for at in range(7)] == starts
+
+
+async def test_the_versions_that_other_nodes_saw_are_marked(serve: Serve) -> None:
+    follower, leader = await serve(), await serve()
+    follower.node.follow(leader.node.url, leader.node)
+    follower.replica.members.append(PeerStatus("n2", leader.node.url, "y:1", "leader", True, True, 0, 0, "0"))
+    await leader.enqueue("a")
+    at_ms = await start(leader, "w1", "7")
+    assert await version_marks(follower, "/v1") == [(at_ms, "7")]
+
+
+async def test_the_versions_of_another_namespace_are_not_marked(client: Client) -> None:
+    await client.enqueue(1)
+    await start(client, "w1", "7")
+    assert await version_marks(client, "/v1", headers={"Raftq-Namespace": "other"}) == []
+
+
+@pytest.mark.parametrize(
+    ("header", "expected"),
+    [
+        ("started=5", (5, None)),
+        ("version=<b>1; started=2", (None, "<b>1; started=2")),
+        ("started=9999999999999; version=" + "v" * 500, (1000, "v" * 64)),
+        ("started=soon", (None, None)),
+    ],
+)
+def test_a_version_is_bounded_text_and_a_start_is_never_in_the_future(header: str, expected: Any) -> None:
+    assert worker_starts.parse_header(header, 1000) == expected
+
+
+async def test_the_starts_of_workers_are_bounded_and_survive_a_restart(tmp_path: Path) -> None:
+    before, after = (ConsumerTracker(lambda: 1000, tmp_path) for _ in range(2))
+    before.start()
+    for at in range(100):
+        before.record_request("default/jobs", "w1", 1000, "", f"started={at + 1}; version=\udcff{at}")
+    await before.close()
+    after.start()
+    await after.close()
+    assert after.starts() == {"default/jobs": [(at + 1, f"?{at}") for at in range(80, 100)]}

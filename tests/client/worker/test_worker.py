@@ -20,6 +20,7 @@ import pytest
 from raftq.api.routes.messages.message_content import ATTRIBUTES_BYTES_MAX, ATTRIBUTES_MAX
 from raftq.client.client import AsyncClient
 from raftq.client.connection.transport import Exchange, NotSent, Response
+from raftq.client.connection.worker_identity import process_name
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.encoding import tracing
 from raftq.client.errors import Rejected, Unauthorized
@@ -205,6 +206,32 @@ async def test_a_message_is_dead_lettered_after_its_retries(
     for record in failures[::2]:
         assert record.exc_info is not None
         assert traceback.extract_tb(record.exc_info[2])[0].filename == __file__, "the worker's frames are left out"
+
+
+@pytest.mark.parametrize("source", ["arguments", "environment"])
+async def test_a_worker_is_listed_with_its_name_version_and_start(
+    client: AsyncClient, monkeypatch: pytest.MonkeyPatch, source: str
+) -> None:
+    monkeypatch.setenv("RAFTQ_WORKER_NAME", "mailer" if source == "environment" else "other")
+    monkeypatch.setenv("RAFTQ_APP_VERSION", "1.4; rc" if source == "environment" else "other")
+    worker = Worker(client) if source == "environment" else Worker(client, name="mailer", app_version="1.4; rc")
+
+    @worker.handler(QUEUE)
+    async def handle(_: Delivery) -> None: ...
+
+    await enqueued(client, "a")
+    async with at_work(worker):
+        await until(lambda: worker.counts.ended[QUEUE, "acked"])
+        [listed] = await client.consumers(QUEUE)
+    assert (listed.worker, listed.app_version) == (f"mailer@{process_name()}", "1.4; rc")
+    assert listed.started_at_ms
+
+
+@pytest.mark.parametrize("text", ["a\r\nX: 1", "x" * 65, "zürich", " a"])
+@pytest.mark.parametrize("option", ["name", "app_version"])
+def test_a_name_or_version_that_does_not_fit_into_a_header_is_refused(option: str, text: str) -> None:
+    with pytest.raises(ValueError, match=f"{option} must have up to"):
+        Worker(**{option: text})
 
 
 async def test_handlers_without_options_have_those_of_the_worker(client: AsyncClient) -> None:

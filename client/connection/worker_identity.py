@@ -1,0 +1,52 @@
+"""How a program introduces itself to the nodes: its name, the version of its application, and its start time.
+
+Nodes use these only for monitoring. Nodes before 0.8.0 show the name, and ignore the rest.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from typing import Final
+
+from raftq.client.connection import environment
+
+WORKER_HEADER: Final = "Raftq-Worker"
+APPLICATION_HEADER: Final = "Rq-Application"
+#: With a host name of 64 characters and a process id, a name stays within the 128 characters that a node keeps.
+_NAME_CHARACTERS_MAX: Final = 48
+_VERSION_CHARACTERS_MAX: Final = 64
+
+
+def process_name() -> str:
+    return f"{socket.gethostname()}:{os.getpid()}"
+
+
+def check_identity(name: str | None, app_version: str | None) -> None:
+    """Raises TypeError or ValueError unless both values fit into an HTTP header."""
+    for field, value, limit in (
+        ("name", name, _NAME_CHARACTERS_MAX),
+        ("app_version", app_version, _VERSION_CHARACTERS_MAX),
+    ):
+        if value is not None and not isinstance(value, str):
+            raise TypeError(f"the worker's {field} must be a string, not {value!r}")
+        if value and not (len(value) <= limit and value.isascii() and value.isprintable() and value == value.strip()):
+            rule = f"up to {limit} printable ASCII characters, without spaces at its ends"
+            raise ValueError(f"the worker's {field} must have {rule}")
+
+
+def worker_headers(name: str | None = None, app_version: str | None = None) -> dict[str, str]:
+    """Return the request headers of a worker that starts now. Raises ValueError.
+
+    The defaults are RAFTQ_WORKER_NAME and RAFTQ_APP_VERSION. Host and process id follow the name, because replicas
+    share their code and environment, while `raftq leases end --worker` and the diagnosis must tell them apart.
+    """
+    name = name or environment.variable("RAFTQ_WORKER_NAME")
+    app_version = app_version or environment.variable("RAFTQ_APP_VERSION")
+    check_identity(name, app_version)
+    started = f"started={time.time_ns() // 1_000_000}"
+    return {
+        WORKER_HEADER: f"{name}@{process_name()}" if name else process_name(),
+        APPLICATION_HEADER: f"{started}; version={app_version}" if app_version else started,
+    }
