@@ -102,18 +102,18 @@ def consumers(queue: str) -> None:
     rows = [
         (
             item.worker,
-            item.app_version or "-",
-            format_utc(item.started_at_ms),
             item.version or "-",
             f"{item.leased:,}",
             "yes" if item.waiting else "no",
             format_utc(item.asked_at_ms),
             f"{item.holds:,}",
-            "" if item.holds_since_ms is None else format_utc(item.holds_since_ms),
+            format_utc(item.holds_since_ms),
+            item.app_version or "-",
+            format_utc(item.started_at_ms),
         )
         for item in workers
     ]
-    head = "worker", "app version", "started", "raftq", "leased", "waits now", "last request", "holds now", "since"
+    head = "worker", "version", "leased", "waits now", "last request", "holds now", "since", "app version", "started"
     print_table([head, *rows])
 
 

@@ -118,7 +118,7 @@ async def test_leases_of_a_worker_that_hangs_are_ended(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "a", "b", "c")
     await raftq("lease", "jobs", "--max", "3")
     head, row = (await raftq("queues", "consumers", "jobs")).out.splitlines()
-    assert (re.split("  +", head)[7:], re.split("  +", row)[7]) == (["holds now", "since"], "3")
+    assert (re.split("  +", head)[5:7], re.split("  +", row)[5]) == (["holds now", "since"], "3")
     assert re.split("  +", row)[1] == __version__
     worker = re.split("  +", row)[0]
     assert ["leased by", worker] in [
