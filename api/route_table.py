@@ -32,6 +32,7 @@ from raftq.api.monitoring import (
     secret_status,
     workers,
 )
+from raftq.api.monitoring.jobs import job_list, schedule_runs
 from raftq.api.openapi import docs_page, generator
 from raftq.api.request.audit import Kind, RouteActivity
 from raftq.api.request.routing import Handler, Permission, Route
@@ -208,6 +209,7 @@ ROUTES: tuple[Route, ...] = (
         message_history.MessageHistory,
         query=CONSISTENCY,
     ),
+    get("jobs", "/v1/jobs", job_list.list_jobs, TOKEN, job_list.JobPage, query=f"{PAGE} status queue handler"),
     get("reasons", QUEUE + "/reasons", failure_reasons.of_queue, READ, failure_reasons.ReasonList, query=CONSISTENCY),
     get("groups", QUEUE + "/groups", group_stats.of_queue, READ, group_stats.GroupPage, query=PAGE),
     get("messages", MESSAGE, job_status.read_one, READ, resp.MessageStatus, query=f"{CONSISTENCY} wait body"),
@@ -356,6 +358,7 @@ ROUTES: tuple[Route, ...] = (
     post("schedules", SCHEDULE + "/pause", schedules.pause, ADMIN, req.EMPTY, resp.Schedule, "paused"),
     post("schedules", SCHEDULE + "/resume", schedules.resume, ADMIN, req.EMPTY, resp.Schedule, "resumed"),
     post("schedules", SCHEDULE + "/run", schedules.run, ANY, req.RUN, {201: resp.ScheduleRun}, "run"),
+    get("schedules", SCHEDULE + "/runs", schedule_runs.list_runs, ANY, schedule_runs.ScheduleRuns, query=CONSISTENCY),
     get("schedules", "/v1/schedules", schedules.list_all, LISTED, resp.SchedulePage, query=f"{PAGE} prefix"),
     put("batches", BATCH, batches.create, PRODUCE, req.BATCH, ok_or_created(resp.Batch)),
     post("batches", BATCH + "/close", batches.close, PRODUCE, req.EMPTY, resp.Batch),

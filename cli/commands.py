@@ -41,6 +41,7 @@ COMMANDS = {
         "raftq.cli.monitoring.stats", "Show the counts, wait time and run time of one queue, or of all queues together."
     ),
     "why": CommandEntry("raftq.cli.monitoring.why_stuck", "Explain why work is stuck, and how to fix it."),
+    "jobs": CommandEntry("raftq.cli.monitoring.job_list", "List the jobs of all queues by state."),
     "reasons": CommandEntry("raftq.cli.messages.failure_reasons", "Show why messages of a queue failed, with counts."),
     "queues": CommandEntry("raftq.cli.queues.commands", "List, create and change queues."),
     "messages": CommandEntry("raftq.cli.messages.commands", "Enqueue, lease, settle and show messages."),
@@ -96,6 +97,7 @@ SECTIONS = {
     "Start here": ("up", "trial", "enqueue", "lease", "ack", "nack", "stats", "why", "top"),
     "Queues": (
         "queues",
+        "jobs",
         "messages",
         "archive",
         "reasons",

@@ -518,6 +518,63 @@ class QueueConsumers(Model, kw_only=True):
     consumers: list[QueueConsumer]
 
 
+class ListedJob(Model, kw_only=True):
+    """A job in the result of `list_jobs` or `schedule_runs`. Fields that do not apply to its state are None."""
+
+    #: The queue or partition that holds the message, or from which it was archived.
+    queue: str
+    id: str
+    state: Literal["running", "ready", "retrying", "scheduled", "dead", "finished"] | str
+    #: The first 200 bytes of the body, as JSON text. None for a binary body.
+    preview: str | None = None
+    #: The message's attribute `kind`, or the name of its Celery or Django task.
+    handler: str | None = None
+    #: How often a worker got the message. For a dead letter, these are the attempts in its queue of origin.
+    attempts: int = 0
+    error: str | None = None
+    enqueued_at_ms: int = 0
+    worker: str | None = None
+    started_at_ms: int | None = None
+    due_ms: int | None = None
+    ended_at_ms: int | None = None
+    #: How a finished job left its queue, such as `acked` or `dead`.
+    outcome: str | None = None
+    #: The queue that a dead letter came from.
+    origin: str | None = None
+    #: The schedule that sent the message, and the time of its tick.
+    schedule: str | None = None
+    tick_at_ms: int | None = None
+
+
+class QueueRest(Model, kw_only=True):
+    """A queue that may have more jobs than a page of `list_jobs` shows."""
+
+    queue: str
+    cursor: str
+
+
+class JobPage(Model, kw_only=True):
+    """The result of `list_jobs`."""
+
+    jobs: list[ListedJob]
+    #: Continues with the next queues. None after the last queue.
+    cursor: str | None = None
+    rest: list[QueueRest] = []
+    #: Sentences that say why jobs may be missing, for example because the archive is off.
+    notes: list[str] = []
+    #: The cluster's time, to which durations and due times refer.
+    now_ms: int = 0
+
+
+class ScheduleRuns(Model, kw_only=True):
+    """The result of `schedule_runs`."""
+
+    runs: list[ListedJob]
+    #: Sentences that say why runs may be missing, for example because the archive is off.
+    notes: list[str] = []
+    now_ms: int = 0
+
+
 class Quarantine(Model, kw_only=True):
     """A queue, topic, batch or schedule that is stopped, because a defect of raftq occurred in it."""
 

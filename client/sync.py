@@ -37,6 +37,7 @@ from raftq.client.models import (
     Grant,
     GroupState,
     Job,
+    JobPage,
     LeasedMessage,
     LeasedMessages,
     LeasesEnded,
@@ -56,6 +57,7 @@ from raftq.client.models import (
     Reasons,
     Redrive,
     ScheduleRun,
+    ScheduleRuns,
     Settled,
     Then,
     Token,
@@ -786,6 +788,32 @@ class Client(SyncClient[AsyncClient]):
         """
         return self._loop.run(self._wrapped.consumers(queue))
 
+    def list_jobs(
+        self,
+        status: str = "running",
+        *,
+        queue: str | None = None,
+        handler: str | None = None,
+        limit: int = 100,
+        cursor: str | None = None,
+    ) -> JobPage:
+        """Return a page of the jobs in one state, from all queues that the token may read.
+
+        A page has only the first jobs of each queue, and may be empty although there are more. Continue with its
+        `cursor`, and with each cursor in its `rest`.
+
+        Args:
+            status: `running`, `ready`, `retrying`, `scheduled`, `dead` or `finished`.
+            queue: Only jobs of this queue, including its dead letters.
+            handler: Only jobs with this text in their `kind`, or in the name of their Celery or Django task.
+            limit: Maximum number of jobs on the page.
+            cursor: A cursor of an earlier page.
+
+        Raises:
+            NotFound: The queue does not exist, or the node is older than 0.8.0.
+        """
+        return self._loop.run(self._wrapped.list_jobs(status, queue=queue, handler=handler, limit=limit, cursor=cursor))
+
     def producers(self, queue: str | None = None) -> Producers:
         """Return the programs that enqueued into one queue, or into any queue, in the last hour, with their message
         counts.
@@ -959,6 +987,16 @@ class Client(SyncClient[AsyncClient]):
             NotFound: The schedule does not exist.
         """
         return self._loop.run(self._wrapped.schedule(schedule, consistency=consistency))
+
+    def schedule_runs(self, schedule: str) -> ScheduleRuns:
+        """Return the jobs of a schedule's last 10 runs, the newest first, with their states and errors.
+
+        Without the archive, these are only the jobs that are still in a queue, including dead letters.
+
+        Raises:
+            NotFound: The schedule does not exist, or the node is older than 0.8.0.
+        """
+        return self._loop.run(self._wrapped.schedule_runs(schedule))
 
     def schedules(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[ScheduleState]:
         """Return all schedules whose names begin with `prefix`, sorted by name."""

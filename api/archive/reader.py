@@ -66,6 +66,14 @@ class ArchiveReader:
         self._coverage: dict[str, dict[int, list[Span]]] = {}
         self._has_asked_peers = False
 
+    def for_queue(self, view: View, queue: str) -> ArchiveReader:
+        """Return a reader of another queue up to the same log entry, which need not ask the nodes what they have."""
+        reader = ArchiveReader(self._node, self._archive, view, queue)
+        reader.whole = reader.whole._replace(last=self.whole.last, last_ms=self.whole.last_ms)
+        if reader.whole.after >= self.whole.after or self._has_asked_peers:
+            reader._coverage, reader._has_asked_peers = self._coverage, self._has_asked_peers
+        return reader
+
     def _spans(self, node: str, streams: list[int]) -> list[Span]:
         holes = [hole for stream in streams for hole in missing(self.whole, self._coverage[node].get(stream, []))]
         return without([self.whole], holes)

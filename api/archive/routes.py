@@ -70,7 +70,7 @@ async def list_messages(ctx: RequestContext) -> Response:
     bodies = large_json.BodyConverter(ctx.response_type)
     page = schemas.ArchivePage(
         messages=[await _describe(ctx, bodies, item) for item in items],
-        cursor=None if cursor is None else _position_text(cursor),
+        cursor=None if cursor is None else position_text(cursor),
         index=index,
         mode=mode.mode,
         **_completeness(ctx, gaps, mode, query.since_ms, query.until_ms),
@@ -102,7 +102,7 @@ def _query(ctx: RequestContext, key: str, partition: int | None) -> Query:
         raise problems.invalid("query.until_ms", "is before since_ms: give a later time")
     low, high = (0, AFTER_ENTRY), (_number(ctx, "until_index", _NUMBER_MAX) + 1, 0)
     if "cursor" in parameters:
-        cursor = _parse_position(parameters["cursor"])
+        cursor = parse_position(parameters["cursor"])
         low, high = (low, min(high, cursor)) if order == "newest" else (max(low, cursor), high)
     return Query(
         key,
@@ -132,14 +132,14 @@ def _number(ctx: RequestContext, name: str, default: int) -> int:
     return default if text is None else int(text)
 
 
-def _parse_position(text: str) -> Position:
+def parse_position(text: str) -> Position:
     index, _, number = text.partition("-")
     if not (_is_number(index) and _is_number(number) and int(number) <= AFTER_ENTRY):
         raise problems.invalid("query.cursor", "give the cursor of an earlier page, or the position of a message")
     return int(index), int(number)
 
 
-def _position_text(position: Position) -> str:
+def position_text(position: Position) -> str:
     return f"{min(position[0], 10**18 - 1)}-{position[1]}"
 
 
@@ -150,7 +150,7 @@ async def _describe(ctx: RequestContext, bodies: large_json.BodyConverter, item:
     attempts = queries.attempts_of(record, record.first)
     return ArchivedMessage(
         id=identifiers.message_id(record.queue_number, record.priority, record.first),
-        position=_position_text(item.position),
+        position=position_text(item.position),
         outcome=record.outcome,
         reason=record.reason or None,
         **message_content.content_fields(data, ctx.response_type, await bodies.convert(data)),

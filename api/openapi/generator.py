@@ -50,6 +50,7 @@ _UNKNOWN = {
 #: Prefixes of the paths that accept the `Raftq-Namespace` header.
 _NAMESPACED = (
     "/v1/queues",
+    "/v1/jobs",
     "/v1/topics",
     "/v1/transactions",
     "/v1/schedules",

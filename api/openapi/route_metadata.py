@@ -10,6 +10,8 @@ from typing import Any, Final
 
 from raftq.api.archive.routes import OUTCOMES
 from raftq.api.http.identifiers import MESSAGE_ID_PATTERN
+from raftq.api.monitoring.jobs.job_rows import HANDLER_CHARACTERS_MAX
+from raftq.api.monitoring.jobs.job_states import STATES
 from raftq.api.request.reads import PAGE_MAX
 from raftq.api.request.search_text import TEXT_CHARACTERS_MAX
 from raftq.requests import (
@@ -101,6 +103,12 @@ QUERY: dict[str, Any] = {
         "enum": ["ready", "delayed", "leased", "any"],
         "default": "ready",
         "description": "State of the messages.",
+    },
+    "status": {"enum": list(STATES), "default": "running", "description": "State of the jobs."},
+    "handler": {
+        "type": "string",
+        "maxLength": HANDLER_CHARACTERS_MAX,
+        "description": "Only jobs with this text in their `handler`. The search is not case-sensitive.",
     },
     "body": {"type": "boolean", "default": True, "description": "Include the body of the message."},
     "stats": {"type": "boolean", "default": False, "description": "Add the counts of each queue."},
@@ -273,6 +281,8 @@ PROBLEMS: Final[dict[str, tuple[str, ...]]] = {
     "POST /v1/queues/{queue}/archive/replay": ("queue-full", "disk-reserve"),
     "POST /v1/queues/{queue}/archive/undo": ("queue-full", "disk-reserve"),
     "GET /v1/messages": ("overloaded",),
+    "GET /v1/jobs": ("unknown-queue", "overloaded"),
+    "GET /v1/schedules/{schedule}/runs": ("overloaded",),
     "GET /v1/queues/{queue}/reasons": ("conflict", "overloaded"),
     "GET /v1/queues/{queue}/groups": ("conflict",),
     "GET /v1/queues/{queue}/history": ("conflict",),

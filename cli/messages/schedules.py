@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
@@ -20,6 +21,7 @@ from raftq.cli.common.table_output import format_utc, format_value, print_table
 from raftq.cli.messages.body_argument import BodyCommand
 from raftq.cli.messages.message_options import new_message, single_message_options
 from raftq.client.errors import NotFound, Refused
+from raftq.client.models import ScheduleRuns
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.terminals import escape_unprintable
 
@@ -58,13 +60,28 @@ def list_all(prefix: str) -> None:
 @schedule_argument()
 @queue_options
 def show(schedule: str) -> None:
-    """Show a schedule, its ticks, and how the jobs of its queue have ended."""
+    """Show a schedule, its ticks, and how its latest runs have ended."""
 
-    async def read(client: AsyncClient) -> tuple[Mapping[str, Any], list[str]]:
-        found = await client.schedule(schedule)
-        return found, await _job_outcomes(client, found["queue"]) if found["queue"] else []
+    async def read(client: AsyncClient) -> tuple[Mapping[str, Any], list[str], ScheduleRuns | None]:
+        found, runs = await client.schedule(schedule), None
+        with suppress(NotFound):  # the node is older than 0.8.0
+            runs = await client.schedule_runs(schedule)
+        return found, await _job_outcomes(client, found["queue"]) if found["queue"] else [], runs
 
     _print_schedule(*call_cluster(read))
+
+
+def _print_runs(latest: ScheduleRuns) -> None:
+    rows = [
+        (format_utc(job.tick_at_ms), job.queue, job.id, job.outcome or job.state, f"{job.attempts:,}", job.error or "")
+        for job in latest.runs
+    ]
+    if rows or latest.notes:
+        echo("")
+    if rows:
+        print_table([("run", "queue", "id", "state", "attempts", "error"), *rows], head=True)
+    for note in latest.notes:
+        echo(note)
 
 
 async def _job_outcomes(client: AsyncClient, queue: str) -> list[str]:
@@ -208,8 +225,10 @@ def _format_target(schedule: Mapping[str, Any]) -> str:
     return str(schedule.get("queue") or f"topic {schedule['topic']}")
 
 
-def _print_schedule(schedule: Mapping[str, Any], outcomes: Sequence[str] = ()) -> None:
-    if print_if_json(schedule):
+def _print_schedule(
+    schedule: Mapping[str, Any], outcomes: Sequence[str] = (), latest: ScheduleRuns | None = None
+) -> None:
+    if print_if_json(schedule if latest is None else {**schedule, "runs": latest.runs, "notes": latest.notes}):
         return
     rows = [
         ("schedule", schedule["name"]),
@@ -221,5 +240,7 @@ def _print_schedule(schedule: Mapping[str, Any], outcomes: Sequence[str] = ()) -
     rows += [(name, format_value(schedule[name])) for name in ("ticks", "skipped")]
     rows += [("not sent", format_value(schedule["failed"])), ("failure", format_value(schedule["failure"]))]
     print_table([*rows, ("message", message_output.one_line(schedule["message"]["body"]))])
+    if latest is not None:
+        _print_runs(latest)
     for line in outcomes:
         echo(f"\n{escape_unprintable(line)}")

@@ -11,6 +11,7 @@ from raftq.client.models import (
     Cause,
     Causes,
     GroupState,
+    JobPage,
     Muted,
     Producers,
     QueueConsumer,
@@ -62,6 +63,33 @@ class MonitoringOperations(BaseOperations):
             NotFound: The queue does not exist.
         """
         return (await self._get(queue_path(queue, "/consumers"), QueueConsumers)).consumers
+
+    async def list_jobs(
+        self,
+        status: str = "running",
+        *,
+        queue: str | None = None,
+        handler: str | None = None,
+        limit: int = 100,
+        cursor: str | None = None,
+    ) -> JobPage:
+        """Return a page of the jobs in one state, from all queues that the token may read.
+
+        A page has only the first jobs of each queue, and may be empty although there are more. Continue with its
+        `cursor`, and with each cursor in its `rest`.
+
+        Args:
+            status: `running`, `ready`, `retrying`, `scheduled`, `dead` or `finished`.
+            queue: Only jobs of this queue, including its dead letters.
+            handler: Only jobs with this text in their `kind`, or in the name of their Celery or Django task.
+            limit: Maximum number of jobs on the page.
+            cursor: A cursor of an earlier page.
+
+        Raises:
+            NotFound: The queue does not exist, or the node is older than 0.8.0.
+        """
+        query = {"status": status, "queue": queue, "handler": handler, "limit": limit, "cursor": cursor}
+        return await self._get("/v1/jobs", JobPage, "linearizable", **query)
 
     async def producers(self, queue: str | None = None) -> Producers:
         """Return the programs that enqueued into one queue, or into any queue, in the last hour, with their message

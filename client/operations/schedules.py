@@ -7,7 +7,7 @@ from typing import Any, Unpack
 
 from raftq.client.connection.request_ids import RequestOptions, request_fields
 from raftq.client.connection.request_retries import ApiRequest
-from raftq.client.models import ScheduleRun
+from raftq.client.models import ScheduleRun, ScheduleRuns
 from raftq.client.operations.base import BaseOperations, Consistency
 from raftq.client.settings import Schedule, ScheduleState
 from raftq.client.validation import queue_name
@@ -38,6 +38,16 @@ class ScheduleOperations(BaseOperations):
             NotFound: The schedule does not exist.
         """
         return await self._get(schedule_path(schedule), ScheduleState, consistency)
+
+    async def schedule_runs(self, schedule: str) -> ScheduleRuns:
+        """Return the jobs of a schedule's last 10 runs, the newest first, with their states and errors.
+
+        Without the archive, these are only the jobs that are still in a queue, including dead letters.
+
+        Raises:
+            NotFound: The schedule does not exist, or the node is older than 0.8.0.
+        """
+        return await self._get(schedule_path(schedule, "/runs"), ScheduleRuns)
 
     async def schedules(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[ScheduleState]:
         """Return all schedules whose names begin with `prefix`, sorted by name."""

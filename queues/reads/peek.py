@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from heapq import merge
+from itertools import islice
 from operator import itemgetter
 from typing import Literal
 
@@ -21,6 +22,8 @@ from raftq.queues.records import MessagePosition, QueueRecord
 
 #: Special cursor for pages of messages in any state: start after the newest message.
 END = "end"
+#: Number of messages that `peek_delayed` examines in one call. It skips a message without reading its content.
+_DELAYED_EXAMINED_MAX = 500
 
 
 class PeekReads(WaitingReads, LeaseReads):
@@ -56,6 +59,27 @@ class PeekReads(WaitingReads, LeaseReads):
             raise ValueError(f"invalid cursor: {cursor}")
         messages = self._delayed if state == "delayed" else self._ready
         return _page(messages(queue, priority, number), limit, bytes_max)
+
+    def peek_delayed(
+        self, key: str, limit: int, cursor: str | None = None, *, retries: bool
+    ) -> tuple[list[PeekedMessage], str | None]:
+        """Return a page of delayed messages like `peek`: either those that were delivered before, or the others.
+
+        The page may be empty although more messages follow. Raises the same errors as `peek`.
+        """
+        queue = self._state.queues.get(key)
+        if queue is None:
+            raise KeyError(key)
+        priority, number = _parse_cursor(cursor, (keys.PRIORITY_MAX, 0))
+        if priority > keys.PRIORITY_MAX:
+            raise ValueError(f"invalid cursor: {cursor}")
+        messages = self._delayed(queue, priority, number)
+        examined = islice(messages, _DELAYED_EXAMINED_MAX)
+        wanted = (message for message in examined if (message.source.message_range.deliveries > 0) == retries)
+        found, cursor = _page(wanted, limit, PAGE_BYTES_MAX)
+        if cursor is None and (following := next(messages, None)) is not None:
+            cursor = f"{following.priority}-{following.number}"
+        return found, cursor
 
     def leased(
         self, key: str, limit: int, cursor: str | None = None, bytes_max: int = PAGE_BYTES_MAX

@@ -28,6 +28,7 @@ from raftq.api.monitoring import (
     workers,
 )
 from raftq.api.monitoring.causes import cause_types
+from raftq.api.monitoring.jobs import job_list, job_rows, schedule_runs
 from raftq.api.routes import quarantines
 from raftq.api.routes.batch_cancellation import BatchCancellation
 from raftq.client import models, settings, stats, transactions
@@ -79,6 +80,10 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.ScheduleRun, shown.ScheduleRun, set()),
     (models.OperationDone, shown.OperationResult, set()),
     (models.Transacted, shown.TransactionResponse, set()),
+    (models.ListedJob, job_rows.ListedJob, set()),
+    (models.QueueRest, job_list.QueueRest, set()),
+    (models.JobPage, job_list.JobPage, set()),
+    (models.ScheduleRuns, schedule_runs.ScheduleRuns, set()),
     (models.Reason, failure_reasons.ReasonCount, set()),
     (models.Reasons, failure_reasons.ReasonList, set()),
     (models.GroupState, group_stats.Group, set()),

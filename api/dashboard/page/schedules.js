@@ -1,4 +1,4 @@
-// The Schedules view: lists schedules with their next and last ticks, and can create, run, pause and delete them.
+// The Schedules view: lists schedules with their next ticks and latest runs, and can create, run, pause and delete them.
 
 import { field, requestDialog } from "./dialog.js";
 import { h, render, simpleTable } from "./dom.js";
@@ -7,6 +7,7 @@ import { getAll, path } from "./http.js";
 import { queueLink, topicLink } from "./links.js";
 import { bodyFields, readBody } from "./message_form.js";
 import { may } from "./permissions.js";
+import { scheduleRuns } from "./schedule_runs.js";
 import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 
 const POLL_MS = 5000;
@@ -14,11 +15,15 @@ const POLL_MS = 5000;
 const times = (schedule) => (schedule.cron ? `${schedule.cron} (${schedule.time_zone})` : `every ${duration(schedule.interval_seconds)}`);
 
 export const schedules = () => {
-  let names = new Set();
+  let items = [];
+  const runs = scheduleRuns(() => show());
+  const notes = h("div");
   const list = h("div", { class: "scroll", tabindex: "0", role: "region", "aria-label": "Schedules" });
   const stable = stableRows(() => list, (schedule) => schedule.name);
   const act = (dialogOptions, schedule) => async () => {
-    if (await requestDialog(dialogOptions(schedule))) load();
+    if (!(await requestDialog(dialogOptions(schedule)))) return;
+    runs.forget(schedule?.name);
+    load();
   };
   const runNow = (schedule) => ({
     title: `Run ${schedule.name} now?`,
@@ -48,7 +53,7 @@ export const schedules = () => {
       ...bodyFields(),
     ],
     buildRequest: (values) => {
-      if (names.has(values.name)) throw new Error(`There is a schedule ${values.name} already: choose another name.`);
+      if (items.some((schedule) => schedule.name === values.name)) throw new Error(`There is a schedule ${values.name} already: choose another name.`);
       return {
         method: "PUT",
         path: path`v1/schedules/${values.name || "NAME"}`,
@@ -61,6 +66,7 @@ export const schedules = () => {
       "tr",
       { "data-key": schedule.name },
       h("td", {}, schedule.name, schedule.paused && h("span", { class: "note look" }, "paused")),
+      h("td", { class: "latest-runs" }, runs.cell(schedule)),
       h("td", {}, times(schedule)),
       h("td", {}, schedule.queue ? queueLink(schedule.queue) : topicLink(schedule.topic)),
       h("td", {}, schedule.left === 0 ? "ended" : time(schedule.next_at_ms), schedule.left > 0 && h("small", {}, `${count(schedule.left)} left`)),
@@ -77,10 +83,14 @@ export const schedules = () => {
       ),
     );
   const load = async () => {
-    const items = await getAll("schedules");
-    names = new Set(items.map((schedule) => schedule.name));
+    items = await getAll("schedules");
+    show();
+    runs.refresh(items);
+  };
+  const show = () => {
+    render(notes, runs.notes().map((note) => h("p", { class: "quiet" }, note)));
     const rows = stable.stabilize(items);
-    const columns = { Schedule: "", Times: "", To: "", Next: "", Last: "", Ticks: "number", Actions: "" };
+    const columns = { Schedule: "", "Latest runs": "", Times: "", To: "", Next: "", Last: "", Ticks: "number", Actions: "" };
     render(
       list,
       rows.length
@@ -94,7 +104,10 @@ export const schedules = () => {
   return {
     title: "Schedules",
     actions: [may("admin", "") && h("button", { class: "main", click: act(create) }, "New schedule")],
-    element: list,
-    close: () => clearInterval(timer),
+    element: h("div", {}, list, notes),
+    close() {
+      clearInterval(timer);
+      runs.close();
+    },
   };
 };

@@ -5,6 +5,7 @@ import { allWorkers } from "./all_workers.js";
 import { batchPage } from "./batch_page.js";
 import { batches } from "./batches.js";
 import { cluster } from "./cluster.js";
+import { jobList } from "./job_list.js";
 import { messageHistoryPage } from "./message_history.js";
 import { overview } from "./overview.js";
 import { mayManageCluster } from "./permissions.js";
@@ -32,6 +33,7 @@ import { topic, topics } from "./topics.js";
 export const VIEWS = [
   { path: "", title: "Overview", open: overview },
   { path: "queues", title: "Queues", open: queues, openItem: queue },
+  { path: "jobs", title: "Jobs", open: jobList },
   { path: "workers", title: "Workers", open: allWorkers },
   { path: "batches", title: "Batches", open: batches, openItem: batchPage },
   { path: "schedules", title: "Schedules", open: schedules },

@@ -1,0 +1,125 @@
+// The Jobs view: the jobs of all queues in one state, with filters for the queue and the handler.
+
+import { debounce, h, render } from "./dom.js";
+import { pluralize } from "./format.js";
+import { get } from "./http.js";
+import { columnsOf, JOB_STATES } from "./job_states.js";
+import { live } from "./live_state.js";
+import { isPermanent } from "./polling.js";
+import { storeFilter, urlOf, withFilter } from "./routing.js";
+import { Table } from "./table.js";
+
+const POLL_MS = 5000;
+/** The pause between two loads is at least this many times the duration of a load, which keeps the node's share small. */
+const PAUSE_FACTOR = 10;
+/** A load stops after this many jobs or requests, until the user continues it. */
+const JOBS_MAX = 300;
+const REQUESTS_MAX = 8;
+const SUGGESTIONS_MAX = 20;
+
+const keyOf = (job) => `${job.queue} ${job.id}`;
+
+/** The jobs that were found so far, and the cursors that remain. Large queues take turns after all queues were visited. */
+class Listing {
+  jobs = new Map();
+  notes = new Set();
+  cursors = [""];
+
+  constructor(query) {
+    this.query = query;
+  }
+
+  async readPage() {
+    const page = await get(withFilter("v1/jobs", { ...this.query, cursor: this.cursors[0] }));
+    const clockOffset = page.now_ms - Date.now();
+    for (const job of page.jobs) this.jobs.set(keyOf(job), { ...job, clockOffset });
+    for (const note of page.notes) this.notes.add(note);
+    this.cursors = [page.cursor, ...this.cursors.slice(1), ...page.rest.map((rest) => rest.cursor)].filter(Boolean);
+  }
+}
+
+export const jobList = ({ filter: initial }) => {
+  const state = Object.hasOwn(JOB_STATES, initial.state) ? initial.state : Object.keys(JOB_STATES)[0];
+  /** The listing on the screen. */
+  let shown = null;
+  /** Incremented for each load, so that an outdated load exits. */
+  let generation = 0;
+  let timer;
+  const table = new Table("Jobs", columnsOf(state), { key: keyOf, sort: JOB_STATES[state].sort });
+  const tabs = h("nav", { class: "tabs", "aria-label": "States" });
+  const status = h("span", { class: "quiet", role: "status" }, "Loading …");
+  const notes = h("div");
+  const suggestions = h("datalist", { id: "job-queues" });
+  const more = h("button", { hidden: true, click: () => load(shown) }, "Find more");
+  const refresh = h("button", { hidden: true, click: () => load() }, "Refresh");
+  const reload = debounce(250, () => queue.isConnected && load(undefined, true));
+  const onInput = () => {
+    storeFilter({ state, ...conditions() });
+    showFilter();
+    reload();
+  };
+  const queue = h("input", { type: "search", placeholder: "Queue", "aria-label": "Queue", list: "job-queues", value: initial.queue, input: onInput });
+  const handler = h("input", { type: "search", placeholder: "Handler or task", "aria-label": "Handler or task", maxlength: 200, value: initial.handler, input: onInput });
+  const conditions = () => ({ queue: queue.value.trim(), handler: handler.value.trim() });
+
+  const showFilter = () => {
+    const tab = ([name, { label }]) => h("a", { href: withFilter(urlOf("jobs"), { state: name, ...conditions() }), "aria-current": name === state ? "page" : null }, label);
+    render(tabs, Object.entries(JOB_STATES).map(tab));
+    const names = [...live.queues.keys()].filter((name) => name.includes(conditions().queue)).slice(0, SUGGESTIONS_MAX);
+    render(suggestions, names.map((value) => h("option", { value })));
+  };
+  queue.addEventListener("focus", showFilter);
+
+  const show = (listing, isLoading, resort) => {
+    shown = listing;
+    const { size } = listing.jobs;
+    const isFiltered = Object.values(conditions()).some(Boolean);
+    const complete = size ? `${pluralize(size, "job")}.` : `${JOB_STATES[state].none}${isFiltered ? " for this filter" : ""}.`;
+    render(status, listing.cursors.length ? `${pluralize(size, "job")} so far${isLoading ? " …" : ". There may be more."}` : complete);
+    render(notes, [...listing.notes].map((note) => h("p", { class: "quiet" }, note)));
+    more.hidden = isLoading || !listing.cursors.length;
+    table.show([...listing.jobs.values()], resort);
+  };
+
+  /** Continue `previous`, or else start again. A poll replaces the list only when it is done, so that the list does not flicker. */
+  const load = async (previous, isNew = false) => {
+    clearTimeout(timer);
+    generation += 1;
+    const ownGeneration = generation;
+    const listing = previous ?? new Listing({ status: state, ...conditions() });
+    const [enough, began] = [listing.jobs.size + JOBS_MAX, performance.now()];
+    let polls = !previous; // a poll would drop what the user has loaded
+    refresh.hidden = polls;
+    try {
+      for (let requests = 0; requests < REQUESTS_MAX && listing.cursors.length && listing.jobs.size < enough; requests += 1) {
+        await listing.readPage();
+        if (ownGeneration !== generation) return;
+        if (isNew || previous) show(listing, true, true);
+      }
+      show(listing, false, false);
+    } catch (error) {
+      if (ownGeneration !== generation) return;
+      const isOldNode = error.status === 404 && error.fields.type?.endsWith("/not-found");
+      const problem = isOldNode ? "This page needs raftq 0.8.0 on every node." : error.status === 404 ? `There is no queue ${conditions().queue}.` : error.message;
+      if (isPermanent(error)) {
+        polls = false;
+        show(new Listing({}), true, true);
+      }
+      render(status, h("span", { class: "problem" }, problem));
+    }
+    if (polls) timer = setTimeout(load, Math.max(POLL_MS, PAUSE_FACTOR * (performance.now() - began)));
+  };
+
+  showFilter();
+  load(undefined, true);
+  requestAnimationFrame(() => tabs.querySelector("[aria-current]").scrollIntoView({ block: "nearest", inline: "center" }));
+  return {
+    title: "Jobs",
+    element: h("div", { class: "full jobs" }, tabs, h("div", { class: "bar filters" }, queue, handler, suggestions, status, more, refresh), notes, table.element),
+    update: () => shown && table.show([...shown.jobs.values()]),
+    close() {
+      clearTimeout(timer);
+      generation += 1;
+    },
+  };
+};

@@ -1,0 +1,51 @@
+// The states of the Jobs view, each with its label, its columns and its order, and the cells that describe a job.
+
+import { h } from "./dom.js";
+import { outcomeOf } from "./finished_job_panel.js";
+import { count, duration, elapsed, time } from "./format.js";
+import { queueLink } from "./links.js";
+import { urlOf, withFilter } from "./routing.js";
+
+/** Return the address of a job's panel on its queue's page. */
+export const jobUrl = ({ queue, id, state }) =>
+  state === "finished" ? withFilter(urlOf("queues", queue, "finished"), { job: id }) : withFilter(urlOf("queues", queue), { state: "any", message: id });
+
+const text = (value) => h("span", { title: value }, value ?? "");
+
+/** A job's `clockOffset` is the cluster's time minus the browser's. */
+const secondsSince = (job, at) => (Date.now() + job.clockOffset - at) / 1000;
+const timeCell = (field, format) => (job) => (job[field] ? h("span", { title: time(job[field]) }, format(secondsSince(job, job[field]))) : "–");
+const since = (seconds) => duration(Math.max(Math.floor(seconds), 0));
+
+const runMs = (job) => (job.started_at_ms ? Math.max(job.ended_at_ms - job.started_at_ms, 0) : null);
+
+const jobCell = (job) => [h("a", { href: jobUrl(job) }, job.id), h("span", { class: "handler-name" }, job.handler), h("span", { class: "note narrow" }, job.error ?? job.worker ?? job.preview)];
+
+/** Columns of `Table`, by name. */
+const COLUMNS = {
+  job: { label: "Job", kind: "job-id", cell: jobCell },
+  queue: { label: "Queue", kind: "short lead", value: (job) => job.origin ?? job.queue, cell: (job) => queueLink(job.state === "dead" ? job.origin : job.queue) },
+  handler: { label: "Handler", kind: "short minor", value: (job) => job.handler ?? "", cell: (job) => text(job.handler) },
+  body: { label: "Body", kind: "body", cell: (job) => text(job.preview) },
+  worker: { label: "Worker", kind: "place", value: (job) => job.worker ?? "", cell: (job) => job.worker && h("a", { href: withFilter(urlOf("workers"), { text: job.worker }), title: job.worker }, job.worker) },
+  error: { label: "Last error", value: (job) => job.error ?? "", cell: (job) => text(job.error) },
+  attempts: { label: "Attempts", number: true, kind: "minor", value: (job) => job.attempts, cell: (job) => count(job.attempts) },
+  running: { label: "Running for", number: true, kind: "long-label lead", value: (job) => job.started_at_ms, cell: timeCell("started_at_ms", since) },
+  age: { label: "Age", number: true, kind: "lead", value: (job) => job.enqueued_at_ms, cell: timeCell("enqueued_at_ms", since) },
+  due: { label: "Due", number: true, kind: "long-label lead", value: (job) => job.due_ms, cell: timeCell("due_ms", (seconds) => (seconds < 0 ? `in ${duration(Math.ceil(-seconds))}` : "now")) },
+  ended: { label: "Ended", number: true, kind: "long-label lead", value: (job) => -job.ended_at_ms, cell: timeCell("ended_at_ms", (seconds) => `${since(seconds)} ago`) },
+  outcome: { label: "Outcome", kind: "job-id", value: (job) => job.outcome, cell: (job) => h("span", { class: `level ${outcomeOf(job).level ?? ""}`, title: job.error }, outcomeOf(job).label) },
+  ran: { label: "Ran", number: true, kind: "minor", value: runMs, cell: (job) => elapsed(runMs(job)) },
+};
+
+/** State, as the API names it -> its tab's label, its own columns, and the column that sorts it. The first state is the default. */
+export const JOB_STATES = {
+  running: { label: "Running", columns: ["worker", "attempts", "running"], sort: "running", none: "No job is running" },
+  ready: { label: "Ready", columns: ["attempts", "age"], sort: "age", none: "No job waits for a worker" },
+  retrying: { label: "Waiting for a retry", columns: ["error", "attempts", "due"], sort: "due", none: "No job waits for a retry" },
+  scheduled: { label: "Scheduled", columns: ["due"], sort: "due", none: "No job is scheduled" },
+  dead: { label: "Dead", columns: ["error", "attempts", "ended"], sort: "ended", none: "There are no dead letters" },
+  finished: { label: "Finished", columns: ["outcome", "worker", "ran", "ended"], sort: "ended", none: "No finished job was found" },
+};
+
+export const columnsOf = (state) => ["job", "queue", "handler", "body", ...JOB_STATES[state].columns].map((name) => ({ name, ...COLUMNS[name] }));

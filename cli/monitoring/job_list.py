@@ -1,0 +1,121 @@
+"""The command `raftq jobs`: lists the jobs in one state, across all queues."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, NamedTuple
+
+import click
+
+from raftq.cli.common.connection import call_cluster, print_if_json, queue_options
+from raftq.cli.common.name_arguments import queue_option
+from raftq.cli.common.option_types import Number
+from raftq.cli.common.output import echo
+from raftq.cli.common.table_output import format_duration, format_utc, print_table
+from raftq.client.errors import NotFound
+from raftq.client.models import ListedJob
+from raftq.node.exit_codes import Exit, Fatal
+
+if TYPE_CHECKING:
+    from raftq.client.client import AsyncClient
+
+_PAGE_JOBS = 500
+
+
+def _between(start_ms: int | None, end_ms: int | None) -> str:
+    return format_duration(None if start_ms is None or end_ms is None else max(end_ms - start_ms, 0) / 1000)
+
+
+#: Heading -> the function that returns the cell of a job, given the cluster's time.
+_CELLS: Mapping[str, Callable[[ListedJob, int], str | None]] = {
+    "queue": lambda job, _: job.queue,
+    "id": lambda job, _: job.id,
+    "from": lambda job, _: job.origin,
+    "handler": lambda job, _: job.handler,
+    "worker": lambda job, _: job.worker,
+    "running for": lambda job, now_ms: _between(job.started_at_ms, now_ms),
+    "age": lambda job, now_ms: _between(job.enqueued_at_ms, now_ms),
+    "due": lambda job, now_ms: f"{format_utc(job.due_ms)}, in {_between(now_ms, job.due_ms)}",
+    "ended": lambda job, _: format_utc(job.ended_at_ms),
+    "outcome": lambda job, _: job.outcome,
+    "ran": lambda job, _: _between(job.started_at_ms, job.ended_at_ms),
+    "attempts": lambda job, _: f"{job.attempts:,}",
+    "error": lambda job, _: job.error,
+    "body": lambda job, _: job.preview,
+}
+
+
+class _StateView(NamedTuple):
+    columns: tuple[str, ...]
+    order: Callable[[ListedJob], int]
+
+
+STATES = {
+    "running": _StateView(("worker", "running for", "attempts"), lambda job: job.started_at_ms or 0),
+    "ready": _StateView(("age", "attempts", "error"), lambda job: job.enqueued_at_ms),
+    "retrying": _StateView(("due", "attempts", "error"), lambda job: job.due_ms or 0),
+    "scheduled": _StateView(("due",), lambda job: job.due_ms or 0),
+    "dead": _StateView(("from", "ended", "attempts", "error"), lambda job: -(job.ended_at_ms or 0)),
+    "finished": _StateView(("ended", "outcome", "worker", "ran", "error"), lambda job: -(job.ended_at_ms or 0)),
+}
+
+
+class _Listing(NamedTuple):
+    jobs: list[ListedJob]
+    notes: list[str]
+    now_ms: int
+    is_complete: bool
+
+
+@click.command()
+@click.argument("state", type=click.Choice(list(STATES)), default="running", metavar="[STATE]")
+@queue_option("--queue", help="Only jobs of this queue, including its dead letters.")
+@click.option("--handler", metavar="TEXT", help="Only jobs with this text in their kind, or in the name of their task.")
+@click.option("--limit", type=Number(1), default=100, help="Stop after this many jobs.  [100]")
+@queue_options
+def jobs(state: str, queue: str | None, handler: str | None, limit: int) -> None:
+    """List the jobs of all queues by state.
+
+    STATE is running (the default), ready, retrying, scheduled, dead or finished. Finished jobs come from the archive,
+    and need the scopes admin and read.
+    """
+    found = call_cluster(lambda client: _read(client, state, queue, handler, limit))
+    found.jobs.sort(key=STATES[state].order)
+    if print_if_json({"jobs": found.jobs, "complete": found.is_complete, "notes": found.notes, "now_ms": found.now_ms}):
+        return
+    if found.jobs:
+        _print_jobs(found.jobs, ("queue", "id", "handler", *STATES[state].columns, "body"), found.now_ms)
+    else:
+        echo(f"there are no {state} jobs{' like that' if queue or handler else ''}", err=True)
+    for note in found.notes:
+        echo(note, err=True)
+    if not found.is_complete:
+        echo("there may be more: raise --limit, or add --queue or --handler", err=True)
+
+
+async def _read(client: AsyncClient, state: str, queue: str | None, handler: str | None, limit: int) -> _Listing:
+    """Read the first jobs of each queue, and then the rest of the large queues in turn."""
+    found: list[ListedJob] = []
+    notes: dict[str, None] = {}
+    cursors, now_ms = deque[str | None]([None]), 0
+    while cursors and len(found) < limit:
+        count = min(limit - len(found), _PAGE_JOBS)
+        try:
+            page = await client.list_jobs(state, queue=queue, handler=handler, limit=count, cursor=cursors.popleft())
+        except NotFound as error:
+            if error.type.endswith("/not-found"):  # the route is missing, not the queue
+                raise Fatal(Exit.REFUSED, "`raftq jobs` needs 0.8.0 on every node: upgrade the older nodes") from error
+            raise
+        found += page.jobs
+        notes |= dict.fromkeys(page.notes)
+        now_ms = page.now_ms
+        cursors.extendleft([page.cursor] if page.cursor else [])
+        cursors.extend(rest.cursor for rest in page.rest)
+    return _Listing(found, list(notes), now_ms, not cursors)
+
+
+def _print_jobs(found: list[ListedJob], headings: tuple[str, ...], now_ms: int) -> None:
+    """Print a table, without the columns in which no job has a value."""
+    columns = [(heading, *(_CELLS[heading](job, now_ms) or "-" for job in found)) for heading in headings]
+    print_table(list(zip(*(column for column in columns if set(column[1:]) != {"-"}), strict=True)), head=True)
