@@ -94,7 +94,8 @@ class _Page:
         self._ctx, self._view, self._namespace = ctx, ctx.node.replica.stale, identifiers.namespace()
         self._name = cast("StateName", name)
         self._state = STATES[self._name]
-        self._after, self._position = (None, None) if cursor is None else cursor.groups()
+        self._after: str | None = None if cursor is None else cursor[1]
+        self._position: str | None = None if cursor is None else cursor[2]
         self.queue = identifiers.queue_key(query["queue"], "query.queue") if "queue" in query else None
         #: True if the page covers one queue, which then may fill it.
         self._is_focused = self.queue is not None or self._position is not None
