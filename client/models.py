@@ -527,7 +527,7 @@ class ListedJob(Model, kw_only=True):
     state: Literal["running", "ready", "retrying", "scheduled", "dead", "finished"] | str
     #: The first 200 bytes of the body, as JSON text. None for a binary body.
     preview: str | None = None
-    #: The message's attribute `kind`, or the name of its Celery or Django task.
+    #: The message's attribute `kind`, or its Celery or Django task, or else the only handler of its queue.
     handler: str | None = None
     #: How often a worker got the message. For a dead letter, these are the attempts in its queue of origin.
     attempts: int = 0

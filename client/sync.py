@@ -805,7 +805,7 @@ class Client(SyncClient[AsyncClient]):
         Args:
             status: `running`, `ready`, `retrying`, `scheduled`, `dead` or `finished`.
             queue: Only jobs of this queue, including its dead letters.
-            handler: Only jobs with this text in their `kind`, or in the name of their Celery or Django task.
+            handler: Only jobs with this text in their `kind`, or in the name of their handler or task.
             limit: Maximum number of jobs on the page.
             cursor: A cursor of an earlier page.
 

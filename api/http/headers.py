@@ -17,8 +17,9 @@ FOR = "Raftq-For"
 WAITED = "Raftq-Waited"
 #: Request header of a lease or a stream handshake: the name of the worker, which the dashboard shows.
 WORKER = "Raftq-Worker"
-#: Request header of a lease or a stream handshake: `started=MILLISECONDS; version=TEXT`, the worker's start time and
-#: the version of its application. Its prefix has the same reason as that of ATTEMPT.
+#: Request header of a lease or a stream handshake: `handler=NAME; started=MILLISECONDS; version=TEXT`. These are the
+#: queue's only handler (percent-encoded), the worker's start time, and the version of its application. Each part is
+#: optional. The header's prefix has the same reason as that of ATTEMPT.
 APPLICATION = "Rq-Application"
 #: Request header of a write that the client may repeat, see `api/request/attempts.py`. It has another prefix, because
 #: older nodes leave their fast path for an unknown `Raftq-` header.

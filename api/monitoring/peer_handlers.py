@@ -16,6 +16,7 @@ from raftq.api.interfaces import Node
 from raftq.api.monitoring import diagnosis_routes, producers, restart_safety, secret_status, version_marks
 from raftq.api.monitoring.causes import older_nodes
 from raftq.api.monitoring.causes.consumer_activity import local_activity
+from raftq.api.monitoring.jobs import job_reader
 from raftq.api.monitoring.monitoring_state import MonitoringState
 from raftq.api.monitoring.peer_client import TIMEOUT_SECONDS
 from raftq.api.request.context import RequestContext
@@ -84,6 +85,8 @@ async def handle_peer_request(shared: MonitoringState, name: str, data: bytes) -
             return msgspec.msgpack.encode(await shared.consumers.for_namespace(msgspec.msgpack.decode(data, type=str)))
         case version_marks.PEER_CALL:
             return msgspec.msgpack.encode(shared.consumers.starts(msgspec.msgpack.decode(data, type=str)))
+        case job_reader.HANDLERS_CALL:
+            return msgspec.msgpack.encode(shared.consumers.handlers(msgspec.msgpack.decode(data, type=str)))
         case "producers":
             return msgspec.msgpack.encode(producers.local_producers(shared, msgspec.msgpack.decode(data, type=str)))
         case "node":

@@ -25,7 +25,7 @@ _IDLE_SECONDS_MAX = 600.0
 GAP_SECONDS = 300.0
 _PERIODS_MAX = 8
 _USER_AGENT_CHARACTERS_MAX = 40
-_APPLICATION_CHARACTERS_MAX = 100
+_APPLICATION_CHARACTERS_MAX = 400
 #: Number of queues that are read before yielding to the event loop.
 _QUEUES_PER_STEP = 500
 #: Interval at which the active periods are saved to disk.
@@ -58,13 +58,15 @@ class ActivePeriod(msgspec.Struct, array_like=True, gc=False):
 
 
 class _QueueConsumers:
-    __slots__ = ("consumers", "periods", "starts")
+    __slots__ = ("consumers", "handler", "periods", "starts")
 
     def __init__(self, periods: Iterable[ActivePeriod] = (), starts: Sequence[WorkerStart] = ()) -> None:
         #: Worker name -> consumer, in LRU order: the most recently active consumer is last.
         self.consumers: OrderedDict[str, Consumer] = OrderedDict()
         self.periods = deque(periods, maxlen=_PERIODS_MAX)
         self.starts = starts
+        #: The queue's only handler, as the worker that appeared last has named it.
+        self.handler: str | None = None
 
 
 class SavedConsumers(msgspec.Struct):
@@ -201,6 +203,10 @@ class ConsumerTracker:
         """Return the starts of workers that have named a version, for each queue whose key has the prefix."""
         return {key: queue.starts for key, queue in self._queues.items() if queue.starts and key.startswith(prefix)}
 
+    def handlers(self, prefix: str) -> dict[str, str]:
+        """Return queue key -> the name of its only handler, for each queue whose key has the prefix."""
+        return {key: queue.handler for key, queue in self._queues.items() if queue.handler and key.startswith(prefix)}
+
     def last_request_times(self, queue: str) -> dict[str, float]:
         """Return worker name -> time of its last lease request for the queue.
 
@@ -216,7 +222,7 @@ def _record_application(tracked: _QueueConsumers, consumer: Consumer, header: st
     header = header[:_APPLICATION_CHARACTERS_MAX].encode("utf-8", "replace").decode()  # it may not be UTF-8
     if header == consumer.application:
         return
-    started_at_ms, version = worker_starts.parse_header(header, wall_ms)
+    tracked.handler, started_at_ms, version = worker_starts.parse_header(header, wall_ms)
     consumer.application, consumer.started_at_ms, consumer.app_version = header, started_at_ms, version
     if version is not None:
         tracked.starts = worker_starts.compact([*tracked.starts, WorkerStart(started_at_ms or wall_ms, version)])

@@ -11,11 +11,13 @@ from collections.abc import Iterable
 from itertools import groupby
 from operator import attrgetter
 from typing import Final, NamedTuple
+from urllib.parse import unquote
 
-_VERSION_CHARACTERS_MAX: Final = 64
+#: Maximum length of a version, and of a handler's name.
+_CHARACTERS_MAX: Final = 64
 #: Maximum number of starts that are kept for a queue.
 _STARTS_MAX: Final = 20
-_HEADER: Final = re.compile(r"(?:started=([0-9]{1,13})(?:; *|$))?(?:version=(.*))?")
+_HEADER: Final = re.compile(r"(?:handler=([^;]*)(?:; *|$))?(?:started=([0-9]{1,13})(?:; *|$))?(?:version=(.*))?")
 
 
 class WorkerStart(NamedTuple):
@@ -23,12 +25,23 @@ class WorkerStart(NamedTuple):
     version: str
 
 
-def parse_header(text: str, now_ms: int) -> tuple[int | None, str | None]:
-    """Return the start time and the version in an `Rq-Application` header. A missing or invalid part is None."""
+class Application(NamedTuple):
+    """The values of an `Rq-Application` header. A missing or invalid part is None."""
+
+    handler: str | None
+    started_at_ms: int | None
+    version: str | None
+
+
+def parse_header(text: str, now_ms: int) -> Application:
     found = _HEADER.match(text)
     assert found is not None  # both parts are optional
-    version = (found[2] or "")[:_VERSION_CHARACTERS_MAX]
-    return min(int(found[1]), now_ms) if found[1] else None, version or None
+    handler, started, version = found.groups("")
+    return Application(
+        unquote(handler)[:_CHARACTERS_MAX] or None,
+        min(int(started), now_ms) if started else None,
+        version[:_CHARACTERS_MAX] or None,
+    )
 
 
 def compact(starts: Iterable[WorkerStart]) -> list[WorkerStart]:

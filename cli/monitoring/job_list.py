@@ -71,7 +71,7 @@ class _Listing(NamedTuple):
 @click.command()
 @click.argument("state", type=click.Choice(list(STATES)), default="running", metavar="[STATE]")
 @queue_option("--queue", help="Only jobs of this queue, including its dead letters.")
-@click.option("--handler", metavar="TEXT", help="Only jobs with this text in their kind, or in the name of their task.")
+@click.option("--handler", metavar="TEXT", help="Only jobs with this text in the name of their handler or task.")
 @click.option("--limit", type=Number(1), default=100, help="Stop after this many jobs.  [100]")
 @queue_options
 def jobs(state: str, queue: str | None, handler: str | None, limit: int) -> None:

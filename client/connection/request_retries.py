@@ -45,7 +45,7 @@ from raftq.client.connection.transport import (
     Socket,
     Transport,
 )
-from raftq.client.connection.worker_identity import WORKER_HEADER, process_name
+from raftq.client.connection.worker_identity import WORKER_HEADER, process_name, with_handler
 from raftq.client.errors import Busy, OutcomeUnknown, RaftqError, Refused, Unavailable, error_for_refusal
 from raftq.client.lease_guard.guard import ClusterAccess
 from raftq.client.log import Log
@@ -320,6 +320,8 @@ class RequestSender:
         if token is not None:
             self._headers["Authorization"] = f"Bearer {token}"
         self._body_headers = Headers({**self._headers, "Content-Type": MSGPACK})
+        #: Path of a lease -> the headers that replace `_body_headers`.
+        self._lease_headers: dict[str, Headers] = {}
         # Without the worker's name, the probes of all clients are equal, so a node parses them only once.
         self._probe_headers = Headers({**self._headers, "Cache-Control": "max-stale=1"})
         del self._probe_headers[WORKER_HEADER]
@@ -332,10 +334,15 @@ class RequestSender:
         #: The slow operation for which a warning was logged, until it completes.
         self._warned: _RetryState | None = None
 
-    def identify(self, worker_headers: Mapping[str, str]) -> None:
-        """Send these headers with all further requests, except probes."""
+    def identify(self, worker_headers: Mapping[str, str], handlers: Mapping[str, str] = {}) -> None:
+        """Send these headers with all further requests, except probes.
+
+        handlers: queue -> the name of its only handler, which its messages do not contain.
+        """
         self._headers = Headers({**self._headers, **worker_headers})
         self._body_headers = Headers({**self._body_headers, **worker_headers})
+        for queue, handler in handlers.items():
+            self._lease_headers[f"/v1/queues/{queue}/lease"] = Headers(with_handler(self._body_headers, handler))
 
     def begin(self) -> None:
         """Reset the state that belongs to an event loop. Called when the client is first used in a loop."""
@@ -583,7 +590,7 @@ class RequestSender:
             return _CLOSED
         seconds = attempts.attempt_timeout()
         timeout = min(self.patience.attempt_seconds + request.wait_seconds + self._lag_allowance_seconds(), seconds)
-        headers = self._headers if request.body is None else self._body_headers
+        headers = self._headers if request.body is None else self._lease_headers.get(request.path, self._body_headers)
         if attempt is not None:
             headers = Headers(headers)
             headers[ATTEMPT_HEADER] = attempt

@@ -8,7 +8,9 @@ from __future__ import annotations
 import os
 import socket
 import time
+from collections.abc import Mapping
 from typing import Final
+from urllib.parse import quote
 
 from raftq.client.connection import environment
 
@@ -17,6 +19,7 @@ APPLICATION_HEADER: Final = "Rq-Application"
 #: With a host name of 64 characters and a process id, a name stays within the 128 characters that a node keeps.
 _NAME_CHARACTERS_MAX: Final = 48
 _VERSION_CHARACTERS_MAX: Final = 64
+_HANDLER_CHARACTERS_MAX: Final = 64
 
 
 def process_name() -> str:
@@ -50,3 +53,9 @@ def worker_headers(name: str | None = None, app_version: str | None = None) -> d
         WORKER_HEADER: f"{name}@{process_name()}" if name else process_name(),
         APPLICATION_HEADER: f"{started}; version={app_version}" if app_version else started,
     }
+
+
+def with_handler(headers: Mapping[str, str], handler: str) -> dict[str, str]:
+    """Return a worker's headers for the leases of a queue that has only this handler."""
+    encoded = quote(handler[-_HANDLER_CHARACTERS_MAX:], errors="replace")
+    return {**headers, APPLICATION_HEADER: f"handler={encoded}; {headers[APPLICATION_HEADER]}"}

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import sys
 import threading
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, nullcontext
 from functools import partial
@@ -56,6 +57,12 @@ M = TypeVar("M", bound=Middleware)
 H = TypeVar("H", bound=Callable[[], Any])
 
 _log = Log("raftq.worker")
+
+
+def _only_handlers(bindings: Sequence[QueueBinding]) -> dict[str, str]:
+    """Return queue -> the name of its handler, for the queues that have only one."""
+    counts = Counter(binding.queue for binding in bindings for _ in binding.handlers)
+    return {binding.queue: binding.work.name for binding in bindings if counts[binding.queue] == 1}
 
 
 class Worker:
@@ -560,8 +567,10 @@ class Worker:
         on_start = self._lifespans.for_parent(self._on_start) if run.has_processes else self._on_start
         with self._signals(signals), unawaited_coroutines.detection_enabled():
             async with self._health(), self._client.opened() as (client, loop):
-                for each in (client, *(binding.client for binding in bindings if binding.client is not None)):
-                    each._caller.identify(headers)
+                client._caller.identify(headers, _only_handlers(bindings))
+                for binding in bindings:
+                    if binding.client is not None:
+                        binding.client._caller.identify(headers)
                 if not isinstance(self.urls, AsyncClient):
                     urls = self.urls or environment.urls()
                     nodes = urls if isinstance(urls, str) else ", ".join(urls)

@@ -2,7 +2,7 @@
 
 import { h, render } from "./dom.js";
 import { endLeases } from "./end_leases.js";
-import { age, count, pluralize, rate } from "./format.js";
+import { count, pluralize, rate } from "./format.js";
 import { get } from "./http.js";
 import { queueLink, runningJobsLink } from "./links.js";
 import { may } from "./permissions.js";
@@ -60,17 +60,16 @@ export const allWorkers = ({ filter: initial }) => {
         cell: (worker) => [h("strong", { title: worker.worker }, worker.worker), h("span", { class: "note narrow" }, worker.app_version && `${worker.app_version} · `, state(worker))],
       },
       { name: "app", label: "App version", kind: "app-version", value: (worker) => worker.app_version ?? "", cell: (worker) => h("span", { title: worker.app_version }, worker.app_version ?? "–") },
-      { name: "started", label: "Started", number: true, value: (worker) => worker.started_at_ms, cell: startedAgo },
+      { name: "started", label: "Started", number: true, kind: "started minor", value: (worker) => worker.started_at_ms, cell: startedAgo },
       { name: "version", label: "raftq", kind: "version", value: (worker) => worker.version ?? "", cell: (worker) => worker.version ?? "–" },
-      { name: "queue", label: "Queue", kind: "lead", value: (worker) => worker.queue, cell: (worker) => queueLink(worker.queue) },
+      { name: "queue", label: "Queue", kind: "short lead", value: (worker) => worker.queue, cell: (worker) => queueLink(worker.queue) },
       { name: "holds", label: "Leased", number: true, kind: "lead", unit: "leased", value: (worker) => worker.holds, cell: (worker) => runningJobsLink(worker.queue, worker) },
-      { name: "since", label: "Leased for", number: true, value: (worker) => -(worker.holds_since_ms ?? Infinity), cell: (worker) => age(worker.holds_since_ms) },
-      { name: "speed", label: "Lease rate", number: true, value: (worker) => worker.speed, cell: (worker) => (worker.speed === null ? "–" : rate(worker.speed)) },
-      { name: "asked", label: "Status", kind: "phrase", value: (worker) => -(worker.waiting ? Infinity : worker.asked_at_ms), cell: state },
+      { name: "speed", label: "Lease rate", number: true, kind: "minor", value: (worker) => worker.speed, cell: (worker) => (worker.speed === null ? "–" : rate(worker.speed)) },
+      { name: "asked", label: "Status", kind: "phrase", value: (worker) => worker.holds_since_ms ?? (worker.waiting ? Infinity : worker.asked_at_ms), cell: state },
       {
         name: "actions",
         label: "",
-        kind: "short",
+        kind: "action",
         cell: (worker) => mayEnd(worker) && h("button", { class: "link", click: () => end(worker) }, "End leases"),
       },
     ],

@@ -45,7 +45,7 @@ export const jobList = ({ filter: initial }) => {
   /** Incremented for each load, so that an outdated load exits. */
   let generation = 0;
   let timer;
-  const table = new Table("Jobs", columnsOf(state), { key: keyOf, sort: JOB_STATES[state].sort });
+  const table = new Table("Jobs", columnsOf(state), { key: keyOf, sort: JOB_STATES[state].sort, descending: JOB_STATES[state].descending });
   const tabs = h("nav", { class: "tabs", "aria-label": "States" });
   const status = h("span", { class: "quiet", role: "status" }, "Loading …");
   const notes = h("div");
@@ -112,7 +112,6 @@ export const jobList = ({ filter: initial }) => {
 
   showFilter();
   load(undefined, true);
-  requestAnimationFrame(() => tabs.querySelector("[aria-current]").scrollIntoView({ block: "nearest", inline: "center" }));
   return {
     title: "Jobs",
     element: h("div", { class: "full jobs" }, tabs, h("div", { class: "bar filters" }, queue, handler, suggestions, status, more, refresh), notes, table.element),

@@ -30,8 +30,8 @@ const COLUMNS = {
   worker: { label: "Worker", kind: "place", value: (job) => job.worker ?? "", cell: (job) => job.worker && h("a", { href: withFilter(urlOf("workers"), { text: job.worker }), title: job.worker }, job.worker) },
   error: { label: "Last error", value: (job) => job.error ?? "", cell: (job) => text(job.error) },
   attempts: { label: "Attempts", number: true, kind: "minor", value: (job) => job.attempts, cell: (job) => count(job.attempts) },
-  running: { label: "Running for", number: true, kind: "long-label lead", value: (job) => job.started_at_ms, cell: timeCell("started_at_ms", since) },
-  age: { label: "Age", number: true, kind: "lead", value: (job) => job.enqueued_at_ms, cell: timeCell("enqueued_at_ms", since) },
+  running: { label: "Running for", number: true, kind: "long-label lead", value: (job) => -job.started_at_ms, cell: timeCell("started_at_ms", since) },
+  age: { label: "Age", number: true, kind: "lead", value: (job) => -job.enqueued_at_ms, cell: timeCell("enqueued_at_ms", since) },
   due: { label: "Due", number: true, kind: "long-label lead", value: (job) => job.due_ms, cell: timeCell("due_ms", (seconds) => (seconds < 0 ? `in ${duration(Math.ceil(-seconds))}` : "now")) },
   ended: { label: "Ended", number: true, kind: "long-label lead", value: (job) => -job.ended_at_ms, cell: timeCell("ended_at_ms", (seconds) => `${since(seconds)} ago`) },
   outcome: { label: "Outcome", kind: "job-id", value: (job) => job.outcome, cell: (job) => h("span", { class: `level ${outcomeOf(job).level ?? ""}`, title: job.error }, outcomeOf(job).label) },
@@ -40,8 +40,8 @@ const COLUMNS = {
 
 /** State, as the API names it -> its tab's label, its own columns, and the column that sorts it. The first state is the default. */
 export const JOB_STATES = {
-  running: { label: "Running", columns: ["worker", "attempts", "running"], sort: "running", none: "No job is running" },
-  ready: { label: "Ready", columns: ["attempts", "age"], sort: "age", none: "No job waits for a worker" },
+  running: { label: "Running", columns: ["worker", "attempts", "running"], sort: "running", descending: true, none: "No job is running" },
+  ready: { label: "Ready", columns: ["attempts", "age"], sort: "age", descending: true, none: "No job waits for a worker" },
   retrying: { label: "Waiting for a retry", columns: ["error", "attempts", "due"], sort: "due", none: "No job waits for a retry" },
   scheduled: { label: "Scheduled", columns: ["due"], sort: "due", none: "No job is scheduled" },
   dead: { label: "Dead", columns: ["error", "attempts", "ended"], sort: "ended", none: "There are no dead letters" },

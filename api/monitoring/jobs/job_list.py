@@ -15,7 +15,7 @@ from raftq.api.archive.routes import parse_position, position_text
 from raftq.api.http import identifiers, problems
 from raftq.api.http.response_schemas import Milliseconds, ResponseStruct
 from raftq.api.http.responses import Response
-from raftq.api.monitoring.jobs.job_reader import JobReader, dead_letter_keys, partition_keys, records_of
+from raftq.api.monitoring.jobs.job_reader import JobReader, dead_letter_keys, partition_keys, query_handlers, records_of
 from raftq.api.monitoring.jobs.job_rows import HANDLER_CHARACTERS_MAX, ListedJob, StateName, live_job
 from raftq.api.monitoring.jobs.job_states import STATES, is_dead_letter
 from raftq.api.monitoring.message_search import _scan
@@ -102,6 +102,8 @@ class _Page:
         self._limit = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX)
         self._records_left = _PAGE_RECORDS_MAX
         self._dead_letter_queues: set[str | None] = set()
+        #: Queue key -> its only handler, for messages that do not name one.
+        self._handlers: dict[str, str] = {}
         #: The queues whose archive is read after the scan.
         self._archived: list[str] = []
         self.reader = JobReader(ctx)
@@ -120,6 +122,7 @@ class _Page:
     async def read(self) -> None:
         if self._state.read is None and not self.reader.has_archive():
             return
+        self._handlers = await query_handlers(self._ctx)
         await _scan(self._ctx, self._scan_queues())
         with self._ctx.shared.scanner.permit(self._ctx):
             for key in self._archived:
@@ -196,8 +199,7 @@ class _Page:
                 except ValueError:
                     raise _invalid_cursor() from None
                 number = view.number_of(key)
-                jobs = [live_job(key, number, item, self._name) for item in messages if self._state.contains(item)]
-                self.jobs += filter(self._matches, jobs)
+                self._add([live_job(key, number, item, self._name) for item in messages if self._state.contains(item)])
                 yield self._charge(records_of(messages) if cursor is None else RECORDS_PER_STEP)
                 if cursor is None:
                     return
@@ -214,8 +216,9 @@ class _Page:
     async def _read_archive(self, key: str) -> None:
         limit = self._room if self._is_focused else min(self._room, _QUEUE_JOBS_MAX)
         bounds = {} if self._position is None else {"high": parse_position(self._position)}
-        jobs, cursor = await self.reader.finished(key, limit=limit, texts=tuple(search_forms(self._handler)), **bounds)
-        self.jobs += filter(self._matches, jobs)
+        text = "" if self._handler in (self._only_handler(key) or "").lower() else self._handler
+        jobs, cursor = await self.reader.finished(key, limit=limit, texts=tuple(search_forms(text)), **bounds)
+        self._add(jobs)
         if cursor is not None:
             self._add_rest(key, position_text(cursor))
 
@@ -226,6 +229,16 @@ class _Page:
     def _add_rest(self, key: str, position: str) -> None:
         name = identifiers.queue_name(key)
         self.rest.append(QueueRest(name, f"{name}:{position}"))
+
+    def _only_handler(self, key: str) -> str | None:
+        return next(filter(None, map(self._handlers.get, self._view().names(key))), None)
+
+    def _add(self, jobs: list[ListedJob]) -> None:
+        """Add the jobs that match the request's filters."""
+        for job in jobs:
+            queue = job.origin if job.state == "dead" else job.queue
+            job.handler = job.handler or self._only_handler(f"{self._namespace}/{queue}")
+        self.jobs += filter(self._matches, jobs)
 
     def _matches(self, job: ListedJob) -> bool:
         if self._handler not in (job.handler or "").lower():

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from typing import Any, NamedTuple
+
+import msgspec
 
 from raftq.api.archive.reader import ArchiveReader, decode_messages
 from raftq.api.archive.routes import archived_name
 from raftq.api.http import identifiers
 from raftq.api.monitoring.jobs.job_rows import ListedJob, finished_job
+from raftq.api.monitoring.peer_client import query_peers
 from raftq.api.request import grants
 from raftq.api.request.context import RequestContext
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
@@ -15,6 +20,11 @@ from raftq.queues.archive.queries import Position, Query
 from raftq.queues.archive.records import FINISHED
 from raftq.queues.commands import Scope
 from raftq.queues.views.view import PAGE_BYTES_MAX, PeekedMessage, View
+
+#: Name of the request between nodes for the handlers that workers have named.
+HANDLERS_CALL = "queue-handlers"
+#: A list does not wait longer for these names, since most of it does not depend on them.
+_HANDLERS_SECONDS = 0.5
 
 _OFF = "Finished jobs are not kept, because the archive is off: set archive_seconds on each node."
 _DENIED = "The finished jobs of some queues are left out: they need a token with the scopes admin and read."
@@ -73,6 +83,16 @@ class JobReader:
         if ctx.disconnected:
             raise ConnectionResetError("the client closed the connection")
         return FinishedPage(jobs, cursor)
+
+
+async def query_handlers(ctx: RequestContext) -> dict[str, str]:
+    """Return queue key -> the name of its only handler, as workers have told any node. Older nodes know none."""
+    prefix, handlers = f"{identifiers.namespace()}/", dict[str, str]()
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_HANDLERS_SECONDS):
+            for data in (await query_peers(ctx.node, HANDLERS_CALL, msgspec.msgpack.encode(prefix))).payloads:
+                handlers |= msgspec.msgpack.decode(data, type=dict[str, str])
+    return handlers | ctx.shared.consumers.handlers(prefix)
 
 
 def partition_keys(view: View, key: str | None) -> list[str]:

@@ -37,7 +37,7 @@ class ListedJob(ResponseStruct, kw_only=True, omit_defaults=True):
     state: StateName
     #: The first 200 bytes of the body, as JSON text. Omitted for a binary body, and if the archive keeps no bodies.
     preview: str | None = None
-    #: The message's attribute `kind`, or the name of its Celery or Django task.
+    #: The message's attribute `kind`, or its Celery or Django task, or else the only handler of its queue.
     handler: str | None = None
     #: How often a worker got the message. For a dead letter, these are the attempts in its queue of origin.
     attempts: Count

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 import pytest
 
 from raftq.api.dashboard import dashboard_page
-from raftq.api.monitoring.jobs import job_list, job_states, schedule_runs
+from raftq.api.monitoring.jobs import job_list, job_reader, job_states, schedule_runs
 from raftq.cli.monitoring import job_list as command
 from raftq.node.archive import scan
 from raftq.queues.features.schedules.schedules import Tick
@@ -90,6 +90,20 @@ async def test_a_django_task_is_named_by_its_body_and_a_long_body_is_cut(cluster
     [job] = await jobs(client, "ready", handler="Charge")
     assert job["handler"] == "shop.tasks.charge"
     assert len(job["preview"].encode()) <= 200
+
+
+async def test_a_job_without_a_kind_has_the_handler_that_a_worker_has_named_to_any_node(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(job_reader, "_HANDLERS_SECONDS", 120.0)
+    client = await cluster.start(2)
+    await cluster.run_jobs("done")
+    await client.enqueue("waits")
+    await client.enqueue("other", queue="mail")
+    consumers = cluster.members[1].client.node.api.shared.consumers
+    consumers.record_request("default/jobs", "w1", 1, "", "handler=send_bill; started=1")
+    assert await bodies(client, "ready", handler="Bill") == ["waits"]
+    assert await bodies(client, "finished", handler="Bill") == ["done"]
 
 
 async def test_a_token_sees_only_the_jobs_that_it_may_read(cluster: Cluster) -> None:

@@ -172,10 +172,10 @@ async def test_the_versions_of_another_namespace_are_not_marked(client: Client) 
 @pytest.mark.parametrize(
     ("header", "expected"),
     [
-        ("started=5", (5, None)),
-        ("version=<b>1; started=2", (None, "<b>1; started=2")),
-        ("started=9999999999999; version=" + "v" * 500, (1000, "v" * 64)),
-        ("started=soon", (None, None)),
+        ("handler=gr%C3%BC%3B; started=5", ("grü;", 5, None)),
+        ("version=<b>1; started=2", (None, None, "<b>1; started=2")),
+        ("started=9999999999999; version=" + "v" * 500, (None, 1000, "v" * 64)),
+        ("started=soon", (None, None, None)),
     ],
 )
 def test_a_version_is_bounded_text_and_a_start_is_never_in_the_future(header: str, expected: Any) -> None:

@@ -223,6 +223,9 @@ async def test_a_worker_is_listed_with_its_name_version_and_start(
     async with at_work(worker):
         await until(lambda: worker.counts.ended[QUEUE, "acked"])
         [listed] = await client.consumers(QUEUE)
+    await enqueued(client, "b")
+    [job] = (await client.list_jobs("ready", handler="handle")).jobs
+    assert (job.handler or "").endswith("handle")
     assert (listed.worker, listed.app_version) == (f"mailer@{process_name()}", "1.4; rc")
     assert listed.started_at_ms
 
