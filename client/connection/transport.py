@@ -331,6 +331,15 @@ class _AiohttpSocket:
         with suppress(TimeoutError):  # aiohttp drops the connection when its `close` is cancelled
             async with asyncio.timeout(_CLOSE_SECONDS):
                 await self._socket.close()
+        # aiohttp leaves the WebSocket in a reference cycle, and a TLS transport has a buffer of 256 KiB. Hundreds of
+        # these buffers would pile up before the next full garbage collection.
+        with suppress(AttributeError):  # `_writer` is private
+            self._socket._writer.transport = _ClosedTransport()
+
+
+class _ClosedTransport(asyncio.Transport):
+    def is_closing(self) -> bool:
+        return True
 
 
 def _no_retry_arguments(exchange: Exchange) -> dict[str, Any]:
