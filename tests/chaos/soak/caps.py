@@ -62,9 +62,7 @@ _FIXED = {
     "Verifier._reports": 4 * 16,
     "Segment.offsets": 2048,  # one for each 64 KiB of the log
     "Store.segments": 64,  # the archive's files
-    "SharedLeases._free": 8 * 1024,  # 1,024 for each client, and a timer can refer to a closed client for a moment
-    "LimitedSet._data": 2 * _SMALL,
-    "LimitedSet._heap": 3 * _SMALL,
+    "SharedLeases._free": 1024,
 }
 
 

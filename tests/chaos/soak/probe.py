@@ -16,7 +16,7 @@ import runpy
 import socket
 import sys
 import threading
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -25,6 +25,8 @@ from tests.chaos.soak import caps
 
 _PACKAGES = ("raftq.", "celery.", "kombu.", "aiohttp.connector", "prometheus_client.")
 _CONTAINERS = (dict, list, set, deque)
+#: A container of a library counts as one item up to this size. Celery may hold on to the headers of its last task.
+_RECORD_ITEMS_MAX = 64
 #: The objects that a node has frozen after its start. `gc.get_objects` does not list them.
 _frozen: list[object] = []
 
@@ -55,11 +57,18 @@ def _heap_kib() -> int:
 
 
 def _count_items() -> dict[str, int]:
-    """Return `Class.attribute` or `module.variable` -> the items of that container, in all instances together."""
-    items = Counter[str]()
+    """Return `Class.attribute` or `module.variable` -> the number of items in that container.
+
+    Of a class, the largest instance counts, and each other instance adds one. With a sum, one more connection in a pool
+    would look like a leak.
+    """
+    sizes = defaultdict[str, list[int]](list)
     for owner in _watched_objects():
+        is_ours = type(owner).__module__.startswith("raftq.")
         for name, value in _attributes(owner):
-            items[f"{type(owner).__name__}.{name}"] += _size(value)
+            if size := _size(value):
+                sizes[f"{type(owner).__name__}.{name}"].append(size if is_ours or size > _RECORD_ITEMS_MAX else 1)
+    items = Counter({name: max(found) + len(found) - 1 for name, found in sizes.items()})
     for module_name, module in list(sys.modules.items()):
         if module_name.startswith(_PACKAGES):
             for name, value in list(vars(module).items()):
