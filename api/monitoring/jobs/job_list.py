@@ -101,6 +101,8 @@ class _Page:
         self._is_focused = self.queue is not None or self._position is not None
         self._limit = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX)
         self._records_left = _PAGE_RECORDS_MAX
+        #: Queue key -> the key of its dead-letter queue, and the set of these.
+        self._dead_letter_queue_of: dict[str, str | None] = {}
         self._dead_letter_queues: set[str | None] = set()
         #: Queue key -> its only handler, for messages that do not name one.
         self._handlers: dict[str, str] = {}
@@ -170,18 +172,22 @@ class _Page:
         after = None
         for _ in range(_SETTINGS_MAX // RECORDS_PER_STEP):
             page, after = self._view().queues(self._namespace, "", RECORDS_PER_STEP, after, oldest=False)
+            self._dead_letter_queue_of.update({queue.key: queue.settings.dead_letter_queue for queue in page})
             self._dead_letter_queues.update(queue.settings.dead_letter_queue for queue in page)
             yield len(page)
             if after is None:
                 return
 
     def _may_have_dead_letters(self, key: str) -> Generator[int, None, bool]:
-        """Return whether the queue is a dead-letter queue, or begins with a dead letter. Raises KeyError.
+        """Return whether the queue is a dead-letter queue, or may have been one: it has no dead-letter queue of its
+        own, and begins with a dead letter. Raises KeyError.
 
-        Otherwise each list of dead letters would read the backlogs of all queues.
+        Without this test, each list of dead letters would read the backlogs of all queues.
         """
         if not self._dead_letter_queues.isdisjoint(self._view().names(key)):
             return True
+        if self._dead_letter_queue_of.get(key) is not None:
+            return False
         first, _ = self._view().peek(key, "ready", 1)
         yield self._charge(records_of(first))
         return any(map(is_dead_letter, first))
