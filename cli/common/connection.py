@@ -257,10 +257,11 @@ def call_cluster(
             token=token,
             ca_file=ca_file,
         ) as client:
-            return await operation(client)
+            if url or click.get_current_context().meta.get("raftq.url"):
+                return await operation(client)
+            async with require_local_node(lambda: _read_local_cluster(LOCAL_CLUSTER)):
+                return await operation(client)
 
-    if not (url or click.get_current_context().meta.get("raftq.url")):
-        require_local_node(lambda: _read_local_cluster(LOCAL_CLUSTER))
     with errors_as_fatal(hints or ErrorHints()), _warnings_on_stderr():
         return asyncio.run(run())
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import runpy
 import socket
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import Any
 import pytest
 
 from raftq.cli import main
-from raftq.cli.common import local_node_check
+from raftq.cli.common import connection, local_node_check
 from raftq.cli.local import server_extra
 from raftq.cli.testing import chaos
 from raftq.client.client import AsyncClient
@@ -25,15 +26,22 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_without_a_cluster_a_command_suggests_raftq_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def request_with_a_node() -> None:
+        async with local_node_check.require_local_node(lambda: None):
+            for _ in range(3):
+                await asyncio.sleep(0)
+
     with socket.socket() as port:
         port.bind(("127.0.0.1", 0))
-        monkeypatch.setattr(local_node_check, "_DEFAULT_URLS", [f"http://127.0.0.1:{port.getsockname()[1]}"])
+        url = f"http://127.0.0.1:{port.getsockname()[1]}"
+        monkeypatch.setattr(local_node_check, "_DEFAULT_URLS", [url])
+        monkeypatch.setattr(connection, "DEFAULT_URL", url)
         monkeypatch.setattr(local_node_check, "_WAIT_SECONDS", 0)
         with pytest.raises(Fatal, match="start a cluster with `raftq up`") as raised:
             main.run(["why"])
         assert raised.value.code == Exit.UNAVAILABLE
         port.listen()
-        local_node_check.require_local_node(lambda: None)
+        asyncio.run(request_with_a_node())
 
 
 def test_up_names_the_missing_extra_before_it_starts_a_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
