@@ -25,6 +25,7 @@ from raftq.api.monitoring import (
     message_history,
     message_search,
     metrics,
+    origin_routes,
     peer_handlers,
     pending_batch_parts,
     producers,
@@ -32,6 +33,7 @@ from raftq.api.monitoring import (
     secret_status,
     workers,
 )
+from raftq.api.monitoring.dead_letter_origins import OriginCounts
 from raftq.api.monitoring.jobs import job_list, schedule_runs
 from raftq.api.openapi import docs_page, generator
 from raftq.api.request.audit import Kind, RouteActivity
@@ -55,6 +57,7 @@ from raftq.api.routes.messages import (
     bulk_job_status,
     copies,
     curl_routes,
+    edits,
     enqueue,
     job_status,
     leases,
@@ -191,7 +194,7 @@ ROUTES: tuple[Route, ...] = (
         message_search.peek,
         READ,
         resp.MessagePage,
-        query=f"{SEARCH} batch group worker state wait",
+        query=f"{SEARCH} batch group origin worker state wait",
     ),
     get(
         "all_messages",
@@ -199,7 +202,7 @@ ROUTES: tuple[Route, ...] = (
         message_search.find,
         TOKEN,
         message_search.SearchResponse,
-        query=f"{SEARCH} group",
+        query=f"{SEARCH} group origin",
     ),
     get(
         "stories",
@@ -210,7 +213,15 @@ ROUTES: tuple[Route, ...] = (
         query=CONSISTENCY,
     ),
     get("jobs", "/v1/jobs", job_list.list_jobs, TOKEN, job_list.JobPage, query=f"{PAGE} status queue handler"),
-    get("reasons", QUEUE + "/reasons", failure_reasons.of_queue, READ, failure_reasons.ReasonList, query=CONSISTENCY),
+    get(
+        "reasons",
+        QUEUE + "/reasons",
+        failure_reasons.of_queue,
+        READ,
+        failure_reasons.ReasonList,
+        query=f"{CONSISTENCY} origin",
+    ),
+    get("reasons", QUEUE + "/origins", origin_routes.count_origins, READ, OriginCounts, query=CONSISTENCY),
     get("groups", QUEUE + "/groups", group_stats.of_queue, READ, group_stats.GroupPage, query=PAGE),
     get("messages", MESSAGE, job_status.read_one, READ, resp.MessageStatus, query=f"{CONSISTENCY} wait body"),
     get("jobs", QUEUE + "/jobs", bulk_job_status.read_many, READ, resp.JobList, query=f"{CONSISTENCY} ids wait"),
@@ -250,6 +261,16 @@ ROUTES: tuple[Route, ...] = (
         req.REDRIVE_MESSAGES,
         resp.BulkActionResponse,
         "messages redriven",
+    ),
+    post(
+        "management",
+        MESSAGE + "/edit",
+        edits.edit,
+        ADMIN,
+        req.EDIT_MESSAGE,
+        resp.EditResponse,
+        "messages edited",
+        large_body=True,
     ),
     post(
         "redrives",

@@ -697,6 +697,13 @@ class Managed(Model, kw_only=True):
     status: Literal["done", "gone", "leased", "stays"] | str
 
 
+class EditedMessage(Model, kw_only=True):
+    """The result of `edit_message`: the queue and the id of the copy."""
+
+    queue: str
+    id: str
+
+
 class AllManaged(Model, kw_only=True):
     results: list[Managed]
 
@@ -762,6 +769,19 @@ class Reason(Model, kw_only=True):
     last_at_ms: int = 0
     #: True if the other messages in this count have a reason that differs from the sample in numbers or ids.
     varies: bool = False
+    #: Up to 5 different texts of these messages.
+    texts: list[str] = []
+    #: Queue of origin -> number of its dead letters among these messages.
+    origins: dict[str, int] = {}
+
+
+class Origins(Model, kw_only=True):
+    """The result of `origins`."""
+
+    #: Queue of origin -> number of its dead letters, the highest number first.
+    origins: dict[str, int]
+    #: True if the numbers are extrapolated, because the queue is large or has just changed.
+    estimated: bool = False
 
 
 class Reasons(Model, kw_only=True):

@@ -14,6 +14,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, BinaryIO, Literal, Unpack
 
+from msgspec import UNSET
+
 from raftq.client.blocking.sync_base import LoopThread, SyncClient, SyncObject
 from raftq.client.client import AsyncClient, Queue
 from raftq.client.connection.request_ids import FRESH, RequestId, RequestOptions
@@ -31,6 +33,7 @@ from raftq.client.models import (
     Cause,
     Cluster,
     DeadLetter,
+    EditedMessage,
     Enqueued,
     EnqueuedMessage,
     FailedJob,
@@ -47,6 +50,7 @@ from raftq.client.models import (
     MessageStory,
     MoveStep,
     NewMessage,
+    Origins,
     Page,
     Parts,
     PendingParts,
@@ -318,13 +322,14 @@ class Client(SyncClient[AsyncClient]):
         reason: str | None = None,
         group: str | None = None,
         batch: str | None = None,
+        origin: str | None = None,
         wait_seconds: float = 0.0,
         consistency: Consistency = "linearizable",
     ) -> Page:
         """Return a page of the queue's messages without leasing them. For the next page, pass `Page.cursor`.
 
-        With `text`, `filter`, `reason`, `group` or `batch`, a page may be empty although more pages follow: continue
-        until the cursor is None.
+        With `text`, `filter`, `reason`, `group`, `batch` or `origin`, a page may be empty although more pages follow:
+        continue until the cursor is None.
 
         Args:
             state: "ready", "delayed", "leased" or "any". With "any", the last page has a cursor for later messages.
@@ -332,10 +337,11 @@ class Client(SyncClient[AsyncClient]):
             cursor: The `cursor` of the previous page. Omit it for the first page.
             text: Only messages with this text in their body, attributes, group key, batch name or failure reason.
             filter: Only messages whose attributes match, as in a subscription.
-            reason: Only messages that failed for this reason, as `reasons` returns it. Numbers and ids in the
-                reason are ignored.
+            reason: Only messages that failed for this reason, as `reasons` returns it. Ids, times and other
+                numbers in the reason are ignored, except status codes and error codes.
             group: Only messages with exactly this group key.
             batch: Only parts of the batch with exactly this name.
+            origin: Only dead letters that came from this queue.
             wait_seconds: With the state "any", wait up to this long until the queue has a message after `cursor`.
 
         Raises:
@@ -352,6 +358,7 @@ class Client(SyncClient[AsyncClient]):
                 reason=reason,
                 group=group,
                 batch=batch,
+                origin=origin,
                 wait_seconds=wait_seconds,
                 consistency=consistency,
             )
@@ -390,6 +397,50 @@ class Client(SyncClient[AsyncClient]):
         for each id.
         """
         return self._loop.run(self._wrapped.redrive_messages(queue, ids, to=to, **request))
+
+    def edit_message(
+        self,
+        queue: str,
+        message_id: str,
+        *,
+        body: Any = UNSET,
+        attributes: Mapping[str, Attribute] | None = None,
+        group: str | None = None,
+        priority: int | None = None,
+        drop_checkpoints: bool = False,
+        reorder: bool = False,
+        **request: Unpack[RequestOptions],
+    ) -> EditedMessage:
+        """Replace a dead letter or a waiting message by an edited copy, atomically. What you omit stays as it is.
+
+        The copy of a dead letter goes to the queue that it came from, and any other copy to the end of its own queue.
+        It keeps the job's checkpoints, its next steps and its batch.
+
+        Args:
+            body: The new body. If the old body is encrypted, this client needs the codec.
+            attributes: Replaces all attributes.
+            group: The new group key, or "" for none.
+            priority: The new priority.
+            drop_checkpoints: Drop the checkpoints and the progress that were saved for the old body. `job` shows them.
+            reorder: Allow the edit of a message in an ordered group, whose later messages then run first.
+
+        Raises:
+            NotFound: The message is not in the queue, or the queue of a dead letter does not exist.
+            Refused: The message is leased, or a node is older than 0.8.0.
+        """
+        return self._loop.run(
+            self._wrapped.edit_message(
+                queue,
+                message_id,
+                body=body,
+                attributes=attributes,
+                group=group,
+                priority=priority,
+                drop_checkpoints=drop_checkpoints,
+                reorder=reorder,
+                **request,
+            )
+        )
 
     def end_leases(
         self, queue: str, *, ids: Sequence[str] | None = None, group: str | None = None, worker: str | None = None
@@ -772,13 +823,24 @@ class Client(SyncClient[AsyncClient]):
         """
         return self._loop.run(self._wrapped.history(queue, range_seconds=range_seconds))
 
-    def reasons(self, queue: str, *, consistency: Consistency = "linearizable") -> Reasons:
+    def reasons(self, queue: str, *, origin: str | None = None, consistency: Consistency = "linearizable") -> Reasons:
         """Count the failure reasons of the first 10,000 messages of a queue, usually a dead-letter queue.
+
+        Args:
+            origin: Count only the dead letters that came from this queue.
 
         Raises:
             NotFound: The queue does not exist.
         """
-        return self._loop.run(self._wrapped.reasons(queue, consistency=consistency))
+        return self._loop.run(self._wrapped.reasons(queue, origin=origin, consistency=consistency))
+
+    def origins(self, queue: str, *, consistency: Consistency = "linearizable") -> Origins:
+        """Count the dead letters in a dead-letter queue by the queue that they came from.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return self._loop.run(self._wrapped.origins(queue, consistency=consistency))
 
     def consumers(self, queue: str) -> list[QueueConsumer]:
         """Return the workers that hold messages of the queue, or sent it a lease request in the last ten minutes.

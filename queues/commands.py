@@ -40,6 +40,7 @@ from raftq.queues.features.groups.group_pauses import PauseGroup
 from raftq.queues.features.ids_after_restore import SkipIds
 from raftq.queues.features.late_lease_extension import DeliveredMessage, ExtendLate
 from raftq.queues.features.late_retention import RestartRetention
+from raftq.queues.features.message_edits import EditMessage
 from raftq.queues.features.message_history import CancelMessageBy
 from raftq.queues.features.message_options import AppliedOption, EnqueueWithOptions, FollowUp, MessageOption
 from raftq.queues.features.metadata import DefineQueueWithMetadata

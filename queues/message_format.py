@@ -230,6 +230,12 @@ def with_attributes(data: bytes, attributes: bytes) -> bytes:
     return _join_fields(kind, group, attributes, extension, body)
 
 
+def with_content(data: bytes, content: bytes) -> bytes:
+    """Return the packed message with the body, attributes and group key of the packed message `content`."""
+    kind, group, attributes, _, body = _split_fields(content)
+    return _join_fields(kind, group, attributes, _split_fields(data)[3], body)
+
+
 def without_body(data: bytes) -> bytes:
     """Return the packed message with the JSON value null as its body."""
     _, group, attributes, extension, _ = _split_fields(data)

@@ -19,6 +19,7 @@ from raftq.queues.features.control_commands import DigestTaken, Incarnated, Vers
 from raftq.queues.features.groups.group_pauses import GroupPaused
 from raftq.queues.features.ids_after_restore import IdSkipRequested
 from raftq.queues.features.late_retention import RetentionRestarted
+from raftq.queues.features.message_edits import MessageEdited
 from raftq.queues.features.metadata import QueueDefinedWithMetadata
 from raftq.queues.features.purges import MessageDeleted, Purged
 from raftq.queues.features.quarantine.quarantines import QuarantineLifted, Voided

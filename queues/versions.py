@@ -180,3 +180,5 @@ QUEUE_NUMBER_LIMIT: Final = 17
 SWEEPS: Final = 17
 #: A restore can restart the retention of all messages.
 RESTARTED_RETENTION: Final = 17
+#: A waiting message can be replaced by an edited copy.
+MESSAGE_EDITS: Final = 17

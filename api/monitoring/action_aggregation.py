@@ -21,6 +21,7 @@ AGGREGATED_ACTIONS: Final = frozenset(
     {
         "messages cancelled",
         "messages deleted",
+        "messages edited",
         "messages made ready",
         "messages redriven",
         "messages restored",

@@ -1,7 +1,8 @@
 """Counts the failure reasons of the messages in a queue, usually a dead-letter queue.
 
-Texts that differ only in numbers and ids are normalized to one reason. A count scans the first messages of the queue in
-steps, so the result may be as old as its first step.
+Texts that differ only in ids, times and other numbers are normalized to one reason. Status codes and error codes are
+not such numbers: they are the reason. A count scans the first messages of the queue in steps, so the result may be as
+old as its first step.
 """
 
 from __future__ import annotations
@@ -9,8 +10,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import lru_cache, partial
+from http import HTTPStatus
 from typing import Final
 
+from msgspec import field
+
+from raftq.api.http import identifiers
 from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.request.context import RequestContext
@@ -23,7 +28,9 @@ from raftq.queues.views.view import PeekedMessage, View
 MESSAGES_MAX: Final = 10_000
 #: Maximum number of different reasons.
 REASONS_MAX: Final = 1_000
-#: Only this many characters of a reason are compared. What follows often depends on the message.
+#: Maximum number of different texts that are listed for one reason.
+TEXTS_MAX: Final = 5
+#: Only this many characters of a reason are compared, and the codes in the rest. The rest often depends on the message.
 _COMPARED_CHARACTERS: Final = 200
 
 _REJECTED: Final = "rejected: "
@@ -36,9 +43,31 @@ _IDS: Final = re.compile(
         ( [0-9a-fA-F]{8} (-[0-9a-fA-F]{4}){3} -[0-9a-fA-F]{12} | 0x[0-9a-fA-F]+ | [0-9a-fA-F]{6,} | [a-zA-Z0-9]{12,} )
         (?![a-zA-Z0-9])
     | [0-9]+ ([.,][0-9]+)*
+    | \b (Mon|Tue|Wed|Thu|Fri|Sat|Sun|Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec) (?=,? \s+ (\w{3} \s+)? [0-9])
     """,
     re.VERBOSE,
 )
+_STATUS_PHRASES: Final = "|".join(re.escape(status.phrase) for status in HTTPStatus if status >= 300)
+#: The forms of status codes and error codes, each with the code as its only group. A number is a code only if the words
+#: next to it say so.
+_CODE_FORMS: Final = (
+    # HTTP 410, status_code=503, [Errno 111], SQLSTATE 40P01
+    r"""(?: (?<![a-z]) (?: https?(?:/[0-9.]+)? | smtp | grpc | errno | sqlstate | signal | exit | (?:win)?error(?!:) )
+        | status | (?<!zip.)(?<!zip)(?<!postal.)(?<!post) code )
+        [\s:=_'"(\[]{1,4} ( -?[a-z]{0,2}[0-9][0-9a-z]{0,4} | 0x[0-9a-f]{1,8} )""",
+    # 503 from the partner, ClientResponseError: 503, returned 503, An error occurred (403)
+    r"""(?: ^ | (?<!key)(?:error|exception): | occurred | returned | responded | response | replied | answered | said
+        | \b(?:got|received|with) ) [\s:'"(\[]{0,3} ([45][0-9][0-9])""",
+    # OperationalError: (2006, ...
+    r"(?:error|exception): \ \( ([0-9]{1,5}) (?=,)",
+    # 410 Gone
+    rf"\b ([345][0-9][0-9]) (?= :?\ (?: {_STATUS_PHRASES} | client\ error | server\ error ) )",
+    # ORA-00060, E11000
+    r"\b (?-i: ( (?:ORA|PLS|TNS)-[0-9]{5} | E[0-9]{3,5} ) )",
+)
+#: A code is not the beginning of an id, an address or a time, and has no unit.
+_CODE_END: Final = r"(?! [0-9a-z] | [.,:/-][0-9] | \ (?:ms|s|seconds|bytes|items|rows)\b )"
+_CODES: Final = re.compile(f"(?:{'|'.join(_CODE_FORMS)}){_CODE_END}", re.VERBOSE | re.IGNORECASE)
 
 
 class ReasonCount(ResponseStruct):
@@ -53,6 +82,10 @@ class ReasonCount(ResponseStruct):
     last_at_ms: Milliseconds
     #: True if the texts of these messages differ in numbers or ids.
     varies: bool = False
+    #: Up to 5 different texts of these messages.
+    texts: list[str] = field(default_factory=list)
+    #: Queue of origin -> number of its dead letters among these messages.
+    origins: dict[str, Count] = field(default_factory=dict)
 
 
 class ReasonList(ResponseStruct):
@@ -67,9 +100,10 @@ class ReasonList(ResponseStruct):
 
 
 async def of_queue(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}/reasons: Group the first 10,000 messages of a queue, usually a dead-letter queue, by the
-    reason for their failure. Reasons that differ only in numbers and ids count as one."""
-    queue, replica, scanner = ctx.queue, ctx.node.replica, ctx.shared.scanner
+    """GET /v1/queues/{queue}/reasons?origin=&consistency=: Group the first 10,000 messages of a queue, usually a
+    dead-letter queue, by the reason for their failure. Reasons that differ only in ids, times and other numbers count
+    as one, but status codes and error codes tell them apart. With `origin`, count only dead letters of that queue."""
+    queue, replica, scanner, origin = ctx.queue, ctx.node.replica, ctx.shared.scanner, origin_parameter(ctx)
 
     def view() -> View:
         view = replica.stale()
@@ -78,8 +112,20 @@ async def of_queue(ctx: RequestContext) -> Response:
 
     require_unpartitioned_queue(await requested_view(ctx), queue)
     with scanner.permit(ctx):
-        counts = await scanner.share(ctx, ("reasons", queue), partial(count_reasons, scanner, view, queue))
+        scan = partial(count_reasons, scanner, view, queue, origin=origin)
+        counts = await scanner.share(ctx, ("reasons", queue, origin), scan)
     return ctx.respond(counts)
+
+
+def origin_parameter(ctx: RequestContext) -> str | None:
+    """Return the key of the queue in the query parameter `origin`, or None. Raises Problem 422."""
+    return identifiers.queue_key(ctx.query["origin"], "query.origin") if "origin" in ctx.query else None
+
+
+def comes_from(view: View, message: PeekedMessage, origin: str) -> bool:
+    """Return whether the message is a dead letter of the queue with the key `origin`, or of one of its partitions."""
+    dead = message_format.extension_of(message.data).dead
+    return dead is not None and origin in view.names(dead.queue)
 
 
 def failure_reason(message: PeekedMessage) -> str | None:
@@ -92,14 +138,20 @@ def failure_reason(message: PeekedMessage) -> str | None:
 
 @lru_cache(1_000)
 def normalize(text: str) -> str:
-    """Return the beginning of the text, with numbers and ids replaced by `#`."""
-    return _IDS.sub("#", text[: 2 * _COMPARED_CHARACTERS])[:_COMPARED_CHARACTERS]
+    """Return the beginning of the text, with numbers and ids replaced by `#`, followed by the codes in the text."""
+    codes = [found[found.lastindex or 0] for found in _CODES.finditer(text)]
+    return "\0".join([_IDS.sub("#", text[: 2 * _COMPARED_CHARACTERS])[:_COMPARED_CHARACTERS], *codes])
 
 
 async def count_reasons(
-    scanner: Scanner, view: Callable[[], View], queue: str, messages_max: int = MESSAGES_MAX
+    scanner: Scanner,
+    view: Callable[[], View],
+    queue: str,
+    messages_max: int = MESSAGES_MAX,
+    *,
+    origin: str | None = None,
 ) -> ReasonList:
-    """Count the failure reasons of the queue's first messages.
+    """Count the failure reasons of the queue's first messages, or of those that come from the queue `origin`.
 
     Raises KeyError for an unknown queue, and whatever `view` raises.
     """
@@ -111,7 +163,8 @@ async def count_reasons(
         nonlocal cursor
         page, cursor = view().peek(queue, "any", RECORDS_PER_STEP, cursor)
         for message in page:
-            _count_message(counts, message)
+            if origin is None or comes_from(view(), message, origin):
+                _count_message(counts, message)
         return len(page)
 
     # Read one page at a time. A page has fewer than RECORDS_PER_STEP messages if they are large.
@@ -129,12 +182,18 @@ def _count_message(counts: dict[str, ReasonCount], message: PeekedMessage) -> No
     if text is None:
         return
     reason = counts.get(key := normalize(text))
-    if reason is not None:
-        reason.count += 1
-        reason.varies |= text != reason.reason
-        reason.last_at_ms = message.enqueued_at_ms
-    elif len(counts) < REASONS_MAX:
-        counts[key] = ReasonCount(text, 1, message.enqueued_at_ms, message.enqueued_at_ms)
+    if reason is None:
+        if len(counts) >= REASONS_MAX:
+            return
+        reason = counts[key] = ReasonCount(text, 0, message.enqueued_at_ms, message.enqueued_at_ms)
+    reason.count += 1
+    reason.varies |= text != reason.reason
+    reason.last_at_ms = message.enqueued_at_ms
+    if len(reason.texts) < TEXTS_MAX and text not in reason.texts:
+        reason.texts.append(text)
+    if (dead := message_format.extension_of(message.data).dead) is not None:
+        name = identifiers.queue_name(dead.queue)
+        reason.origins[name] = reason.origins.get(name, 0) + 1
 
 
 def _to_list(counts: dict[str, ReasonCount], scanned: int, *, more: bool) -> ReasonList:

@@ -48,11 +48,13 @@ class HistoryResponse(ResponseStruct):
     ready: list[Count | None]
     leased: list[Count | None]
     delayed: list[Count | None]
-    #: Messages counted within the minute. `failed` are nacks and expired leases.
+    #: Messages counted within the minute. `failed` are nacks and expired leases. Add `rejected` to get all
+    #: attempts that did not succeed.
     enqueued: list[Count | None]
     acked: list[Count | None]
     failed: list[Count | None]
     dead_lettered: list[Count | None]
+    rejected: list[Count | None]
     #: Only present if the query has `range`: the time between two values, and the events in that period, such as leader
     #: changes and pauses.
     step_seconds: Count | UnsetType = UNSET

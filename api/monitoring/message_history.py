@@ -20,7 +20,7 @@ from raftq.api.request.reads import requested_view
 from raftq.api.routes.messages import job_status
 from raftq.queues import message_format
 from raftq.queues.features.message_history import Attempt, Cancel, Entry, Move
-from raftq.queues.features.redrives import REDRIVEN
+from raftq.queues.features.redrives import EDITED, REDRIVEN
 from raftq.queues.message_format import DeadLetter
 from raftq.queues.records import MessagePosition
 from raftq.queues.views.view import MessageOutcome, PeekedMessage
@@ -268,6 +268,9 @@ def _move_event(origin: DeadLetter, destination: str, queue: str, message_id: st
 
     destination: the next queue in the stored history. Moves in between may have been dropped from the history.
     """
+    if origin.reason == EDITED:
+        text = f"edited, and sent {'again' if destination == queue else f'to {destination}'}"
+        return MessageEvent(origin.dead_at_ms, "redriven", text, queue, message_id)
     if origin.reason == REDRIVEN:
         text = "redriven" if destination == queue else f"redriven to {destination}"
         return MessageEvent(origin.dead_at_ms, "redriven", text, queue, message_id)

@@ -80,11 +80,11 @@ class _Hit(NamedTuple):
 
 
 async def peek(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}/messages?state=&text=&filter=&reason=&group=&batch=&worker=&limit=&cursor=&wait=&consistency=:
+    """GET /v1/queues/{queue}/messages?state=&text=&filter=&reason=&group=&batch=&origin=&worker=&limit=&cursor=&wait=&consistency=:
     Look at messages without leasing them. A page of up to 25 shows one point in time. With `text`, `filter`, `reason`,
-    `group`, `batch` or `worker`, a page ends after a few thousand messages, and may be empty although there are more:
-    continue with its cursor. `worker` needs `state=leased`. With `state=any`, `wait` delays the response until the
-    queue has a message after the cursor.
+    `group`, `batch`, `origin` or `worker`, a page ends after a few thousand messages, and may be empty although there
+    are more: continue with its cursor. `origin` is the queue that a dead letter came from. `worker` needs
+    `state=leased`. With `state=any`, `wait` delays the response until the queue has a message after the cursor.
     """  # noqa: E501 - the route cannot be wrapped
     queue, replica = ctx.queue, ctx.node.replica
     state = ctx.query.get("state", "ready")
@@ -170,8 +170,8 @@ async def _describe_hits(ctx: RequestContext, hits: Iterable[_Hit]) -> list[resp
 
 
 async def find(ctx: RequestContext) -> Response:
-    """GET /v1/messages?text=&filter=&reason=&group=&limit=&cursor=&consistency=: Find messages in any state, in all
-    queues of the namespace that the token may read. A page ends after a few thousand messages, and may be empty
+    """GET /v1/messages?text=&filter=&reason=&group=&origin=&limit=&cursor=&consistency=: Find messages in any state,
+    in all queues of the namespace that the token may read. A page ends after a few thousand messages, and may be empty
     although there are more: continue with its cursor.
     """
     page = _NamespacePage(ctx, int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX))
@@ -309,7 +309,8 @@ class _NamespacePage(_Page):
 
 
 class _Matcher:
-    """Matches messages against the query parameters `text`, `filter`, `reason`, `group`, `batch` and `worker`.
+    """Matches messages against the query parameters `text`, `filter`, `reason`, `group`, `batch`, `origin` and
+    `worker`.
 
     The constructor raises Problem 422.
     """
@@ -333,10 +334,10 @@ class _Matcher:
             identifiers.checked_id(f"query.{name}", ctx.query[name]) if name in ctx.query else None
             for name in ("group", "batch")
         )
-        self._worker = ctx.query.get("worker")
+        self._worker, self._origin = ctx.query.get("worker"), failure_reasons.origin_parameter(ctx)
         self.has_text = bool(text)
         self.matches_all = self._filter.matches_all and not (
-            text or reason or self._group or self._batch or self._worker
+            text or reason or self._group or self._batch or self._worker or self._origin
         )
 
     def _batch_of(self, queue_number: int, peeked: PeekedMessage) -> str:
@@ -349,6 +350,8 @@ class _Matcher:
         Yield the searched bytes as a number of records, so that `_scan` lets the event loop run within a large message.
         """
         if self._worker and self._worker != peeked.worker:
+            return False
+        if self._origin and not failure_reasons.comes_from(self._view(), peeked, self._origin):
             return False
         if self._normalized_reason is not None and self._normalized_reason != failure_reasons.normalize(
             failure_reasons.failure_reason(peeked) or ""

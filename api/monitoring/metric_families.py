@@ -199,11 +199,11 @@ QUEUE_TOTALS = {
     "released": "Messages released without a reason.",
     "expired": "Messages whose lease expired.",
     "duplicates": "Messages dropped as duplicates because an earlier message had the same dedup id.",
-    "rejected": "Messages rejected.",
+    "rejected": "Messages rejected. All failed attempts are the sum of rejected, nacked and expired.",
     "dead_lettered": "Messages moved to a dead-letter queue.",
     "discarded": "Messages discarded instead of dead-lettered, because the queue has no dead-letter queue.",
     "removed": "Messages purged, replaced, or deleted by id.",
-    "redriven": "Messages moved by a redrive, usually out of a dead-letter queue.",
+    "redriven": "Messages moved by a redrive or an edit, usually out of a dead-letter queue.",
 }
 OLDEST = (
     "raftq_queue_oldest_ready_age_seconds",

@@ -207,9 +207,8 @@ class StatsHistory:
         now_ms, sums = self._node.replica.wall_ms(), self._node.replica.stale().sums()
         values = [sums[name] for name in _COUNTER_INDEX]
         series = self._cluster_series or empty_series(0, _series_totals(values))
-        self._cluster_series = series.with_row(
-            CLUSTER_RESOLUTION, now_ms // CLUSTER_RESOLUTION.small_ms, values[:_STATE_FIELDS], _series_totals(values)
-        )
+        step, rejected_before = now_ms // CLUSTER_RESOLUTION.small_ms, sums["rejected"] if self._since_ms is None else 0
+        self._cluster_series = _with_sample(series, CLUSTER_RESOLUTION, step, values, rejected_before)
         if self._since_ms is None:
             self._since_ms = now_ms
         self._until_ms = max(self._until_ms, now_ms)
@@ -244,8 +243,8 @@ class StatsHistory:
                 self._add_row(key, counters.created_index, minute, counters.values)
 
     def _add_row(self, key: str, created_index: int, minute: int, values: Sequence[int]) -> None:
-        totals = _series_totals(values)
-        series = self._series.get(key)
+        series, rejected = self._series.get(key), values[_COUNTER_INDEX["rejected"]]
+        rejected_before = 0 if self._last_change else rejected
         if series is None or series.created_index != created_index:
             replica, growth = self._node.replica, dict[str, int]()
             # For a new series, count the events of the last minute. Skip this in the first sampling after the node's
@@ -256,7 +255,8 @@ class StatsHistory:
                 created_index,
                 _series_totals([values[offset] - growth.get(name, 0) for name, offset in _COUNTER_INDEX.items()]),
             )
-        self._series[key] = series.with_row(QUEUE_RESOLUTION, minute, values[:_STATE_FIELDS], totals)
+            rejected_before = rejected - growth.get("rejected", 0)
+        self._series[key] = _with_sample(series, QUEUE_RESOLUTION, minute, values, rejected_before)
         self._series.move_to_end(key)
         if len(self._series) > _QUEUES_MAX:
             self._series.popitem(last=False)
@@ -288,9 +288,16 @@ class StatsHistory:
         until = self._node.replica.wall_ms() // step_ms
         count, stride = -(-range_ms // step_ms), step_ms // resolution.small_ms
         rows: list[Values] = [[None] * len(FIELDS)] * count
+        periods = stride, until * stride, count, partial(self._steps_down, resolution.small_ms)
         if series is not None:
-            rows = series.resample(stride, until * stride, count, partial(self._steps_down, resolution.small_ms))
+            rows = series.resample(*periods)
         values = {name: [row[offset] for row in rows] for offset, name in enumerate(FIELDS)}
+        rejected: Values = [0] * count
+        if series is not None and series.rejections is not None:
+            rejected = [row[_STATE_FIELDS] or 0 for row in series.rejections.resample(*periods)]
+        values["rejected"] = [
+            None if failed is None else n for failed, n in zip(values["failed"], rejected, strict=True)
+        ]
         return Samples(until * step_ms, step_ms, values)
 
     def _steps_down(self, small_ms: int, step: int) -> int:
@@ -309,6 +316,21 @@ class StatsHistory:
 
 def _finest_step_ms(resolution: Resolution, range_ms: int) -> int:
     return resolution.small_ms if range_ms <= HOUR_MS else resolution.large_ms
+
+
+def _with_sample(
+    series: Series, resolution: Resolution, step: int, values: Sequence[int], rejected_before: int
+) -> Series:
+    """Return the series with a sample of the raw counters (COUNTS + TOTALS).
+
+    `rejected_before` is the total from which rejections count if the series has recorded none so far.
+    """
+    rejections, rejected = series.rejections, values[_COUNTER_INDEX["rejected"]]
+    if rejected:
+        rejections = rejections or empty_series(series.created_index, (rejected_before, 0, 0, 0))
+        rejections = rejections.with_row(resolution, step, (0, 0, 0), (rejected, 0, 0, 0))
+    sampled = series.with_row(resolution, step, values[:_STATE_FIELDS], _series_totals(values))
+    return msgspec.structs.replace(sampled, rejections=rejections)
 
 
 def _series_totals(values: Sequence[int]) -> tuple[int, ...]:

@@ -46,7 +46,7 @@ class Resolution(NamedTuple):
         return self.large_ms // self.small_ms
 
 
-class Series(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class Series(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     #: Log index at which the queue was created. Distinguishes it from an earlier queue with the same name.
     created_index: int
     #: Running totals of the four event counters (enqueued, acked, failed, dead-lettered) at the last sample, packed as
@@ -61,6 +61,9 @@ class Series(msgspec.Struct, frozen=True, array_like=True, gc=False):
     #: The samples from before the last hour, compressed. Although they are coarser, their times are also counted in
     #: intervals of `Resolution.small_ms`.
     old_rows: bytes = b""
+    #: A series whose first event counter counts rejected messages, or None if there were none. It is separate, because
+    #: older versions read the saved rows, which therefore cannot get another field.
+    rejections: Series | None = None
 
     def with_row(self, resolution: Resolution, step: int, states: Sequence[int], totals: Sequence[int]) -> Series:
         """Return a copy of the series with a new sample for the sampling interval number `step`.

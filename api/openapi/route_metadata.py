@@ -98,6 +98,7 @@ QUERY: dict[str, Any] = {
         "pattern": f"^{_OUTCOME}(,{_OUTCOME})*$",
         "description": f"Only messages with one of these outcomes, separated by commas: {', '.join(OUTCOMES)}.",
     },
+    "origin": NAME | {"description": "Only dead letters that came from this queue, or from one of its partitions."},
     "worker": {"type": "string", "description": "Only messages that were last leased by this worker."},
     "state": {
         "enum": ["ready", "delayed", "leased", "any"],
@@ -154,7 +155,8 @@ QUERY: dict[str, Any] = {
         "type": "string",
         "minLength": 1,
         "maxLength": REASON_BYTES_MAX,
-        "description": "Only messages that failed for this reason. Numbers and ids in it do not matter.",
+        "description": "Only messages that failed for this reason. Ids, times and other numbers in it do not "
+        "matter, except status codes and error codes.",
     },
     "wait": {
         "type": "number",
@@ -284,6 +286,8 @@ PROBLEMS: Final[dict[str, tuple[str, ...]]] = {
     "GET /v1/jobs": ("unknown-queue", "overloaded"),
     "GET /v1/schedules/{schedule}/runs": ("overloaded",),
     "GET /v1/queues/{queue}/reasons": ("conflict", "overloaded"),
+    "GET /v1/queues/{queue}/origins": ("conflict", "overloaded"),
+    "POST /v1/queues/{queue}/messages/{id}/edit": ("queue-full", "disk-reserve"),
     "GET /v1/queues/{queue}/groups": ("conflict",),
     "GET /v1/queues/{queue}/history": ("conflict",),
     "GET /v1/queues/{queue}/messages/{id}": ("overloaded", "conflict"),

@@ -19,7 +19,7 @@ from raftq.client.models import Cluster, ClusterNode
 from raftq.terminals import escape_unprintable
 
 _GAP = "  "
-_NUMBER = re.compile(r"-?[\d,.]+( s)?|-")
+_NUMBER = re.compile(r"[-~]?[\d,.]+( s)?|-")
 #: Columns are never truncated below this width.
 _WIDTH_MIN = 8
 

@@ -5,6 +5,7 @@ The most common ones are also top-level commands: `raftq enqueue`, `lease`, `ack
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -25,6 +26,7 @@ from raftq.cli.common.table_output import format_utc, format_value, print_table
 from raftq.cli.messages import failure_reasons
 from raftq.cli.messages.body_argument import BodyCommand, is_stdin
 from raftq.cli.messages.chain_options import chain_options, next_messages
+from raftq.cli.messages.edit import edit
 from raftq.cli.messages.message_options import (
     enqueue_options,
     find_numeric_text_attribute,
@@ -61,6 +63,7 @@ def messages() -> None:
     """Enqueue, lease, settle and show messages."""
 
 
+messages.add_command(edit)
 messages.add_command(find)
 
 
@@ -252,15 +255,17 @@ def publish(topic: str, request_id: str | None, **options: Any) -> None:
 )
 @click.option("--reason", help="Only messages that failed for this reason, as raftq reasons shows it.")
 @click.option("--group", help="Only messages with exactly this group key.")
+@queue_option("--origin", help="Only dead letters that came from this queue.")
 @queue_options
-def peek(queue: str, state: str, limit: int, text: str | None, reason: str | None, group: str | None) -> None:
+def peek(queue: str, state: str, limit: int, **search: str | None) -> None:
     """Show the next messages of a queue without leasing them."""
 
     async def run(client: AsyncClient) -> None:
-        pages = _peek_pages(client, queue, limit, {"state": state, "text": text, "reason": reason, "group": group})
+        pages = _peek_pages(client, queue, limit, {"state": state, **search})
         if not await print_pages(pages, "messages", _columns, message_output.as_json):
+            text, reason, group, origin = (search[name] for name in ("text", "reason", "group", "origin"))
             criteria = [f"is {state}", text and f"has the text {text}", reason and f"failed with {reason}"]
-            criteria.append(group and f"is in the group {group}")
+            criteria += [group and f"is in the group {group}", origin and f"came from {origin}"]
             echo(f"no message of {queue} {' and '.join(filter(None, criteria))}", err=True)
 
     call_cluster(run)
@@ -483,18 +488,22 @@ def cancel(queue: str, message_id: str, yes: bool) -> None:
 @click.argument("message_id", metavar="ID...", nargs=-1)
 @click.option("--reason", help="Delete all messages that failed for this reason, as raftq reasons shows it.")
 @click.option("--group", help="Delete all messages with exactly this group key.")
+@queue_option("--origin", help="Delete all dead letters that came from this queue.")
+@click.option("--text", help="Of those, delete only messages that contain this text, as in raftq messages peek.")
 @yes_option
 @queue_options
-def delete(queue: str, message_id: tuple[str, ...], reason: str | None, group: str | None, yes: bool) -> None:
+def delete(queue: str, message_id: tuple[str, ...], text: str | None, yes: bool, **search: str | None) -> None:
     """Delete ready or delayed messages. Unlike cancel, this does not affect leased messages.
 
-    With both --group and --reason, a message must match both. They search all partitions of QUEUE, but not its
-    dead-letter queue.
+    A message must match all of --group, --origin, --reason and --text. They search all partitions of QUEUE, but not
+    its dead-letter queue. Before it deletes, the command shows the different failure reasons of the matches.
     """
-    if bool(message_id) == (reason is not None or group is not None):
-        raise click.UsageError("give either ids of messages, or --group or --reason")
+    if bool(message_id) == any(value is not None for value in search.values()):
+        raise click.UsageError("give either ids of messages, or --group, --origin or --reason")
+    if text is not None and (message_id or not text):
+        raise click.UsageError("--text narrows --group, --origin or --reason, and must not be empty")
     if not message_id:
-        _delete_matching(queue, reason, group, yes)
+        _delete_matching(queue, search | {"text": text}, yes)
         return
     confirm(f"Delete the message {', '.join(message_id)} of {queue}?", yes)
     if len(message_id) > 1:
@@ -504,18 +513,20 @@ def delete(queue: str, message_id: tuple[str, ...], reason: str | None, group: s
     print_result({"id": message_id[0]}, f"deleted {message_id[0]}")
 
 
-def _delete_matching(queue: str, reason: str | None, group: str | None, yes: bool) -> None:
-    """Delete all messages that failed with `reason` and are in `group`, after confirmation. None matches any."""
+def _delete_matching(queue: str, search: dict[str, Any], yes: bool) -> None:
+    """Delete all messages that match `search`, which has arguments of `peek`, after confirmation."""
+    texts = Counter[str]()
 
     async def find_ids(client: AsyncClient) -> dict[str, list[list[str]]]:
         partitions = (await client.queue(queue).settings()).get("partitions")
         names = [f"{queue}.{index}" for index in range(partitions)] if partitions else [queue]
-        return {name: await failure_reasons.find_ids(client, name, reason=reason, group=group) for name in names}
+        return {name: await failure_reasons.find_ids(client, name, texts=texts, **search) for name in names}
 
     id_pages = call_cluster(find_ids)
     if count := sum(len(ids) for pages in id_pages.values() for ids in pages):
-        conditions = [group and f"in the group {group}", reason and f"that failed with {reason}"]
-        described = escape_unprintable(" ".join(filter(None, conditions)))
+        words = {"origin": "from", "group": "in the group", "text": "with the text", "reason": "that failed with"}
+        described = escape_unprintable(" ".join(f"{words[name]} {search[name]}" for name in words if search[name]))
+        failure_reasons.print_texts(texts)
         confirm(f"Delete {archive_output.format_count(count)} of {queue} {described}?", yes)
     changed = call_cluster(lambda client: failure_reasons.delete_or_redrive(client, queue, id_pages, "delete"))
     print_result({"deleted": changed.done, "left": changed.unchanged}, f"deleted {changed.done:,}")

@@ -4,15 +4,18 @@ messages that match a search.
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import nullcontext
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import click
 
+from raftq.cli.common import message_output
 from raftq.cli.common.connection import after_partial_change, call_cluster, print_if_json, queue_options
-from raftq.cli.common.name_arguments import queue_argument
+from raftq.cli.common.name_arguments import queue_argument, queue_option
 from raftq.cli.common.output import echo
 from raftq.cli.common.progress import progress_bar
 from raftq.cli.common.table_output import format_utc, print_table
@@ -23,6 +26,10 @@ if TYPE_CHECKING:
 
 #: Maximum number of messages in one page of a search, and in one delete or redrive request.
 _PAGE_MESSAGES = 500
+#: Maximum number of different failure reasons that are shown before a deletion.
+_TEXTS_MAX = 20
+#: Matches a word with a digit, unless it may be an HTTP error code.
+_VARIABLE_WORD = re.compile(r"\b(?![45]\d\d\b)(?=[^\W\d]*\d)\w+")
 _UNCHANGED_DESCRIPTIONS = {
     "leased": "leased",
     "gone": "gone from this queue",
@@ -32,19 +39,20 @@ _UNCHANGED_DESCRIPTIONS = {
 
 @click.command()
 @queue_argument()
+@queue_option("--origin", help="Count only dead letters that came from this queue.")
 @queue_options
-def reasons(queue: str) -> None:
+def reasons(queue: str, origin: str | None) -> None:
     """Show why messages of a queue failed, with counts.
 
     The command scans the first 10,000 messages of QUEUE, which is usually a dead-letter queue. Reasons that differ only
-    in numbers and ids are grouped. Such a group is marked with `like`, and shows its first reason as an example. To
-    redrive or delete all messages with one reason:
+    in ids, times and other numbers are grouped, but status codes and error codes tell them apart. Such a group is
+    marked with `like`, and shows its first reason as an example. To redrive or delete all messages with one reason:
 
     \b
     raftq queues redrive QUEUE --reason TEXT
     raftq messages delete QUEUE --reason TEXT
     """
-    response = call_cluster(lambda client: client.reasons(queue))
+    response = call_cluster(lambda client: client.reasons(queue, origin=origin))
     if print_if_json(response):
         return
     rows = [
@@ -52,16 +60,41 @@ def reasons(queue: str) -> None:
             f"{item.count:,}",
             format_utc(item.first_at_ms),
             format_utc(item.last_at_ms),
+            _format_origins(item.origins),
             ('like "{}"' if item.varies else "{}").format(escape_unprintable(item.reason)),
         )
         for item in response.reasons
     ]
     if rows:
-        print_table([("messages", "first", "last", "reason"), *rows], head=True)
+        print_table([("messages", "first", "last", "from", "reason"), *rows], head=True)
     else:
-        echo(f"no message of {queue} has failed with a reason", err=True)
+        echo(f"no message of {queue}{f' from {origin}' if origin else ''} has failed with a reason", err=True)
     if response.more:
         echo(f"{queue} has more messages: these are the reasons of the first {response.messages:,}", err=True)
+
+
+def _format_origins(origins: Mapping[str, int]) -> str:
+    if len(origins) <= 1:
+        return next(iter(origins), "-")
+    return ", ".join(f"{name} ({count:,})" for name, count in Counter(origins).most_common())
+
+
+def print_texts(texts: Counter[str]) -> None:
+    """Print the different failure reasons that a search has matched.
+
+    One text of each shape comes first, so that many texts that differ only in an id hide no other text.
+    """
+    if not any(texts):
+        return
+    seen, ranked = Counter[str](), []
+    for text, count in texts.most_common():
+        seen[shape := _VARIABLE_WORD.sub("#", text)] += 1
+        ranked.append((seen[shape], text, count))
+    listed = [(text, count) for _, text, count in sorted(ranked, key=itemgetter(0))[:_TEXTS_MAX]]
+    for text, count in listed:
+        echo(f"{count:>7,}  {escape_unprintable(text) or '(no failure reason)'}", err=True)
+    if others := len(texts) - len(listed):
+        echo(f"{texts.total() - sum(count for _, count in listed):>7,}  with {others:,} other texts", err=True)
 
 
 class ChangeResult(NamedTuple):
@@ -78,9 +111,11 @@ def describe_unchanged(statuses: Iterable[str]) -> str:
     return ", ".join(f"{counts[status]:,} {text}" for status, text in _UNCHANGED_DESCRIPTIONS.items() if counts[status])
 
 
-async def find_ids(client: AsyncClient, queue: str, limit: int | None = None, **search: Any) -> list[list[str]]:
+async def find_ids(
+    client: AsyncClient, queue: str, limit: int | None = None, texts: Counter[str] | None = None, **search: Any
+) -> list[list[str]]:
     """Return the ids of up to `limit` messages, in pages that each fit into one request. `search` has the conditions,
-    as arguments of `peek`.
+    as arguments of `peek`. The failure reasons of the messages are counted in `texts`.
 
     All ids are collected before any message is changed. Otherwise a redriven message that fails again would be found
     again.
@@ -90,6 +125,8 @@ async def find_ids(client: AsyncClient, queue: str, limit: int | None = None, **
     while remaining != 0:
         count = _PAGE_MESSAGES if remaining is None else min(remaining, _PAGE_MESSAGES)
         page = await client.peek(queue, state="any", limit=count, cursor=cursor, **search)
+        if texts is not None:
+            texts.update(message_output.last_error(message) or "" for message in page.messages)
         if page.messages:
             id_pages.append([message.id for message in page.messages])
         elif page.cursor == cursor:

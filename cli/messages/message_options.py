@@ -117,8 +117,13 @@ def new_message(
     body: str, *, body_json: bool, attributes: tuple[str, ...], attribute_json: tuple[str, ...], **fields: Any
 ) -> NewMessage:
     """Build a message from a BODY argument and the message options. Raises UsageError."""
-    parsed = _merge_attributes([*map(_text_attribute, attributes), *map(_json_attribute, attribute_json)])
+    parsed = parse_attributes(attributes, attribute_json)
     return NewMessage(body=parse_body(body, is_json=body_json), attributes=parsed, **fields)
+
+
+def parse_attributes(texts: tuple[str, ...], json_texts: tuple[str, ...]) -> dict[str, Attribute]:
+    """Parse the values of --attribute and --attribute-json. Raises UsageError."""
+    return _merge_attributes([*map(_text_attribute, texts), *map(_json_attribute, json_texts)])
 
 
 def _merge_attributes(pairs: list[tuple[str, Attribute]]) -> dict[str, Attribute]:

@@ -24,10 +24,9 @@ from raftq.cli.common.connection import (
 from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.option_types import Duration, Number
 from raftq.cli.common.output import echo
-from raftq.cli.common.paged_lists import Columns, print_list
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_pause, format_utc, format_value, print_table
-from raftq.cli.monitoring.stats import QUEUE_COLUMNS, queue_counts
+from raftq.cli.queues import queue_list
 from raftq.cli.queues.queue_setting_options import settings_options, to_api_settings
 from raftq.cli.queues.redrive import redrive
 from raftq.client.errors import NotFound, Refused, unknown_field
@@ -69,10 +68,11 @@ def queues() -> None:
 @click.option("--prefix", default="", help="List only queues whose names begin with this prefix.")
 @queue_options
 def list_all(prefix: str) -> None:
-    """List the queues with their counts."""
-    columns = Columns(QUEUE_COLUMNS, lambda queue: queue_counts(queue).cells())
-    if_empty = "there are no queues: to create one, raftq enqueue jobs hello"
-    print_list("queues", prefix, columns, if_empty, stats="true")
+    """List the queues with their counts.
+
+    The column `dead` has each queue's own dead letters in its dead-letter queue. An estimate begins with `~`.
+    """
+    call_cluster(lambda client: queue_list.print_queues(client, prefix))
 
 
 @queues.command()

@@ -1,7 +1,7 @@
 """The command `raftq queues redrive`, which moves dead letters back. The cluster does the work: the command only starts
 it and shows its progress.
 
-With --reason, the command itself selects the messages, and the cluster moves only those.
+With --reason or --origin, the command itself selects the messages, and the cluster moves only those.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ _POLL_SECONDS = 0.3
 )
 @filter_option
 @click.option("--reason", help="Move only messages that failed for this reason, as raftq reasons shows it.")
+@queue_option("--origin", help="Move only dead letters that came from this queue.")
 @click.option("--rate", type=Number(1), metavar="NUMBER", help="Maximum messages per second.  [no limit]")
 @click.option(
     "--max-redrives", type=Number(1), help="Skip messages that have already been redriven this many times.  [no limit]"
@@ -50,6 +51,7 @@ def redrive(
     to: str | None,
     message_filter: dict[str, Any] | None,
     reason: str | None,
+    origin: str | None,
     rate: int | None,
     max_redrives: int | None,
     limit: int | None,
@@ -60,10 +62,11 @@ def redrive(
     """Move dead letters back to the queues that they came from.
 
     If you interrupt this command, the cluster continues the redrive: see --status and --cancel. The exception is a
-    redrive with --reason, which stops when the command stops.
+    redrive with --reason or --origin, which stops when the command stops.
     """
-    if reason is not None and (rate or max_redrives or status or cancel or not wait):
-        raise click.UsageError("--reason can be combined only with --to, --filter and --limit")
+    selectors = [name for name, value in (("--reason", reason), ("--origin", origin)) if value is not None]
+    if selectors and (rate or max_redrives or status or cancel or not wait):
+        raise click.UsageError(f"{selectors[0]} can be combined only with --to, --filter and --limit")
 
     skip_reasons: list[str] = []
     not_ready = 0
@@ -71,8 +74,9 @@ def redrive(
 
     async def run(client: AsyncClient) -> Redrive:
         nonlocal not_ready, is_reason_unmatched
-        if reason is not None:
-            result = await failure_reasons.find_ids(client, queue, limit, reason=reason, filter=message_filter)
+        if selectors:
+            search: dict[str, Any] = {"reason": reason, "origin": origin, "filter": message_filter}
+            result = await failure_reasons.find_ids(client, queue, limit, **search)
             is_reason_unmatched = not result
             moved, skipped, explanation = await failure_reasons.delete_or_redrive(
                 client, queue, {queue: result}, "redrive", to
@@ -99,7 +103,7 @@ def redrive(
         rest = f", about {result.left:,} left" if result.state == "running" else ""
         echo(f"{result.state}: {result.moved:,} moved, {result.skipped:,} skipped{rest}")
     if is_reason_unmatched:
-        options = "--reason and --filter" if message_filter else "--reason"
+        options = " and ".join([*selectors, *(["--filter"] if message_filter else [])])
         echo(f"no message of {queue} matches {options}. To list the reasons: {suggest('reasons', queue)}", err=True)
     if result.skipped:
         for line in skip_reasons or [redrive_skip_reasons.possible_reasons(result, result.skipped)]:

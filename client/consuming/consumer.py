@@ -22,11 +22,11 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import CLOSE_SECONDS, Leases, WorkSpec
 from raftq.client.consuming.settlements import REQUEST_SECONDS, CarriedAcks
 from raftq.client.encoding.codec import encoded_checkpoints
-from raftq.client.encoding.recipients import NEEDS_CODEC
 from raftq.client.errors import OutcomeUnknown, RaftqError, Unavailable
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import LeasedMessage
 from raftq.client.validation import check_list, check_seconds, queue_name
+from raftq.requests import NEEDS_CODEC
 
 #: Maximum number of messages per lease request.
 MESSAGES_MAX = 1000

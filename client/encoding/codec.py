@@ -19,10 +19,10 @@ import msgspec
 from msgspec import structs
 
 from raftq.client.encoding import body_encoding, tracebacks
-from raftq.client.encoding.recipients import NEEDS_CODEC, Verbatim, addressed, needs_codec, recipient_of, recipients
+from raftq.client.encoding.recipients import Verbatim, addressed, needs_codec, recipient_of, recipients
 from raftq.client.errors import one_line
 from raftq.client.models import CHECKPOINTS_KEY
-from raftq.requests import CODEC_MARK, REASON_BYTES_MAX, RESULT_BYTES_MAX, TRACEBACK_BYTES_MAX
+from raftq.requests import CODEC_MARK, NEEDS_CODEC, REASON_BYTES_MAX, RESULT_BYTES_MAX, TRACEBACK_BYTES_MAX
 
 T = TypeVar("T")
 

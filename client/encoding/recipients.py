@@ -13,14 +13,12 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 import msgspec
 
 from raftq.client.models import Attribute, NewMessage, following
+from raftq.requests import NEEDS_CODEC
 
 M = TypeVar("M", bound=NewMessage)
 
 #: The fields of a request, or of a part of it, that can contain new messages.
 _MESSAGE_FIELDS = ("messages", "message", "then", "operations", "enqueue")
-#: Attribute of a step that was given by queue name, and whose result goes to a worker with a codec. A consumer without
-#: a codec leaves such a message in its queue, because the cluster would store its result in plain text.
-NEEDS_CODEC = "raftq_needs_codec"
 
 
 class Recipient(Protocol):

@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property, partial
 from typing import Any, Unpack
 from urllib.parse import urlencode
+
+from msgspec import UNSET
 
 from raftq.client.connection.ack_with_lease import AckFieldSupport, AckWithLease
 from raftq.client.connection.request_ids import FRESH, RequestId, RequestOptions, reply_cache_seconds, request_fields
 from raftq.client.connection.request_retries import ApiRequest, AttemptFailure
 from raftq.client.encoding.body_encoding import as_new_message, encode, prepare_messages
 from raftq.client.encoding.tracing import producer_span
-from raftq.client.errors import Refused, unknown_field
+from raftq.client.errors import NotFound, Refused, unknown_field
 from raftq.client.models import (
     AllManaged,
+    Attribute,
+    EditedMessage,
     Enqueued,
     Leased,
     LeasedMessages,
@@ -224,13 +228,14 @@ class MessageOperations(BaseOperations, SettleOperations):
         reason: str | None = None,
         group: str | None = None,
         batch: str | None = None,
+        origin: str | None = None,
         wait_seconds: float = 0.0,
         consistency: Consistency = "linearizable",
     ) -> Page:
         """Return a page of the queue's messages without leasing them. For the next page, pass `Page.cursor`.
 
-        With `text`, `filter`, `reason`, `group` or `batch`, a page may be empty although more pages follow: continue
-        until the cursor is None.
+        With `text`, `filter`, `reason`, `group`, `batch` or `origin`, a page may be empty although more pages follow:
+        continue until the cursor is None.
 
         Args:
             state: "ready", "delayed", "leased" or "any". With "any", the last page has a cursor for later messages.
@@ -238,10 +243,11 @@ class MessageOperations(BaseOperations, SettleOperations):
             cursor: The `cursor` of the previous page. Omit it for the first page.
             text: Only messages with this text in their body, attributes, group key, batch name or failure reason.
             filter: Only messages whose attributes match, as in a subscription.
-            reason: Only messages that failed for this reason, as `reasons` returns it. Numbers and ids in the
-                reason are ignored.
+            reason: Only messages that failed for this reason, as `reasons` returns it. Ids, times and other
+                numbers in the reason are ignored, except status codes and error codes.
             group: Only messages with exactly this group key.
             batch: Only parts of the batch with exactly this name.
+            origin: Only dead letters that came from this queue.
             wait_seconds: With the state "any", wait up to this long until the queue has a message after `cursor`.
 
         Raises:
@@ -250,13 +256,14 @@ class MessageOperations(BaseOperations, SettleOperations):
         # An empty parameter would be left out of the query, so all messages would match.
         if reason == "":
             raise ValueError("reason must not be empty: give one that `reasons` returns")
-        if "" in (group, batch):
-            raise ValueError(f"{'group' if group == '' else 'batch'} must not be empty: name one, or leave it out")
+        names = {"group": group, "batch": batch, "origin": origin}
+        if empty := [name for name, value in names.items() if value == ""]:
+            raise ValueError(f"{empty[0]} must not be empty: name one, or leave it out")
         accepts = json.dumps(dict(filter)) if filter else None
         query = {"state": state, "limit": limit, "cursor": cursor, "text": text, "filter": accepts, "reason": reason}
         check_seconds(wait_seconds=wait_seconds)
         is_stale = consistency == "stale"
-        query = {"group": group, "batch": batch, **query, "consistency": consistency if is_stale else None}
+        query = {**names, **query, "consistency": consistency if is_stale else None}
         given = {name: value for name, value in query.items() if value not in (None, "")}
 
         def build_request(seconds: float) -> tuple[str, None]:
@@ -275,9 +282,10 @@ class MessageOperations(BaseOperations, SettleOperations):
             return await self._exchange(request, Page)
         except Refused as error:
             name = (unknown_field(error) or "").removeprefix("query.")
-            if name not in ("group", "batch"):
+            if name not in names:
                 raise
-            detail = f"The node is older than 0.6.0, and cannot filter by {name}: upgrade the cluster."
+            release = "0.8.0" if name == "origin" else "0.6.0"
+            detail = f"The node is older than {release}, and cannot filter by {name}: upgrade the cluster."
             raise Refused(error.status, error.fields | {"detail": detail}) from None
 
     async def message(self, queue: str, message_id: str, *, consistency: Consistency = "linearizable") -> Message:
@@ -313,6 +321,49 @@ class MessageOperations(BaseOperations, SettleOperations):
         for each id.
         """
         return await self._manage(queue, "redrive", ids, to, **request)
+
+    async def edit_message(
+        self,
+        queue: str,
+        message_id: str,
+        *,
+        body: Any = UNSET,
+        attributes: Mapping[str, Attribute] | None = None,
+        group: str | None = None,
+        priority: int | None = None,
+        drop_checkpoints: bool = False,
+        reorder: bool = False,
+        **request: Unpack[RequestOptions],
+    ) -> EditedMessage:
+        """Replace a dead letter or a waiting message by an edited copy, atomically. What you omit stays as it is.
+
+        The copy of a dead letter goes to the queue that it came from, and any other copy to the end of its own queue.
+        It keeps the job's checkpoints, its next steps and its batch.
+
+        Args:
+            body: The new body. If the old body is encrypted, this client needs the codec.
+            attributes: Replaces all attributes.
+            group: The new group key, or "" for none.
+            priority: The new priority.
+            drop_checkpoints: Drop the checkpoints and the progress that were saved for the old body. `job` shows them.
+            reorder: Allow the edit of a message in an ordered group, whose later messages then run first.
+
+        Raises:
+            NotFound: The message is not in the queue, or the queue of a dead letter does not exist.
+            Refused: The message is leased, or a node is older than 0.8.0.
+        """
+        changes: dict[str, Any] = {"drop_checkpoints": drop_checkpoints, "reorder": reorder, "priority": priority}
+        changes |= {} if body is UNSET else {"body": body}
+        changes |= {} if attributes is None else {"attributes": attributes}
+        changes |= {} if group is None else {"group": group or None}
+        path = f"{message_path(queue, message_id)}/edit"
+        try:
+            return await self._post(path, changes | request_fields(**request), EditedMessage)
+        except NotFound as error:
+            if not error.type.endswith("/not-found"):
+                raise
+            detail = "Edits of messages need raftq 0.8.0: upgrade every node."
+            raise Refused(409, {"detail": detail, "reason": "version"}) from None
 
     async def end_leases(
         self, queue: str, *, ids: Sequence[str] | None = None, group: str | None = None, worker: str | None = None

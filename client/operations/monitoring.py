@@ -13,6 +13,7 @@ from raftq.client.models import (
     GroupState,
     JobPage,
     Muted,
+    Origins,
     Producers,
     QueueConsumer,
     QueueConsumers,
@@ -48,13 +49,26 @@ class MonitoringOperations(BaseOperations):
         path = "/v1/history" if queue is None else queue_path(queue, "/history")
         return await self._get(path, dict[str, Any], range=range_seconds)
 
-    async def reasons(self, queue: str, *, consistency: Consistency = "linearizable") -> Reasons:
+    async def reasons(
+        self, queue: str, *, origin: str | None = None, consistency: Consistency = "linearizable"
+    ) -> Reasons:
         """Count the failure reasons of the first 10,000 messages of a queue, usually a dead-letter queue.
+
+        Args:
+            origin: Count only the dead letters that came from this queue.
 
         Raises:
             NotFound: The queue does not exist.
         """
-        return await self._get(queue_path(queue, "/reasons"), Reasons, consistency)
+        return await self._get(queue_path(queue, "/reasons"), Reasons, consistency, origin=origin)
+
+    async def origins(self, queue: str, *, consistency: Consistency = "linearizable") -> Origins:
+        """Count the dead letters in a dead-letter queue by the queue that they came from.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return await self._get(queue_path(queue, "/origins"), Origins, consistency)
 
     async def consumers(self, queue: str) -> list[QueueConsumer]:
         """Return the workers that hold messages of the queue, or sent it a lease request in the last ten minutes.

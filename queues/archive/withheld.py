@@ -21,7 +21,7 @@ from raftq.queues.features.groups.fair_schedule import decode_schedule
 from raftq.queues.features.groups.fair_subqueues import SUBQUEUE
 from raftq.queues.features.groups.tables import ELIGIBLE, GROUP, GROUP_LEASE, RETURNED_HEAD
 from raftq.queues.features.message_history import HISTORY, Move, decode_history
-from raftq.queues.features.redrives import REDRIVEN
+from raftq.queues.features.redrives import EDITED, REDRIVEN
 from raftq.queues.features.results import JOB
 from raftq.queues.message_format import DeadLetter
 from raftq.queues.records import MessagePosition
@@ -63,7 +63,7 @@ def withhold(state: State, record: Messages) -> dict[int, ArchiveMode]:
 def mode_by_history(state: State, position: MessagePosition) -> ArchiveMode:
     """Return the mode of a dead letter whose block is gone. The cleanup of a purge removes histories later."""
     moves = _moves(state, position)
-    return _strictest(state, moves) if moves and moves[-1].reason != REDRIVEN else "on"
+    return _strictest(state, moves) if moves and moves[-1].reason not in (REDRIVEN, EDITED) else "on"
 
 
 def _moves(state: State, position: MessagePosition) -> list[DeadLetter]:
@@ -73,7 +73,7 @@ def _moves(state: State, position: MessagePosition) -> list[DeadLetter]:
 
 def _strictest(state: State, moves: Iterable[DeadLetter]) -> ArchiveMode:
     options = state.component(ArchiveOptions)
-    modes = {options.mode_of_origin(origin) for origin in moves if origin.reason != REDRIVEN}
+    modes = {options.mode_of_origin(origin) for origin in moves if origin.reason not in (REDRIVEN, EDITED)}
     return "off" if "off" in modes else "no-bodies" if "no-bodies" in modes else "on"
 
 

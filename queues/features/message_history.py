@@ -64,7 +64,9 @@ class Attempt(msgspec.Struct, array_like=True, gc=False, frozen=True, tag=1):
 
 
 class Move(msgspec.Struct, array_like=True, gc=False, frozen=True, tag=2):
-    """A history entry for a move to another queue. For a redrive, the reason in `origin` is `REDRIVEN`."""
+    """A history entry for a move to another queue. For a redrive, the reason in `origin` is `REDRIVEN`, and
+    for an edit `EDITED`.
+    """
 
     origin: DeadLetter
 

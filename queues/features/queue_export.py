@@ -151,6 +151,10 @@ class CopyReads(Reads):
                 if first >= number:
                     yield (queue.number, priority, first), None
 
+    def copy_of_waiting(self, queue: QueueRecord, message: PeekedMessage, now_ms: int) -> MessageCopy:
+        """Return the copy of a ready or delayed message, without its dedup id and its partition."""
+        return self._copy_of(queue, None, message, {}, now_ms)
+
     def _stored_copy(self, queue: QueueRecord, block: MessageRange, number: int, now_ms: int) -> MessageCopy | None:
         try:
             stored = self._state.blocks.block_of(queue.number, block)

@@ -208,6 +208,48 @@ def _name(key: str) -> str:
     return key.partition("/")[2]
 
 
+def part_of(meta: Meta, copy: MessageCopy) -> EnqueuePart:
+    """Return the copy as a new message, with its remaining delay and its replace key."""
+    message = copy.message
+    delay_ms = max((message.due_ms or 0) - meta.wall_ms, 0)
+    # A message past its TTL is delayed, so that no lease gets it before `Expire` has dead-lettered it.
+    delay_ms = max(delay_ms, 1) if copy.obsolete == "expired" else delay_ms
+    part = EnqueuePart(message.priority, delay_ms, message_format.pack([message.data]))
+    if copy.replace_key is not None:
+        part.replace_keys = [copy.replace_key]
+    return part
+
+
+def store_copy(
+    state: State, meta: Meta, target: QueueRecord, part: EnqueuePart, copy: MessageCopy, moved: MovedMessage
+) -> None:
+    """Add `part`, which `part_of` has returned, to the target, and let the features follow the message."""
+    message, delay_ms = copy.message, part.delay_ms or 0
+    if copy.replace_key is not None and state.component(ReplaceKeys).has_key(target, copy.replace_key):
+        part.replace_keys = None  # the target's message may be the newer one, and must not be replaced
+    position = target.number, message.priority, target.next_number
+    enqueue.store(state, meta, target, [part], [1])
+    is_dead_letter = message_format.extension_of(message.data).dead is not None
+    for callback in moved.callbacks:
+        callback(position, not is_dead_letter)
+    if copy.expires_ms is not None:
+        state.component(MessageTtls).add(position, 1, max(copy.expires_ms, meta.wall_ms))
+    if copy.obsolete in ("cancelled", "replaced"):
+        # Its lease ends with the move. Finish it in the target, where all the usual rules can run.
+        state.blocks.close(target.number)
+        message_range = state.waiting.remove(target, *position[1:])
+        assert message_range is not None, position
+        retries.remove(state, meta, target, message_range, copy.obsolete)
+    elif delay_ms and message.deliveries:
+        # Keep the counts of a message that waits for a retry. They make it block the later messages of its group.
+        message_range = state.waiting.remove_delayed(target, *position[1:], 1)
+        assert message_range is not None, position
+        message_range.deliveries, message_range.failures = message.deliveries, message.failures
+        state.waiting.delay(target, message_range, keys.after(meta.wall_ms, delay_ms))
+    if state.hooks.pending_flush:
+        state.hooks.flush()
+
+
 class _Step:
     """Moves the next messages of one queue or partition."""
 
@@ -256,40 +298,13 @@ class _Step:
         return copies
 
     def _move(self, copy: MessageCopy) -> None:
-        state, meta, message = self._state, self._meta, copy.message
+        state, meta = self._state, self._meta
         moved = self._take(copy)
-        delay_ms = max((message.due_ms or 0) - meta.wall_ms, 0)
-        # A message past its TTL is delayed, so that no lease gets it before `Expire` has dead-lettered it.
-        delay_ms = max(delay_ms, 1) if copy.obsolete == "expired" else delay_ms
-        part = EnqueuePart(message.priority, delay_ms, message_format.pack([message.data]))
-        if copy.replace_key is not None:
-            part.replace_keys = [copy.replace_key]
+        part = part_of(meta, copy)
         target = state.queues.get(partition_routing.queue_of(state, self._target, part))
         assert target is not None, self._target
         self._receivers.setdefault(target.key, (target, target.leasable))
-        if copy.replace_key is not None and state.component(ReplaceKeys).has_key(target, copy.replace_key):
-            part.replace_keys = None  # the target's message may be the newer one, and must not be replaced
-        position = target.number, message.priority, target.next_number
-        enqueue.store(state, meta, target, [part], [1])
-        is_dead_letter = message_format.extension_of(message.data).dead is not None
-        for callback in moved.callbacks:
-            callback(position, not is_dead_letter)
-        if copy.expires_ms is not None:
-            state.component(MessageTtls).add(position, 1, max(copy.expires_ms, meta.wall_ms))
-        if copy.obsolete in ("cancelled", "replaced"):
-            # Its lease ends with the move. Finish it in the target, where all the usual rules can run.
-            state.blocks.close(target.number)
-            message_range = state.waiting.remove(target, *position[1:])
-            assert message_range is not None, position
-            retries.remove(state, meta, target, message_range, copy.obsolete)
-        elif delay_ms and message.deliveries:
-            # Keep the counts of a message that waits for a retry. They make it block the later messages of its group.
-            message_range = state.waiting.remove_delayed(target, *position[1:], 1)
-            assert message_range is not None, position
-            message_range.deliveries, message_range.failures = message.deliveries, message.failures
-            state.waiting.delay(target, message_range, keys.after(meta.wall_ms, delay_ms))
-        if state.hooks.pending_flush:
-            state.hooks.flush()
+        store_copy(state, meta, target, part, copy, moved)
 
     def _take(self, copy: MessageCopy) -> MovedMessage:
         """Run the `on_move` hooks, and remove the message unless its queue is quarantined."""

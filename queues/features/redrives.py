@@ -41,6 +41,8 @@ SCANNED_MAX = 500
 SCANNED_BYTES_MAX = 1024 * 1024
 #: The reason that is recorded when a message leaves its queue by a redrive.
 REDRIVEN = "redriven"
+#: The reason that is recorded when a message is replaced by an edited copy.
+EDITED = "edited"
 #: Minimum time between two steps of a redrive without a rate limit.
 STEP_MS = 1
 #: A rate-limited redrive that has fallen behind its schedule catches up by at most this much time.

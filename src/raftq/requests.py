@@ -48,6 +48,9 @@ INVALID_BODY = "the body does not fit the handler"
 TEXT_BODY_BYTES_MIN = 512
 #: Prefix of every value that a client's codec has encoded.
 CODEC_MARK = "raftq-codec:"
+#: Attribute of a step that was given by queue name, and whose result goes to a worker with a codec. A consumer without
+#: a codec leaves such a message in its queue, because the cluster would store its result in plain text.
+NEEDS_CODEC = "raftq_needs_codec"
 #: Message attributes that carry the trace context, named after the W3C headers.
 TRACE_FIELDS = ("traceparent", "tracestate", "baggage")
 #: Pattern of the name of a queue, topic or schedule.

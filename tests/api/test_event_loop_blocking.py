@@ -263,7 +263,7 @@ def body_of(route: Route, held: Held) -> dict[str, Any]:
     match route.method, route.pattern.removeprefix("/v1").removeprefix("/queues/{queue}"):
         case _, "/messages" | "/copies":
             return {"messages": [message] * held.batch}
-        case _, "/topics/{topic}/messages":
+        case _, "/topics/{topic}/messages" | "/messages/{id}/edit":
             return message
         case _, "/messages/delete" | "/messages/ready" | "/messages/redrive":
             return {"ids": held.ids, "to": "q00000"} if "redrive" in route.pattern else {"ids": held.ids}

@@ -63,7 +63,7 @@ def test_a_dead_letter_is_edited_and_sent_again(page: Any, url: str, client: Cli
     client.reject("orders", [client.lease("orders")[0].receipt], reason="amount is no number")
     open_queue(page, url, "orders.dead")
     see(page, "dead letters of")
-    see(page, "rejected: amount is no number")
+    page.locator("td.error", has_text="amount is no number").wait_for()
     open_message(page)
     see(page, re.compile("became a dead letter"))
     press(page, "Edit and send again")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from itertools import count
 from typing import Any
 
@@ -34,8 +35,8 @@ async def ready(raftq: Raftq, queue: str) -> list[str]:
 async def test_reasons_are_listed_with_their_counts(raftq: Raftq) -> None:
     code, out, error = await raftq("reasons", "dead")
     head, *rows = [line.split() for line in out.splitlines()]
-    assert (code, error, head) == (0, "", ["messages", "first", "last", "reason"])
-    assert [(row[0], " ".join(row[5:])) for row in rows] == [("3", 'like "no mailbox 1"'), ("1", "no template")]
+    assert (code, error, head) == (0, "", ["messages", "first", "last", "from", "reason"])
+    assert [(row[0], " ".join(row[6:])) for row in rows] == [("3", 'like "no mailbox 1"'), ("1", "no template")]
     assert (await raftq("reasons", "dead", "--json")).json["reasons"][0]["count"] == 3
 
 
@@ -65,11 +66,39 @@ async def test_messages_are_deleted_by_reason(raftq: Raftq) -> None:
     assert await ready(raftq, "dead") == ["b"]
 
 
+async def test_a_deletion_first_shows_the_different_texts_and_can_be_narrowed(raftq: Raftq) -> None:
+    refused = await raftq("messages", "delete", "dead", "--reason", "no mailbox 7")
+    assert [line.split(None, 1) for line in refused.error.splitlines()[:3]] == [["1", f"no mailbox {n}"] for n in "123"]
+    await raftq("messages", "delete", "dead", "--reason", "no mailbox 7", "--text", "mailbox 2", "--yes")
+    assert await ready(raftq, "dead") == ["a", "b", "d"]
+
+
+def test_many_similar_texts_hide_no_other_text(capsys: pytest.CaptureFixture[str]) -> None:
+    failure_reasons.print_texts(Counter([*(f"upstream 410, order {n}" for n in range(99)), "upstream 503, order 1"]))
+    lines = capsys.readouterr().err.splitlines()
+    assert (lines[1].strip(), lines[-1].strip()) == ("1  upstream 503, order 1", "80  with 80 other texts")
+
+
+async def test_dead_letters_are_counted_listed_redriven_and_deleted_by_origin(raftq: Raftq) -> None:
+    await raftq("queues", "create", "mails", "--dead-letter-queue=dead")
+    await raftq("enqueue", "mails", "e")
+    [leased] = (await raftq("lease", "mails", "--json")).json["messages"]
+    await raftq("messages", "reject", "mails", leased["receipt"], "--reason=no mailbox 4")
+    listed = [line.split() for line in (await raftq("queues", "list")).out.splitlines()]
+    assert [(row[0], row[-1]) for row in listed] == [("queue", "dead"), ("dead", "-"), ("jobs", "4"), ("mails", "1")]
+    assert "jobs (3), mails (1)" in (await raftq("reasons", "dead")).out
+    assert "jobs" not in (await raftq("reasons", "dead", "--origin=mails")).out
+    assert len((await raftq("messages", "peek", "dead", "--origin=mails")).out.splitlines()) == 2
+    assert (await raftq("messages", "delete", "dead", "--origin=jobs", "--reason=no mailbox 7", "-y")).code == 0
+    assert (await raftq("queues", "redrive", "dead", "--origin=mails")).out == "done: 1 moved, 0 skipped\n"
+    assert (await ready(raftq, "mails"), await ready(raftq, "dead")) == (["e"], ["b"])
+
+
 async def test_messages_that_cannot_be_deleted_are_counted(raftq: Raftq) -> None:
     await raftq("lease", "dead")
     ended = await raftq("messages", "delete", "dead", "--reason", "no mailbox 7", "--yes")
     assert (ended.code, ended.out) == (Exit.NOT_ALL, "deleted 2\n")
-    assert ended.error == "raftq: 1 of 3 messages were not deleted: 1 leased\n"
+    assert ended.error.endswith("\nraftq: 1 of 3 messages were not deleted: 1 leased\n")
 
 
 @pytest.mark.parametrize(
@@ -78,6 +107,9 @@ async def test_messages_that_cannot_be_deleted_are_counted(raftq: Raftq) -> None
         ("messages", "delete", "dead", "--yes"),
         ("messages", "delete", "dead", "2-0-1", "--reason=x", "--yes"),
         ("messages", "delete", "dead", "--reason=", "--yes"),
+        ("messages", "delete", "dead", "--origin=", "--yes"),
+        ("messages", "delete", "dead", "--origin=jobs", "--text=", "--yes"),
+        ("queues", "redrive", "dead", "--origin="),
         ("queues", "redrive", "dead", "--reason="),
         ("queues", "redrive", "dead", "--reason=x", "--rate=5"),
     ],

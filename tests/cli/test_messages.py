@@ -207,6 +207,25 @@ async def test_dead_letters_are_listed_with_their_reasons(raftq: Raftq) -> None:
     assert (["state", "dead"] in shown, ["deliveries", "1"] in shown) == (True, True)
 
 
+async def test_an_edit_shows_the_checkpoints_first_and_keeps_the_format_of_the_body(raftq: Raftq) -> None:
+    await raftq("queues", "create", "jobs", "--dead-letter-queue=dead")
+    await raftq("enqueue", "jobs", '{"to": 1}', "--body-json", "-a", "kind=mail")
+    [leased] = (await raftq("lease", "jobs", "--json")).json["messages"]
+    saved = '{"raftq_checkpoints": {"charge": 7}, "progress": null}'
+    await raftq("messages", "extend", "jobs", leased["receipt"], "--progress", saved)
+    await raftq("messages", "reject", "jobs", leased["receipt"])
+    edit = "messages", "edit", "dead", "2-0-1"
+    asked = await raftq(*edit, '{"to": 2.0}')
+    assert (asked.code, asked.error.splitlines()[0]) == (2, "saved checkpoints: charge")
+    assert "add --body-text" in (await raftq(*edit, "{to: 2}", "--yes")).error
+    assert (await raftq(*edit, '{"to": 2.0}', "-a", "fixed=yes", "--yes")).out == "sent to jobs as 1-0-2\n"
+    shown = (await raftq("messages", "show", "jobs", "1-0-2", "--json")).json
+    assert (shown["body"], shown["checkpoints"]) == ({"to": 2.0}, ["charge"])
+    assert shown["attributes"] == {"kind": "mail", "fixed": "yes"}
+    assert (await raftq("messages", "edit", "jobs", "1-0-2", "--drop-checkpoints")).code == 0
+    assert "checkpoints" not in (await raftq("messages", "show", "jobs", "1-0-3", "--json")).json
+
+
 async def test_delayed_messages_are_listed_with_their_due_times_and_retries_are_marked(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "failed")
     [leased] = (await raftq("lease", "jobs", "--json")).json["messages"]

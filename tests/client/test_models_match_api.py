@@ -18,6 +18,7 @@ from raftq.api.archive import schemas as archived
 from raftq.api.http import request_schemas
 from raftq.api.http import response_schemas as shown
 from raftq.api.monitoring import (
+    dead_letter_origins,
     diagnosis_routes,
     failure_reasons,
     group_stats,
@@ -85,6 +86,8 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.JobPage, job_list.JobPage, set()),
     (models.ScheduleRuns, schedule_runs.ScheduleRuns, set()),
     (models.Reason, failure_reasons.ReasonCount, set()),
+    (models.Origins, dead_letter_origins.OriginCounts, set()),
+    (models.EditedMessage, shown.EditResponse, set()),
     (models.Reasons, failure_reasons.ReasonList, set()),
     (models.GroupState, group_stats.Group, set()),
     (models.MessageStory, message_history.MessageHistory, set()),

@@ -58,6 +58,20 @@ def reject_and_redrive(scenario: Scenario, queue: str) -> None:
     redrive(scenario, queue)
 
 
+def edit_all(scenario: Scenario, queue: str) -> None:
+    """Send each message of the queue again, in order, with its own body as the edit."""
+    client, count = scenario.receiver, scenario.root.queue_settings(queue)["partitions"]
+    for name in [f"{queue}.{index}" for index in range(count or 0)] or [queue]:
+        for message in client.peek(name, state="any").messages:
+            client.edit_message(name, message.id, body=message.body, reorder=True)
+
+
+def reject_and_edit(scenario: Scenario, queue: str) -> None:
+    reject(scenario, queue)
+    if scenario.depth(scenario.dead):
+        edit_all(scenario, scenario.dead)
+
+
 def compare_holds_with_lease(scenario: Scenario, queue: str) -> None:
     """A lease delivers no message whose history names a hold, and leaves no other message behind."""
     root, count = scenario.root, scenario.root.queue_settings(queue)["partitions"]
@@ -253,6 +267,7 @@ FAILURE = {
     "lease compared with holds": Steps(second=compare_holds_with_lease),
     "lone attempt": Steps(second=run_alone_after_crash),
     "redrive": Steps(second=reject_and_redrive),
+    "edit": Steps(second=reject_and_edit),
     "event hits dead letters": Steps(reject, redrive),
 }
 EVENT = {
@@ -264,6 +279,7 @@ EVENT = {
         lambda scenario, queue: move(scenario, queue, scenario.spare_queue),
         lambda scenario, queue: move(scenario, scenario.spare_queue, queue),
     ),
+    "edit in place": Steps(edit_all),
     "delete + restore": Steps(back_up_and(delete), restore),
     "purge + restore": Steps(back_up_and(purge), restore),
 }

@@ -88,7 +88,7 @@ INEXPRESSIBLE = [
     "handler=Recorder, option=dedup id|unique job|replace key",
     "handler=Recorder, queue=fair|partitioned|ordered partitions|no dedup window|SQS FIFO",
     "handler=Recorder, event=*",
-    "handler=Recorder, failure=lease compared with holds|lone attempt|redrive|event hits dead letters",
+    "handler=Recorder, failure=lease compared with holds|lone attempt|redrive|edit|event hits dead letters",
     "handler=Recorder, meanwhile=worker|check|export + apply",
 ]
 

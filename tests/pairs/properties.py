@@ -87,7 +87,9 @@ def _check_checkpoint(scenario: Scenario, call: dict[str, Any]) -> None:
 def _check_error_callbacks(scenario: Scenario) -> None:
     """Each rejected job is named once. The callbacks after a purge or a deletion name no job."""
     named = {tuple(failed) for failed in scenario.calls("error") if failed is not None}
-    were_copies = scenario.rows["failure"] == "redrive" and scenario.rows["event"].endswith(("replay", "undo"))
+    were_copies = scenario.rows["failure"] in ("redrive", "edit") and scenario.rows["event"].endswith(
+        ("replay", "undo")
+    )
     ids = [] if were_copies else scenario.rejected_ids  # a replay or an undo does not copy error callbacks
     expect("failed jobs", named, {(scenario.queue, each, f"rejected: {SECRET}") for each in ids})
 

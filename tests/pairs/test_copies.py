@@ -75,10 +75,17 @@ ROWS = {
 OPERATIONS = {
     "Redrive": events.Steps(lambda scenario, queue: queue == scenario.dead or reject(scenario, queue), events.redrive),
     "Move": events.EVENT["move and back"],
+    "Edit of a dead letter": events.Steps(
+        lambda scenario, queue: queue == scenario.dead or reject(scenario, queue),
+        lambda scenario, _: events.edit_all(scenario, scenario.dead),
+    ),
+    "Other edit": events.EVENT["edit in place"],
     "Undo": events.EVENT["purge + undo"],
     "Restore": events.EVENT["purge + restore"],
     "Replay": events.Steps(lambda scenario, queue: scenario.admin.ack(queue, lease(scenario, queue)), events.replay),
 }
+#: The operations that return a dead letter to its queue.
+RETURNS = ("Redrive", "Edit of a dead letter")
 
 
 def documented(operation):
@@ -98,7 +105,9 @@ def only_message(scenario, queue):
 
 
 def observe(shared, row, operation):
-    if row.option == "delay" and operation in ("Redrive", "Replay"):  # the message was delivered before
+    if row.option == "delay" and operation in (*RETURNS, "Replay"):  # the message was delivered before
+        return "n/a"
+    if row.prepare is reject and operation == "Other edit":
         return "n/a"
     with opened(shared, PLAIN | {"option": row.option}) as scenario:
         scenario.set_up()
@@ -110,7 +119,7 @@ def observe(shared, row, operation):
         assert before
         for step in OPERATIONS[operation]:
             step(scenario, queue)
-        after = row.read(only_message(scenario, scenario.queue if operation == "Redrive" else queue))
+        after = row.read(only_message(scenario, scenario.queue if operation in RETURNS else queue))
     return "kept" if after == before else "new" if after else "no"
 
 

@@ -106,6 +106,7 @@ from tests.queues.model.age_rules import AgeRules
 from tests.queues.model.archive_rules import ArchiveRules
 from tests.queues.model.batch_rules import BatchRules
 from tests.queues.model.coalescing_rules import CoalescingRules
+from tests.queues.model.edit_rules import EditRules
 from tests.queues.model.fair_queue_rules import TurnRules
 from tests.queues.model.lease_limit_rules import LeaseLimitRules
 from tests.queues.model.message_option_rules import OptionRules
@@ -144,6 +145,7 @@ class MachineModel(
     ArchiveRules,
     BatchRules,
     CoalescingRules,
+    EditRules,
     LeaseLimitRules,
     OptionRules,
     PauseRules,

@@ -1,4 +1,4 @@
-// The Reasons tab of a queue: each failure reason with its count, a link to its messages, and bulk actions on them.
+// The Reasons tab of a queue: each failure reason with its count and its queues of origin, a link to its messages, and bulk actions on them.
 
 import { h, simpleTable } from "./dom.js";
 import { count, time } from "./format.js";
@@ -10,33 +10,43 @@ import { urlOf, withFilter } from "./routing.js";
 import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 
 const POLL_MS = 10000;
+/** Maximum number of queues of origin that a row names. */
+const ORIGINS_MAX = 4;
 
-export const reasons = (queue) => {
+/** Return the tab. With an `origin` in the URL's filter, it counts and changes only the dead letters of that queue. */
+export const reasons = (queue, { origin = "" }) => {
+  const tabUrl = urlOf("queues", queue, "reasons");
   const stable = stableRows(() => tab.element, (item) => item.reason);
   const act = (action, reason) => async () => {
-    const targets = { ids: [], cursor: "", by: { state: "ready", text: "", reason }, autoSubmit: action === "redrive" };
+    const targets = { messages: [], cursor: "", by: { state: "ready", text: "", reason, origin }, autoSubmit: action === "redrive" };
     if (await runBulkAction(queue, action, targets)) tab.load();
   };
   const button = (action, text, reason) => h("button", { class: action === "delete" ? "danger" : null, click: act(action, reason) }, text);
-  const row = ({ reason, varies, count: number, first_at_ms: first, last_at_ms: last }, isSample) =>
+  const originLinks = (origins = {}) => {
+    const sorted = Object.entries(origins).sort(([, a], [, b]) => b - a);
+    const link = ([name, number], index) => [index > 0 && ", ", h("a", { href: withFilter(tabUrl, { origin: name }), title: `Show only the dead letters of ${name}` }, name), sorted.length > 1 && `\u00a0${count(number)}`];
+    return [sorted.slice(0, ORIGINS_MAX).map(link), sorted.length > ORIGINS_MAX && ` and ${count(sorted.length - ORIGINS_MAX)} more`];
+  };
+  const row = ({ reason, varies, texts, origins, count: number, first_at_ms: first, last_at_ms: last }, isSample) =>
     h(
       "tr",
       { "data-key": reason },
       h("td", { class: "number" }, count(number)),
-      h("td", { class: "error", title: reason }, varies && h("span", { class: "quiet" }, "like "), h("a", { href: withFilter(urlOf("queues", queue), { reason }) }, reason)),
-      h("td", {}, time(first)),
-      h("td", {}, time(last)),
-      may("admin", queue) && h("td", {}, button("redrive", `Redrive ${isSample ? "all" : count(number)}`, reason), " ", button("delete", "Delete", reason)),
+      h("td", { class: "reason", title: texts?.join("\n") }, varies && h("span", { class: "quiet" }, "like "), h("a", { href: withFilter(urlOf("queues", queue), { reason, origin }) }, reason)),
+      h("td", { class: "origins" }, originLinks(origins)),
+      h("td", { class: "when" }, time(first)),
+      h("td", { class: "when" }, time(last)),
+      may("admin", queue) && h("td", { class: "actions" }, button("redrive", `Redrive ${isSample ? "all" : count(number)}`, reason), " ", button("delete", "Delete", reason)),
     );
   const tab = polled(async () => {
-    const response = await get(path`v1/queues/${queue}/reasons`);
+    const response = await get(withFilter(path`v1/queues/${queue}/reasons`, { origin }));
     const rows = stable.stabilize(response.reasons);
-    if (!rows.length) return h("p", { class: "quiet" }, "No message here has failed with a reason.");
-    const columns = { Messages: "number", Reason: "", "First failure": "", "Last failure": "", ...(may("admin", queue) && { Actions: "" }) };
-    return [
-      scrollRegion("Reasons", simpleTable(columns, rows.map((item) => disableIfGone(row(item, response.more), stable.isGone(item))))),
-      response.more && h("p", { class: "quiet" }, `Only the first ${count(response.messages)} messages are counted. The buttons apply to the whole queue.`),
-    ];
+    const scope = origin && h("p", {}, `Only the dead letters of ${origin}. `, h("a", { href: tabUrl }, "Show all"));
+    const more = response.more && h("p", { class: "quiet" }, `Only the first ${count(response.messages)} messages are counted. The buttons apply to the whole queue.`);
+    if (!rows.length) return [scope, h("p", { class: "quiet" }, "No message here has failed with a reason."), more];
+    const columns = { Messages: "number", Reason: "", From: "", "First failure": "", "Last failure": "", ...(may("admin", queue) && { Actions: "" }) };
+    const table = scrollRegion("Reasons", simpleTable(columns, rows.map((item) => disableIfGone(row(item, response.more), stable.isGone(item)))));
+    return [scope, h("div", { class: "reasons" }, table), more];
   }, POLL_MS);
   return tab;
 };

@@ -22,7 +22,7 @@ const STEPS = [1, 2, 5, 10, 20, 30, 60, 120, 300, 600].map((count) => count * SE
 const RATES = ["enqueued", "acked", "failed"];
 const STATES = ["ready", "leased", "delayed"];
 
-const RATE_COUNTERS = { enqueued: ["enqueued"], acked: ["acked"], failed: ["nacked", "expired"] };
+const RATE_COUNTERS = { enqueued: ["enqueued"], acked: ["acked"], failed: ["nacked", "expired", "rejected"] };
 
 /** Chart points sampled in the browser from the live state, one for each call of `add`. */
 class LiveSamples {
@@ -49,13 +49,13 @@ class LiveSamples {
 /** Convert a history response to chart points. */
 const toPoints = (history) => {
   const step = history.step_seconds * SECOND;
-  const { enqueued, acked, failed, ready, leased, delayed } = history;
+  const { enqueued, acked, failed, rejected, ready, leased, delayed } = history;
   const speed = (count) => (count === null ? null : (count * SECOND) / step);
   return ready.map((_, index) => ({
     at: history.until_ms - (ready.length - 1 - index) * step,
     enqueued: speed(enqueued[index]),
     acked: speed(acked[index]),
-    failed: speed(failed[index]),
+    failed: speed(failed[index] === null ? null : failed[index] + (rejected?.[index] ?? 0)),
     ready: ready[index],
     leased: leased[index],
     delayed: delayed[index],

@@ -1,14 +1,17 @@
 // Actions on messages: cancel one, or delete, redrive or make ready the selected messages, or all matches of a search.
 
 import { field, notice, requestDialog } from "./dialog.js";
-import { h } from "./dom.js";
+import { h, render } from "./dom.js";
 import { count, pluralize } from "./format.js";
 import { path, request } from "./http.js";
 import { describeSearch, findMessages } from "./message_search.js";
+import { lastError } from "./message_state.js";
 import { may } from "./permissions.js";
 
 /** Number of message ids in one request. */
 const IDS_PER_REQUEST = 500;
+/** Maximum number of different errors that are shown before a destructive action. */
+const ERRORS_MAX = 20;
 
 /** Action -> its title, its past participle, its extra fields, the message states that it is offered for, and whether it is destructive. */
 export const ACTIONS = {
@@ -19,13 +22,35 @@ export const ACTIONS = {
 
 const toChunks = (ids) => Array.from({ length: Math.ceil(ids.length / IDS_PER_REQUEST) }, (_, index) => ids.slice(index * IDS_PER_REQUEST, (index + 1) * IDS_PER_REQUEST));
 
+/** Return the text without its numbers, except those that may be HTTP error codes. */
+const shapeOf = (text) => text.replace(/\w*\d\w*/g, (word) => (/^[45]\d\d$/.test(word) ? word : "#"));
+
+/** List the different errors of the messages with their counts. One text of each shape comes first, so that similar texts hide no other. */
+const errorList = (messages) => {
+  const counts = new Map();
+  for (const error of messages.map(lastError)) counts.set(error, (counts.get(error) ?? 0) + 1);
+  if (![...counts.keys()].some(Boolean)) return null;
+  const seen = new Map();
+  const withRank = ([error, number]) => [error, number, seen.set(shapeOf(error), (seen.get(shapeOf(error)) ?? 0) + 1).get(shapeOf(error))];
+  const sorted = [...counts].sort((a, b) => b[1] - a[1]).map(withRank).sort((a, b) => a[2] - b[2]);
+  const rest = sorted.slice(ERRORS_MAX);
+  const item = (number, text) => h("li", {}, h("strong", {}, `${count(number)} × `), text);
+  return h(
+    "ul",
+    { class: "plain errors", tabindex: "0", "aria-label": "Their errors" },
+    sorted.slice(0, ERRORS_MAX).map(([error, number]) => item(number, error || "no error")),
+    rest.length > 0 && item(rest.reduce((sum, [, number]) => sum + number, 0), `with ${pluralize(rest.length, "other text")}`),
+  );
+};
+
 /**
- * After confirmation, apply the action to the messages `ids`. If `cursor` is not null, also include the matches of the search `by` from that cursor
+ * After confirmation, apply the action to the `messages`. If `cursor` is not null, also include the matches of the search `by` from that cursor
  * on ("" is the beginning). With `autoSubmit`, the dialog only shows the progress. Returns whether any request was sent.
  */
-export const runBulkAction = async (queue, action, { ids, cursor, by: search, selected, autoSubmit }) => {
+export const runBulkAction = async (queue, action, { messages: listed, cursor, by: search, selected, autoSubmit }) => {
   const { title, done, fields, danger } = ACTIONS[action];
-  const targets = [...ids];
+  let targets = listed.map((item) => item.id);
+  const errors = h("div", {}, danger && cursor === null && errorList(listed));
   const headline = () => `${title} ${pluralize(targets.length, "message")}?`;
   const findRest = async (progress) => {
     const onProgress = (messages) => {
@@ -33,7 +58,9 @@ export const runBulkAction = async (queue, action, { ids, cursor, by: search, se
       return !progress.stopped;
     };
     const rest = await findMessages(queue, search, { cursor, limit: Infinity, onProgress });
-    targets.push(...rest.messages.map((item) => item.id));
+    const all = [...listed, ...rest.messages];
+    targets = all.map((item) => item.id);
+    render(errors, danger && errorList(all));
     return headline();
   };
   const results = [];
@@ -41,7 +68,7 @@ export const runBulkAction = async (queue, action, { ids, cursor, by: search, se
     title: cursor === null ? headline() : `${title} all messages found?`,
     text: selected ? `The selected messages of ${queue}.` : describeSearch(queue, search),
     button: title,
-    fields: fields?.(),
+    fields: [errors, fields?.()],
     name: danger ? queue : null,
     buildRequest: (values) =>
       toChunks(targets).map((chunk) => ({

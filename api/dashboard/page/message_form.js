@@ -34,12 +34,13 @@ export const readBody = ({ format, body }) => {
   return { body: parseJsonField("Body", body, " To send it as text, choose “text” as its format.") };
 };
 
-export const messageFields = (message) => [
-  ...bodyFields(message),
+export const headerFields = (message) => [
   field("Attributes", "attributes", { value: message?.attributes ? compact(message.attributes) : "{}" }, 'JSON, such as {"color": "red"}'),
   field("Group", "group", { value: message?.group ?? "" }),
   field("Priority", "priority", { type: "number", min: 0, max: 9, value: message?.priority ?? 0 }),
 ];
+
+export const messageFields = () => [...bodyFields(), ...headerFields()];
 
 export const readMessage = (values) => ({
   ...readBody(values),

@@ -3,35 +3,14 @@
 import { notice, requestDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import { endLease } from "./end_leases.js";
-import { path, request } from "./http.js";
+import { path } from "./http.js";
 import { cancelMessageButton } from "./message_actions.js";
 import { messageContent } from "./message_content.js";
-import { messageFields, readMessage } from "./message_form.js";
+import { editMessage, mayEdit } from "./message_edit.js";
 import { messageHistory } from "./message_history.js";
 import { lastError } from "./message_state.js";
 import { may } from "./permissions.js";
 import { urlOf } from "./routing.js";
-
-/** Let the user edit a message, enqueue the copy (for a dead letter, into its source queue), then delete the original. */
-const sendAgain = async (queue, message) => {
-  const target = message.dead_letter?.queue ?? queue;
-  const response = await requestDialog({
-    title: `Edit and send to ${target}`,
-    text: "The edited message is enqueued, and then this one is deleted.",
-    button: "Send",
-    fields: messageFields(message),
-    buildRequest: (values) => ({ method: "POST", path: path`v1/queues/${target}/messages`, body: readMessage(values) }),
-  });
-  if (!response) return false;
-  const sent = `Sent to ${target} as ${response.messages[0].id}`;
-  try {
-    await request("DELETE", path`v1/queues/${queue}/messages/${message.id}`);
-    notice(`${sent}.`);
-  } catch (error) {
-    notice(`${sent}, but the old message is still here: ${error.message}`);
-  }
-  return true;
-};
 
 /** Return the panel. `move` opens the next or previous message, `close` closes the panel, and `changed` is called after an action. */
 export const messagePanel = (queue, message, { move, close, changed }) => {
@@ -76,7 +55,7 @@ export const messagePanel = (queue, message, { move, close, changed }) => {
       message.state === "leased" && cancelMessageButton(queue, message, changed),
       isEditable && message.state === "delayed" && actionButton("ready", "Make ready now"),
       isEditable && message.dead_letter && actionButton("redrive", "Redrive"),
-      isEditable && h("button", { type: "button", click: async () => (await sendAgain(queue, message)) && changed() }, "Edit and send again"),
+      mayEdit(queue, message) && h("button", { type: "button", click: async () => (await editMessage(queue, message.id)) && changed() }, "Edit and send again"),
       isEditable && actionButton("delete", "Delete"),
     ),
   );

@@ -1,4 +1,4 @@
-// Finds messages in one queue: by id, or by state, text, failure reason, group key, batch and worker.
+// Finds messages in one queue: by id, or by state, text, failure reason, group key, batch, worker and queue of origin.
 
 import { get, path } from "./http.js";
 import { RawJson } from "./lossless_json.js";
@@ -24,14 +24,15 @@ export const CONDITIONS = {
   group: (group) => `in the group “${group}”`,
   batch: (batch) => `in the batch “${batch}”`,
   worker: (worker) => `leased by “${worker}”`,
+  origin: (origin) => `from the queue “${origin}”`,
   reason: (reason) => `failed like “${reason}”`,
 };
 
 /** Describe a search in words, such as “All ready messages of mail with “4711””. */
-export const describeSearch = (queue, { state, text, reason, group, batch, worker }) => {
+export const describeSearch = (queue, { state, text, reason, group, batch, worker, origin }) => {
   if (isMessageId(text)) return `The message ${text} of ${queue}.`;
   const kind = state === "any" ? "" : `${state} `;
-  const conditions = [group && CONDITIONS.group(group), batch && CONDITIONS.batch(batch), worker && CONDITIONS.worker(worker), text && `with “${text}”`, reason && `that ${CONDITIONS.reason(reason)}`];
+  const conditions = [origin && CONDITIONS.origin(origin), group && CONDITIONS.group(group), batch && CONDITIONS.batch(batch), worker && CONDITIONS.worker(worker), text && `with “${text}”`, reason && `that ${CONDITIONS.reason(reason)}`];
   return `${[`All ${kind}messages of ${queue}`, ...conditions.filter(Boolean)].join(" ")}.`;
 };
 

@@ -2,13 +2,14 @@
 
 import { currentCauses } from "./diagnostics_cache.js";
 import { causeTitle } from "./cause_types.js";
+import { deadLetterCounts, formatEstimate, messageCount } from "./dead_letter_counts.js";
 import { h, render } from "./dom.js";
 import { age, bytes, count, inLocalTime, pluralize, rate } from "./format.js";
 import { queueLink } from "./links.js";
 import { live, rateOf } from "./live_state.js";
 import { may } from "./permissions.js";
 import { createQueue } from "./queue_actions.js";
-import { storeFilter } from "./routing.js";
+import { storeFilter, urlOf, withFilter } from "./routing.js";
 import { Sparklines } from "./sparklines.js";
 import { Table } from "./table.js";
 
@@ -17,10 +18,25 @@ export const queues = (params) => {
   /** Queue name -> its worst cause, and dead-letter queue name -> the names of its source queues. */
   let worst = new Map();
   let sourcesByDlq = new Map();
-  /** Return the number of a queue's dead letters, or 0 if its dead-letter queue is shared: those count only in that queue's own row. */
-  const deadLetterCount = ({ dead_letter_queue: dlq }) => (sourcesByDlq.get(dlq)?.length === 1 ? (live.queues.get(dlq)?.ready ?? 0) : 0);
-  const deadLetterCell = (queue) =>
-    sourcesByDlq.get(queue.dead_letter_queue)?.length > 1 ? h("span", { title: `Counted in ${queue.dead_letter_queue}, which several queues share` }, "–") : count(deadLetterCount(queue));
+  const shares = deadLetterCounts(() => update());
+  const isShared = (dlq) => sourcesByDlq.get(dlq)?.length > 1;
+  /** Return the number of a queue's own dead letters, or null if it is unknown. A dead-letter queue has those that it contains. */
+  const deadLetterCount = (queue) => {
+    const dlq = queue.dead_letter_queue;
+    if (!dlq) return sourcesByDlq.has(queue.name) ? messageCount(queue) : 0;
+    if (!isShared(dlq)) return messageCount(live.queues.get(dlq));
+    const origins = shares.of(dlq)?.origins;
+    return origins ? (Object.hasOwn(origins, queue.name) ? origins[queue.name] : 0) : null;
+  };
+  const deadLetterCell = (queue) => {
+    const { name: origin, dead_letter_queue: dlq } = queue;
+    const number = deadLetterCount(queue);
+    if (number === null) return h("span", { title: `Counted in ${dlq}, which several queues share` }, "–");
+    const isEstimated = isShared(dlq) && shares.of(dlq).estimated;
+    const text = formatEstimate(number, isEstimated);
+    const href = withFilter(urlOf("queues", dlq ?? origin), { origin: isShared(dlq) ? origin : "" });
+    return number || isEstimated ? h("a", { href, title: isEstimated ? `An estimate of its share of ${dlq}` : null }, text) : text;
+  };
   const note = (queue) => {
     const cause = worst.get(queue.name);
     if (cause) return h("span", { class: `note ${cause.level}`, title: inLocalTime(cause.text) }, causeTitle(cause));
@@ -30,6 +46,7 @@ export const queues = (params) => {
     queueLink(queue.name),
     note(queue),
     !worst.has(queue.name) && sourcesByDlq.has(queue.name) && h("span", { class: "note" }, `dead letters of ${sourcesByDlq.get(queue.name).join(", ")}`),
+    !note(queue) && queue.dead_letter_queue && deadLetterCount(queue) > 0 && h("span", { class: "note narrow" }, deadLetterCell(queue), " dead"),
   ];
   const number = (name, label, value = (queue) => queue[name]) => ({ name, label, number: true, value, cell: (queue) => count(value(queue)) });
   const speed = (name, label) => ({ ...number(name, label, (queue) => rateOf(queue, name)), cell: (queue) => rate(rateOf(queue, name)) });
@@ -58,6 +75,7 @@ export const queues = (params) => {
     sourcesByDlq = new Map();
     for (const queue of live.queues.values())
       if (queue.dead_letter_queue) sourcesByDlq.set(queue.dead_letter_queue, [...(sourcesByDlq.get(queue.dead_letter_queue) ?? []), queue.name]);
+    shares.refresh([...sourcesByDlq.keys()].filter(isShared));
     const text = filter.value.trim().toLowerCase();
     const rows = [...live.queues.values()].filter((queue) => queue.name.toLowerCase().includes(text));
     render(status, text ? `${count(rows.length)} of ${count(live.queues.size)}` : pluralize(rows.length, "queue"));

@@ -1,11 +1,13 @@
 // The Messages tab of a queue: a searchable list, a side panel for one message, and bulk actions on the selection or on all matches.
 
+import { deadLetterSources } from "./dead_letter_counts.js";
 import { debounce, h, render, simpleTable } from "./dom.js";
 import { mayReadArchive } from "./finished_job_list.js";
 import { age, bodyPreview, clock, count, time } from "./format.js";
 import { onKey } from "./keyboard_shortcuts.js";
 import { live } from "./live_state.js";
 import { ACTIONS, runBulkAction } from "./message_actions.js";
+import { editMessage, mayEdit } from "./message_edit.js";
 import { messagePanel } from "./message_panel.js";
 import { CONDITIONS, findMessages, isMessageId, readMessage } from "./message_search.js";
 import { attemptsOf, isDead, isRetry, lastError, originOf, stateText } from "./message_state.js";
@@ -16,17 +18,17 @@ const PAGE_SIZE = 50;
 const STATES = ["ready", "leased", "delayed", "any"];
 /** Columns that are shown only if some message has a value for them: label -> function that returns the value. */
 const OPTIONAL_COLUMNS = { Group: (message) => message.group, From: originOf, "Last error": lastError, Attempts: (message) => message.failures || message.dead_letter || isRetry(message) };
-const COLUMNS = { Selected: "check", Id: "id", Body: "", Group: "group", From: "origin", State: "state", "Last error": "error", Attempts: "number attempts", Age: "number age" };
+const COLUMNS = { Selected: "check", Id: "id", Body: "", Group: "group", From: "origin", State: "state", "Last error": "error", Attempts: "number attempts", Age: "number age", Actions: "edit" };
 
 const stateCell = (message) => {
   if (message.worker) return h("td", { class: "state", title: message.worker }, `${message.worker}, ${age(message.leased_at_ms)}`);
   return h("td", { class: isDead(message) ? "state level stuck" : "state", title: message.due_ms ? time(message.due_ms) : null }, stateText(message));
 };
 
-/** Return the tab. `initial` is the filter from the URL: state, search text, reason, group, batch, worker, and the `message` that is open. */
+/** Return the tab. `initial` is the filter from the URL: state, search text, reason, group, batch, worker, origin, and the `message` that is open. */
 export const messages = (queue, initial) => {
   if (!may("read", queue)) return { element: h("p", { class: "quiet" }, "This token may not read messages of this queue.") };
-  const parseSearch = ({ state, text = "", reason = "", group = "", batch = "", worker = "" }) => ({ state: STATES.includes(state) ? state : "ready", text: text.trim(), reason, group, batch, worker });
+  const parseSearch = ({ state, text = "", reason = "", group = "", batch = "", worker = "", origin = "" }) => ({ state: STATES.includes(state) ? state : "ready", text: text.trim(), reason, group, batch, worker, origin });
   /** `wanted` is the search that the user has entered, and `shown` the search whose results are listed. They differ while a search runs. */
   let wanted = parseSearch(initial);
   let shown = null;
@@ -108,8 +110,8 @@ export const messages = (queue, initial) => {
   };
 
   const act = async (action) => {
-    const ids = selected.size ? [...selected] : page.messages.map((message) => message.id);
-    const targets = { ids, cursor: selected.size ? null : page.cursor, by: shown, selected: selected.size > 0 };
+    const chosen = page.messages.filter((message) => !selected.size || selected.has(message.id));
+    const targets = { messages: chosen, cursor: selected.size ? null : page.cursor, by: shown, selected: selected.size > 0 };
     if (await runBulkAction(queue, action, targets)) load();
   };
   const toggle = (id) => (event) => {
@@ -120,7 +122,8 @@ export const messages = (queue, initial) => {
 
   const drawStates = () => {
     const counts = live.queues.get(queue);
-    const label = (state) => (state === "any" ? "all" : counts ? `${state} ${count(counts[state])}` : state);
+    const word = (state) => (state === "ready" && deadLetterSources(queue).length ? "dead" : state);
+    const label = (state) => (state === "any" ? "all" : counts ? `${word(state)} ${count(counts[state])}` : state);
     const choose = (state) => () => setSearch({ ...wanted, state, worker: state === "leased" ? wanted.worker : "" }, load);
     const button = (state) => h("button", { "data-key": state, "aria-pressed": String(state === wanted.state), click: choose(state) }, label(state));
     render(states, STATES.map(button));
@@ -137,22 +140,27 @@ export const messages = (queue, initial) => {
     more.disabled = !isShown();
   };
   const box = (id) => h("input", { type: "checkbox", "aria-label": `Select ${id}`, checked: selected.has(id), change: toggle(id) });
+  const originLink = (origin) => h("a", { href: withFilter(urlOf("queues", queue), { ...filter(null), origin }), title: `Show only the dead letters of ${origin}` }, origin);
+  const offersEdit = (message) => isDead(message) && mayEdit(queue, message);
+  const editButton = ({ id }) => h("button", { "aria-label": `Edit ${id}`, click: async () => (await editMessage(queue, id)) && load() }, "Edit");
   const row = (columns) => (message) => {
     const cells = {
       Selected: h("td", { class: "check" }, box(message.id)),
       Id: h("td", { class: "id" }, h("a", { href: messageUrl(message.id) }, message.id)),
       Body: h("td", { class: "body", title: bodyPreview(message) }, bodyPreview(message)),
       Group: h("td", { class: "group", title: message.group }, message.group ?? ""),
-      From: h("td", { class: "origin", title: originOf(message) || null }, originOf(message)),
+      From: h("td", { class: "origin" }, originOf(message) && originLink(originOf(message))),
       State: stateCell(message),
-      "Last error": h("td", { class: "error", title: lastError(message) || null }, lastError(message)),
+      "Last error": h("td", { class: "error", title: lastError(message) || null }, lastError(message).replace(/^rejected: /, "")),
       Attempts: h("td", { class: `number attempts${attemptsOf(message) ? "" : " zero"}` }, count(attemptsOf(message))),
       Age: h("td", { class: "number age" }, age(message.enqueued_at_ms)),
+      Actions: h("td", { class: "edit" }, offersEdit(message) && editButton(message)),
     };
     return h("tr", { "data-key": message.id, "aria-current": message.id === opened ? "true" : null }, Object.keys(columns).map((name) => cells[name]));
   };
   const draw = () => {
-    const columns = Object.fromEntries(Object.entries(COLUMNS).filter(([name]) => !OPTIONAL_COLUMNS[name] || page.messages.some(OPTIONAL_COLUMNS[name])));
+    const optional = { ...OPTIONAL_COLUMNS, Actions: offersEdit };
+    const columns = Object.fromEntries(Object.entries(COLUMNS).filter(([name]) => !optional[name] || page.messages.some(optional[name])));
     render(table, page.messages.length > 0 && simpleTable(columns, page.messages.map(row(columns))));
     table.hidden = !page.messages.length;
     const finishedLink = mayReadArchive(queue) && h("a", { href: withFilter(urlOf("queues", queue, "finished"), { text: wanted.text }) }, "Search the archive");

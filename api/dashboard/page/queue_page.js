@@ -1,6 +1,7 @@
 // The page of one queue: why its work is stuck, its statistics and charts, and tabs for messages, workers, settings and more.
 
 import { causeList } from "./cause_list.js";
+import { deadLetterCounts, deadLetterSources, formatEstimate } from "./dead_letter_counts.js";
 import { fact, h, render } from "./dom.js";
 import { age, bytes, count, duration, elapsed, rate } from "./format.js";
 import { queueCharts } from "./history_charts.js";
@@ -17,6 +18,8 @@ import { undoOffer } from "./replays.js";
 import { urlOf, withFilter } from "./routing.js";
 
 const POLL_MS = 3000;
+/** Maximum number of source queues that a dead-letter queue names. */
+const ORIGINS_MAX = 12;
 const largeScreen = matchMedia("(min-width: 720px) and (min-height: 900px)");
 /** Whether the user has expanded or collapsed the charts. Null until then. */
 let wantsCharts = null;
@@ -32,15 +35,15 @@ const backlogTrend = (stats) => {
   return speed < 0 ? "growing" : "not shrinking";
 };
 
-const statFacts = (stats) => [
-  fact("ready", count(stats.ready)),
+const statFacts = (stats, holdsDeadLetters) => [
+  fact(holdsDeadLetters ? "dead" : "ready", count(stats.ready)),
   fact("leased", count(stats.leased)),
   fact("delayed", count(stats.delayed)),
-  fact("oldest ready", age(stats.oldest_ready_ms)),
+  fact(holdsDeadLetters ? "oldest" : "oldest ready", age(stats.oldest_ready_ms)),
   fact("size", bytes(stats.bytes)),
   fact("enqueued", rate(rateOf(stats, "enqueued"))),
   fact("acked", rate(rateOf(stats, "acked"))),
-  fact("failed", rate(rateOf(stats, "nacked") + rateOf(stats, "expired"))),
+  fact("failed", rate(rateOf(stats, "nacked") + rateOf(stats, "expired") + rateOf(stats, "rejected"))),
   fact("backlog", backlogTrend(stats)),
 ];
 
@@ -49,10 +52,17 @@ const timingFacts = (kind, percentiles) =>
     fact(`${label} ${kind}`, percentiles ? elapsed(percentiles[field] * 1000) : h("span", { class: "zero" }, "–")),
   );
 
-/** Return the names of the queues whose dead letters go to `name`. */
-const deadLetterSources = (name) => [...live.queues.values()].filter((stats) => stats.dead_letter_queue === name).map((stats) => stats.name);
+/** Cause types that mean that the queue's jobs fail. */
+const FAILING = ["failing-queue", "failing-worker"];
 
-const links = (names) => names.map((name, index) => [index > 0 && ", ", queueLink(name)]);
+/** Return a link to the dead letters of each source queue, with their number if `counts` has it. */
+const originLinks = (name, sources, counts) => {
+  const numbers = new Map(Object.entries(counts?.origins ?? {}));
+  const link = (origin) => h("a", { class: "name", href: withFilter(urlOf("queues", name), { origin }), title: `Show only the dead letters of ${origin}` }, origin);
+  const names = [...new Set([...numbers.keys(), ...sources])];
+  const item = (origin, index) => [index > 0 && ", ", link(origin), counts && `\u00a0${formatEstimate(numbers.get(origin) ?? 0, counts.estimated)}`];
+  return [names.slice(0, ORIGINS_MAX).map(item), names.length > ORIGINS_MAX && ` and ${count(names.length - ORIGINS_MAX)} more`];
+};
 
 export const queue = (name, { parts, filter }) => {
   let settings = null;
@@ -99,7 +109,30 @@ export const queue = (name, { parts, filter }) => {
   };
   const isPaused = () => Boolean((live.queues.get(name) ?? settings)?.paused);
   const pause = h("button", { click: act(() => togglePause(name, isPaused())) }, "Pause");
+  const enqueueButton = h("button", { class: "main", click: act(() => enqueue(name)) }, "Enqueue a message");
+  const enqueueItem = h("button", { hidden: true, click: act(() => enqueue(name)) }, "Enqueue a message");
+  const redriveButton = h("button", { class: "main", hidden: true, click: act(() => redriveAll(name)) }, "Redrive all");
+  /** Highlight what the queue needs most: a redrive of its dead letters, a pause while its jobs fail, or else a message. */
+  const showButtons = (holdsDeadLetters, stats) => {
+    const isFailing = causes.some((cause) => FAILING.includes(cause.type));
+    redriveButton.hidden = !holdsDeadLetters || !stats.ready;
+    enqueueButton.hidden = !redriveButton.hidden && may("admin", name);
+    enqueueItem.hidden = !enqueueButton.hidden || !may("produce", name);
+    pause.classList.toggle("main", isFailing && redriveButton.hidden);
+    enqueueButton.classList.toggle("main", !isFailing && !holdsDeadLetters);
+  };
+  const shares = deadLetterCounts(() => showFigures());
+  const showFigures = () => {
+    const stats = live.queues.get(name);
+    if (!stats) return;
+    const sources = deadLetterSources(name);
+    if (sources.length > 1) shares.refresh([name]);
+    const origins = sources.length > 0 && fact("dead letters of", sources.length > 1 ? originLinks(name, sources, shares.of(name)) : queueLink(sources[0]));
+    render(numbers, origins, stats.paused && fact("state", pauseText(settings?.pause)), statFacts(stats, sources.length > 0));
+    showButtons(sources.length > 0, stats);
+  };
   const menuItems = [
+    enqueueItem,
     h("button", { click: act(() => redriveAll(name)) }, "Redrive"),
     h("button", { class: "danger", click: act(() => purgeQueue(name)) }, "Purge"),
     h("button", { class: "danger", click: () => deleteQueue(name).then(undo.load) }, "Delete"),
@@ -135,7 +168,8 @@ export const queue = (name, { parts, filter }) => {
     parent: { title: "Queues", path: "queues" },
     actions: [
       may("admin", name) && pause,
-      may("produce", name) && h("button", { class: "main", click: act(() => enqueue(name)) }, "Enqueue a message"),
+      may("produce", name) && enqueueButton,
+      may("admin", name) && redriveButton,
       may("admin", name) && menu("More", "…", ...menuItems),
     ],
     element: h("div", {}, problem, undo.element, causeView.element, mutedView, h("div", { class: "figures" }, numbers, timings), redrive.element, chartsSection, bar, content),
@@ -158,8 +192,7 @@ export const queue = (name, { parts, filter }) => {
         if (live.complete && !partitions.length) render(timings);
         return;
       }
-      const sources = deadLetterSources(name);
-      render(numbers, sources.length > 0 && fact("dead letters of", links(sources)), stats.paused && fact("state", pauseText(settings?.pause)), statFacts(stats));
+      showFigures();
     },
     close() {
       clearInterval(timer);

@@ -53,7 +53,7 @@ async def find(ctx: RequestContext, queue: str, position: MessagePosition) -> Pe
     return message
 
 
-def _locate(ctx: RequestContext, view: View) -> tuple[str, MessagePosition]:
+def locate(ctx: RequestContext, view: View) -> tuple[str, MessagePosition]:
     """Return the key of the queue or partition that holds the message id in the path, and the parsed id.
 
     Raises Problem 404.
@@ -81,7 +81,7 @@ async def _wait_for_status(ctx: RequestContext) -> MessageStatus:
     wait_seconds = seconds_parameter(ctx, "wait", minimum=0, maximum=ctx.node.limits.wait_seconds) or 0.0
     bool_parameter(ctx, "body")  # refuse an invalid value at once, even if the message has no body to show
     view = await requested_view(ctx)
-    key, position = _locate(ctx, view)
+    key, position = locate(ctx, view)
     # Without `wait`, a completed message gets 404 instead of its outcome, because clients of older versions poll until
     # they get 404.
     if "wait" not in ctx.query:
@@ -193,7 +193,7 @@ async def cancel(ctx: RequestContext) -> Response:
     """
     await ctx.decode(request_schemas.EMPTY)
     view = await linearizable_view(ctx)
-    key, position = _locate(ctx, view)
+    key, position = locate(ctx, view)
     end = view.outcome(position)
     if end is not None and end.state == "acked":
         raise Problem("conflict", "The work on this message is done already.")

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from itertools import count
 from typing import Any
 
 import pytest
 
-from raftq.api.monitoring import failure_reasons
+from raftq.api.monitoring import dead_letter_origins, failure_reasons
 from raftq.api.monitoring.failure_reasons import normalize
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer, guarded
@@ -38,12 +39,19 @@ async def counted(client: Client, queue: str = "dead") -> Any:
     "texts",
     [
         ("order 4711 has 3 items", "order 12 has 1,024 items"),
+        ("order 404 has 503 items", "order 410 has 500 items"),
+        ("HTTP 503 for order 404 after 410 ms", "HTTP 503 for order 17 after 502 ms"),
+        ("KeyError: 404", "KeyError: 503"),
+        ("TimeoutError: 500 ms", "TimeoutError: 450 ms"),
+        ("unknown zip code 94107", "unknown zip code 10115"),
+        ("GET http://10.0.0.1:8080/a/404", "GET http://10.0.0.2:8081/a/503"),
+        ("locked until Tue, 29 Dec 2026 01:02:03 GMT", "locked until Fri, 01 Jan 2027 11:12:13 GMT"),
         ("no user 'ada@example.org'", "no user 'bob.7@example.org'"),
         ("job 123e4567-e89b-12d3-a456-426614174000 failed", "job 00000000-E89B-12d3-a456-426614174000 failed"),
         ("commit a1b2c3d is gone", "commit 1234567 is gone"),
         ("<object at 0x7f3ac0d1>", "<object at 0x1>"),
         ("no payment pi_3MtwBwLkdIwHu7ix28a3tqPa", "no payment pi_9KtwBwLkdIwHu7ix28a3tqPb"),
-        ("500 " + "long " * 60 + "one", "501 " + "long " * 60 + "other"),
+        ("700 " + "long " * 60 + "one", "701 " + "long " * 60 + "other"),
     ],
 )
 def test_numbers_and_ids_do_not_distinguish_reasons(texts: tuple[str, str]) -> None:
@@ -63,6 +71,86 @@ def test_words_distinguish_reasons(texts: tuple[str, str]) -> None:
     assert normalize(texts[0]) != normalize(texts[1])
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "HTTP {}",
+        "HTTP Error {}: no",
+        "HTTP/1.1 {}",
+        "HTTPError: {} Client Error: for url: https://example.org/7",
+        "Server error '{} Service Unavailable' for url",
+        "ClientResponseError: {}, message=''",
+        "ApiError(status_code={})",
+        "{{'statusCode': '{}'}}",
+        "An error occurred ({}) when calling HeadObject",
+        "the partner responded with {}.",
+        "OSError: [Errno {}] no",
+        "OperationalError: (1{}, 'no')",
+        "SQLSTATE 40{}",
+        "ORA-00{}: no",
+        "exit status {}",
+        "x" * 900 + " returned {}",
+    ],
+    ids=lambda text: text[-40:],
+)
+def test_status_codes_and_error_codes_distinguish_reasons(text: str) -> None:
+    assert normalize(text.format(410)) != normalize(text.format(503))
+
+
+async def fail_elsewhere(client: Client, queue: str, *texts: str, **settings: Any) -> None:
+    await client("PUT", f"/v1/queues/{queue}", {"dead_letter_queue": "dead", **settings})
+    for text in texts:
+        await client.enqueue("a", queue=queue)
+        [leased] = await client.lease(queue)
+        await client("POST", f"/v1/queues/{queue}/reject", {"receipts": [leased["receipt"]], "reason": text})
+
+
+async def test_dead_letters_are_counted_and_found_by_their_origin(client: Client) -> None:
+    await fail(client, "reject", "HTTP 503")
+    await fail_elsewhere(client, "mails", "HTTP 503", "HTTP 410", partitions=2)
+    await client.enqueue("not dead", queue="dead")
+    first, _ = (await counted(client))["reasons"]
+    assert first["origins"] == {"jobs": 1, "mails.0": 1}
+    assert len((await client("GET", "/v1/queues/dead/reasons?origin=jobs")).json["reasons"]) == 1
+    for origin, number in (("jobs", 1), ("mails", 2), ("mails.1", 1), ("job", 0)):
+        assert len((await client("GET", f"/v1/queues/dead/messages?origin={origin}")).json["messages"]) == number
+    [found] = (await client("GET", "/v1/messages?origin=jobs")).json["queues"]
+    assert (found["queue"], len(found["messages"])) == ("dead", 1)
+    assert (await client("GET", "/v1/queues/dead/messages?origin=")).status == 422
+    expected = {"origins": {"jobs": 1, "mails.0": 1, "mails.1": 1}, "estimated": False}
+    assert (await client("GET", "/v1/queues/dead/origins")).json == expected
+
+
+async def test_origins_are_scanned_again_only_after_a_change_and_a_pause(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = count()  # each reading takes a second
+    monkeypatch.setattr(dead_letter_origins, "monotonic", lambda: next(clock))
+    await fail(client, "reject", "a")
+    assert (await client("GET", "/v1/queues/dead/origins")).json == {"origins": {"jobs": 1}, "estimated": False}
+    await client("GET", "/v1/queues/dead/origins")
+    assert next(clock) == 2
+    await fail_elsewhere(client, "mails", "b")
+    assert (await client("GET", "/v1/queues/dead/origins")).json == {"origins": {"jobs": 2}, "estimated": True}
+    clock = count(1_000)
+    expected = {"origins": {"jobs": 1, "mails": 1}, "estimated": False}
+    assert (await client("GET", "/v1/queues/dead/origins")).json == expected
+
+
+async def test_the_origins_of_a_large_queue_are_estimated_from_all_its_parts(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dead_letter_origins, "STEPS_MAX", 4)
+    for queue in ("jobs", "mails"):
+        await client("PUT", f"/v1/queues/{queue}", {"dead_letter_queue": "dead"})
+        await client.enqueue(*range(200), queue=queue)
+        receipts = [message["receipt"] for message in await client.lease(queue, max=200)]
+        await client("POST", f"/v1/queues/{queue}/reject", {"receipts": receipts})
+    counts = (await client("GET", "/v1/queues/dead/origins")).json
+    assert counts["estimated"]
+    assert counts["origins"] == pytest.approx({"jobs": 200, "mails": 200}, abs=50)
+
+
 async def test_reasons_have_their_counts_and_times_the_most_frequent_first(client: Client) -> None:
     await fail(client, "reject", "template 7 is missing")
     client.replica.later(1)
@@ -78,6 +166,8 @@ async def test_reasons_have_their_counts_and_times_the_most_frequent_first(clien
                 "first_at_ms": began_ms,
                 "last_at_ms": began_ms + 5000,
                 "varies": True,
+                "texts": ["no mailbox 1", "no mailbox 2", "no mailbox 3"],
+                "origins": {"jobs": 3},
             },
             {
                 "reason": "template 7 is missing",
@@ -85,6 +175,8 @@ async def test_reasons_have_their_counts_and_times_the_most_frequent_first(clien
                 "first_at_ms": began_ms - 1000,
                 "last_at_ms": began_ms - 1000,
                 "varies": False,
+                "texts": ["template 7 is missing"],
+                "origins": {"jobs": 1},
             },
         ],
         "messages": 4,

@@ -43,11 +43,27 @@ async def test_a_queue_has_a_history_of_its_last_hour(client: Client) -> None:
     client.replica.later(60)
     for path in (QUEUE, "/v1/history"):
         found = await read(client, path)
-        assert found.keys() == {"until_ms", *FIELDS}, "the answer of released versions"
+        assert found.keys() == {"until_ms", "rejected", *FIELDS}
         assert {len(found[name]) for name in FIELDS} == {60}
         assert found["ready"][-3:] == [3, 1, 1]
         assert found["acked"][-3:] == [0, 1, 0]
         assert found["ready"][0] is None, "the node did not run then"
+
+
+async def test_rejections_have_their_own_history_which_survives_a_restart(serve: Serve, tmp_path: Path) -> None:
+    client = await serve(folder=tmp_path)
+    await client.enqueue(*range(9))
+    for count in (0, 2, 0, 3):
+        for message in await client.lease(max=count) if count else []:
+            await client("POST", "/v1/queues/jobs/reject", {"receipts": [message["receipt"]]})
+        await note(client)
+        client.replica.later(60)
+    await client.node.api.stop()
+    after = await serve(folder=tmp_path, tables_of=client)
+    await note(after)
+    for path in (QUEUE, "/v1/history"):
+        found = await read(after, path)
+        assert (found["rejected"][-6:], found["failed"][-4:]) == ([None, 0, 2, 0, 3, 0], [0] * 4)
 
 
 async def test_a_minute_counts_all_also_when_cluster_time_runs_at_half_speed(client: Client) -> None:

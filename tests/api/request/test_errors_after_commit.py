@@ -26,6 +26,7 @@ BODIES: dict[str, Any] = {
     f"POST {QUEUE}/messages": {"body": 1},
     f"POST {QUEUE}/messages/{{id}}/cancel": {},
     f"DELETE {QUEUE}/messages/{{id}}": None,
+    f"POST {QUEUE}/messages/{{id}}/edit": {"body": 2},
     f"POST {QUEUE}/messages/delete": {"ids": ["{id}"]},
     f"POST {QUEUE}/messages/ready": {"ids": ["{id}"]},
     f"POST {QUEUE}/messages/redrive": {"ids": ["{id}"], "to": "other"},

@@ -15,6 +15,7 @@ from raftq.queues.features.groups.fair_rotation import ROTATION, TURNS
 from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE
 from raftq.queues.features.groups.tables import GROUP_PAUSE
 from raftq.queues.features.ids_after_restore import ID_SKIP
+from raftq.queues.features.late_retention import RETENTION_RESTART
 from raftq.queues.features.redrives import REDRIVE, REDRIVE_HISTORY
 from raftq.queues.features.tokens import TOKENS
 from raftq.queues.views.view import QueueInfo
@@ -23,7 +24,7 @@ from tests.queues.swarm.replicas import Replicas
 #: Tables that may have records of a queue without messages.
 _OF_EMPTY_QUEUES = {keys.DEDUP_FLOOR, EXCUSED_LEASES, GROUP_PAUSE, REDRIVE, REDRIVE_HISTORY}
 #: Keys that stay when everything was deleted.
-_PERMANENT = {keys.CLUSTER, BACKUPS, BATCH_COUNTERS, ID_SKIP, TOKENS}
+_PERMANENT = {keys.CLUSTER, BACKUPS, BATCH_COUNTERS, ID_SKIP, RETENTION_RESTART, TOKENS}
 _YEAR_MS = 365 * 86_400_000
 #: Bounds that turn an endless loop into a failure.
 _ROUNDS_MAX, _STEPS_MAX = 30, 10_000

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftq.queues import commands as c
+from raftq.queues import message_format
 from raftq.queues.features.ids_after_restore import SkipIds
 from raftq.queues.features.late_retention import RestartRetention
 from raftq.queues.features.queue_options import OPTIONS
@@ -121,6 +122,18 @@ def manage(load: Workload, kind: Any) -> Any:
     places = list(dict.fromkeys(load.random.choices(places, k=load.pick(1, 3, 8))))
     action = load.pick("delete", "make_ready", "redrive")
     return kind(queue, action, places, load.pick(None, load.queue()), load.request())
+
+
+@generates(c.EditMessage, weight=3)
+def edit(load: Workload, kind: Any) -> Any:
+    queue = any_queue(load)
+    if load.view.queue(queue) is None or load.view.partitions(queue):
+        return None
+    places = [(0, 1), *[(one.priority, one.number) for one in load.view.peek(queue, "any", 12)[0]]]
+    content = message_format.pack_message(load.pick(b"1", b"1" * 300), group=load.pick(b"", b"a", b"b"))
+    position = load.view.number_of(queue), *load.pick(*places)
+    changes = load.pick(content, content, content, b""), load.pick(0, 0, 5), load.pick(False, True)
+    return kind(queue, *position, load.pick(queue, load.queue()), *changes, load.request())
 
 
 @generates(c.Expire, weight=14, essential=True)

@@ -55,6 +55,7 @@ from raftq.queues.commands import (
     DeleteSchedule,
     DeleteTopic,
     DeliveredMessage,
+    EditMessage,
     Enqueue,
     EnqueuePart,
     EnqueueSingles,
@@ -213,6 +214,11 @@ class Story:
         await self._large()
         await self._do(SkipIds())
         await self._do(RestartRetention())
+        sent = await self._do(
+            Enqueue("default/edited", [EnqueuePart(0, None, message_format.pack([message_format.pack_message(b"1")]))])
+        )
+        edit = sent.queue_number, 0, 1, "default/edited", message_format.pack_message(b"2", group=b"ada"), 3
+        await self._do(EditMessage("default/edited", *edit, True, RequestKey("edit-1", 60 * MINUTE_MS)))
         await self._do(TakeDigest())
 
     async def _do(self, command: Command) -> Any:

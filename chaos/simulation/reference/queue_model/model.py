@@ -27,6 +27,7 @@ from raftq.chaos.simulation.reference.queue_model.enqueue import (
 from raftq.chaos.simulation.reference.queue_model.expiry import due_by_lease_time, due_by_wall_time, expire
 from raftq.chaos.simulation.reference.queue_model.group_pauses import pause_group
 from raftq.chaos.simulation.reference.queue_model.leases import extend_leases, lease_messages, settle_messages
+from raftq.chaos.simulation.reference.queue_model.message_edits import edit_message
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.partitions import apply_to_partitioned, is_partition
 from raftq.chaos.simulation.reference.queue_model.pauses import pause_by_operator
@@ -259,6 +260,8 @@ class Model(ModelState):
                 return purge_queue(self, command, queue)
             case commands.DeleteMessage() | commands.CancelMessage():
                 return remove_message(self, meta, command, queue)
+            case commands.EditMessage():
+                return edit_message(self, meta, command, queue)
             case commands.ManageMessages():
                 return manage_messages(self, meta, command, queue)
             case Redrive():

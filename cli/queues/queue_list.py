@@ -1,0 +1,51 @@
+"""The table of `raftq queues list`: the counts of each queue, with its own share of its dead-letter queue."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from typing import TYPE_CHECKING, Any
+
+from raftq.cli.common.connection import wants_json
+from raftq.cli.common.output import echo
+from raftq.cli.common.paged_lists import Columns, fetch_pages, print_pages
+from raftq.cli.common.suggested_commands import complete_commands
+from raftq.cli.monitoring.stats import QUEUE_COLUMNS, queue_counts
+from raftq.client.errors import Refused
+from raftq.client.models import Origins
+
+if TYPE_CHECKING:
+    from raftq.client.client import AsyncClient
+
+
+async def print_queues(client: AsyncClient, prefix: str) -> None:
+    """Print the queues whose names begin with `prefix`."""
+    #: Dead-letter queue -> its counts, or None if they are unknown.
+    origins: dict[str, Origins | None] = {}
+
+    async def pages() -> AsyncIterator[list[dict[str, Any]]]:
+        async for page in fetch_pages(client, "queues", prefix, stats="true"):
+            for name in [] if wants_json() else [queue["dead_letter_queue"] for queue in page]:
+                if name is not None and name not in origins:
+                    origins[name] = await _read_origins(client, name)
+            yield page
+
+    def columns(_first: Sequence[dict[str, Any]]) -> Columns:
+        if not origins:
+            return Columns(QUEUE_COLUMNS, lambda queue: queue_counts(queue).cells())
+        return Columns((*QUEUE_COLUMNS, "dead"), lambda queue: (*queue_counts(queue).cells(), dead_letters(queue)))
+
+    def dead_letters(queue: dict[str, Any]) -> str:
+        if (counts := origins.get(queue["dead_letter_queue"])) is None:
+            return "-"
+        names = [queue["name"], *[f"{queue['name']}.{index}" for index in range(queue.get("partitions") or 0)]]
+        return f"{'~' if counts.estimated else ''}{sum(counts.origins.get(name, 0) for name in names):,}"
+
+    if not await print_pages(pages(), "queues", columns):
+        echo(complete_commands("there are no queues: to create one, raftq enqueue jobs hello"), err=True)
+
+
+async def _read_origins(client: AsyncClient, queue: str) -> Origins | None:
+    try:
+        return await client.origins(queue)
+    except Refused as error:  # the token may not read the queue, the queue is missing, or the leader is too old
+        return Origins(origins={}) if error.type.endswith("/unknown-queue") else None
