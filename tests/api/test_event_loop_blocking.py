@@ -246,6 +246,7 @@ QUERIES = {
     "/v1/queues/{queue}/messages": "limit=500&state=any&text=" + TEXT,
     "/v1/queues/{queue}/archive/messages": "limit=500&text=" + TEXT,
     "/v1/messages": "limit=500&text=" + TEXT,
+    "/v1/jobs": "limit=500",
     "/v1/queues/{queue}/groups": "limit=500",
     "/v1/queues/{queue}/history": "range=86400",
     "/v1/history": "range=86400",
@@ -320,7 +321,7 @@ def _path(route: Route, held: Held) -> str:
         "asset": asset,
     }.items():
         path = path.replace(f"{{{name}}}", value)
-    if route.pattern.endswith("/jobs"):
+    if route.pattern.endswith("{queue}/jobs"):
         return f"{path}?ids={','.join([*held.ids, *(f'1-0-{at}' for at in range(1, 500))])}&wait=0.01"
     return f"{path}?{QUERIES.get(route.pattern, '')}" if route.method == "GET" else path
 
@@ -432,6 +433,14 @@ def test_no_pass_scans_through_many_records(
     monkeypatch.setattr(incremental_scans, "_STEP_SECONDS", 0.0)  # otherwise a faster machine does more in a step
     monkeypatch.setattr(incremental_scans, "_PAUSE_FACTOR", 0)
     assert _longest(apart, many, route, b"1") <= many.most * (2 if route.pattern.endswith(COPYING) else 1)
+
+
+@pytest.mark.parametrize("state", ["ready", "retrying", "scheduled", "dead"])
+def test_no_pass_lists_many_jobs(apart: Apart, many: Tables, state: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(incremental_scans, "_PAUSE_FACTOR", 0)
+    monkeypatch.setitem(QUERIES, "/v1/jobs", f"limit=500&status={state}")
+    [route] = [one for one in HTTP_ROUTES if one.pattern == "/v1/jobs"]
+    assert _longest(apart, many, route, b"1") <= many.most
 
 
 @pytest.mark.parametrize("route", [_case(one) for one in HTTP_ROUTES])
