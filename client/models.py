@@ -974,6 +974,12 @@ class Cluster(Model, kw_only=True):
     recoveries: list[Recovery] = []
     #: False if the responding node cannot serve now, for example because its disk hangs. `leader` may then be outdated.
     ready: bool = True
+    #: By how much the nodes' clocks are ahead of cluster time, after they jumped by more than a week. Normally 0.
+    clock_jump_seconds: float = 0.0
+
+
+class ClocksAccepted(Model, kw_only=True):
+    moved_seconds: float
 
 
 class Action(Model, kw_only=True):

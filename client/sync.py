@@ -1176,6 +1176,13 @@ class Client(SyncClient[AsyncClient]):
         """
         return self._loop.run(self._wrapped.start_verification())
 
+    def accept_clocks(self) -> float:
+        """Let cluster time follow clocks that have jumped ahead by more than a week. Return how many seconds it moved.
+
+        This cannot be undone. Every delay, retention period and token that ends within the difference ends at once.
+        """
+        return self._loop.run(self._wrapped.accept_clocks())
+
     def quarantines(self) -> list[Quarantine]:
         """Return the queues, topics, batches and schedules that a defect of raftq has stopped, the oldest first."""
         return self._loop.run(self._wrapped.quarantines())

@@ -156,7 +156,8 @@ class Config(Struct, frozen=True, kw_only=True):
         Word,
         about(
             "What the node does if its data is damaged. With `auto`, it replaces its data with a copy from the other "
-            "nodes, once the leader has checked that they are healthy. With `off`, it exits with code 13."
+            "nodes, once the leader has checked that they are healthy. With `off`, it exits with code 13. `auto` also "
+            "lets it replace outdated data beside which a copy does not fit."
         ),
     ] = "auto"
     reseed_empty: Annotated[

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import resource
 import socket
+import time
 from collections.abc import Coroutine, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager
 from functools import partial
@@ -62,7 +63,7 @@ class Node:
         self._role = "follower"
         self._leader: str | None = None
         self._api = Api(self)
-        self.archive = Archive(environment.folder, _archive_budget(config), environment.free_bytes)
+        self.archive = Archive(environment.folder, _archive_budget(config), environment.free_bytes, self._wall)
         self._api.shared.archive = self.archive
         self._old_site = OldSiteWatch(
             self.folder, config.cluster_id, has_secret=security.secrets is not None, on_stopped=self._api.on_replaced
@@ -84,7 +85,7 @@ class Node:
             on_fatal=self._on_fatal,
             dependencies=Dependencies(table_writer=self.archive.table_writer, peers=self._make_peers),
         )
-        self.reseed = ReseedUpkeep(config, identity, self.replica, self._api.shared.activity.add)
+        self.reseed = ReseedUpkeep(config, identity, self.replica, self._api.shared.activity.add, self._wall)
         self._first_tokens = first_token.FirstTokens(self, self._api.shared.activity.add)
         self._api.shared.is_first_token_pending = self._first_tokens.is_pending
         members = self._api.shared.members
@@ -92,6 +93,10 @@ class Node:
         self.replica.fail_if_folder_is_empty()
         self._background_tasks: list[asyncio.Future[None]] = []
         self._backups = Backups(environment.folder, self.replica.backup, self.replica.stream_backup, self._spare_bytes)
+
+    def _wall(self) -> float:
+        """Return the Unix time by which files expire. Clocks that have jumped ahead must delete nothing."""
+        return min(time.time(), self.replica.wall_ms() / 1000)
 
     async def start(self, api_socket: socket.socket) -> None:
         """Start the replica, then serve the API on `api_socket`.

@@ -10,12 +10,13 @@ from __future__ import annotations
 import shutil
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from xxhash import xxh3_64_hexdigest
 
-from raftq.node import data_folders, identity
+from raftq.node import clock_reset, data_folders, identity
 from raftq.node.cluster_file import ClusterFile, LocalClusterState
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
@@ -27,11 +28,18 @@ from raftq.replication.entries import Clocks
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import REGULAR
 from raftq.replication.raft.membership import Memberships
-from raftq.replication.raft.metadata_keys import BACKUP, MEMBERSHIP, decode_clocks
+from raftq.replication.raft.metadata_keys import BACKUP, CLOCKS, MEMBERSHIP, decode_clocks
 from raftq.storage import snapshot
+from raftq.storage.environment import Environment
 from raftq.storage.errors import open_failure
 from raftq.storage.fsync import create_folder, sync_folder
 from raftq.storage.snapshot import SnapshotHead
+
+
+class Restored(NamedTuple):
+    head: SnapshotHead
+    #: Equal on all nodes that were restored in the same way, see `identify_backup`.
+    identity: str
 
 
 def verify_backup(file: Path, on_chunk: Callable[[bytes], None] = lambda _chunk: None) -> SnapshotHead:
@@ -52,12 +60,14 @@ def restore_node(
     members: dict[str, str],
     wall_ms: int,
     restarts_retention: bool = False,
+    resets_clock: bool = False,
     head: SnapshotHead | None = None,
-) -> SnapshotHead:
+) -> Restored:
     """Create the data folder of one node of the new cluster, whose initial members are `members`.
 
-    `wall_ms` is the time of the restore. It and `restarts_retention` must be the same for all nodes. `head` is the
-    result of `verify_backup`, if the caller has it. Raises Fatal. A folder that already has data is not changed.
+    `wall_ms` is the time of the restore. With `resets_clock`, the cluster starts from it even if the backup is later,
+    and the retention restarts. These arguments must be the same for all nodes. `head` is the result of `verify_backup`,
+    if the caller has it. Raises Fatal. A folder that already has data is not changed.
     """
     head = head or verify_backup(file)
     if head.cluster_id == cluster_id:
@@ -66,14 +76,31 @@ def restore_node(
             f"{file} is of the cluster {cluster_id} itself: give the new one another cluster_id, so that what is left "
             f"of the old one cannot mix with it",
         )
-    named = {
-        identity.IDENTITY_KEY: identity.encode(identity.new(cluster_id, node_id)),
-        BACKUP: identify_backup(head, wall_ms, restarts_retention).encode(),
-    }
+    clocks = decode_clocks(head.clocks)
+    old_ms, restarts_retention = clocks.wall_ms, restarts_retention or resets_clock
+    backup = identify_backup(head, wall_ms, restarts_retention)
+    named = {identity.IDENTITY_KEY: identity.encode(identity.new(cluster_id, node_id)), BACKUP: backup.encode()}
     values = {MEMBERSHIP: Memberships((0, membership.bootstrap(members))).encode()}
-    command = incarnation_entry(decode_clocks(head.clocks), wall_ms, restarts_retention)
+    if goes_back := resets_clock and wall_ms < old_ms:
+        clocks = clocks._replace(wall_ms=wall_ms)
+        values["clocks"] = CLOCKS.pack(*clocks)
+    command = incarnation_entry(clocks, wall_ms, restarts_retention)
     with data_folders.keep_owner(folder), data_folders.errors_as_fatal(folder), _restore_marker(folder):
-        return snapshot.restore(file, folder, named=named, values=values, command=command)
+        head = snapshot.restore(file, folder, named=named, values=values, command=command)
+        return Restored(head, _reset_clock(folder, old_ms, wall_ms, backup) if goes_back else backup)
+
+
+def _reset_clock(folder: Path, old_ms: int, new_ms: int, backup: str) -> str:
+    """Set back the time of the restored tables. Return the new identity of the restore."""
+    with closing(Environment(folder)) as environment:
+        try:
+            ticks = clock_reset.reset_database(environment, old_ms, new_ms)
+        except ValueError as error:
+            advice = f"install the time zones (tzdata), delete {folder}, and restore again"
+            raise Fatal(Exit.CONFIG, f"cannot plan the next tick of a schedule: {error}: {advice}") from error
+        backup += f", clock reset {xxh3_64_hexdigest(f'{new_ms} {ticks}'.encode())}"
+        environment.append({BACKUP: backup.encode()})
+    return backup
 
 
 def identify_backup(head: SnapshotHead, wall_ms: int, restarts_retention: bool = False) -> str:
@@ -144,6 +171,7 @@ def restore_local_cluster(
     port: int,
     *,
     restarts_retention: bool = False,
+    resets_clock: bool = False,
     head: SnapshotHead | None = None,
 ) -> tuple[LocalClusterState, SnapshotHead]:
     """Restore the backup as a local cluster in `folder`, ready for `raftq up`. Raises Fatal."""
@@ -151,7 +179,7 @@ def restore_local_cluster(
     is_new = not folder.exists()
     lock = FolderLock(folder, f"another process uses {folder}: restore into another --data")
     try:
-        return _create_local_cluster(file, folder, size, port, restarts_retention, head)
+        return _create_local_cluster(file, folder, size, port, restarts_retention, resets_clock, head)
     except BaseException:
         if is_new:
             with suppress(OSError):  # rmdir fails if another process has written to the folder
@@ -162,7 +190,13 @@ def restore_local_cluster(
 
 
 def _create_local_cluster(
-    file: Path, folder: Path, size: int, port: int, restarts_retention: bool, head: SnapshotHead | None
+    file: Path,
+    folder: Path,
+    size: int,
+    port: int,
+    restarts_retention: bool,
+    resets_clock: bool,
+    head: SnapshotHead | None,
 ) -> tuple[LocalClusterState, SnapshotHead]:
     """Create the nodes' data folders, and write `cluster.json` last.
 
@@ -184,8 +218,9 @@ def _create_local_cluster(
                 members=members,
                 wall_ms=now_ms,
                 restarts_retention=restarts_retention,
+                resets_clock=resets_clock,
                 head=head,
-            )
+            ).head
         cluster_file.create(state)
     except BaseException:
         cluster_file.delete()

@@ -178,7 +178,7 @@ COALESCED_JOBS: Final = 17
 QUEUE_NUMBER_LIMIT: Final = 17
 #: Sweeps erase the bytes of removed messages from their blocks. Before, they stayed until the block was sparse.
 SWEEPS: Final = 17
-#: A restore can restart the retention of all messages.
+#: A restore can restart the retention of all messages. One that sets the time back does, and keeps ids ahead of it.
 RESTARTED_RETENTION: Final = 17
 #: A waiting message can be replaced by an edited copy.
 MESSAGE_EDITS: Final = 17

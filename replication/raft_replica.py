@@ -14,7 +14,9 @@ from raftq.replication.network.wire import Hello, ReseedDecision, ReseedRequest
 from raftq.replication.raft.state import PeerMessage
 from raftq.replication.replica import EmptyFolderRefused, PeerStatus, Status, View
 from raftq.replication.reseed.approvals import ReseedApprovals
+from raftq.replication.reseed.conditions import OUTDATED
 from raftq.replication.reseed.empty_folder import EmptyFolder
+from raftq.replication.reseed.outdated_node import OutdatedNode
 from raftq.replication.snapshots.backup_stream import STOPPING, BackupStream
 from raftq.storage.errors import EnvironmentDamaged
 from raftq.storage.snapshot import SnapshotError, SnapshotHead
@@ -38,8 +40,10 @@ class RaftReplica(Cycle[View]):
             applier.stopping or hangs or stepped_down or applier.is_switching_version or applier.halts.active
         )
         peers = [self._peer_status(node) for node in raft.configuration.members]
-        reseeds, verification = self.reseeds.reports() or self._empty_folder.reports(), self._verifier.status()
-        damaged = {*verification.damaged, *(reseed.node for reseed in reseeds if reseed.state == "waiting")}
+        reseeds = self.reseeds.reports() or self._empty_folder.reports() or self.outdated.reports()
+        verification = self._verifier.status()
+        absent = (reseed.node for reseed in reseeds if reseed.state == "waiting" and reseed.cause != OUTDATED)
+        damaged = {*verification.damaged, *absent}
         return Status(
             node_id=raft.id,
             cluster_id=self.config.cluster_id,
@@ -108,6 +112,9 @@ class RaftReplica(Cycle[View]):
             copy_total_bytes=copy.total_bytes,
         )
 
+    def jump_ms(self) -> int:
+        return self.clock_jump.ms
+
     def api_url(self, node: str) -> str | None:
         """Return the API URL that `node` advertised in its handshake, or None."""
         hello = self._members.hello_of(node)
@@ -175,8 +182,17 @@ class RaftReplica(Cycle[View]):
     def _empty_folder(self) -> EmptyFolder:
         return EmptyFolder(self.config, self._raft, self.environment.free_bytes)
 
+    @cached_property
+    def outdated(self) -> OutdatedNode:
+        return OutdatedNode(self.config, self._raft, self._members, self.reseeds.decide)
+
+    def refused_snapshot_bytes(self) -> int | None:
+        """Return the size of the snapshot that this node needs and has no room for, or None."""
+        return self._snapshots.refused_bytes() if self._applier.has_tables else None
+
     def _decide_reseed(self, hello: Hello, request: ReseedRequest) -> ReseedDecision:
-        self._verifier.on_reseed_request(hello.node_id, request)
+        if request.cause != OUTDATED:
+            self._verifier.on_reseed_request(hello.node_id, request)
         return self.reseeds.decide(hello, request)
 
     async def _verify_data(self) -> Mapping[str, str]:
@@ -207,7 +223,8 @@ class RaftReplica(Cycle[View]):
         self._loop = asyncio.get_running_loop()
         members, empty_folder = self._members, self._empty_folder
         members.reseed_request, members.on_refusal = empty_folder.request, empty_folder.on_refused
-        members.decide_reseed = self._decide_reseed
+        members.decide_reseed, self._verifier.is_outdated = self._decide_reseed, self.reseeds.is_outdated
+        self.outdated.register(self._registry)
         await self._peers.start()
         self._ticked_at = self._monotonic()
         self._ticker = self._loop.call_later(self.config.tick, self._tick)

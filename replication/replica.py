@@ -167,7 +167,7 @@ class PeerStatus(msgspec.Struct):
     copy_total_bytes: int | None = None
 
 
-ProblemKind = Literal["disk-low", "disk-near", "disk-slow", "clock", "ahead", "lag", "behind"]
+ProblemKind = Literal["disk-low", "disk-near", "disk-slow", "clock", "ahead", "jump", "lag", "behind"]
 
 
 class MemberProblem(msgspec.Struct, frozen=True):
@@ -248,7 +248,7 @@ class Reseed(msgspec.Struct, frozen=True):
 
     node: str
     state: Literal["waiting", "copying", "done"]
-    #: "checksum" or "digest" for damage, or "empty".
+    #: "checksum" or "digest" for damage, "empty" or "outdated".
     cause: str
     #: Seconds since the member first asked this leader.
     seconds: float
@@ -370,6 +370,10 @@ class Replica(Protocol[View]):
         """
         ...
 
+    def jump_ms(self) -> int:
+        """Return by how much the nodes' clocks are ahead of the cluster's wall time, after they jumped. Normally 0."""
+        ...
+
     def status(self) -> Status: ...
 
     def notify(self, node: str | None, message: dict[str, Any]) -> None:
@@ -454,6 +458,10 @@ class Replica(Protocol[View]):
 
     async def verify(self, *, token: Token | None = None) -> int:
         """Start a verification of all nodes' data, and return its log index. `status` has the result when it ends."""
+        ...
+
+    async def accept_clocks(self, *, token: Token | None = None) -> int:
+        """Let the cluster's wall time follow clocks that have jumped. Return by how many milliseconds it has moved."""
         ...
 
     async def digest(self, *, token: Token | None = None) -> tuple[int, dict[str, str | None]]:

@@ -6,6 +6,7 @@ The files remain a data folder that offline tools can read, to find the cause of
 from __future__ import annotations
 
 import shutil
+from collections.abc import Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -17,9 +18,11 @@ from raftq.storage.fsync import create_folder, sync_folder
 
 FOLDER_NAME: Final = "before-reseed"
 ARCHIVE_FOLDER: Final = "archive"
+#: Records that the node has asked to replace its outdated data.
+OUTDATED_FILE: Final = "outdated"
 _TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 #: The replicated data besides the log, and the files that describe it. Other files, such as the activity log, stay.
-_PATTERNS: Final = (DATA, LOCK, "incoming*", "snapshots", "member.json", damage_record.FILE_NAME)
+_PATTERNS: Final = (DATA, LOCK, "incoming*", "snapshots", "member.json", damage_record.FILE_NAME, OUTDATED_FILE)
 
 
 class KeptFiles(NamedTuple):
@@ -28,11 +31,21 @@ class KeptFiles(NamedTuple):
     moved_ms: int
 
     def disk_bytes(self) -> int:
-        total = 0
-        for file in self.path.rglob("*"):
-            with suppress(OSError):
-                total += file.lstat().st_blocks * 512
-        return total
+        return _disk_bytes(self.path.rglob("*"))
+
+
+def _disk_bytes(files: Iterable[Path]) -> int:
+    total = 0
+    for file in files:
+        with suppress(OSError):
+            total += file.lstat().st_blocks * 512
+    return total
+
+
+def data_bytes(folder: Path) -> int:
+    """Return the disk space that deleting the replicated data of `folder` would free."""
+    patterns = DATA, "incoming*", "log.*/*", f"{ARCHIVE_FOLDER}/*"
+    return _disk_bytes(file for pattern in patterns for file in folder.glob(pattern))
 
 
 def path_for(folder: Path, moved_ms: int) -> Path:

@@ -26,6 +26,8 @@ class Marker(msgspec.Struct, frozen=True):
     started_ms: int = 0
     #: What was damaged.
     detail: str = ""
+    #: True if the old files are deleted at once, because the copy needs their space.
+    deletes: bool = False
 
 
 def read(folder: Path) -> Marker | None:
@@ -43,14 +45,14 @@ def write(folder: Path, marker: Marker) -> None:
     replace_file(folder / FILE_NAME, msgspec.json.encode(marker) + b"\n")
 
 
-def begin(folder: Path, now_ms: int, detail: str) -> None:
-    """Empty the locked data folder, and keep its files. Call this only after the cluster has fenced the folder.
+def begin(folder: Path, now_ms: int, detail: str, *, deletes: bool = False) -> None:
+    """Empty the locked data folder, and keep its files unless `deletes` is set. Raises OSError.
 
-    Raises OSError.
+    Call this only after the cluster has fenced the folder.
     """
     while damaged_files.path_for(folder, now_ms).exists():
         now_ms += 1000
-    write(folder, Marker("moving", now_ms, detail))
+    write(folder, Marker("moving", now_ms, detail, deletes))
     resume(folder)
 
 
@@ -59,4 +61,6 @@ def resume(folder: Path) -> None:
     marker = read(folder)
     if marker is not None and marker.step == "moving":
         damaged_files.move_aside(folder, marker.started_ms)
+        if marker.deletes:
+            damaged_files.remove(damaged_files.KeptFiles(damaged_files.path_for(folder, marker.started_ms), 0))
         write(folder, msgspec.structs.replace(marker, step="joining"))

@@ -95,7 +95,7 @@ def _description(ctx: RequestContext, host: str | None) -> response_schemas.Clus
         node.handshake_failure = None if node.reachable else failures.get(node.id)
     halt = msgspec.convert(status.halt, response_schemas.Halt | None, from_attributes=True)
     cluster = response_schemas.Cluster(status.cluster_id, status.leader, status.term, nodes, halt=halt)
-    cluster.ready = status.ready
+    cluster.ready, cluster.clock_jump_seconds = status.ready, ctx.node.replica.jump_ms() / 1000
     cluster.recoveries = msgspec.convert(members.recoveries, list[response_schemas.Recovery], from_attributes=True)
     cluster.verifying, cluster.damaged = status.verification.running, list(status.verification.damaged)
     if (last := status.verification.last) is not None:
@@ -327,6 +327,16 @@ async def verify(ctx: RequestContext) -> Response:
     index = await _change_cluster(ctx, lambda: ctx.node.replica.verify(token=ctx.token))
     ctx.activity = RequestActivity(name="all")
     return ctx.respond(response_schemas.VerificationStarted(index), 202)
+
+
+async def accept_clocks(ctx: RequestContext) -> Response:
+    """POST /v1/cluster/accept-clocks: Let cluster time follow clocks that have jumped ahead by more than a week.
+
+    This cannot be undone. Every delay, retention period and token that ends within the difference ends at once.
+    """
+    moved_ms = await _change_cluster(ctx, lambda: ctx.node.replica.accept_clocks(token=ctx.token))
+    ctx.activity = RequestActivity(name="all")
+    return ctx.respond(response_schemas.ClocksAccepted(moved_ms / 1000))
 
 
 async def health(ctx: RequestContext) -> Response:

@@ -146,7 +146,7 @@ def _parse_time(text: str) -> float:
 def _check_time(ctx: RequestContext, signature: Signature) -> None:
     signed = _parse_time(signature.time)
     replica = ctx.node.replica
-    age = (replica.wall_ms() - replica.ahead_ms()) / 1000 - signed
+    age = (replica.wall_ms() - replica.ahead_ms() + replica.jump_ms()) / 1000 - signed
     if not -_SKEW_SECONDS <= age <= signature.expires_seconds:
         reason = "expired" if age > 0 else "not yet current"
         detail = (

@@ -24,7 +24,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from raftq.chaos.simulation import containment_faults, standby_faults
+from raftq.chaos.simulation import ageing, containment_faults, standby_faults
 from raftq.chaos.simulation.checkers import Checkers, RecoveryChecker, StabilityChecker
 from raftq.chaos.simulation.checkers.liveness import converged
 from raftq.chaos.simulation.clients import BYSTANDER, JOBS, Clients
@@ -100,6 +100,11 @@ _LIGHT_LOAD: Final = (1, 100, 1.0)
 #: Number of spare machines, which are not members at first. They are named m1, m2, ... to sort before the members n1,
 #: n2, ...: a leader that hands over to one of several equally up-to-date nodes picks the last name, so not a spare.
 _SPARES: Final = 2
+_NEMESES: Final[dict[str | None, type[ContainmentNemesis]]] = {
+    containment_faults.PAIRS: PairNemesis,
+    containment_faults.COPIES: copies.CopyNemesis,
+    containment_faults.AGEING: ageing.AgeingNemesis,
+}
 
 
 def run(seed: int, options: Options | None = None, write: Callable[[str], None] | None = None) -> Result:
@@ -128,6 +133,7 @@ class Simulation:
         self.options, self.folder = options, folder
         self._is_short = options.weather in containment_faults.WEATHERS
         self._has_standbys = options.weather == containment_faults.STANDBYS
+        self._is_ageing = options.weather == containment_faults.AGEING
         has_copies = options.weather == containment_faults.COPIES
         has_pairs = has_copies or options.weather == containment_faults.PAIRS
         share = containment_faults.SHORT_SHARE if self._is_short else 1.0
@@ -154,6 +160,8 @@ class Simulation:
             self._limits |= _CONTAINMENT_LIMITS
         if has_copies:
             self._limits["verify_interval"] = 0
+        if self._is_ageing:
+            self._limits["flow"] = msgspec.structs.replace(self._limits["flow"], lag_bytes=5_000)
         if large:
             self.network.bytes_per_second = 1e9
             self._limits = {name: self._limits[name] for name in _NON_SIZE_SETTINGS}
@@ -192,9 +200,7 @@ class Simulation:
             large=large,
         )
         self.nemesis = Nemesis(self)
-        self._containment = (copies.CopyNemesis if has_copies else PairNemesis if has_pairs else ContainmentNemesis)(
-            self
-        )
+        self._containment = _NEMESES.get(options.weather, ContainmentNemesis)(self)
         rng = scheduler.rng_for("faults")
         if self._is_short:
             self.faults = []
@@ -205,6 +211,8 @@ class Simulation:
             self.faults = storm(rng, self._names, options.seconds, self._profile)
         if has_copies:
             self.faults = copies.schedule(own_rng)
+        elif self._is_ageing:
+            self.faults = ageing.schedule(own_rng, self._names)
         elif has_pairs:
             standby_faults.StandbyOperator(self)
             self.faults = pair_faults.schedule(own_rng, self._names, self._seconds)
@@ -307,7 +315,7 @@ class Simulation:
         self.trace.line("----", f"all is mended but {', '.join(node.id for node in dead) or 'nothing'}")
         self.nemesis.heal(dead)
         liveness = self.checkers.liveness = RecoveryChecker(self.scheduler.now, ELECTION_SECONDS)
-        if self.checkers.damaged:
+        if self.checkers.damaged or self._is_ageing:
             liveness.extend(self.scheduler.now, _REPAIR_SECONDS)
         if self._has_standbys and self.nemesis.fault_counts["full_disk"]:
             liveness.extend(self.scheduler.now, FAILED_SECONDS)  # the pause after a snapshot that did not fit

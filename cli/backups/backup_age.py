@@ -13,6 +13,8 @@ if TYPE_CHECKING:
 
 #: The clocks of two sites may differ by this much without a warning.
 _CLOCK_TOLERANCE_SECONDS = 2.0
+#: A restored cluster that is ahead of the clocks by less than this has caught up within minutes.
+_AHEAD_SECONDS_MAX = 60.0
 
 
 def backup_time_ms(head: SnapshotHead) -> int:
@@ -22,6 +24,26 @@ def backup_time_ms(head: SnapshotHead) -> int:
 
 def backup_warning(head: SnapshotHead) -> str:
     return data_age_warning("backup", backup_time_ms(head))
+
+
+def future_backup_warning(head: SnapshotHead, *, resets_clock: bool, is_single_node: bool) -> str:
+    """Return what it means that the backup's time is ahead of this machine's clock, or "" if it is not."""
+    now = time.time()
+    if (seconds := backup_time_ms(head) / 1000 - now) <= _AHEAD_SECONDS_MAX:
+        return ""
+    ahead = format_duration(seconds)
+    if resets_clock:
+        return (
+            f"Cluster time goes back by {ahead}. Delays, expiries, pauses and deduplication windows keep the time that "
+            "they had left, and schedules continue from now. Timestamps and the expiry dates of tokens stay, so the "
+            "messages and results of that time are retained for longer."
+        )
+    flags = f"--reset-clock --at-ms {now * 1000:.0f} on every node" if is_single_node else "--reset-clock"
+    return (
+        f"Warning: the new cluster starts {ahead} ahead of this machine's clock. Until the clocks have caught up, "
+        "delays take twice as long, and schedules tick at wrong times. If this machine's clock is right, restore into "
+        f"empty folders again, with {flags}."
+    )
 
 
 def standby_warning(node: str, recovery_point_ms: int | None) -> str:

@@ -19,7 +19,7 @@ import click
 from click.core import ParameterSource
 
 from raftq import disk_errors, text_files
-from raftq.cli.backups.backup_age import backup_time_ms, backup_warning
+from raftq.cli.backups.backup_age import backup_time_ms, backup_warning, future_backup_warning
 from raftq.cli.backups.completion_report import report_completion
 from raftq.cli.cluster.node import load_config, setting_flags
 from raftq.cli.common.connection import (
@@ -50,6 +50,8 @@ if TYPE_CHECKING:
     from raftq.storage.snapshot import SnapshotHead
 
 
+#: A cluster whose time was reset to much earlier than its clocks would end all its delays at once.
+_RESET_TOLERANCE_SECONDS = 86_400
 _STREAM = Path("-")
 _HINTS = ErrorHints(unavailable="check with raftq cluster which nodes run, and name one of them in --url")
 
@@ -264,6 +266,13 @@ def _staging_file(file: Path) -> Iterator[Path]:
     is_flag=True,
     help="Let the retention of all messages count from the restore. For a single node, this needs --at-ms.",
 )
+@click.option(
+    "--reset-clock",
+    "resets_clock",
+    is_flag=True,
+    help="Start from the time of the restore, although the clocks were ahead when FILE was made. Includes "
+    "--restart-retention. For a single node, this needs --at-ms.",
+)
 @queue_option("--queue", help="Restore only this queue, into the running cluster at --url.")
 @click.option("--as", "target", metavar="NAME", help="With --queue: restore the queue under this name.  [its old name]")
 @click.option(
@@ -287,6 +296,7 @@ def restore(
     port: int | None,
     at_ms: int | None,
     restarts_retention: bool,
+    resets_clock: bool,
     queue: str | None,
     target: str | None,
     adds: bool,
@@ -308,6 +318,8 @@ def restore(
     subscriptions, and enqueues its messages again, with new ids. It prints what it could not restore.
     """
     settings = [config_sources.flag(name) for name, value in flags.items() if value is not None]
+    if resets_clock and (stranded or queue is not None):
+        raise click.UsageError("--reset-clock is for a new cluster: leave it out, or leave out --queue and --stranded")
     if stranded:
         if wrong := [*settings, *["--as"] * (target is not None), *["--config"] * (config_file is not None)]:
             raise click.UsageError(f"--stranded adds to the queues of a running cluster: leave out {wrong[0]}")
@@ -334,12 +346,15 @@ def restore(
                 "--nodes and --port are for raftq up, and the settings of a node are given, too: leave one of them out"
             )
             raise click.UsageError(line)
-        if restarts_retention and at_ms is None:
-            now_ms = time.time_ns() // 1_000_000
-            raise click.UsageError(f"--restart-retention needs the same time on every node: add --at-ms {now_ms}")
+        if (restarts_retention or resets_clock) and at_ms is None:
+            flag, now_ms = "--reset-clock" if resets_clock else "--restart-retention", time.time_ns() // 1_000_000
+            raise click.UsageError(f"{flag} needs the same time on every node: add --at-ms {now_ms}")
+        if resets_clock and abs((at_ms or 0) / 1000 - time.time()) > _RESET_TOLERANCE_SECONDS:
+            line = "--at-ms is more than a day from this machine's clock: give the present time, in milliseconds"
+            raise click.UsageError(line)
         node_config = load_config(config_file, flags)
         with _rereadable_file(file) as backup_file:
-            _restore_node(backup_file, at_ms or 0, restarts_retention, node_config)
+            _restore_node(backup_file, at_ms or 0, restarts_retention, resets_clock, node_config)
         return
     if node_flags := [
         config_sources.flag(name) for name, value in flags.items() if value is not None and name != "data"
@@ -354,6 +369,7 @@ def restore(
             nodes or 3,
             FIRST_PORT if port is None else port,
             restarts_retention,
+            resets_clock,
         )
 
 
@@ -390,14 +406,16 @@ def _rereadable_file(file: Path) -> Iterator[Path]:
             raise Fatal(error.code, str(error).replace(copy.name, name)) from error
 
 
-def _verify(file: Path, restarts_retention: bool, *, is_single_node: bool) -> SnapshotHead:
-    """Verify the backup, and print which messages the new cluster would discard. Raises Fatal."""
+def _verify(file: Path, restarts_retention: bool, resets_clock: bool, *, is_single_node: bool) -> SnapshotHead:
+    """Verify the backup, and print what its time means for the new cluster. Raises Fatal."""
     from raftq.cli.backups.expiring_queues import ExpiringQueues
     from raftq.node import restore
 
     queues, now_ms = ExpiringQueues(), time.time_ns() // 1_000_000
     head = restore.verify_backup(file, queues.on_chunk)
-    if not restarts_retention and (lines := queues.lines(backup_time_ms(head), now_ms)):
+    if warning := future_backup_warning(head, resets_clock=resets_clock, is_single_node=is_single_node):
+        echo(warning)
+    if not (restarts_retention or resets_clock) and (lines := queues.lines(backup_time_ms(head), now_ms)):
         flags = f"--restart-retention --at-ms {now_ms} on every node" if is_single_node else "--restart-retention"
         echo("Warning: these messages are past their retention when the new cluster starts, or within an hour:")
         echo("\n".join(lines))
@@ -405,12 +423,12 @@ def _verify(file: Path, restarts_retention: bool, *, is_single_node: bool) -> Sn
     return head
 
 
-def _restore_node(file: Path, at_ms: int, restarts_retention: bool, node_config: Config) -> None:
+def _restore_node(file: Path, at_ms: int, restarts_retention: bool, resets_clock: bool, node_config: Config) -> None:
     from raftq.node import restore
 
     if node_config.join:
         raise Fatal(Exit.CONFIG, "a restored node starts a new cluster and cannot join another one: leave out join")
-    head = restore.restore_node(
+    head, identity = restore.restore_node(
         file,
         node_config.data,
         cluster_id=node_config.cluster_id,
@@ -418,7 +436,8 @@ def _restore_node(file: Path, at_ms: int, restarts_retention: bool, node_config:
         members=node_config.first_members,
         wall_ms=at_ms,
         restarts_retention=restarts_retention,
-        head=_verify(file, restarts_retention, is_single_node=True),
+        resets_clock=resets_clock,
+        head=_verify(file, restarts_retention, resets_clock, is_single_node=True),
     )
     echo(backup_warning(head))
     echo(
@@ -426,15 +445,16 @@ def _restore_node(file: Path, at_ms: int, restarts_retention: bool, node_config:
         f"with the data of {head.cluster_id} at entry {head.index:,}. "
         f"Restore all members before you start one: {', '.join(node_config.first_members)}"
     )
-    identity = restore.identify_backup(head, at_ms, restarts_retention)
     echo(f"Use a copy of the same file on each. All must print: {identity}")
 
 
-def _restore_local(file: Path, data: Path, nodes: int, port: int, restarts_retention: bool) -> None:
+def _restore_local(file: Path, data: Path, nodes: int, port: int, restarts_retention: bool, resets_clock: bool) -> None:
     from raftq.node import restore
 
-    head = _verify(file, restarts_retention, is_single_node=False)
-    state, _ = restore.restore_local_cluster(file, data, nodes, port, restarts_retention=restarts_retention, head=head)
+    head = _verify(file, restarts_retention, resets_clock, is_single_node=False)
+    state, _ = restore.restore_local_cluster(
+        file, data, nodes, port, restarts_retention=restarts_retention, resets_clock=resets_clock, head=head
+    )
     echo(backup_warning(head))
     echo(
         f"{data} is the new cluster {state.cluster_id} of {nodes} nodes, with the data of {head.cluster_id} at entry "

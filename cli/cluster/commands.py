@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftq.cli.cluster import cluster_halt, cluster_members, cluster_verify
+from raftq.cli.cluster import clock_jump, cluster_halt, cluster_members, cluster_verify
 from raftq.cli.cluster.restart_safety import check_restarts
 from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.connection import (
@@ -101,7 +101,7 @@ def cluster(context: click.Context) -> None:
                 f"recovered from {item.old_cluster_id} on {item.node} at {format_utc(item.at_ms)}, with all changes "
                 f"that were acknowledged before {format_utc_ms(item.point_ms)}"
             )
-        for line in cluster_verify.status_lines(state):
+        for line in (*cluster_verify.status_lines(state), *clock_jump.status_lines(state)):
             echo(line)
         if state.halt is not None:
             cluster_halt.print_halt(state.halt)
@@ -153,6 +153,7 @@ for _command in (
 ):
     cluster.add_command(_command)
 cluster.add_command(cluster_verify.verify)
+cluster.add_command(clock_jump.accept_clocks)
 cluster.add_command(cluster_halt.void)
 
 

@@ -9,7 +9,16 @@ from typing import Any, BinaryIO
 from urllib.parse import quote
 
 from raftq.client.connection.request_retries import ApiRequest
-from raftq.client.models import BackedUp, Changed, Cluster, Led, Quarantine, Quarantines, VerificationStarted
+from raftq.client.models import (
+    BackedUp,
+    Changed,
+    ClocksAccepted,
+    Cluster,
+    Led,
+    Quarantine,
+    Quarantines,
+    VerificationStarted,
+)
 from raftq.client.operations.backups import PREFER_STREAM, save_backup
 from raftq.client.operations.base import BaseOperations, decode_response
 
@@ -103,6 +112,14 @@ class ClusterOperations(BaseOperations):
         return (
             await self._exchange(ApiRequest("POST", "/v1/cluster/verify", idempotent=True), VerificationStarted)
         ).index
+
+    async def accept_clocks(self) -> float:
+        """Let cluster time follow clocks that have jumped ahead by more than a week. Return how many seconds it moved.
+
+        This cannot be undone. Every delay, retention period and token that ends within the difference ends at once.
+        """
+        api_request = ApiRequest("POST", "/v1/cluster/accept-clocks", idempotent=True)
+        return (await self._exchange(api_request, ClocksAccepted)).moved_seconds
 
     async def quarantines(self) -> list[Quarantine]:
         """Return the queues, topics, batches and schedules that a defect of raftq has stopped, the oldest first."""

@@ -1,4 +1,4 @@
-"""Repairs a node that has stopped on damaged data, within the same process, so that no supervisor is needed.
+"""Repairs a node that has stopped on damaged or outdated data, within the same process, so no supervisor is needed.
 
 The node asks the leader until the cluster has fenced the damaged folder. Only then does it move its files aside. It
 then starts again as a learner with an empty folder, and the cluster does the rest.
@@ -7,10 +7,12 @@ then starts again as a learner with an empty folder, and the cluster does the re
 from __future__ import annotations
 
 import asyncio
+import itertools
 import shutil
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +24,7 @@ from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
 from raftq.node.replica_settings import replica_config
-from raftq.node.reseed import health_server, member_file
+from raftq.node.reseed import health_server, member_file, outdated
 from raftq.node.reseed.member_file import Member
 from raftq.node.security import Security
 from raftq.replication.network.wire import ReseedRequest
@@ -67,20 +69,68 @@ async def reseed(config: Config, security: Security, damage: Damage, stop: async
     if not can_ask(config, member):
         return False
     _log.error(f"the data in {config.data} is damaged, so this node asks to copy it again: {damage.detail}")
+    ask = partial(_ask, config, security, damage, member)
+    if await _empty_folder_after(ask, config, security, stop, damage.detail):
+        _log.warning(
+            "the cluster has agreed: this node copies the data again, and keeps its old files for seven days",
+            old_files=str(config.data / damaged_files.FOLDER_NAME),
+        )
+    return True
+
+
+async def replace_outdated(config: Config, security: Security, stop: asyncio.Future[Any]) -> bool:
+    """Delete the data of a fenced node that has asked for it, once the copy fits. Return early when `stop` is done.
+
+    Return False if the node has not asked, or was fenced for another reason. Raises Fatal and StorageError.
+    """
+    size, member = outdated.asked_for_bytes(config.data), member_file.salvage(config.data, config.cluster_id)
+    if size is None or member is None or config.reseed_damaged != "auto":
+        return False
+    # This only confirms an approval: a node that no longer runs as a member must not cause one.
+    own = member.identity
+    request = ReseedRequest(conditions.OUTDATED, uuid=own.node_uuid, boot=own.boot, automatic=False)
+
+    def on_waiting(reason: str) -> None:
+        _log.warning(f"this node keeps its outdated data until the cluster confirms that it is replaced: {reason}")
+
+    async def confirm() -> None:
+        await _wait_for_approval(config, security, member, lambda: request, on_waiting)
+        for attempt in itertools.count():
+            if (missing := size - outdated.spare_bytes(config)) <= 0:
+                return
+            if attempt % 60 == 0:
+                _log.error(f"this node keeps its outdated data, because a copy needs {(missing >> 20) + 1:,} MiB more")
+            await asyncio.sleep(1)
+
+    try:
+        if await _empty_folder_after(confirm, config, security, stop, "the data was outdated", deletes=True):
+            _log.warning("the cluster has agreed: this node has deleted its outdated data, and copies the data again")
+    except ReseedRefused:
+        return False
+    return True
+
+
+async def _empty_folder_after(
+    wait: Callable[[], Coroutine[Any, Any, None]],
+    config: Config,
+    security: Security,
+    stop: asyncio.Future[Any],
+    detail: str,
+    *,
+    deletes: bool = False,
+) -> bool:
+    """Empty the data folder when `wait` returns. Return False if `stop` is done first."""
     with _locked(config.data):
         async with _while_waiting(config, security):
-            approval = asyncio.ensure_future(_ask(config, security, damage, member))
+            approval = asyncio.ensure_future(wait())
             await asyncio.wait([approval, stop], return_when=asyncio.FIRST_COMPLETED)
             if not approval.done():
                 approval.cancel()
                 await asyncio.wait([approval])
-                return True
+                return False
             approval.result()
-            await asyncio.to_thread(reseed_marker.begin, config.data, time.time_ns() // 1_000_000, damage.detail)
-    _log.warning(
-        "the cluster has agreed: this node copies the data again, and keeps its old files for seven days",
-        old_files=str(config.data / damaged_files.FOLDER_NAME),
-    )
+            now_ms = time.time_ns() // 1_000_000
+            await asyncio.to_thread(reseed_marker.begin, config.data, now_ms, detail, deletes=deletes)
     return True
 
 
@@ -118,12 +168,23 @@ async def _ask(config: Config, security: Security, damage: Damage, member: Membe
             f"right data, you can decide instead: {command}"
         )
 
-    settings = replica_config(config, identity.new(config.cluster_id, config.node_id), security)
     try:
-        await DamagedNode(settings, member.addresses if member else {}, request, on_waiting).wait_for_approval()
+        await _wait_for_approval(config, security, member, request, on_waiting)
     except ReseedRefused as refusal:
         line = f"{config.data} is damaged: {damage.detail}. The node does not copy the data again, because {refusal}"
         raise Fatal(Exit.DAMAGED, line) from refusal
+
+
+async def _wait_for_approval(
+    config: Config,
+    security: Security,
+    member: Member | None,
+    request: Callable[[], ReseedRequest],
+    on_waiting: Callable[[str], None],
+) -> None:
+    settings = replica_config(config, identity.new(config.cluster_id, config.node_id), security)
+    try:
+        await DamagedNode(settings, member.addresses if member else {}, request, on_waiting).wait_for_approval()
     except OSError as error:
         raise listen_sockets.listen_error(error, config.peer_listen, "peer_listen") from error
 

@@ -1,5 +1,5 @@
 """What a running node does for re-seeding: it completes and reports a re-seed, deletes the old files when they are due,
-keeps `member_file` current, and gives up its data if only it cannot apply an entry.
+keeps `member_file` current, and gives up data that is outdated, or to which only this node cannot apply an entry.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from raftq.api.http.response_schemas import Action
 from raftq.node.config import Config
 from raftq.node.identity import Identity
 from raftq.node.reseed import member_file
+from raftq.node.reseed.outdated import OutdatedRequests
 from raftq.replication.network.wire import ReseedRequest
 from raftq.replication.raft.metadata_keys import MEMBERSHIP
 from raftq.replication.raft_replica import RaftReplica
@@ -51,6 +52,7 @@ class ReseedUpkeep:
         #: The leader's applied index when this node was first seen halted alone, or None if it is not.
         self._leader_index: int | None = None
         self._last_error = ""
+        self._outdated = OutdatedRequests(config, replica)
         replica.reseeds.on_approved = self._on_approved
         if config.reseed_damaged == "auto":
             # The leader judges by its own tables, which may take somewhat more pages.
@@ -62,7 +64,7 @@ class ReseedUpkeep:
 
     @property
     def reseeded_seconds(self) -> float:
-        """Unix time at which this node last gave up damaged data, or 0."""
+        """Unix time at which this node last gave up its data, or 0."""
         return self._marker.started_ms / 1000 if self._marker else 0.0
 
     @property
@@ -85,6 +87,7 @@ class ReseedUpkeep:
         """Raises OSError and StorageError."""
         status = self._replica.status()
         self._check_halt(status)
+        await self._outdated.step()
         if (addresses := _addresses(status)) != self._addresses:
             self._addresses = addresses
             await asyncio.to_thread(self._write_member_file)

@@ -10,7 +10,8 @@ Each node is restored separately, and all must write the same log entry, so that
 `SkipIds` therefore only requests the skip. The skip happens before the first command of the next entry, which carries a
 leader's time.
 
-Owns the table ID_SKIP. Invariant: no command of a later entry issues an id before the requested skip has happened.
+Owns the tables ID_SKIP and ID_CLOCK. Invariant: no command of a later entry issues an id before the requested skip has
+happened.
 """
 
 from __future__ import annotations
@@ -26,10 +27,15 @@ from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
 from raftq.queues.reads import Reads
 from raftq.queues.state import State
-from raftq.replication.state_machine import Meta
+from raftq.replication.state_machine import Meta, Tables
 
 #: Table with a single IdSkipRecord, which exists only in a cluster that was restored or recovered.
 ID_SKIP = table(b"\x88")
+#: Table with a single record: the milliseconds that are added to the wall time from which ids are derived. It exists
+#: only after a restore that has set the time back, see `on_clock_reset`.
+ID_CLOCK = table(b"\xde")
+#: 2025-01-01, which is before the real time of every backup.
+_BEFORE_ALL_BACKUPS_MS: Final = 1_735_689_600_000
 
 QUEUE_NUMBERS_SKIPPED: Final = 1_000_000
 #: A restore does not advance queue numbers beyond this value, because the sequence numbers of the SNS API have only
@@ -87,7 +93,7 @@ class IdSkips(Feature):
         numbers = [keys.queue_of(key) for key, _ in self._state.txn.scan(keys.QUEUE, keys.QUEUE + b"\xff")]
         existing = [queue for queue in map(queues.by_number, numbers) if queue is not None]
         highest = max([queues.first_number, *[queue.next_number for queue in existing]])
-        by_clock = first_unused_id(0, meta.wall_ms)
+        by_clock = first_unused_id(0, meta.wall_ms + _id_clock_ms(self._state.txn))
         # Prefer the value derived from the clock: a fixed distance would give the same ids for each restore of one
         # backup.
         first_number = by_clock if by_clock > highest else highest + IDS_SKIPPED
@@ -100,6 +106,19 @@ class IdSkips(Feature):
         # backup.
         cluster.last_lease = max(cluster.last_lease, by_clock)
         self._put(IdSkipRecord(first_number))
+
+
+def _id_clock_ms(txn: Tables) -> int:
+    value = txn.get(ID_CLOCK)
+    return 0 if value is None else records.decode_int(value)
+
+
+def on_clock_reset(txn: Tables, old_ms: int) -> None:
+    """Keep ids ahead of those from the wall time `old_ms`, in tables whose time a restore sets back.
+
+    Other clusters have continued from `old_ms`, but for less than the real time since `_BEFORE_ALL_BACKUPS_MS`.
+    """
+    txn.put(ID_CLOCK, records.encode(_id_clock_ms(txn) + max(old_ms - _BEFORE_ALL_BACKUPS_MS, 0)))
 
 
 @handles(SkipIds)

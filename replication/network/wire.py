@@ -57,14 +57,15 @@ Name = Annotated[str, Meta(max_length=512)]
 class ReseedRequest(msgspec.Struct, frozen=True):
     """A node's request to take part again with a new data folder. See `replication.reseed`."""
 
-    #: "checksum" or "digest" for damage, or "empty". Other causes are never approved.
+    #: "checksum" or "digest" for damage, "empty" or "outdated". Other causes are never approved.
     cause: Name
     #: A description of the damage, for operators.
     detail: Name = ""
     #: Uuid and start counter of the damaged folder. The uuid is empty if the folder is empty or unreadable.
     uuid: Name = ""
     boot: Number = 0
-    #: Free disk space above the reserve. Negative if there is less than the reserve.
+    #: Free disk space above the reserve. Negative if there is less than the reserve. For outdated data: the
+    #: largest copy that fits once that data is deleted.
     spare_bytes: Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)] = 0
     reseeded_seconds_ago: float | None = None
     #: False if the node has not asked, and only an operator may decide.
@@ -175,6 +176,8 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
         "lease": Number,
         # Last log index on the leader's own disk. Older versions do not send it.
         "durable": NotRequired[Number],
+        # By how much "wall" is ahead of cluster time, see `clock_jump`. Omitted if that is 0.
+        "jump": NotRequired[Number],
         # Member -> milliseconds for which the leader has not heard from it. Omitted if no member is silent.
         "silent": NotRequired[dict[str, Number]],
         # Only to a standby, whose "commit" is lower: (the leader's commit index, a time before which no later entry was
@@ -190,6 +193,8 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
         "hint": Number,
         "applied": Number,
         "wall": _Wall,
+        # The sender's cluster time, for a new leader, if "wall" has jumped. See `clock_jump`.
+        "steady": NotRequired[_Wall],
         "low": bool,
         # (free disk, free LMDB pages, reserve) in bytes. Sent only by a node whose disk is almost full.
         "disk": NotRequired[tuple[Number, int, Number]],
@@ -223,6 +228,9 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
     # A scan of the sender's tables at this log index has found a wrong checksum. The sender keeps voting.
     # `obstacle` says why the sender's machine rules out a re-seed.
     "corrupt": {"index": Number, "obstacle": NotRequired[str]},
+    # Asks the leader for a re-seed, because a snapshot does not fit. `request` is an encoded `ReseedRequest`.
+    "outdated": {"request": bytes},
+    "outdated_answer": {"reason": str},
     # Asks the leader for a digest, because an entry has failed once on the sender.
     "digest_asked": {},
     # Asks the leader for a quarantine, because entries keep failing once on the sender. The fields are those of `Void`.

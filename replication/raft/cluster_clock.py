@@ -4,7 +4,7 @@ The first, lease time, is the clock that measures lease durations. It is the sum
 on their monotonic clocks while they led. So a jump of a wall clock neither shortens nor lengthens a lease, and time
 without a leader, or with a halted one, does not count. The second, wall time, is the median of a majority's wall
 clocks, and never goes back. After clocks that were ahead are corrected, wall time runs at half speed until the clocks
-have caught up with it.
+have caught up with it. It does not follow clocks that jump far ahead, see `clock_jump`.
 
 Invariant: neither time decreases from entry to entry, even across leaders, and wall time advances at least half as fast
 as lease time. A new leader continues from the timestamps of the last entry in its log, or from a later lease time that
@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from raftq.replication.clock_jump import ClockJump
 from raftq.replication.entries import Clocks
 
 #: Maximum clock skew. A node whose clock differs more from the cluster's median does not lead.
@@ -39,9 +40,20 @@ _GAP_MAX = 0.9 * OFFSET_MS_MAX / 1000
 
 
 class ClusterClock:
-    def __init__(self, monotonic: Callable[[], float], wall: Callable[[], float], heartbeat: float = 0.0) -> None:
+    def __init__(
+        self,
+        monotonic: Callable[[], float],
+        wall: Callable[[], float],
+        heartbeat: float = 0.0,
+        jump: ClockJump | None = None,
+    ) -> None:
         """`monotonic` and `wall` are this node's clocks. Both return seconds, and `heartbeat` is in seconds too."""
         self._monotonic, self._wall = monotonic, wall
+        self.jump = jump or ClockJump({}, monotonic)
+        #: Leader: the median clock minus the monotonic clock, in milliseconds, when `jump` last decided.
+        self._decided_ms = float("inf")
+        #: Follower: False while the leader does not know the clocks of a majority yet.
+        self.has_leader_time = False
         self._gap_max = max(_GAP_MAX, 1.5 * heartbeat)
         #: Leader: the timestamps of the last log entry.
         self._last = Clocks(0, 0)
@@ -77,7 +89,7 @@ class ClusterClock:
         """
         self._last = last
         self._led_from_ms, self._since = max(last.lease_ms, self._leader_lease_ms), self._monotonic()
-        self._quorum = quorum
+        self._quorum, self._decided_ms = quorum, float("inf")
         self._follower_offsets.clear()
         self.offset_ms = 0.0 if quorum == 1 else None
 
@@ -116,14 +128,16 @@ class ClusterClock:
         if self._quorum is not None:
             self._quorum = min(self._quorum, quorum)
 
-    def on_leader_time(self, wall_ms: int, lease_ms: int) -> None:
+    def on_leader_time(self, wall_ms: int, lease_ms: int, jump_ms: int = 0) -> None:
         """Follower: record the two timestamps in a leader's message, and update the skew of this node's wall clock.
 
         `wall_ms` is the cluster's wall clock, or 0 if the leader does not know it yet. `lease_ms` is the clock that
         measures lease durations. A delayed message would look like skew, so the smallest skew among the samples of the
-        last seconds counts.
+        last seconds counts. `jump_ms` is the leader's `ClockJump.ms`, which is known once `lease_ms` is.
         """
-        self._quorum = None
+        self._quorum, self.has_leader_time = None, lease_ms != 0 or wall_ms != 0
+        if jump_ms != self.jump.ms and self.has_leader_time:
+            self.jump.store(jump_ms)
         if lease_ms > self._leader_lease_ms:
             self._leader_lease_ms = lease_ms
         now = self._monotonic()
@@ -131,6 +145,7 @@ class ClusterClock:
             since, last = self._leader_contact
             self._leader_contact = (since if now - last <= self._gap_max else now, now)
             self._compared_at = now
+            self.jump.on_clocks(wall_ms)
             own = (self._wall() - now) * 1000
             sample = wall_ms - now * 1000
             half = int(now / (_SAMPLE_AGE_MAX / 2))
@@ -145,7 +160,7 @@ class ClusterClock:
         if not self._knows_quorum():
             return None
         lease_ms, wall_ms = self._compare()
-        return Clocks(lease_ms, max(_half_speed(self._last, lease_ms), wall_ms))
+        return Clocks(lease_ms, max(_half_speed(self._last, lease_ms), wall_ms - self.jump.ms))
 
     def for_followers(self) -> tuple[int, int]:
         """Leader: return the timestamps (lease_ms, wall_ms) to send to followers.
@@ -174,7 +189,20 @@ class ClusterClock:
         self.offset_ms = own - median
         self._compared_at = monotonic
         lease_ms = self._led_from_ms + int((monotonic - self._since) * self._ms_per_second)
-        return lease_ms, int(monotonic * 1000 + median)
+        median_ms = int(monotonic * 1000 + median)
+        if not -OFFSET_MS_MAX < median - self._decided_ms < OFFSET_MS_MAX:
+            self._decided_ms = median
+            self.jump.decide(median_ms, _half_speed(self._last, lease_ms))
+        return lease_ms, median_ms
+
+    def accept_jump(self) -> int | None:
+        """Leader: let cluster time follow the clocks. Return how far it moves, or None until the clocks are known."""
+        if not self._knows_quorum():
+            return None
+        _, median_ms = self._compare()
+        jump_ms = self.jump.ms
+        self.jump.accept(median_ms)
+        return jump_ms
 
     def on_appended(self, clocks: Clocks) -> None:
         """Leader: record that an entry with these timestamps, from `now`, was appended to the log."""
@@ -210,7 +238,8 @@ class ClusterClock:
 
         `last` has the timestamps of the last entry.
         """
-        return max(_half_speed(last, max(last.lease_ms, self._lease_ms())), self.estimate_ms())
+        earliest_ms = _half_speed(last, max(last.lease_ms, self._lease_ms()))
+        return max(earliest_ms, self.jump.steady_ms(self.estimate_ms()))
 
     def ahead_ms(self, last: Clocks) -> int:
         """Return by how much the wall time of entries is ahead of the nodes' clocks, after those were set back."""

@@ -25,6 +25,8 @@ BACKUP: Final = "backup"
 RECOVERY_POINT: Final = "recovery_point"
 #: Key of the leader's last report on the lag of the standbys, see `standby.lag`.
 STANDBY_LAGS: Final = "standby_lags"
+#: Key of the jump of the nodes' clocks that cluster time has not followed, see `clock_jump`.
+CLOCK_JUMP: Final = "clock_jump"
 #: Format of the two timestamps of the last applied entry (`entries.Clocks`).
 CLOCKS: Final = struct.Struct(">QQ")
 

@@ -20,6 +20,8 @@ VOTERS_MIN: Final = 3
 REPEAT_SECONDS: Final = 24 * 3600.0
 #: An empty folder replaces the member's old folder only after this long without contact to the old one.
 ABSENT_SECONDS: Final = 60.0
+#: The cause of a request for intact data that must make room for its successor. The node still runs as a member.
+OUTDATED: Final = "outdated"
 
 
 class Applicant(NamedTuple):
@@ -100,7 +102,9 @@ def _cause_obstacle(applicant: Applicant, facts: ClusterFacts) -> str:
             return "it does so by itself only with the settings join and reseed_empty"
         if applicant.peer_address != member.peer_address:
             return f"its peer address is {applicant.peer_address}, but that of the member is {member.peer_address}"
-    elif request.cause not in ("checksum", "digest"):
+    elif request.cause == OUTDATED and not request.automatic:
+        return "an operator decides for a standby, for a full disk, and if reseed_damaged is off"
+    elif request.cause not in ("checksum", "digest", OUTDATED):
         return "the cause of the damage is unknown"
     elif not request.uuid or member.uuid is None:
         return f"the cluster has not recorded this folder as that of {node}"
@@ -112,7 +116,7 @@ def _cause_obstacle(applicant: Applicant, facts: ClusterFacts) -> str:
         if different := [voter for voter in others if facts.versions.get(voter) != applicant.version]:
             return f"its data differs, but so does its release from that of {', '.join(different)}"
     if facts.absent_seconds is None:
-        return f"another process still responds as {node}"
+        return "" if request.cause == OUTDATED else f"another process still responds as {node}"
     if request.cause == "empty" and facts.absent_seconds < ABSENT_SECONDS:
         return "its old folder has been gone for less than a minute, and may return"
     return ""
@@ -133,17 +137,16 @@ def _cluster_obstacle(applicant: Applicant, facts: ClusterFacts) -> str:
 
 
 def node_obstacle(applicant: Applicant, facts: ClusterFacts) -> str:
-    request = applicant.request
-    return machine_obstacle(
-        request.spare_bytes, facts.tables_bytes, request.reseeded_seconds_ago, facts.reseeded_seconds_ago
-    )
+    request, ago = applicant.request, (applicant.request.reseeded_seconds_ago, facts.reseeded_seconds_ago)
+    copies = 1 if request.cause == OUTDATED else 2
+    return machine_obstacle(request.spare_bytes, facts.tables_bytes, *ago, copies=copies)
 
 
-def machine_obstacle(spare_bytes: int, tables_bytes: int, *reseeded_seconds_ago: float | None) -> str:
+def machine_obstacle(spare_bytes: int, tables_bytes: int, *reseeded_seconds_ago: float | None, copies: int = 2) -> str:
     """Return why a node's own machine rules out a re-seed, or "". The node asks this before it gives up its vote."""
     if any(seconds is not None and seconds < REPEAT_SECONDS for seconds in reseeded_seconds_ago):
         return "it was already re-seeded in the last 24 hours, so its disk or memory may be faulty"
-    needed = 2 * tables_bytes  # a snapshot file, and the tables that are loaded from it
+    needed = copies * tables_bytes  # a snapshot file, and the tables that are loaded from it
     if spare_bytes < needed:
         return f"its disk needs {((needed - spare_bytes) >> 20) + 1:,} MiB more for a copy and the reserve"
     return ""

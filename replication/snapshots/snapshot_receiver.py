@@ -135,6 +135,8 @@ class SnapshotReceiver:
         self._download: _Download | None = None
         self._ready: SnapshotHead | None = None
         self._paused_until = float("-inf")
+        #: (index, term, bytes) of the last offer, if the disk had no room for it.
+        self._refused: tuple[int, int, int] | None = None
         #: Since when the partial files of earlier downloads have been unused. None if there are no such files.
         self._unused_since: float | None = float("inf")
 
@@ -199,6 +201,12 @@ class SnapshotReceiver:
         """Return (bytes received, total bytes) of the running download, or None."""
         return None if self._download is None else (self._download.written_bytes or 0, self._download.bytes)
 
+    def refused_bytes(self) -> int | None:
+        """Return the size of the snapshot that this node needs and has no room for, or None."""
+        if self._refused is not None and (self._is_obsolete(*self._refused[:2]) or self._has_room(self._refused[2])):
+            self._refused = None
+        return None if self._refused is None else self._refused[2]
+
     async def interrupt(self) -> None:
         """Stop, and wait until no thread writes.
 
@@ -224,7 +232,9 @@ class SnapshotReceiver:
             return
         if not self._has_room(message["bytes"]):
             self._pause("snapshot refused", f"the disk of {self._environment.folder} is too full")
+            self._refused = message["index"], message["snapshot_term"], message["bytes"]
             return
+        self._refused = None
         if self._download is not None:
             self._drop(self._download)
         self._download = _Download(node, message, self._now, self._chunk_bytes)

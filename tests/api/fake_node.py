@@ -247,6 +247,16 @@ class LocalReplica:
         self._change("verify")
         return self.index
 
+    clock_jump_ms = 0
+
+    def jump_ms(self) -> int:
+        return self.clock_jump_ms
+
+    async def accept_clocks(self, *, token: Any = None) -> int:
+        self._change("accept_clocks")
+        moved_ms, self.clock_jump_ms = self.clock_jump_ms, 0
+        return moved_ms
+
     async def digest(self, *, token: Any = None) -> tuple[int, dict[str, str | None]]:
         if self.above is not None:
             return await self.above.replica.digest()

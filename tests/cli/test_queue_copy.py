@@ -71,7 +71,9 @@ TABLES = {
     "subscription": [*b"0"],
     "batch": [*b"VH\x98"],
     "cancelled": [*b"\xc1\xce"],
-    INTERNAL: [*b"anzgrKIxdws\xb8\xb9\xba\xbb\xd5\xbd\xc8mejE123457\xca\xcb\xccCAUyY8TtM\x84\x88\x93\xda\xd8\xd9\xdb"],
+    INTERNAL: [
+        *b"anzgrKIxdws\xb8\xb9\xba\xbb\xd5\xbd\xc8mejE123457\xca\xcb\xccCAUyY8TtM\x84\x88\x93\xde\xda\xd8\xd9\xdb"
+    ],
 }
 FIELDS: dict[Any, dict[str, str]] = {
     QueueSettings: {

@@ -110,6 +110,7 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.Muted, diagnosis_routes.MutedResponse, set()),
     (models.Cluster, shown.Cluster, set()),
     (models.Verification, shown.Verification, set()),
+    (models.ClocksAccepted, shown.ClocksAccepted, set()),
     (models.VerificationStarted, shown.VerificationStarted, set()),
     (models.ClusterNode, shown.PeerStatus, set()),
     (models.Action, shown.Action, set()),

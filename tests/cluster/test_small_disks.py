@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import small_disks
+from tests.cluster import outdated_follower, small_disks
 
 pytestmark = pytest.mark.cluster
 
@@ -25,6 +25,15 @@ def mounts() -> None:
 @pytest.mark.usefixtures("mounts")
 def test_a_cluster_whose_disks_were_full_is_emptied_and_filled_again(tmp_path: Path) -> None:
     """A node that was away catches up: with a snapshot, if the others have cut their logs."""
-    program = small_disks.command(sys.executable, "-m", small_disks.__name__, str(tmp_path))
+    run(small_disks.__name__, tmp_path)
+
+
+@pytest.mark.usefixtures("mounts")
+def test_a_follower_whose_disk_is_half_full_replaces_its_outdated_data(tmp_path: Path) -> None:
+    run(outdated_follower.__name__, tmp_path)
+
+
+def run(module: str, folder: Path) -> None:
+    program = small_disks.command(sys.executable, "-m", module, str(folder))
     top = Path(__file__).parents[2]
     subprocess.run(program, check=True, cwd=top, env={**os.environ, "PYTHONPATH": str(top)})

@@ -7,7 +7,7 @@ from raftq.replication.health_checks import Health
 
 def test_the_advice_to_set_the_clock_needs_two_checks_in_a_row():
     """A leader whose machine was suspended looks skewed until its followers respond again."""
-    clock = SimpleNamespace(is_skewed=False, offset_ms=5000.0)
+    clock = SimpleNamespace(is_skewed=False, offset_ms=5000.0, jump=SimpleNamespace(ms=0))
     config, disks = SimpleNamespace(node_id="n1", long_log_bytes=1), SimpleNamespace(low_nodes=list)
     health, counts = Health(config, disks, clock, lambda: 100.0), []
     with capture_logs() as lines:

@@ -18,7 +18,7 @@ const QUOTED_OR_COMMAND = new RegExp(
   [
     `(?<=[\\s\`])'[^']*'(?:"'"'[^']*')*`,
     "(?<inNamespace>raftq (?:why|move|restore|(?:queues|messages|leases|topics|schedules|batches|quarantine) [a-z]+))(?! --url)\\b",
-    "(?<inCluster>raftq (?:tokens [a-z]+|cluster(?: (?:add|remove|replace|promote|demote|verify|void))?))\\b",
+    "(?<inCluster>raftq (?:tokens [a-z]+|cluster(?: (?:add|remove|replace|promote|demote|verify|void|accept-clocks))?))\\b",
   ].join("|"),
   "g",
 );

@@ -453,8 +453,9 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`{node}` {state}.",
         "",
         "{advice}",
-        "A node has damaged data or an empty folder, and must copy the data from the other nodes (a *re-seed*). The "
-        "node first waits for the leader's permission. The cause is reported from then until one hour after the copy. "
+        "A node has damaged data, an empty folder, or outdated data beside which a copy does not fit. It must copy the "
+        "data from the other nodes (a *re-seed*), and first waits for the leader's permission. "
+        "The cause is reported from then until one hour after the copy. "
         "The level becomes `stuck` if the node has waited for 90 seconds, unless the other nodes are still comparing "
         "their data. If the node needs your approval, lacks disk space, or was already re-seeded within 24 hours, the "
         "level is `stuck` from the start.",
@@ -466,7 +467,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "{advice}",
         "For 5 minutes, the clock of a node has been off by more than a second. The cause is also reported after the "
         "clocks of the nodes were set back by more than a minute. The cluster's own clock never goes backwards, so it "
-        "is then ahead. This too is reported after 5 minutes.",
+        "is then ahead. This too is reported after 5 minutes. Clocks that have jumped ahead by more than a week are "
+        "reported at once, as stuck.",
     ),
     "certificate": CauseTemplate(
         "look",

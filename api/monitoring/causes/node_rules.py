@@ -40,6 +40,7 @@ _GRACE_SECONDS: Final = {
     "disk-slow": 0.0,
     "clock": 300.0,
     "ahead": 300.0,
+    "jump": 0.0,
     "lag": 60.0,
     "behind": 300.0,
 }
@@ -70,7 +71,7 @@ def find(
     reseeds = [reseed for reseed in status.reseeds if not reseed_rules.has_failed(status, reseed, now_ms)]
     yield from (reseed_rules.finding(status, reseed, now_ms) for reseed in reseeds)
     # A node that waits with an empty folder sees no leader, even if the cluster has one.
-    is_waiting = any(own.node == status.node_id for own in status.reseeds)
+    is_waiting = any(own.node == status.node_id and own.cause != "outdated" for own in status.reseeds)
     is_leaderless = status.leaderless_seconds > LEADERLESS_SECONDS and not is_waiting
     if status.node_id in standbys:
         if not is_waiting and replaced_by is None:
@@ -236,6 +237,16 @@ def _health_cause(status: Status, issue: MemberProblem, now_ms: int) -> Finding:
             return make_finding(
                 "clock", None, since_ms, node=node, state=state, advice="Correct the clock, and enable NTP."
             )
+        case "jump":
+            state = (
+                f"The nodes' clocks have jumped, and are {format_duration(amount)} ahead of cluster time, which keeps "
+                "its normal pace"
+            )
+            advice = (
+                "If the clocks are wrong, correct them. If they are right, run `raftq cluster accept-clocks`: every "
+                "delay, retention period and token that ends within the difference then ends at once."
+            )
+            return make_finding("clock", None, since_ms, level="stuck", state=state, advice=advice)
         case "ahead":
             state = (
                 f"Cluster time is {format_duration(amount)} ahead of the nodes' clocks, because these were ahead. "

@@ -80,6 +80,7 @@ OF_CLUSTER = {
     "POST /v1/cluster/promote",
     "POST /v1/cluster/demote",
     "DELETE /v1/cluster/nodes/{node}",
+    "POST /v1/cluster/accept-clocks",
     "POST /v1/cluster/verify",
     "POST /v1/cluster/void",
 }

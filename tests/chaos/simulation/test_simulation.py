@@ -73,6 +73,7 @@ def test_a_chosen_weather_repeats_exactly(weather: str) -> None:
         ("standbys", 8, "void"),
         ("pairs", 7, "repair by hand"),
         ("copies", 1, "damage copied"),
+        ("ageing", 1, "re-seed approved"),
         ("pairs", 191, "halted"),
     ],
 )

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+import asyncio
+from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from raftq.node import identity
 from raftq.node.config import Config
-from raftq.node.reseed import member_file, repair
+from raftq.node.reseed import member_file, outdated, repair
 from raftq.node.reseed.member_file import Member
-from raftq.storage import reseed_marker
+from raftq.replication.reseed.damaged_node import ReseedRefused
+from raftq.storage import damaged_files, reseed_marker
 from raftq.storage.environment import Environment
 
 THREE = {node: f"{node}:8701" for node in ("n1", "n2", "n3")}
@@ -59,3 +63,37 @@ def test_an_unfinished_reseed_forces_join(tmp_path: Path) -> None:
     for step, joins in (("moving", True), ("joining", True), ("done", False)):
         reseed_marker.write(tmp_path, reseed_marker.Marker(step, 1000))
         assert repair.resume(settings(tmp_path)).join == joins
+
+
+@pytest.mark.parametrize(
+    ("has_asked", "is_approved", "spare_bytes", "continues", "keeps"),
+    [
+        (False, True, 100, False, True),
+        (True, False, 100, False, True),
+        (True, True, 99, True, True),
+        (True, True, 100, True, False),
+    ],
+)
+async def test_a_fenced_node_deletes_only_data_that_it_asked_to_replace_and_only_if_the_copy_fits(
+    tmp_path, monkeypatch, has_asked, is_approved, spare_bytes, continues, keeps
+) -> None:
+    with closing(Environment(tmp_path, map_bytes=1 << 24)) as environment:
+        identity.record_start(environment, "c1", "n3")
+    if has_asked:
+        (tmp_path / damaged_files.OUTDATED_FILE).write_text("100")
+    stop = asyncio.get_running_loop().create_future()
+
+    async def decide(*_arguments: Any) -> None:
+        if not is_approved:
+            raise ReseedRefused("n3 is not a member of the cluster")
+
+    def spare(_config: Config) -> int:
+        if keeps:
+            stop.set_result("SIGTERM")
+        return spare_bytes
+
+    monkeypatch.setattr(repair, "_wait_for_approval", decide)
+    monkeypatch.setattr(repair, "_while_waiting", lambda *_arguments: nullcontext())
+    monkeypatch.setattr(outdated, "spare_bytes", spare)
+    assert await repair.replace_outdated(settings(tmp_path), None, stop) == continues
+    assert (bool(list(tmp_path.rglob("data.mdb"))), repair.is_unfinished(settings(tmp_path))) == (keeps, not keeps)

@@ -37,6 +37,7 @@ class Scene:
             status=lambda: self.status,
             has_rejoined=lambda: self.votes,
             is_standby=False,
+            refused_snapshot_bytes=lambda: None,
             keep_vote_while=lambda obstacle: setattr(self, "obstacle", obstacle),
             reported_applied_index=lambda _node: self.leader_applied,
             wall_ms=lambda: 0,

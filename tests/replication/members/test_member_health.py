@@ -21,7 +21,7 @@ class Leader:
         raft.configuration = SimpleNamespace(members=["a", "b"])
         raft.journal = self.raft = raft
         silence: Any = SimpleNamespace(reachable=lambda _node: self.reachable)
-        clock: Any = SimpleNamespace(offset_of=self.clocks.get, offset_ms=0.0)
+        clock: Any = SimpleNamespace(offset_of=self.clocks.get, offset_ms=0.0, jump=SimpleNamespace(ms=0))
         disks: Any = self.disks
         latency: Any = SimpleNamespace(slow_voters=dict)
         self.troubles = MemberHealth(raft, silence, disks, latency, clock, lambda _node: self.loads)

@@ -66,3 +66,10 @@ async def test_a_restarted_retention_keeps_old_messages_for_one_more_period_and_
     client.replica.clock_ms = end_ms
     assert client.replica.apply(Expire()).reply.dead == 1
     assert await causes(client, "discarded-messages") == []
+
+
+async def test_a_jump_of_the_clocks_is_shown_until_it_is_accepted(client):
+    client.replica.clock_jump_ms = 9 * DAY * 1000
+    assert (await client("GET", "/v1/cluster")).json["clock_jump_seconds"] == 9 * DAY
+    for moved_seconds in (9 * DAY, 0):
+        assert (await client("POST", "/v1/cluster/accept-clocks")).json == {"moved_seconds": moved_seconds}

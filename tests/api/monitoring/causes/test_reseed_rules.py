@@ -69,3 +69,10 @@ def test_the_old_site_does_not_report_an_earlier_copy_of_the_recovered_node() ->
 def test_a_node_without_room_for_its_copy_is_stuck_at_once():
     [found] = node_rules.find(status(peer("n2"), peer("n3", 1.0), reseeds=[replace(WAITING, is_blocked=True)]), NOW_MS)
     assert (found.cause.level, "enlarge its disk" in found.cause.help) == ("stuck", True)
+
+
+def test_an_outdated_node_says_what_it_waits_for_and_is_not_called_damaged() -> None:
+    for automatic in (True, False):
+        [cause] = causes(None, cause="outdated", automatic=automatic)
+        assert cause.text.endswith("no room for a new copy, and waits to copy the data again: n4 is a learner.")
+        assert (COMMAND in cause.help, "damage" in cause.help) == (True, False)

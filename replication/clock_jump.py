@@ -1,0 +1,79 @@
+"""Keeps cluster time at its normal pace when the clocks of a running cluster jump ahead by more than a week.
+
+Wall time never goes back, so following such a jump would discard messages, and leave the time wrong for twice as long.
+Every node remembers cluster time relative to its monotonic clock, so whichever node leads can recognize a jump. The
+leader sends the size of the jump with its entries, and all nodes store it. A leader that has just started has
+nothing to compare with: it takes the time of a follower that has, or else trusts the clocks, less the stored jump.
+
+Invariant: a majority has stored each change of the jump before an entry with the resulting time is committed. The
+leader appends an entry for each change, so that no node with an outdated value can be elected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from raftq.replication.raft.metadata_keys import CLOCK_JUMP
+from raftq.replication.registry import StoredState
+from raftq.storage.database import from_u64, u64
+from raftq.storage.log_format import Record
+
+#: Cluster time follows a jump of up to this size.
+FOLLOWED_MS_MAX: Final = 7 * 86_400_000
+
+
+class ClockJump(StoredState):
+    def __init__(self, named: Mapping[str, bytes], monotonic: Callable[[], float]) -> None:
+        self._monotonic = monotonic
+        #: By how much the nodes' clocks are ahead of cluster time, or 0 if cluster time follows them.
+        self.ms = from_u64(named.get(CLOCK_JUMP) or u64(0))
+        #: Leader: True if `ms` has changed since the last entry that was proposed for it.
+        self.needs_entry = False
+        #: Cluster time minus this node's monotonic clock, in milliseconds. None until cluster time is known.
+        self._offset_ms: float | None = None
+
+    def steady_ms(self, clocks_ms: int) -> int:
+        """Return the cluster time for a reading of the clocks, even before a leader has seen that they jumped."""
+        if self._offset_ms is None:
+            return clocks_ms - self.ms
+        expected_ms = self._monotonic() * 1000 + self._offset_ms
+        return int(expected_ms) if clocks_ms - expected_ms > FOLLOWED_MS_MAX else clocks_ms
+
+    def hint(self, own_ms: int) -> dict[str, int]:
+        """Follower: return the fields that tell a new leader the cluster time, if this node's clock has jumped."""
+        steady_ms = self.steady_ms(own_ms)
+        return {} if self._offset_ms is None or steady_ms == own_ms else {"steady": steady_ms}
+
+    def on_hint(self, steady_ms: int) -> None:
+        if self._offset_ms is None:
+            self._offset_ms = steady_ms - self._monotonic() * 1000
+
+    def decide(self, clocks_ms: int, earliest_ms: int) -> None:
+        """Leader: decide whether cluster time follows the clocks. No entry may get a time before `earliest_ms`."""
+        jump_ms = clocks_ms - max(self.steady_ms(clocks_ms), earliest_ms)
+        self._decide(jump_ms if jump_ms > FOLLOWED_MS_MAX else 0, clocks_ms)
+
+    def accept(self, clocks_ms: int) -> None:
+        """Leader: let cluster time follow the clocks."""
+        self._decide(0, clocks_ms)
+
+    def _decide(self, jump_ms: int, clocks_ms: int) -> None:
+        if jump_ms != self.ms:
+            self.needs_entry = True
+            self.store(jump_ms)
+        self.on_clocks(clocks_ms)
+
+    def store(self, jump_ms: int) -> None:
+        self.ms = jump_ms
+        self.save(now=True)
+
+    def on_clocks(self, clocks_ms: int) -> None:
+        """Record a reading of the clocks on which a leader has decided."""
+        offset_ms = clocks_ms - self.ms - self._monotonic() * 1000
+        # Clocks that are far behind are not remembered, so that their correction is no jump.
+        if self._offset_ms is None or offset_ms >= self._offset_ms - FOLLOWED_MS_MAX:
+            self._offset_ms = offset_ms
+
+    def add_to(self, record: Record) -> None:
+        record.named[CLOCK_JUMP] = u64(self.ms)

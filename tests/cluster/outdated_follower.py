@@ -1,0 +1,58 @@
+"""A follower misses more than the log holds, and a copy of the backlog does not fit beside its data.
+
+Each node has a small disk of its own, as in `small_disks`.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+from raftq.free_ports import free_port_range
+from raftq.node.local_cluster import PEER_PORT_OFFSET, LocalCluster
+from raftq.node.polling import wait_until
+from tests.cluster.client import ask
+from tests.cluster.small_disks import SECONDS, has_equal_tables
+
+FLAGS = ("--disk-reserve-bytes=16MiB", "--election-ms-min=3000", "--election-ms-max=4000")
+#: A request has 5 MB.
+BATCH = {"messages": [{"body": "x" * 1_000_000}] * 5}
+
+
+def main(folder: Path) -> None:
+    cluster = LocalCluster(folder, size=3, port=free_port_range(3, PEER_PORT_OFFSET), flags=FLAGS)
+    for node in cluster.nodes:
+        Path(node.data).mkdir()
+        subprocess.run(["mount", "-t", "tmpfs", "-o", "size=400m", "none", node.data], check=True)
+    try:
+        cluster.start_all()
+        leader = cluster.wait_ready()
+        away = next(node for node in cluster.nodes if node.id != leader)
+        url = cluster.url(leader)
+
+        def enqueue(queue: str) -> None:
+            wait_until(lambda: ask("POST", f"{url}/v1/queues/{queue}/messages", BATCH).status == 201, SECONDS, "room")
+
+        def state() -> list[str]:
+            return [cause["text"] for cause in ask("GET", f"{url}/v1/causes").json()["causes"]]
+
+        for _ in range(40):
+            enqueue("backlog")
+        wait_until(lambda: has_equal_tables(cluster, leader), SECONDS, "equal tables on all nodes")
+        cluster.kill(away.id)
+        for _ in range(32):
+            enqueue("passing")
+            assert ask("POST", f"{url}/v1/queues/passing/purge", {}).status == 200
+        cluster.start(away.id)
+        done = "had outdated data that leaves no room for a new copy. It has copied the data again, and votes."
+        wait_until(lambda: any(done in text for text in state()), 2 * SECONDS, "the end of the re-seed")
+        wait_until(lambda: has_equal_tables(cluster, leader), SECONDS, "equal tables on all nodes")
+        assert not (Path(away.data) / "before-reseed").exists()
+        assert cluster.reap_exited() == []
+    finally:
+        cluster.close()
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))
