@@ -27,6 +27,7 @@ from raftq.bench import (
     failover,
     fair_queues,
     large_backlog,
+    large_data,
     leader_stability,
     node_scaling,
     noisy_neighbours,
@@ -54,6 +55,7 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "steady": leader_stability.run,
     "catchup": catchup.run,
     "verify": verification.run,
+    "large": large_data.run,
     "standby": standby.run,
     "scale": large_backlog.run,
     "fleet": idle_and_failures.run,
@@ -88,6 +90,7 @@ FOR_USERS: Final = (
     "scale",
     "catchup",
     "verify",
+    "large",
 )
 
 

@@ -43,7 +43,7 @@ def run(
     """Measure the latency of enqueues while all nodes verify their data."""
     with cluster.running(folder) as nodes:
         # The first automatic verification must not fall into a period of the measurement.
-        _verify(nodes)
+        verify(nodes)
         count = min(max(FILL_REQUEST_BYTES // characters, 1), 1000)
         request = ("POST", "/v1/queues/backlog/messages", request_scripts.messages(count, characters))
         print_progress(f"enqueueing {megabytes:,} MB")
@@ -51,7 +51,7 @@ def run(
         return build_result(_measure(nodes, seconds))
 
 
-def _verify(nodes: cluster.Cluster) -> None:
+def verify(nodes: cluster.Cluster) -> None:
     leader, end = nodes.leader(), time.monotonic() + VERIFY_SECONDS_MAX
     index = nodes.request("POST", "/v1/cluster/verify")["index"]
     while (last := nodes.view(leader)["verification"]) is None or last["index"] < index:
@@ -70,7 +70,7 @@ def _measure(nodes: cluster.Cluster, seconds: int) -> VerificationResult:
         begun = time.monotonic()
         time.sleep(seconds)
         allocated, started = nodes.allocated_bytes(), time.monotonic()
-        _verify(nodes)
+        verify(nodes)
         verified, growth = time.monotonic(), nodes.allocated_bytes() - allocated
         time.sleep(seconds)
         ended = time.monotonic()

@@ -161,7 +161,7 @@ _TABLES_BY_PAGE: dict[str, dict[str, Callable[[], str]]] = {
         "status routes": partial(routes, "^/(v1/cluster(/restarts)?$|healthz|readyz|metrics)"),
         "cluster fields": partial(fields, "the cluster", resp.Cluster, ["cluster_id", "term", "nodes"]),
         "node fields": partial(fields, "a node", resp.PeerStatus),
-        "member routes": partial(routes, "^/v1/cluster/(leader|nodes|promote|demote)"),
+        "member routes": partial(routes, "^/v1/cluster/(leader|nodes|promote|demote|accept-clocks)"),
         "new node fields": partial(fields, "a new node", req.AddNodeRequest, ["id"]),
         "secret routes": partial(routes, "/secrets$"),
         "secret fields": partial(fields, "a node", NodeSecrets, ["node"]),

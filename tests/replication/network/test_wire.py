@@ -42,6 +42,8 @@ WHOLE: dict[str, dict[str, Any]] = {
     "digest": {"index": 8, "digest": "00ff"},
     "digest_awaited": {"index": 8},
     "digest_asked": {},
+    "outdated": {"request": b"r"},
+    "outdated_answer": {"reason": "n4 is a learner"},
     "quarantine_asked": {"owner": "queue default/jobs", "error": "KeyError", "text": "leases.py:7", "release": "0.5.0"},
     "halt": {"applied": 8, "halt": b""},
     "digest_running": {"index": 8},
