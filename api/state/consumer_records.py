@@ -5,7 +5,7 @@ they were active.
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
@@ -63,7 +63,8 @@ class _QueueConsumers:
     def __init__(self, periods: Iterable[ActivePeriod] = (), starts: Sequence[WorkerStart] = ()) -> None:
         #: Worker name -> consumer, in LRU order: the most recently active consumer is last.
         self.consumers: OrderedDict[str, Consumer] = OrderedDict()
-        self.periods = deque(periods, maxlen=_PERIODS_MAX)
+        #: The last `_PERIODS_MAX` periods. A deque would take 760 bytes, also for each deleted queue.
+        self.periods = list(periods)
         self.starts = starts
         #: The queue's only handler, as the worker that appeared last has named it.
         self.handler: str | None = None
@@ -144,6 +145,7 @@ class ConsumerTracker:
             periods[-1].ended = now
         else:
             periods.append(ActivePeriod(now, now))
+            del periods[:-_PERIODS_MAX]
         return consumer
 
     def _evict(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import tracemalloc
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -489,6 +490,24 @@ async def test_a_node_that_restarts_often_forgets_the_oldest_queues(
             consumers.record_request(queue, "worker", 1000)
         await consumers.close()
     assert [queue for queue in queues if consumers.active_periods(queue)] == ["e", "f"]
+
+
+def test_only_the_last_active_periods_of_a_queue_are_kept() -> None:
+    tracker = ConsumerTracker(lambda: 0, None)
+    for hour in range(20):
+        tracker.record_request("default/jobs", "worker", hour * 3_600_000)
+    assert [period.began / 3600 for period in tracker.active_periods("default/jobs")] == [*range(12, 20)]
+
+
+def test_a_queue_with_one_consumer_takes_less_than_1200_bytes() -> None:
+    tracker = ConsumerTracker(lambda: 0, None)
+    tracemalloc.start()
+    try:
+        for number in range(1000):
+            tracker.record_request(f"default/{number}", "worker", 0)
+        assert tracemalloc.get_traced_memory()[0] < 1000 * 1200
+    finally:
+        tracemalloc.stop()
 
 
 def test_the_queue_that_was_asked_least_recently_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:

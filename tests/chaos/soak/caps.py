@@ -45,6 +45,7 @@ _CACHES = {
     "Recorder._series": Cache("raftq.queues.archive.recorder._CACHED_MAX"),
     "ConsumerTracker._queues": _CONSUMERS,
     "_QueueConsumers.consumers": _CONSUMERS,
+    "_QueueConsumers.periods": _CONSUMERS._replace(items=_SMALL + 8),
     "ProducerTracker._sent": Cache("raftq.api.state.producer_records._TRACKED_MAX", items=61 * _SMALL),
     "StatsHistory._series": Cache("raftq.api.monitoring.stats_history._QUEUES_MAX"),
     "CircuitBreaker._first_failures": Cache("raftq.client.worker.circuit_breaker.RELEASED_MAX"),
