@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from datetime import datetime, time
 from typing import TYPE_CHECKING, Any
 
@@ -97,9 +97,7 @@ def list_messages(
             last_page[:] = [page]
             yield page.messages
 
-    has_printed = call_cluster(
-        lambda client: print_pages(messages(client), "messages", lambda _: _COLUMNS, output.to_json)
-    )
+    has_printed = call_cluster(lambda client: print_pages(messages(client), "messages", _columns, output.to_json))
     [page] = last_page
     notes = (
         []
@@ -125,7 +123,17 @@ def _row(message: ArchivedMessage) -> tuple[str, ...]:
     )
 
 
-_COLUMNS = Columns(("id", "finished", "outcome", "worker", "waited", "ran", "body"), _row)
+def _columns(first: Sequence[ArchivedMessage]) -> Columns:
+    """Choose the table's columns. The queue of origin appears only if the first page has a dead letter."""
+    head = "id", "finished", "outcome", "worker", "waited", "ran"
+    if not any(message.dead_letter for message in first):
+        return Columns((*head, "body"), _row)
+
+    def row(message: ArchivedMessage) -> tuple[str, ...]:
+        *cells, body = _row(message)
+        return *cells, message.dead_letter.queue if message.dead_letter else "-", body
+
+    return Columns((*head, "from", "body"), row)
 
 
 archive.add_command(replay)

@@ -4,9 +4,10 @@ import { h, simpleTable } from "./dom.js";
 import { outcomeOf } from "./finished_job_panel.js";
 import { bodyPreview, clock, count, elapsed, time } from "./format.js";
 import { get, path } from "./http.js";
+import { originOf } from "./message_state.js";
 import { may } from "./permissions.js";
 
-const COLUMNS = { Finished: "at", Outcome: "outcome", Body: "", Worker: "worker", Waited: "number waited", Ran: "number ran", Attempts: "number tries" };
+const COLUMNS = { Finished: "at", Outcome: "outcome", Body: "", From: "origin", Worker: "worker", Waited: "number waited", Ran: "number ran", Attempts: "number tries" };
 /** Maximum number of gaps that are named. */
 const GAPS_MAX = 3;
 
@@ -30,6 +31,8 @@ const shortTime = (at) => (new Date(at).toDateString() === new Date().toDateStri
 export const finishedTable = (jobs, urlOf, openedId = null) => {
   const follow = (event) => !event.target.closest("a") && getSelection().isCollapsed && event.currentTarget.querySelector("a").click();
   const number = (kind, text, isZero) => h("td", { class: `number ${kind}${isZero ? " zero" : ""}` }, text);
+  const hasOrigins = jobs.some(originOf);
+  const columns = Object.fromEntries(Object.entries(COLUMNS).filter(([name]) => hasOrigins || name !== "From"));
   const row = (job) => {
     const { label, level = "" } = outcomeOf(job);
     return h(
@@ -38,13 +41,14 @@ export const finishedTable = (jobs, urlOf, openedId = null) => {
       h("td", { class: "at" }, h("a", { class: "name", href: urlOf(job), title: `Job ${job.id}` }, shortTime(job.finished_at_ms))),
       h("td", { class: `outcome level ${level}`, title: job.reason }, label),
       h("td", { class: job.has_body ? "body" : "body zero" }, job.has_body ? bodyPreview(job) : job.id),
+      hasOrigins && h("td", { class: "origin", title: originOf(job) }, originOf(job)),
       h("td", { class: "worker", title: job.worker }, job.worker ?? ""),
       number("waited", elapsed(job.wait_ms), job.wait_ms === null),
       number("ran", elapsed(job.run_ms), job.run_ms === null),
       number("tries", count(job.deliveries), job.deliveries <= 1),
     );
   };
-  return h("div", { class: "scroll finished", tabindex: "0", role: "region", "aria-label": "Finished jobs" }, simpleTable(COLUMNS, jobs.map(row)));
+  return h("div", { class: "scroll finished", tabindex: "0", role: "region", "aria-label": "Finished jobs" }, simpleTable(columns, jobs.map(row)));
 };
 
 /** Return the sentences that say why finished jobs or their bodies may be missing from this page of the archive. */
