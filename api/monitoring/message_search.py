@@ -126,13 +126,13 @@ async def peek(ctx: RequestContext) -> Response:
     try:
         if wait_seconds and is_at_end(queue):
             await completion_wait.wait(ctx, queue, wait_seconds, _POLL_SECONDS, is_at_end)
-        await _scan(ctx, read())
+        await run_scan(ctx, read())
     except ValueError:
         raise problems.invalid("query.cursor", "give the cursor of an earlier page, unchanged") from None
     return ctx.respond(MessagePage(await _describe_hits(ctx, result), cursor))
 
 
-async def _scan(ctx: RequestContext, reads: Iterator[int]) -> None:
+async def run_scan(ctx: RequestContext, reads: Iterator[int]) -> None:
     """Run the generator `reads` to its end, yielding to the event loop after about every RECORDS_PER_STEP records.
 
     The generator yields the number of records that it has just read; a large message counts as several. Raises Problem
@@ -185,7 +185,7 @@ async def find(ctx: RequestContext) -> Response:
             result = _QueueHits(key, [_Hit(position[0], message)])
             return ctx.respond(SearchResponse([await result.describe(ctx)], 1, None))
 
-    await _scan(ctx, reads)
+    await run_scan(ctx, reads)
     queues = [
         await queue_hits.describe(ctx)
         for queue_hits in page.hits
@@ -223,7 +223,7 @@ class _Page:
     def charge(self, records: int) -> int:
         """Subtract `records` from the number of records that this page may still read.
 
-        Return `records`, so that the caller can yield it to `_scan`, which decides when to let the event loop run.
+        Return `records`, so that the caller can yield it to `run_scan`, which decides when to let the event loop run.
         """
         self._records_left -= records
         return records
@@ -347,7 +347,7 @@ class _Matcher:
     def matches(self, queue_number: int, peeked: PeekedMessage) -> Generator[int, None, bool]:
         """Return whether the message matches. Only `text` ignores the case of letters.
 
-        Yield the searched bytes as a number of records, so that `_scan` lets the event loop run within a large message.
+        Yield the searched bytes as a number of records, so that the event loop can run within a large message.
         """
         if self._worker and self._worker != peeked.worker:
             return False

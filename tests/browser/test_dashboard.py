@@ -664,7 +664,8 @@ def test_the_views_have_no_serious_barriers(page: Any, url: str, client: Client,
     client.enqueue("work", [NewMessage(body={"n": at}) for at in range(5)])
     client.define_topic("news")
     page.emulate_media(color_scheme=theme)
-    for path in ("", "queues", "queues/work", "topics", "topics/news", "batches", "schedules", "tokens", "cluster"):
+    paths = "", "queues", "queues/work", "jobs?state=ready", "topics", "topics/news", "batches", "schedules"
+    for path in (*paths, "tokens", "cluster"):
         page.goto(f"{url}/#/{path}")
         page.reload()
         page.locator("h1").wait_for()
@@ -681,7 +682,7 @@ def test_the_views_have_no_serious_barriers(page: Any, url: str, client: Client,
 def test_no_view_is_wider_than_the_window(page: Any, url: str, client: Client, width: int) -> None:
     client.enqueue("a" * 100, [NewMessage(body="x" * 1000)])
     page.set_viewport_size({"width": width, "height": 800})
-    for path in ("", "queues", f"queues/{'a' * 100}", "batches", "schedules", "cluster"):
+    for path in ("", "queues", f"queues/{'a' * 100}", "jobs?state=ready", "batches", "schedules", "cluster"):
         page.goto(f"{url}/#/{path}")
         page.locator("h1").wait_for()
         assert page.evaluate("document.documentElement.scrollWidth") <= width, path

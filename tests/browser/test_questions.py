@@ -174,7 +174,7 @@ def test_do_schedules_fire(person: Person) -> None:
     person.click(person.page.get_by_role("link", name="Schedules", exact=True))
     cells = person.page.get_by_role("row").filter(has_text="cleanup").get_by_role("cell")
     cells.first.wait_for()
-    _, times, _, _, last, ticks, _ = cells.all_inner_texts()
+    _, _, times, _, _, last, ticks, _ = cells.all_inner_texts()
     assert times == "every 10 min"
     assert re.match(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d", last)
     assert int(ticks) >= 1

@@ -18,7 +18,7 @@ from raftq.api.http.responses import Response
 from raftq.api.monitoring.jobs.job_reader import JobReader, dead_letter_keys, partition_keys, query_handlers, records_of
 from raftq.api.monitoring.jobs.job_rows import HANDLER_CHARACTERS_MAX, ListedJob, StateName, live_job
 from raftq.api.monitoring.jobs.job_states import STATES, is_dead_letter
-from raftq.api.monitoring.message_search import _scan
+from raftq.api.monitoring.message_search import run_scan
 from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import PAGE_MAX, int_parameter, requested_view, require_queue
@@ -125,7 +125,7 @@ class _Page:
         if self._state.read is None and not self.reader.has_archive():
             return
         self._handlers = await query_handlers(self._ctx)
-        await _scan(self._ctx, self._scan_queues())
+        await run_scan(self._ctx, self._scan_queues())
         with self._ctx.shared.scanner.permit(self._ctx):
             for key in self._archived:
                 await self._read_archive(key)

@@ -16,7 +16,7 @@ from raftq.api.http.responses import Response
 from raftq.api.monitoring.jobs.job_reader import JobReader, dead_letter_keys, partition_keys, records_of
 from raftq.api.monitoring.jobs.job_rows import ListedJob, live_job
 from raftq.api.monitoring.jobs.job_states import state_of
-from raftq.api.monitoring.message_search import _scan
+from raftq.api.monitoring.message_search import run_scan
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import requested_view
 from raftq.api.request.search_text import search_forms
@@ -57,7 +57,7 @@ async def list_runs(ctx: RequestContext) -> Response:
         raise problems.unknown("schedule", key)
     queue, topic = schedule.definition.queue, schedule.definition.topic
     search = _RunSearch(ctx, [queue] if queue else [target for target, _ in view.subscriptions(topic or "")])
-    await _scan(ctx, search.scan_queues())
+    await run_scan(ctx, search.scan_queues())
     with ctx.shared.scanner.permit(ctx):
         await search.read_archive(schedule.state.last_ms)
     return ctx.respond(ScheduleRuns(search.latest(), list(search.reader.notes), ctx.node.replica.wall_ms()))
