@@ -13,7 +13,7 @@ from raftq.chaos.simulation.containment_operator import ContainmentTarget
 from raftq.chaos.simulation.faults import Fault, FaultGenerator
 from raftq.chaos.simulation.history import Violation
 from raftq.chaos.simulation.node import SimNode
-from raftq.replication.clock_jump import FOLLOWED_MS_MAX
+from raftq.replication.raft.clock_jump import FOLLOWED_MS_MAX
 
 _YEAR_SECONDS: Final = 365 * 86_400.0
 _POLL_SECONDS: Final = 0.25

@@ -15,8 +15,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from raftq.replication.clock_jump import ClockJump
 from raftq.replication.entries import Clocks
+from raftq.replication.raft.clock_jump import ClockJump
 
 #: Maximum clock skew. A node whose clock differs more from the cluster's median does not lead.
 OFFSET_MS_MAX = 1000
@@ -49,7 +49,7 @@ class ClusterClock:
     ) -> None:
         """`monotonic` and `wall` are this node's clocks. Both return seconds, and `heartbeat` is in seconds too."""
         self._monotonic, self._wall = monotonic, wall
-        self.jump = jump or ClockJump({}, monotonic)
+        self.jump = jump or ClockJump(monotonic)
         #: Leader: the median clock minus the monotonic clock, in milliseconds, when `jump` last decided.
         self._decided_ms = float("inf")
         #: Follower: False while the leader does not know the clocks of a majority yet.

@@ -6,11 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from raftq.replication.clock_jump import ClockJump
 from raftq.replication.entries import Clocks
+from raftq.replication.raft.clock_jump import ClockJump
 from raftq.replication.raft.cluster_clock import ClusterClock
-from raftq.replication.raft.metadata_keys import CLOCK_JUMP
-from raftq.storage.database import u64
 from tests.replication.raft.test_cluster_clock import Hands, wall_ms
 from tests.replication.replicas import enqueue, replicas, until, wall_time
 
@@ -19,7 +17,7 @@ DAY, YEAR = 86_400, 365 * 86_400
 
 def leader(hands: Hands, last_ms: int = 0, stored_seconds: int = 0) -> ClusterClock:
     """Return the clock of a single node that has just started."""
-    jump = ClockJump({CLOCK_JUMP: u64(stored_seconds * 1000)}, lambda: hands.monotonic)
+    jump = ClockJump(lambda: hands.monotonic, stored_seconds * 1000)
     clock = ClusterClock(lambda: hands.monotonic, lambda: hands.wall, jump=jump)
     clock.on_elected(Clocks(0, last_ms), quorum=1)
     assert clock.now()

@@ -172,6 +172,7 @@ FIXED: set[str] = {
     "batches.batch_reads._DEAD_LETTER_QUEUES_MAX",
     "batches.queues_with_parts._LINE_BYTES",
     "reads.base.PAGE_BYTES_MAX",
+    "reads.peek._DELAYED_EXAMINED_MAX",
     "replicated_machine.BYTES_MAX",
     "schedules.tick_proposer.STEPS_MAX",
     "schedules.tick_proposer.TICKS_MAX",

@@ -11,23 +11,21 @@ leader appends an entry for each change, so that no node with an outdated value 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Final
-
-from raftq.replication.raft.metadata_keys import CLOCK_JUMP
-from raftq.replication.registry import StoredState
-from raftq.storage.database import from_u64, u64
-from raftq.storage.log_format import Record
 
 #: Cluster time follows a jump of up to this size.
 FOLLOWED_MS_MAX: Final = 7 * 86_400_000
 
 
-class ClockJump(StoredState):
-    def __init__(self, named: Mapping[str, bytes], monotonic: Callable[[], float]) -> None:
-        self._monotonic = monotonic
+class ClockJump:
+    def __init__(
+        self, monotonic: Callable[[], float], stored_ms: int = 0, save: Callable[[], None] = lambda: None
+    ) -> None:
+        """`save` must store `ms` with the next log record."""
+        self._monotonic, self._save = monotonic, save
         #: By how much the nodes' clocks are ahead of cluster time, or 0 if cluster time follows them.
-        self.ms = from_u64(named.get(CLOCK_JUMP) or u64(0))
+        self.ms = stored_ms
         #: Leader: True if `ms` has changed since the last entry that was proposed for it.
         self.needs_entry = False
         #: Cluster time minus this node's monotonic clock, in milliseconds. None until cluster time is known.
@@ -66,7 +64,7 @@ class ClockJump(StoredState):
 
     def store(self, jump_ms: int) -> None:
         self.ms = jump_ms
-        self.save(now=True)
+        self._save()
 
     def on_clocks(self, clocks_ms: int) -> None:
         """Record a reading of the clocks on which a leader has decided."""
@@ -74,6 +72,3 @@ class ClockJump(StoredState):
         # Clocks that are far behind are not remembered, so that their correction is no jump.
         if self._offset_ms is None or offset_ms >= self._offset_ms - FOLLOWED_MS_MAX:
             self._offset_ms = offset_ms
-
-    def add_to(self, record: Record) -> None:
-        record.named[CLOCK_JUMP] = u64(self.ms)
