@@ -264,8 +264,10 @@ def body_of(route: Route, held: Held) -> dict[str, Any]:
     match route.method, route.pattern.removeprefix("/v1").removeprefix("/queues/{queue}"):
         case _, "/messages" | "/copies":
             return {"messages": [message] * held.batch}
-        case _, "/topics/{topic}/messages" | "/messages/{id}/edit":
+        case _, "/topics/{topic}/messages":
             return message
+        case _, "/messages/{id}/edit":
+            return {**message, "reorder": True}
         case _, "/messages/delete" | "/messages/ready" | "/messages/redrive":
             return {"ids": held.ids, "to": "q00000"} if "redrive" in route.pattern else {"ids": held.ids}
         case _, "/ack" | "/nack" | "/release" | "/reject" | "/extend":
