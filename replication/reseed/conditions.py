@@ -7,7 +7,7 @@ same cluster, are healthy, and agree. Each refusal has a reason that the log and
 from __future__ import annotations
 
 import shlex
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Final, NamedTuple
 
 from raftq.replication.network.wire import ReseedDecision, ReseedRequest
@@ -150,6 +150,13 @@ def machine_obstacle(spare_bytes: int, tables_bytes: int, *reseeded_seconds_ago:
     if spare_bytes < needed:
         return f"its disk needs {((needed - spare_bytes) >> 20) + 1:,} MiB more for a copy and the reserve"
     return ""
+
+
+def compared(voters: Collection[str], applicant: str, is_outdated: Callable[[str], bool]) -> list[str]:
+    """Return the voters whose digests must be equal. Outdated ones are left out, if a majority remains."""
+    others = [voter for voter in voters if voter != applicant]
+    current = [voter for voter in others if not is_outdated(voter)]
+    return current if len(current) > len(voters) // 2 else others
 
 
 def digest_obstacle(others: Collection[str], results: Mapping[str, str]) -> str:

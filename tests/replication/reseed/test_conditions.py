@@ -168,3 +168,10 @@ def test_a_halt_counts_as_damage_only_if_all_others_run_the_same_release_and_go_
         replace(seen("n3"), peers=[peer("n1"), peer("n3")]),
     ):
         assert not conditions.is_halted_alone(other)
+
+
+def test_two_outdated_voters_do_not_wait_for_each_other_if_a_majority_confirms_the_data() -> None:
+    voters, outdated = ["n1", "n2", "n3", "n4", "n5"], {"n4", "n5"}
+    assert conditions.compared(voters, "n5", outdated.__contains__) == ["n1", "n2", "n3"]
+    assert conditions.compared(voters, "n3", outdated.__contains__) == ["n1", "n2", "n4", "n5"]
+    assert conditions.compared(voters[1:], "n5", outdated.__contains__) == ["n2", "n3", "n4"]
