@@ -31,6 +31,10 @@ class ClockJump:
         #: Cluster time minus this node's monotonic clock, in milliseconds. None until cluster time is known.
         self._offset_ms: float | None = None
 
+    @property
+    def knows_time(self) -> bool:
+        return self._offset_ms is not None
+
     def steady_ms(self, clocks_ms: int) -> int:
         """Return the cluster time for a reading of the clocks, even before a leader has seen that they jumped."""
         if self._offset_ms is None:
@@ -60,14 +64,18 @@ class ClockJump:
         if jump_ms != self.ms:
             self.needs_entry = True
             self.store(jump_ms)
-        self.on_clocks(clocks_ms)
+        if self.knows_time:
+            self.on_clocks(clocks_ms)
 
     def store(self, jump_ms: int) -> None:
         self.ms = jump_ms
         self._save()
 
     def on_clocks(self, clocks_ms: int) -> None:
-        """Record a reading of the clocks on which a leader has decided."""
+        """Record a reading of the clocks on which a leader has decided.
+
+        The first one must be confirmed, or the correction of one stopped hardware clock would pass for a jump.
+        """
         offset_ms = clocks_ms - self.ms - self._monotonic() * 1000
         # Clocks that are far behind are not remembered, so that their correction is no jump.
         if self._offset_ms is None or offset_ms >= self._offset_ms - FOLLOWED_MS_MAX:

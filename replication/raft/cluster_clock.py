@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from raftq.replication.entries import Clocks
-from raftq.replication.raft.clock_jump import ClockJump
+from raftq.replication.raft.clock_jump import FOLLOWED_MS_MAX, ClockJump
 
 #: Maximum clock skew. A node whose clock differs more from the cluster's median does not lead.
 OFFSET_MS_MAX = 1000
@@ -145,7 +145,8 @@ class ClusterClock:
             since, last = self._leader_contact
             self._leader_contact = (since if now - last <= self._gap_max else now, now)
             self._compared_at = now
-            self.jump.on_clocks(wall_ms)
+            if self.jump.knows_time or abs(self._wall() * 1000 - wall_ms) <= FOLLOWED_MS_MAX:
+                self.jump.on_clocks(wall_ms)
             own = (self._wall() - now) * 1000
             sample = wall_ms - now * 1000
             half = int(now / (_SAMPLE_AGE_MAX / 2))
@@ -193,6 +194,10 @@ class ClusterClock:
         if not -OFFSET_MS_MAX < median - self._decided_ms < OFFSET_MS_MAX:
             self._decided_ms = median
             self.jump.decide(median_ms, _half_speed(self._last, lease_ms))
+        if not self.jump.knows_time:
+            agreeing = sum(abs(offset - median) <= FOLLOWED_MS_MAX for offset in offsets)
+            if agreeing >= (self._quorum or 1):
+                self.jump.on_clocks(median_ms)
         return lease_ms, median_ms
 
     def accept_jump(self) -> int | None:

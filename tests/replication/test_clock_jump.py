@@ -52,6 +52,19 @@ def test_a_smaller_jump_and_a_start_after_a_long_shutdown_are_followed() -> None
     assert (time_of(clock), clock.jump.ms) == (wall_ms(hands), 0)
 
 
+def test_one_stopped_hardware_clock_after_a_long_shutdown_is_no_jump() -> None:
+    hands = Hands()
+    stopped_ms = wall_ms(hands)
+    hands.wall += 30 * DAY
+    started, follower = hands.clock(), hands.clock()
+    started.on_elected(Clocks(1, stopped_ms), quorum=2)
+    started.on_follower_time("b", stopped_ms, hands.monotonic, hands.monotonic)
+    follower.on_leader_time(time_of(started), 1)
+    assert follower.jump.hint(wall_ms(hands)) == {}
+    started.on_follower_time("c", wall_ms(hands), hands.monotonic, hands.monotonic)
+    assert (time_of(started), started.jump.ms) == (wall_ms(hands), 0)
+
+
 def test_the_correction_of_clocks_that_were_far_behind_is_no_jump() -> None:
     hands = Hands()
     hands.wall += 2 * YEAR
