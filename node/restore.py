@@ -86,20 +86,21 @@ def restore_node(
         values["clocks"] = CLOCKS.pack(*clocks)
     command = incarnation_entry(clocks, wall_ms, restarts_retention)
     with data_folders.keep_owner(folder), data_folders.errors_as_fatal(folder), _restore_marker(folder):
-        head = snapshot.restore(file, folder, named=named, values=values, command=command)
-        return Restored(head, _reset_clock(folder, old_ms, wall_ms, backup) if goes_back else backup)
+        # The identity makes the folder usable for a node, so it is written with the last change.
+        head = snapshot.restore(file, folder, named={} if goes_back else named, values=values, command=command)
+        return Restored(head, _reset_clock(folder, old_ms, wall_ms, named) if goes_back else backup)
 
 
-def _reset_clock(folder: Path, old_ms: int, new_ms: int, backup: str) -> str:
-    """Set back the time of the restored tables. Return the new identity of the restore."""
+def _reset_clock(folder: Path, old_ms: int, new_ms: int, named: dict[str, bytes]) -> str:
+    """Set back the time of the restored tables, and then store `named`. Return the new identity of the restore."""
     with closing(Environment(folder)) as environment:
         try:
             ticks = clock_reset.reset_database(environment, old_ms, new_ms)
         except ValueError as error:
-            advice = f"install the time zones (tzdata), delete {folder}, and restore again"
+            advice = "install the time zones (tzdata), and restore again"
             raise Fatal(Exit.CONFIG, f"cannot plan the next tick of a schedule: {error}: {advice}") from error
-        backup += f", clock reset {xxh3_64_hexdigest(f'{new_ms} {ticks}'.encode())}"
-        environment.append({BACKUP: backup.encode()})
+        backup = f"{named[BACKUP].decode()}, clock reset {xxh3_64_hexdigest(f'{new_ms} {ticks}'.encode())}"
+        environment.append(named | {BACKUP: backup.encode()})
     return backup
 
 

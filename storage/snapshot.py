@@ -227,7 +227,7 @@ def restore(
     is_new = not (folder / "data.mdb").exists()
 
     def accept(found: dict[str, bytes]) -> None:
-        if found:
+        if found.keys() - {"term", "vote"}:  # a restore that was not given its metadata can be repeated
             raise EnvironmentUnusable(f"{folder}: contains the data of a node: restore into a new folder")
 
     environment = Environment(folder, accept=accept)
