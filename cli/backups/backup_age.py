@@ -70,11 +70,13 @@ def data_age_warning(source: str, wall_ms: int) -> str:
 
     `source` is "backup" or "folder". `wall_ms` is the time of the last change in the source, or 0 if there was none.
     """
-    when = (
-        f"{format_utc(wall_ms)}, {format_duration(max(time.time() - wall_ms / 1000, 0))} ago"
-        if wall_ms
-        else "before the first write"
-    )
+    age = time.time() - wall_ms / 1000
+    if not wall_ms:
+        when = "before the first write"
+    elif age < -60:
+        when = f"{format_utc(wall_ms)}, which is in the future"
+    else:
+        when = f"{format_utc(wall_ms)}, {format_duration(max(age, 0))} ago"
     return (
         f"The {source} has the state of {when}. Work that was finished after that will run again, and messages that "
         f"were enqueued after that are not in it."

@@ -42,10 +42,9 @@ class ClockJump:
         expected_ms = self._monotonic() * 1000 + self._offset_ms
         return int(expected_ms) if clocks_ms - expected_ms > FOLLOWED_MS_MAX else clocks_ms
 
-    def hint(self, own_ms: int) -> dict[str, int]:
-        """Follower: return the fields that tell a new leader the cluster time, if this node's clock has jumped."""
-        steady_ms = self.steady_ms(own_ms)
-        return {} if self._offset_ms is None or steady_ms == own_ms else {"steady": steady_ms}
+    def hint(self) -> dict[str, int]:
+        """Follower: return the fields that tell a new leader the cluster time, if this node knows it."""
+        return {} if self._offset_ms is None else {"steady": int(self._monotonic() * 1000 + self._offset_ms)}
 
     def on_hint(self, steady_ms: int) -> None:
         if self._offset_ms is None:

@@ -37,6 +37,8 @@ _COMPARE_INTERVAL = 0.02
 #: gap, and their old timestamps would look like skew. A shorter gap cannot make them look too far off.
 _CONFIRM_SECONDS = 1.0
 _GAP_MAX = 0.9 * OFFSET_MS_MAX / 1000
+#: How long a leader that has just started waits for the remaining voters, before it follows clocks that are far ahead.
+_OTHER_VOTERS_SECONDS = 5.0
 
 
 class ClusterClock:
@@ -223,7 +225,17 @@ class ClusterClock:
         return self._led_from_ms + int((self._monotonic() - self._since) * self._ms_per_second)
 
     def _knows_quorum(self) -> bool:
-        return self._quorum is not None and len(self._follower_offsets) + 1 >= self._quorum
+        if self._quorum is None or len(self._follower_offsets) + 1 < self._quorum:
+            return False
+        return self.jump.knows_time or not self._awaits_other_voters(self._quorum)
+
+    def _awaits_other_voters(self, quorum: int) -> bool:
+        """Leader that has just started: after a seemingly long shutdown, a silent voter may know that it was a jump."""
+        now = self._monotonic()
+        if len(self._follower_offsets) + 1 >= 2 * quorum - 1 or now - self._since >= _OTHER_VOTERS_SECONDS:
+            return False
+        latest_ms = max([self._wall() * 1000, *(now * 1000 + offset for offset in self._follower_offsets.values())])
+        return self._last.wall_ms > 0 and latest_ms - self.jump.ms - self._last.wall_ms > FOLLOWED_MS_MAX
 
     def median_ms(self) -> int:
         """Leader: return the median of the nodes' wall clocks, or 0 until it is known.

@@ -231,7 +231,8 @@ class SnapshotReceiver:
         if self._now < self._paused_until or not _ID.fullmatch(message["id"]):
             return
         if not self._has_room(message["bytes"]):
-            self._pause("snapshot refused", f"the disk of {self._environment.folder} is too full")
+            reason = f"the disk of {self._environment.folder} is too full for a copy of {message['bytes']:,} bytes"
+            self._pause("snapshot refused", f"{reason}: see raftq why")
             self._refused = message["index"], message["snapshot_term"], message["bytes"]
             return
         self._refused = None

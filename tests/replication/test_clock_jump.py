@@ -59,8 +59,9 @@ def test_one_stopped_hardware_clock_after_a_long_shutdown_is_no_jump() -> None:
     started, follower = hands.clock(), hands.clock()
     started.on_elected(Clocks(1, stopped_ms), quorum=2)
     started.on_follower_time("b", stopped_ms, hands.monotonic, hands.monotonic)
+    hands.pass_(5)
     follower.on_leader_time(time_of(started), 1)
-    assert follower.jump.hint(wall_ms(hands)) == {}
+    assert follower.jump.hint() == {}
     started.on_follower_time("c", wall_ms(hands), hands.monotonic, hands.monotonic)
     assert (time_of(started), started.jump.ms) == (wall_ms(hands), 0)
 
@@ -85,15 +86,17 @@ def test_a_follower_that_is_elected_before_any_leader_saw_the_jump_does_not_foll
     assert time_of(clock) == began_ms
 
 
-def test_a_leader_that_has_just_started_learns_of_the_jump_from_a_follower() -> None:
+@pytest.mark.parametrize("survivor_ahead", [YEAR, 0])
+def test_a_leader_that_has_just_started_learns_of_the_jump_from_the_last_voter_to_respond(survivor_ahead: int) -> None:
     hands = Hands()
-    follower, started, began_ms = hands.clock(), hands.clock(), wall_ms(hands)
-    follower.on_leader_time(began_ms, 1)
-    assert follower.jump.hint(wall_ms(hands)) == {}
+    survivor, started, began_ms = hands.clock(), hands.clock(), wall_ms(hands)
+    survivor.on_leader_time(began_ms, 1)
     hands.wall += YEAR
-    started.on_elected(Clocks(0, 0), quorum=2)
-    started.jump.on_hint(follower.jump.hint(wall_ms(hands))["steady"])
-    started.on_follower_time("b", wall_ms(hands), hands.monotonic, hands.monotonic)
+    started.on_elected(Clocks(0, began_ms), quorum=2)
+    started.on_follower_time("restarted", wall_ms(hands), hands.monotonic, hands.monotonic)
+    assert (started.now(), started.for_followers()) == (None, (0, 0))
+    started.jump.on_hint(survivor.jump.hint()["steady"])
+    started.on_follower_time("survivor", began_ms + survivor_ahead * 1000, hands.monotonic, hands.monotonic)
     assert time_of(started) == began_ms
 
 
