@@ -48,8 +48,8 @@ _IDS: Final = re.compile(
     re.VERBOSE,
 )
 _STATUS_PHRASES: Final = "|".join(re.escape(status.phrase) for status in HTTPStatus if status >= 300)
-#: The forms of status codes and error codes, each with the code as its only group. A number is a code only if the words
-#: next to it say so.
+#: The forms of status codes and error codes, each with the code as its only group. The words next to these numbers say
+#: that they are codes.
 _CODE_FORMS: Final = (
     # HTTP 410, status_code=503, [Errno 111], SQLSTATE 40P01
     r"""(?: (?<![a-z]) (?: https?(?:/[0-9.]+)? | smtp | grpc | errno | sqlstate | signal | exit | (?:win)?error(?!:) )
@@ -68,6 +68,22 @@ _CODE_FORMS: Final = (
 #: A code is not the beginning of an id, an address or a time, and has no unit.
 _CODE_END: Final = r"(?! [0-9a-z] | [.,:/-][0-9] | \ (?:ms|s|seconds|bytes|items|rows)\b )"
 _CODES: Final = re.compile(f"(?:{'|'.join(_CODE_FORMS)}){_CODE_END}", re.VERBOSE | re.IGNORECASE)
+#: The failure statuses of HTTP, of common proxies, and of SMTP.
+_STATUSES: Final = frozenset(
+    map(
+        str,
+        [*(int(code) for code in HTTPStatus if code >= 300), 444, 450, 452, 499, *range(520, 531), *range(550, 557)],
+    )
+)
+#: Matches a number that stands alone, as its group, unless the word before it names an id or a position. If it is one
+#: of `_STATUSES`, it counts as a code: an id that is taken for a code only adds a reason, while a code that is taken
+#: for an id lets a deletion take other dead letters.
+_LONE_NUMBERS: Final = re.compile(
+    rf"""(?<![a-z]) (?: (?:id|keyerror):? | order | invoice | user | customer | account | product | item | job | line
+        | row | column | char | position | index | page | port | attempt ) [\s=_'"-]{{1,4}} [0-9]+
+    | (?<![0-9a-z/\#]) (?<![0-9][.,:-]) ([345][0-9][0-9]) {_CODE_END}""",
+    re.VERBOSE | re.IGNORECASE,
+)
 
 
 class ReasonCount(ResponseStruct):
@@ -140,6 +156,7 @@ def failure_reason(message: PeekedMessage) -> str | None:
 def normalize(text: str) -> str:
     """Return the beginning of the text, with numbers and ids replaced by `#`, followed by the codes in the text."""
     codes = [found[found.lastindex or 0] for found in _CODES.finditer(text)]
+    codes += [number for number in _LONE_NUMBERS.findall(text) if number in _STATUSES]
     return "\0".join([_IDS.sub("#", text[: 2 * _COMPARED_CHARACTERS])[:_COMPARED_CHARACTERS], *codes])
 
 
