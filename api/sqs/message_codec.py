@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode, b64encode
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from hashlib import md5, sha256
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -37,6 +37,7 @@ _NUMBER: Final = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?"
 _PLAIN_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]{0,14})(\.[0-9]{1,14})?")
 
 _Attributes = Mapping[str, MessageAttributeValue]
+_T = TypeVar("_T")
 
 
 class SqsExtras(msgspec.Struct, omit_defaults=True, gc=False):
@@ -137,12 +138,10 @@ def decode(data: bytes) -> SqsMessage:
         return SqsMessage(msgspec.json.decode(data[4:]), "", "", "", {}, None)
     message = message_format.unpack_message(data)
     fields = _read_attributes(message.attributes) if message.attributes else {}
-    extras = (
-        _read_extras(msgspec.json.decode(fields.pop(_EXTRAS_ATTRIBUTE))) if _EXTRAS_ATTRIBUTE in fields else SqsExtras()
-    )
-    notification = Notification(extras.topic, extras.subject) if extras.topic else None
-    if NOTIFICATION_ATTRIBUTE in fields:
-        notification = _read_notification(msgspec.json.decode(fields.pop(NOTIFICATION_ATTRIBUTE)))
+    extras = _pop_reserved(fields, _EXTRAS_ATTRIBUTE, _read_extras) or SqsExtras()
+    notification = _pop_reserved(fields, NOTIFICATION_ATTRIBUTE, _read_notification)
+    if notification is None and extras.topic:
+        notification = Notification(extras.topic, extras.subject)
     attributes = {name: _decode_attribute(bytes(raw), extras.types.get(name)) for name, raw in fields.items()}
     if message.kind == message_format.BINARY:
         body = b64encode(message.body).decode()
@@ -153,13 +152,26 @@ def decode(data: bytes) -> SqsMessage:
     )
 
 
+def _pop_reserved(fields: dict[str, msgspec.Raw], name: str, read: Callable[[str], _T]) -> _T | None:
+    """Remove and decode a reserved attribute. Return None if it is missing, or if a native client has garbled it."""
+    if (raw := fields.pop(name, None)) is None:
+        return None
+    try:
+        return read(msgspec.json.decode(raw, type=str))
+    except msgspec.DecodeError:
+        return None
+
+
 def _decode_attribute(raw: bytes, kind: str | None) -> MessageAttributeValue:
     if not raw.startswith(b'"'):
         is_number = raw[:1] not in b"tfn"
         return MessageAttributeValue(DataType="Number" if is_number else "String", StringValue=raw.decode())
     text = msgspec.json.decode(raw, type=str)
     if kind is not None and kind.startswith("Binary"):
-        return MessageAttributeValue(DataType=kind, BinaryValue=b64decode(text))
+        try:
+            return MessageAttributeValue(DataType=kind, BinaryValue=b64decode(text))
+        except ValueError:  # an edit has replaced the value by text
+            kind = None
     return MessageAttributeValue(DataType=kind or "String", StringValue=text)
 
 

@@ -122,6 +122,29 @@ async def test_a_dead_letter_stays_if_its_queue_is_gone(client: Client) -> None:
     assert (refused.status, refused.json["queue"], len(await listed(client, "dead"))) == (404, "jobs", 1)
 
 
+@pytest.mark.parametrize(
+    "attributes",
+    [
+        {"file": "corrected", "AWS.sqs": '{"types":{"file":"Binary"}}'},
+        {"file": "geändert", "AWS.sqs": '{"types":{"file":"Binary"}}'},
+        {"file": "corrected", "AWS.sqs": '{"types":'},
+        {"file": "corrected", "AWS.sqs": 1, "AWS.sns": "{}"},
+    ],
+)
+async def test_sqs_delivers_a_message_whose_edited_attributes_contradict_their_types(
+    client: Client, attributes: dict[str, Any]
+) -> None:
+    assert (await edit(client, "jobs", await send(client), attributes=attributes)).status == 200
+    await send(client, body="next")
+    request = {"QueueUrl": "jobs", "MaxNumberOfMessages": 2, "MessageAttributeNames": ["All"]}
+    headers = {"X-Amz-Target": "AmazonSQS.ReceiveMessage", "Content-Type": "application/x-amz-json-1.0"}
+    async with client.session.post(client.node.url, json=request, headers=headers) as response:
+        assert response.status == 200
+        edited, following = (await response.json(content_type=None))["Messages"]
+    file = edited["MessageAttributes"]["file"]
+    assert (file["DataType"], file["StringValue"], following["Body"]) == ("String", attributes["file"], "next")
+
+
 async def test_the_body_is_checked_as_in_an_enqueue(client: Client) -> None:
     old = await send(client)
     for changes, status in (
