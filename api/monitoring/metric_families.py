@@ -370,7 +370,10 @@ def _quarantines(scrape: Scrape) -> Iterator[Sample]:
 
 
 #: Name and help of the causes metric, used by both `/metrics` and `/metrics/detailed`.
-CAUSES = ("raftq_causes", "Number of problems that `raftq why` currently reports, by type and level.")
+CAUSES = (
+    "raftq_causes",
+    "Number of problems that `raftq why` currently reports, by type and level. A long job counts after 5 minutes.",
+)
 
 #: The metrics of `/metrics`, except those that the node measures itself (such as disk space) and the process metrics.
 FAMILIES = (

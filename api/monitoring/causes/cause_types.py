@@ -118,13 +118,15 @@ class Cause(ResponseStruct, kw_only=True, omit_defaults=True):
     waiting: Count | None = None
 
 
-class Finding(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class Finding(msgspec.Struct, array_like=True, omit_defaults=True, frozen=True, gc=False):
     """A detected cause in two variants: complete for clients with the scope `read`, and redacted for other clients."""
 
     #: Key of the affected queue, schedule or batch. None if the finding concerns a node or the whole cluster.
     key: str | None
     cause: Cause
     redacted: Cause
+    #: Replaces the cause's level in metrics, on which alerts depend. "none": the metrics do not count the cause.
+    metric_level: Level | Literal["none"] | None = None
 
 
 #: Names of the template values that are shown only to tokens with the `read` permission.

@@ -32,8 +32,9 @@ class CauseLabels(NamedTuple):
 
 def to_labels(findings: Iterable[Finding]) -> list[CauseLabels]:
     return [
-        CauseLabels(None if finding.cause.queue is None else finding.key, finding.cause.type, finding.cause.level)
+        CauseLabels(None if finding.cause.queue is None else finding.key, finding.cause.type, level)
         for finding in findings
+        if (level := finding.metric_level or finding.cause.level) != "none"
     ]
 
 

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final, Literal, NamedTuple
+
+from msgspec.structs import replace
 
 from raftq.api.http import identifiers
 from raftq.api.monitoring.causes.cause_types import (
@@ -23,6 +26,8 @@ SILENT_MS: Final = 300_000
 #: A lease is slow if it has lasted `_SLOW_FACTOR` times the queue's average, and at least `SLOW_MS_MIN`.
 _SLOW_FACTOR: Final = 10
 SLOW_MS_MIN: Final = 60_000
+#: Replaces `SLOW_MS_MIN` in metrics, so that an ordinary job of a few minutes raises no alert.
+_ALERT_MS_MIN: Final = 300_000
 #: The report about a silent worker names the start of its lease, and the time of its last sign of life. If they are
 #: closer than this, the report omits the second time.
 _SAME_TIME_MS: Final = 60_000
@@ -66,11 +71,33 @@ def find(
 
     Invariant: `detailed` adds only causes of the level `look`, so the list of all queues omits nothing that is stuck.
     """
+    evaluate = partial(_find, queue, leases, consumers, workload, now_ms, detailed=detailed)
+    if findings := list(evaluate(SLOW_MS_MIN)):
+        levels = {_subject(finding): finding.cause.level for finding in evaluate(_ALERT_MS_MIN)}
+        for finding in findings:
+            yield replace(finding, metric_level=levels.get(_subject(finding), "none"))
+
+
+def _subject(finding: Finding) -> tuple[str, str | None, str | None]:
+    cause = finding.cause
+    return cause.type, cause.worker, cause.message if cause.type == "blocked-group" else None
+
+
+def _find(
+    queue: str,
+    leases: Sequence[LeaseFacts],
+    consumers: ConsumerActivity,
+    workload: Workload,
+    now_ms: int,
+    slow_ms_min: int,
+    *,
+    detailed: bool,
+) -> Iterator[Finding]:
     if consumers.workers is None:
         return
     silent: dict[str, list[ActiveLease]] = {}
     slow: dict[str, tuple[ActiveLease, bool]] = {}
-    paces = [_pace(item, workload, now_ms, detailed=detailed) for item in leases]
+    paces = [_pace(item, workload, now_ms, slow_ms_min, detailed=detailed) for item in leases]
     has_average = workload.average_lease_ms is not None
     for item, pace in zip(leases, paces, strict=True):
         lease, may_progress = item.lease, pace == "may-progress"
@@ -109,7 +136,7 @@ def find(
 
 
 def _pace(
-    item: LeaseFacts, workload: Workload, now_ms: int, *, detailed: bool
+    item: LeaseFacts, workload: Workload, now_ms: int, slow_ms_min: int, *, detailed: bool
 ) -> Literal["normal", "may-progress", "slow"]:
     """Judge a job by the time since its start or its latest progress.
 
@@ -119,7 +146,7 @@ def _pace(
     # only if the client queries this one queue (`detailed`).
     if workload.average_lease_ms is None and not detailed:
         return "normal"
-    slow_before_ms = now_ms - max(SLOW_MS_MIN, _SLOW_FACTOR * (workload.average_lease_ms or 0))
+    slow_before_ms = now_ms - max(slow_ms_min, _SLOW_FACTOR * (workload.average_lease_ms or 0))
     progress = item.progress
     if item.lease.since_ms > slow_before_ms:
         return "normal"

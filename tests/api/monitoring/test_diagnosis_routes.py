@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftq.api.monitoring import diagnosis_routes, metrics
-from raftq.api.monitoring.causes import cause_finder, queue_rules
+from raftq.api.monitoring.causes import cause_finder, metrics_summary, queue_rules
 from raftq.api.monitoring.causes.cause_types import Finding
 from raftq.api.state import consumer_records
 from raftq.api.state.consumer_records import ConsumerTracker, usual_wait
@@ -403,6 +403,32 @@ async def test_the_list_of_all_queues_has_each_hung_job_that_its_queue_calls_stu
     client.replica.later(61)
     assert await types(client, CAUSES) == [f"blocked-group {level}"]
     assert await types(client) == (["blocked-group stuck"] if acked else [])
+
+
+@pytest.mark.parametrize(
+    ("settings", "kind", "level"), [({}, "long-lease", "look"), ({"max_leased_per_group": 1}, "blocked-group", "stuck")]
+)
+async def test_a_job_of_a_few_minutes_raises_no_alert(
+    client: Client, settings: dict[str, int], kind: str, level: str
+) -> None:
+    async def counted_after(seconds: int) -> list[str]:
+        client.replica.later(seconds)
+        await client("POST", "/v1/queues/jobs/extend", {"receipts": [message["receipt"]], "lease_seconds": 600})
+        assert await types(client) == [f"{kind} {level}"]
+        findings = await diagnosis_routes.find_locally(client.node.api.shared, None)
+        return [f"{labels.type} {labels.level}" for labels in metrics_summary.to_labels(findings)]
+
+    await client("PUT", "/v1/queues/jobs", settings)
+    await client.node.api.shared.history.sample_queues()
+    for _ in range(3):
+        await client.enqueue("short")
+        await client("POST", "/v1/queues/jobs/ack", {"receipts": [(await client.lease())[0]["receipt"]]})
+        client.replica.later(60)
+        await client.node.api.shared.history.sample_queues()
+    await client("POST", "/v1/queues/jobs/messages", {"messages": [{"body": 1, "group": "a"}] * (1 + len(settings))})
+    [message] = await client.lease(lease_seconds=600)
+    assert await counted_after(240) == []
+    assert await counted_after(61) == [f"{kind} {level}"]
 
 
 async def test_a_job_of_an_hour_that_extends_its_lease_is_no_cause(client: Client) -> None:
