@@ -1,18 +1,25 @@
-"""Stops a command early if the user has named no cluster, and none runs on this machine."""
+"""Suggests `raftq up` if the user has named no cluster, and none runs on this machine.
+
+A typed command stops early. A command in a script waits as long as usual, since the script may be starting a node.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import math
+import os
 import socket
+import sys
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from urllib.parse import urlsplit
 
+from raftq.client.errors import Unavailable
 from raftq.node.cluster_file import LocalClusterState
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.urls import DEFAULT_URL, FALLBACK_URLS
 
-#: A script may have started `raftq up` or `raftq trial` in the background just before the command.
+#: The user may have started `raftq up` or `raftq trial` in the background just before the command.
 _WAIT_SECONDS = 5.0
 _POLL_SECONDS = 0.1
 _DEFAULT_URLS = (DEFAULT_URL, *FALLBACK_URLS)
@@ -27,12 +34,14 @@ async def require_local_node(read_state: Callable[[], LocalClusterState | None])
     read_state: returns the state of the cluster that `raftq up` has created in the current folder.
     """
     loop = asyncio.get_running_loop()
-    deadline, timeout = loop.time() + _WAIT_SECONDS, asyncio.timeout(None)
+    deadline, timeout = loop.time() + (_WAIT_SECONDS if _is_typed() else math.inf), asyncio.timeout(None)
     timer: asyncio.TimerHandle | None = None
     urls: Sequence[str] = ()
+    is_absent = False
 
     def poll() -> None:
-        nonlocal timer, urls
+        nonlocal timer, urls, is_absent
+        is_absent = False
         try:
             state = read_state()
         except Fatal:  # the command reports an unreadable file
@@ -41,6 +50,7 @@ async def require_local_node(read_state: Callable[[], LocalClusterState | None])
         urls = [node.api_url for node in nodes] or _DEFAULT_URLS
         if any(node.pid for node in nodes) or not all(map(_refuses_connections, urls)):
             return
+        is_absent = True
         if loop.time() < deadline:
             timer = loop.call_later(_POLL_SECONDS, poll)
         else:
@@ -50,14 +60,19 @@ async def require_local_node(read_state: Callable[[], LocalClusterState | None])
         async with timeout:
             poll()
             yield
-    except TimeoutError:
-        if not timeout.expired():
+    except (TimeoutError, Unavailable) as error:
+        if not (is_absent if isinstance(error, Unavailable) else timeout.expired()):
             raise
         advice = "start a cluster with `raftq up`, or name yours in RAFTQ_URL or --url"
         raise Fatal(Exit.UNAVAILABLE, f"no node listens at {urls[0]}: {advice}") from None
     finally:
         if timer is not None:
             timer.cancel()
+
+
+def _is_typed() -> bool:
+    """An interactive shell gives each command its own process group, while a script shares one with its commands."""
+    return sys.stderr.isatty() and hasattr(os, "getpgrp") and os.getpgrp() == os.getpid()
 
 
 def _refuses_connections(url: str) -> bool:

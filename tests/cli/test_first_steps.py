@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import runpy
 import socket
 from pathlib import Path
@@ -15,6 +16,7 @@ from raftq.cli.common import connection, local_node_check
 from raftq.cli.local import server_extra
 from raftq.cli.testing import chaos
 from raftq.client.client import AsyncClient
+from raftq.client.errors import Unavailable
 from raftq.node.exit_codes import Exit, Fatal
 
 
@@ -37,11 +39,29 @@ def test_without_a_cluster_a_command_suggests_raftq_up(monkeypatch: pytest.Monke
         monkeypatch.setattr(local_node_check, "_DEFAULT_URLS", [url])
         monkeypatch.setattr(connection, "DEFAULT_URL", url)
         monkeypatch.setattr(local_node_check, "_WAIT_SECONDS", 0)
+        monkeypatch.setattr(local_node_check, "_is_typed", lambda: True)
         with pytest.raises(Fatal, match="start a cluster with `raftq up`") as raised:
             main.run(["why"])
         assert raised.value.code == Exit.UNAVAILABLE
         port.listen()
         asyncio.run(request_with_a_node())
+
+
+async def test_a_command_in_a_script_waits_as_long_as_its_client(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def request() -> None:
+        async with local_node_check.require_local_node(lambda: None):
+            for _ in range(3):
+                await asyncio.sleep(0)
+            attempts.append("last")
+            raise Unavailable("no node answers")
+
+    attempts: list[str] = []
+    monkeypatch.setattr(local_node_check, "_refuses_connections", lambda _: True)
+    monkeypatch.setattr(local_node_check, "_WAIT_SECONDS", 0)
+    monkeypatch.setattr("sys.stderr", io.StringIO())
+    with pytest.raises(Fatal, match="start a cluster with `raftq up`"):
+        await request()
+    assert attempts == ["last"]
 
 
 def test_up_names_the_missing_extra_before_it_starts_a_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
