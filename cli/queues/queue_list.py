@@ -16,6 +16,8 @@ from raftq.client.models import Origins
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
+_STATES = ("ready", "leased", "delayed")
+
 
 async def print_queues(client: AsyncClient, prefix: str) -> None:
     """Print the queues whose names begin with `prefix`."""
@@ -24,9 +26,10 @@ async def print_queues(client: AsyncClient, prefix: str) -> None:
 
     async def pages() -> AsyncIterator[list[dict[str, Any]]]:
         async for page in fetch_pages(client, "queues", prefix, stats="true"):
+            empty = {queue["name"] for queue in page if not any(queue["stats"][state] for state in _STATES)}
             for name in [] if wants_json() else [queue["dead_letter_queue"] for queue in page]:
                 if name is not None and name not in origins:
-                    origins[name] = await _read_origins(client, name)
+                    origins[name] = Origins(origins={}) if name in empty else await _read_origins(client, name)
             yield page
 
     def columns(_first: Sequence[dict[str, Any]]) -> Columns:

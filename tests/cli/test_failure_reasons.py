@@ -94,6 +94,20 @@ async def test_dead_letters_are_counted_listed_redriven_and_deleted_by_origin(ra
     assert (await ready(raftq, "mails"), await ready(raftq, "dead")) == (["e"], ["b"])
 
 
+async def test_the_list_of_queues_sends_no_request_for_an_empty_dead_letter_queue(
+    raftq: Raftq, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def read_origins(_client: object, queue: str) -> None:
+        requested.append(queue)
+
+    requested: list[str] = []
+    monkeypatch.setattr("raftq.cli.queues.queue_list._read_origins", read_origins)
+    await raftq("queues", "create", "mails", "--dead-letter-queue=mails.dead")
+    await raftq("queues", "create", "mails.dead")
+    counts = {line.split()[0]: line.split()[-1] for line in (await raftq("queues", "list")).out.splitlines()}
+    assert (counts["mails"], requested) == ("0", ["dead"])
+
+
 async def test_messages_that_cannot_be_deleted_are_counted(raftq: Raftq) -> None:
     await raftq("lease", "dead")
     ended = await raftq("messages", "delete", "dead", "--reason", "no mailbox 7", "--yes")
