@@ -1,7 +1,8 @@
 """The `EditMessage` command: replaces a ready or delayed message by a copy with other content, in one step.
 
-The copy of a dead letter keeps what a redrive keeps, and any other copy what a move keeps. Unlike those, an edit brings
-new bytes into a queue, so the limits of the target apply. Invariant: exactly one of original and copy exists.
+The copy of a dead letter keeps what a redrive keeps, and any other copy what a move keeps. A copy in the same queue
+also keeps the id of a unique job. Unlike a move, an edit brings new bytes into a queue, so the limits of the target
+apply. Invariant: exactly one of original and copy exists.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from raftq.queues.features.partitions import Partitions
 from raftq.queues.features.queue_export import CopyReads, MessageCopy
 from raftq.queues.features.redrives import EDITED
 from raftq.queues.features.results import Results
+from raftq.queues.features.unique_jobs import UniqueJobs
 from raftq.queues.message_format import DeadLetter
 from raftq.queues.reads import PeekedMessage
 from raftq.queues.records import QueueKey, QueueRecord
@@ -86,6 +88,9 @@ def edit(state: State, meta: Meta, command: EditMessage) -> tuple[MessageEdited 
     moved = _take(state, meta, queue, original, drops_progress=command.drops_progress)
     reply = MessageEdited(target.key, target.number, part.priority, target.next_number)
     queue_moves.store_copy(state, meta, target, part, copy, moved)
+    if target is queue:
+        positions = (original.priority, original.number), (reply.priority, reply.number)
+        state.component(UniqueJobs).follow_edit(meta, queue, *positions)
     return reply, [effect for changed, before in leasable.values() for effect in ready_effects(state, changed, before)]
 
 

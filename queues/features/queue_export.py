@@ -206,8 +206,9 @@ class CopyReads(Reads):
                 finished += 1
         for key, value in self._records(unique_jobs.HELD_ID, queue.number):
             # Only the latest holder is copied with its id. Otherwise a restore would drop the others as duplicates.
-            if unique_jobs.EARLIER not in (held_id := key[keys.QUEUE_PREFIX_BYTES :]):
-                live[dedup.decode_dedup(value).number] = held_id.decode()
+            held_id = key[keys.QUEUE_PREFIX_BYTES :]
+            if unique_jobs.EARLIER not in held_id and unique_jobs.until_of(held_id.decode()):
+                live[unique_jobs.latest_copy(self._state, queue, dedup.decode_dedup(value)).number] = held_id.decode()
         return live, finished
 
     def _copy_of(

@@ -5,6 +5,9 @@ the message is waiting, so one message can run while another waits. If the first
 second waits, both run. From `versions.EARLIER_ID_HOLDERS` on, each of them blocks duplicates whenever it waits.
 Otherwise a job that keeps failing would gain a copy each time that its latest copy runs.
 
+An edited copy in the same queue inherits the id. Nothing leads from a message to its id, so the id's record keeps
+naming the first message, and two *links* connect that message with its latest copy.
+
 Owns the table HELD_ID. Nothing is written when a message finishes: whether it still holds its id is derived from its
 current state. Invariant: each record has one timer in WALL_TIMER, at which the record is removed if its message is
 gone.
@@ -36,6 +39,10 @@ HELD_ID = table(b"Q", cleanup_order=25)
 #: In commands, the dedup ids of unique jobs begin with this prefix. It consists of two Unicode noncharacters.
 HELD_PREFIX: Final = "\uffff\ufdd0"
 PREFIXES: Final[dict[DedupUntil, str]] = {"done": f"{HELD_PREFIX}d", "leased": f"{HELD_PREFIX}l"}
+#: A link is stored like an id that consists of one of these prefixes and a sequence number. `COPY_LINK` leads from the
+#: first message to its latest copy, and `FIRST_LINK` leads back.
+COPY_LINK: Final = f"{HELD_PREFIX}c"
+FIRST_LINK: Final = f"{HELD_PREFIX}f"
 #: Delay before the first check whether a unique job's message is gone, so that its dedup id record can be deleted. Each
 #: later check comes when the message's age has doubled.
 CHECK_DELAY_MS: Final = 60_000
@@ -66,10 +73,33 @@ class UniqueJobs(Feature):
         """Return the record of the message that currently holds the dedup id, or None."""
         key = _key(queue, dedup_id)
         value = self._txn.get(key)
-        if value is not None and self._holds(queue, dedup_id, record := decode_dedup(value)):
+        if value is not None and self._holds(
+            queue, dedup_id, record := latest_copy(self._state, queue, decode_dedup(value))
+        ):
             return record
         earlier = self._earlier_holders(key).values() if self._has_earlier_holders(dedup_id) else ()
-        return next((record for record in earlier if self._holds(queue, dedup_id, record)), None)
+        copies = (latest_copy(self._state, queue, record) for record in earlier)
+        return next((record for record in copies if self._holds(queue, dedup_id, record)), None)
+
+    def follow_edit(self, meta: Meta, queue: QueueRecord, original: tuple[int, int], copy: tuple[int, int]) -> None:
+        """Let a copy inherit the id of the original, if that has one. Both are (priority, sequence number)."""
+        records_of_queue = self._txn.scan(_key(queue, ""), keys.queue_prefix(HELD_ID, queue.number + 1))
+        if next(records_of_queue, None) is None:
+            return
+        if (link := self._take(_key(queue, f"{FIRST_LINK}{original[1]}"))) is not None:
+            original = link.priority, link.number
+        self._take(copy_key := _key(queue, f"{COPY_LINK}{original[1]}"))
+        check_ms = keys.after(meta.wall_ms, CHECK_DELAY_MS)
+        self._put(copy_key, DedupRecord(*copy, check_ms, queue.number))
+        self._put(_key(queue, f"{FIRST_LINK}{copy[1]}"), DedupRecord(*original, check_ms, queue.number))
+
+    def _take(self, key: bytes) -> DedupRecord | None:
+        if (value := self._txn.get(key)) is None:
+            return None
+        record = decode_dedup(value)
+        self._wall_timers.remove(record.expires_ms, key)
+        self._txn.delete(key)
+        return record
 
     def _has_earlier_holders(self, dedup_id: str) -> bool:
         return self._state.cluster.version >= versions.EARLIER_ID_HOLDERS and dedup_id.startswith(PREFIXES["leased"])
@@ -96,7 +126,7 @@ class UniqueJobs(Feature):
         if value is not None:
             previous = decode_dedup(value)
             self._wall_timers.remove(previous.expires_ms, key)
-            if self._has_earlier_holders(dedup_id) and self._is_live(queue, previous):
+            if self._has_earlier_holders(dedup_id) and self._is_live(queue, latest_copy(self._state, queue, previous)):
                 self._add_earlier_holder(queue, key, previous)
         self._put(key, DedupRecord(priority, number, keys.after(meta.wall_ms, CHECK_DELAY_MS), queue.number))
 
@@ -106,7 +136,7 @@ class UniqueJobs(Feature):
         for slot in range(EARLIER_HOLDERS_MAX):
             slot_key = key + EARLIER + bytes([slot])
             if (occupant := earlier.get(slot_key)) is not None:
-                if self._is_live(queue, occupant):
+                if self._is_live(queue, latest_copy(self._state, queue, occupant)):
                     continue
                 self._wall_timers.remove(occupant.expires_ms, slot_key)
             self._put(slot_key, record)
@@ -123,7 +153,8 @@ class UniqueJobs(Feature):
         """
         record, now_ms = decode_dedup(self._txn.get(key) or b""), step.meta.wall_ms
         self._state.blocks.close(queue.number)
-        message_range = self._state.blocks.find_live(queue.number, record.priority, record.number)
+        latest = latest_copy(self._state, queue, record)
+        message_range = self._state.blocks.find_live(queue.number, latest.priority, latest.number)
         if message_range is None:
             step.remove(self._wall_timers, record.expires_ms, key)
             return
@@ -133,6 +164,12 @@ class UniqueJobs(Feature):
         self._put(key, record)
         step.budget -= 1
         step.read_budget -= message_range.bytes // message_range.count
+
+
+def latest_copy(state: State, queue: QueueRecord, record: DedupRecord) -> DedupRecord:
+    """Return a record of the latest copy if the record's message was edited, or else the record itself."""
+    value = state.txn.get(_key(queue, f"{COPY_LINK}{record.number}"))
+    return record if value is None else decode_dedup(value)
 
 
 def _key(queue: QueueRecord, dedup_id: str) -> bytes:

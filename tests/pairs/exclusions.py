@@ -99,8 +99,6 @@ DOCUMENTED_LOSSES = [
     "option=unique job|replace key, event=ack + replay, meanwhile=producer|later producer",
     # A key applies within one queue, and a move reports the keys that it drops.
     "option=unique job|replace key, event=move and back, meanwhile=producer|later producer",
-    # An edit drops the id of a unique job, as a move does.
-    "option=unique job, event=edit in place, meanwhile=producer|later producer",
     # These queues need an undo into a new queue, and then a move.
     "option=dedup id|unique job, event=delete + undo, meanwhile=producer, "
     "queue=ordered|partitioned|ordered partitions|SQS FIFO",

@@ -37,6 +37,8 @@ class HeldDedupId:
 
     message: Message
     check_ms: int
+    #: Only for a link: the sequence number that the message had before its first edit.
+    first_number: int = 0
 
 
 class MessageOptions:
@@ -102,6 +104,17 @@ class MessageOptions:
             if free:
                 self._held[queue.number, dedup_id, free[0]] = previous
         self._held[queue.number, dedup_id, -1] = HeldDedupId(message, queue.now_ms + unique_jobs.CHECK_DELAY_MS)
+
+    def follow_edit(self, queue: Queue, older: Message, copy: Message) -> None:
+        """Pass the id of an edited message on to its copy. The links matter only because they have timers."""
+        if not any(number == queue.number for number, _, _ in self._held):
+            return
+        link = self._held.pop((queue.number, f"{unique_jobs.FIRST_LINK}{older.number}", -1), None)
+        for held in self._held.values():
+            held.message = copy if held.message is older else held.message
+        first, check_ms = older.number if link is None else link.first_number, queue.now_ms + unique_jobs.CHECK_DELAY_MS
+        for name in (f"{unique_jobs.COPY_LINK}{first}", f"{unique_jobs.FIRST_LINK}{copy.number}"):
+            self._held[queue.number, name, -1] = HeldDedupId(copy, check_ms, first)
 
     def due(self, queue: Queue) -> Iterator[tuple[Any, ExpiringMessages | HeldDedupId]]:
         """Yield (sort key, record) for each timer of the queue's message options.

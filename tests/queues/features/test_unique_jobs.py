@@ -15,6 +15,7 @@ from raftq.queues.commands import (
     DefineQueue,
     DeleteMessage,
     DeleteQueue,
+    EditMessage,
     Enqueue,
     EnqueuePart,
     EnqueueWithOptions,
@@ -31,6 +32,7 @@ from raftq.queues.commands import (
     Transact,
 )
 from raftq.queues.features.unique_jobs import EARLIER_HOLDERS_MAX, HELD_ID, PREFIXES, HoldsId
+from raftq.queues.message_format import pack_message
 from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver, blob
 
@@ -177,6 +179,23 @@ def test_an_id_stays_within_a_partition(driver: Driver) -> None:
     first = driver.do(command("done", *ids, queue=name)).messages()
     again = driver.do(command("done", *ids, queue=name)).messages()
     assert again == [(*message[:3], True) for message in first]
+
+
+@each_end
+def test_an_edited_job_keeps_its_id(driver: Driver, until: str) -> None:
+    enqueue(driver, until, "a")
+    position = 0, 1
+    for priority in (3, 0, 5):
+        edited = driver.do(EditMessage(QUEUE, driver.info().number, *position, QUEUE, pack_message(b"2"), priority))
+        position = edited.priority, edited.number
+        assert enqueue(driver, until, "a") == [(*position, True)]
+        pass_ms(driver, 3_600_000)
+    assert (enqueue(driver, until, "a"), len(driver.keys(HELD_ID))) == ([(*position, True)], 3)
+    driver.settle(driver.lease(), 0)
+    assert enqueue(driver, until, "a") == [(0, 5, False)]
+    driver.settle(driver.lease(), 0)
+    pass_ms(driver, 4 * 3_600_000)
+    assert not driver.keys(HELD_ID)
 
 
 def test_the_record_of_an_id_is_removed_some_time_after_its_message(driver: Driver) -> None:

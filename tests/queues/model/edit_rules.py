@@ -6,9 +6,11 @@ from typing import Any
 
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule
+from msgspec.structs import replace
 
 from raftq.queues import commands as c
 from raftq.queues import message_format
+from raftq.queues.features.unique_jobs import PREFIXES
 from raftq.replication.commands import SetVersion
 from tests.queues.model.strategies import QUEUES, REQUESTS, small
 
@@ -32,3 +34,18 @@ class EditRules(RuleBasedStateMachine):
         command = c.EditMessage(key, *position, to or key, content, data.draw(st.sampled_from([0, 4])), drops, request)
         self.do(command)
         self.do(command)
+
+    @rule(until=st.sampled_from(list(PREFIXES)), steps=st.lists(st.sampled_from(["edit", "edit", "lease", "wait"])))
+    def unique_job_is_edited(self: Any, until: Any, steps: list[str]) -> None:
+        self.do(SetVersion(c.EditMessage.since))
+        part = replace(small(b"job")[0], priority=9, dedup_ids=[PREFIXES[until] + "edited"])
+        for step in steps[:6]:
+            self.do(c.Enqueue("default/a", [part]))
+            queue = self.model.queues.get("default/a")
+            if step == "lease":
+                self.lease("default/a", 1, None, None, 8 << 20, False)
+            elif step == "wait":
+                self.time_passes(500, 61_000, 1_000)
+            elif queue is not None and queue.messages:
+                position = queue.id_of(max(queue.messages, key=lambda message: message.number))
+                self.do(c.EditMessage(queue.key, *position, queue.key, message_format.pack_message(b"1"), 8))

@@ -55,6 +55,8 @@ def edit_message(model: ModelState, meta: Meta, command: EditMessage, queue: Que
     counts = older.failures, older.deliveries, older.enqueued_at_ms, meta.wall_ms
     origin = message_format.DeadLetter(queue.key, *message_id, redrives.EDITED, *counts)
     add_successor(model, meta, target, message, (queue, older), origin, is_redrive=True)
+    if target is queue:
+        model.message_options.follow_edit(queue, older, message)
     if expires_ms is not None:
         model.message_options.expire_at(message, expires_ms)
     target.update_round_robin()
