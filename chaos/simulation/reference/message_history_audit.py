@@ -39,7 +39,7 @@ def visible_history(entries: list[Entry]) -> HistoryRecord:
     attempts = [event for event in entries if isinstance(event, Attempt)]
     moves = [event for event in entries if isinstance(event, Move)]
     earlier = max(len(attempts) - message_history.ATTEMPTS_MAX, 0)
-    dropped = [*attempts[:earlier], *moves[1 : len(moves) - message_history.MOVES_MAX + 1]]
+    dropped = [*attempts[:earlier], *moves[1 : max(len(moves) - message_history.MOVES_MAX + 1, 1)]]
     return HistoryRecord([event for event in entries if not any(event is other for other in dropped)], earlier)
 
 
