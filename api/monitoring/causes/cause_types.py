@@ -556,7 +556,7 @@ def make_finding(
     redacted_text = template.redacted_text or template.text
     # A single partition cannot be resumed or changed, so such advice names the partitioned queue.
     facts["whole_queue"] = facts.get("partitioned_queue") or facts.get("queue")
-    variants = [
+    cause, redacted = [
         Cause(
             type=kind,
             level=level or template.level,
@@ -570,7 +570,7 @@ def make_finding(
             (redacted_text, {name: value for name, value in facts.items() if name not in _SENSITIVE_FACTS}),
         )
     ]
-    return Finding(key, *variants)
+    return Finding(key, cause, redacted)
 
 
 class _ShellQuotedFacts(dict[str, Any]):
