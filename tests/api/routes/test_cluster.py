@@ -29,6 +29,7 @@ async def test_the_cluster_is_described(client: Client) -> None:
         "damaged": [],
         "halt": None,
         "recoveries": [],
+        "clock_jump_seconds": 0,
         "nodes": [msgspec.to_builtins(peer) | {"handshake_failure": None} for peer in client.replica.status().peers],
     }
     client.node.follow(None)

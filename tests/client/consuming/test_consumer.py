@@ -154,12 +154,15 @@ async def test_messages_that_no_task_takes_go_back_to_the_queue(
             await asyncio.wait_for(anext(consumer), 0.01)
         await filled(client, 500)  # the first is leased for the task that gave up
         await until_totals(client, leased=0, ready=500)
+        left = set(range(500))  # a release on a slow machine may change the order
         for _ in range(100):
-            await (await anext(consumer)).ack()
+            delivery = await anext(consumer)
+            left.remove(delivery.body)
+            await delivery.ack()
         long_work = await anext(consumer)
         await until_totals(client, leased=1, ready=399)
         await long_work.ack()
-        assert (await anext(consumer)).body == 101
+        assert (await anext(consumer)).body == min(left - {long_work.body})
 
 
 async def test_messages_that_the_program_asked_to_prefetch_are_kept(

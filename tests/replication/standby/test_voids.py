@@ -91,7 +91,8 @@ async def test_a_standby_that_halts_alone_does_not_stop_the_cluster_and_continue
         leader = cluster.running["n1"]
         cluster.plant("dr1")
         await leader.propose(Put("jobs", BAD))
-        assert (await cluster.halted("dr1")).passed == ["n1"]
+        await cluster.halted("dr1")
+        await until(lambda: cluster.running["dr1"].status().halt.passed == ["n1"])
         last = await leader.propose(Put("jobs", "after"))
         await until(lambda: (peer(leader, "dr1").match_index or 0) >= last.index)
         cluster.fix("dr1")

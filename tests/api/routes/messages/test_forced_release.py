@@ -142,6 +142,8 @@ async def test_a_worker_that_hangs_stays_in_the_list_of_consumers(client: Client
         "holds": 2,
         "holds_since_ms": begun_ms,
         "version": None,
+        "app_version": None,
+        "started_at_ms": None,
     }
     await end(client, worker="hangs")
     assert (await client("GET", f"{QUEUE}/consumers")).json["consumers"] == []
