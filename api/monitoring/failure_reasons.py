@@ -23,6 +23,7 @@ from raftq.api.request.reads import requested_view, require_unpartitioned_queue
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
 from raftq.queues import message_format
 from raftq.queues.views.view import PeekedMessage, View
+from raftq.requests import CODEC_MARK
 
 #: Maximum number of messages that are scanned per queue.
 MESSAGES_MAX: Final = 10_000
@@ -158,6 +159,11 @@ def normalize(text: str) -> str:
     codes = [found[found.lastindex or 0] for found in _CODES.finditer(text)]
     codes += [number for number in _LONE_NUMBERS.findall(text) if number in _STATUSES]
     return "\0".join([_IDS.sub("#", text[: 2 * _COMPARED_CHARACTERS])[:_COMPARED_CHARACTERS], *codes])
+
+
+def selection_key(text: str) -> str:
+    """Return what a search by reason compares. An encrypted reason may be anything, so it selects only itself."""
+    return text if CODEC_MARK in text else normalize(text)
 
 
 async def count_reasons(

@@ -328,7 +328,7 @@ class _Matcher:
         #: Set if the search text is a message id. A dead letter then matches by its id in the original queue.
         self._message_position = identifiers.parse_message_id(text)
         #: The wanted failure reason, without numbers and ids. None if any reason matches.
-        self._normalized_reason = None if reason is None else failure_reasons.normalize(reason)
+        self._normalized_reason = None if reason is None else failure_reasons.selection_key(reason)
         #: The wanted group key and batch name, which must match exactly. None if any matches.
         self._group, self._batch = (
             identifiers.checked_id(f"query.{name}", ctx.query[name]) if name in ctx.query else None
@@ -353,7 +353,7 @@ class _Matcher:
             return False
         if self._origin and not failure_reasons.comes_from(self._view(), peeked, self._origin):
             return False
-        if self._normalized_reason is not None and self._normalized_reason != failure_reasons.normalize(
+        if self._normalized_reason is not None and self._normalized_reason != failure_reasons.selection_key(
             failure_reasons.failure_reason(peeked) or ""
         ):
             return False

@@ -48,8 +48,9 @@ def edit(
     """Correct a dead letter or a waiting message, and send it again.
 
     In one atomic step, the message is replaced by a copy with your changes. The copy of a dead letter goes to the queue
-    that it came from. The copy keeps the job's checkpoints, its next steps and its batch. The checkpoints were saved
-    for the old body, so the command shows them first. If BODY is `-`, the body is read from standard input.
+    that it came from. The copy keeps the job's checkpoints, its batch, and its next steps, unless an error callback has
+    ended the chain. The checkpoints were saved for the old body, so the command shows them first. If BODY is `-`, the
+    body is read from standard input.
     """
 
     async def read(client: AsyncClient) -> tuple[Message, Job]:

@@ -44,7 +44,8 @@ class BaseReads:
         partitioned queue.
         """
         whole, _, number = key.rpartition(".")
-        return [key, whole] if number.isdecimal() and self.partitions(whole) is not None else [key]
+        partitioned = self._state.partitioned.get(whole) if number.isdecimal() else None
+        return [key, whole] if partitioned is not None and key in partitioned.queues else [key]
 
     def key_of(self, number: int) -> str | None:
         """Return the key of the queue or partition with this number, or None."""

@@ -81,6 +81,18 @@ def test_a_dead_letter_is_corrected_in_three_clicks(page: Any, url: str, client:
     assert [message.body for message in client.lease("mails", wait_seconds=30)] == ["confirm"]
 
 
+def test_an_edit_keeps_the_carriage_returns_of_a_text(page: Any, url: str, client: Client) -> None:
+    client.enqueue("hooks", [NewMessage(body="ada\r\nX")])
+    client.reject("hooks", [client.lease("hooks")[0].receipt])
+    page.goto(f"{url}/#hotel/queues/failed")
+    page.get_by_role("row").filter(has_text="ada").filter(has_text="hooks").get_by_role("button", name="Edit").click()
+    body = page.get_by_label("Body")
+    body.fill(body.input_value().replace("X", "Y"))
+    press(page, "Send")
+    see(page, "Sent to hooks")
+    assert client.lease("hooks")[0].body == "ada\r\nY"
+
+
 def test_each_queue_has_its_own_dead_letters_and_a_deletion_shows_their_errors(
     page: Any, url: str, client: Client
 ) -> None:

@@ -69,7 +69,7 @@ export const editMessage = async (queue, id) => {
   let before = null;
   const response = await requestDialog({
     title: `Edit and send to ${originOf(message) || queue}`,
-    text: `A copy with your changes replaces this message, at the end of the queue. The copy keeps its checkpoints, the next steps of its chain, and its batch.${delay}`,
+    text: `A copy with your changes replaces this message, at the end of the queue. The copy keeps its checkpoints, its batch, and the next steps of its chain, unless an error callback has ended the chain.${delay}`,
     button: "Send",
     fields: [
       isEncrypted(message) ? h("p", { class: "level look" }, "The body is encrypted. To change it, call edit_message of a Python client that has the codec.") : bodyFields(message),

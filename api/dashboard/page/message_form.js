@@ -20,7 +20,8 @@ export const parseJsonField = (label, text, hint = "") => {
 
 /** Return the form fields for a body, prefilled from `message` if there is one. */
 export const bodyFields = (message) => {
-  const text = message && bodyText(message);
+  // A text area turns each CR into LF, so text with a CR is edited as a JSON string.
+  const text = message && !bodyText(message)?.includes("\r") ? bodyText(message) : null;
   return [
     field("Format", "format", { options: FORMATS, value: message?.encoding ?? (typeof text === "string" ? "text" : "json") }),
     field("Body", "body", { text: true, rows: 8, value: message ? (text ?? indented(message.body)) : "" }),

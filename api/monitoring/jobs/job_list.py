@@ -162,7 +162,11 @@ class _Page:
         keys = [cursor_key]
         if self.queue is not None and self._position is None:
             keys = partition_keys(self._view(), self.queue)
-            keys += dead_letter_keys(self._view(), self.queue) if self._name == "dead" else []
+            if self._name == "dead":
+                dead_keys = dead_letter_keys(self._view(), self.queue)
+                keys += dead_keys
+                if not all(self.reader.may("read", key) for key in dead_keys):
+                    self.reader.notes["The token may not read the dead-letter queue of this queue."] = None
             keys = sorted({key for key in keys if key > cursor_key})
         for key in keys:
             if (counters := self._view().queue_counters(key)) is not None:

@@ -117,6 +117,8 @@ async def test_a_token_sees_only_the_jobs_that_it_may_read(cluster: Cluster) -> 
         assert await bodies(client, state, reader, cursor="mail:9-0") == []
         assert await bodies(client, state, bearer(client, "read:*", namespace="other")) == []
     assert await bodies(client, "dead", reader) == await bodies(client, "dead", reader, queue="jobs") == []
+    [page] = await pages(client, "dead", reader, queue="jobs")
+    assert "may not read the dead-letter queue" in page["notes"][0]
     [page] = await pages(client, "finished", reader)
     assert (page["jobs"], "admin and read" in page["notes"][0]) == ([], True)
     assert await bodies(client, "finished", admin) == ["jobs dead", "jobs finished"]

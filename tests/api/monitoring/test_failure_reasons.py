@@ -131,6 +131,19 @@ async def test_dead_letters_are_counted_and_found_by_their_origin(client: Client
     assert (await client("GET", "/v1/queues/dead/origins")).json == expected
 
 
+async def test_a_queue_that_is_only_named_like_a_partition_is_another_origin(client: Client) -> None:
+    await fail_elsewhere(client, "mails", "a", partitions=2)
+    await fail_elsewhere(client, "mails.2024", "a")
+    [found] = (await client("GET", "/v1/queues/dead/messages?origin=mails")).json["messages"]
+    assert found["dead_letter"]["queue"] == "mails.0"
+
+
+async def test_an_encrypted_reason_selects_no_other_encrypted_reason(client: Client) -> None:
+    await fail(client, "reject", "raftq-codec:67410a", "raftq-codec:67503b")
+    [found] = (await client("GET", "/v1/queues/dead/messages?reason=raftq-codec:67410a")).json["messages"]
+    assert found["dead_letter"]["reason"].endswith("67410a")
+
+
 async def test_origins_are_scanned_again_only_after_a_change_and_a_pause(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
