@@ -165,6 +165,7 @@ def _find_slot(lease: LeaseRecord, priority: int, number: int) -> tuple[int, Mes
             and message_range.priority == priority
         ):
             slot = first + number - message_range.first
-            return None if records.decode_bits(lease.settled) >> slot & 1 else (slot, message_range)
+            if not records.decode_bits(lease.settled) >> slot & 1:  # a late extension may have used another slot
+                return slot, message_range
         first += message_range.count
     return None

@@ -76,3 +76,13 @@ def test_it_never_takes_what_another_lease_has_or_had(driver: Driver, late: Leas
         if other == "returned again":
             driver.settle(newer, 0, kind=Nack)
     assert driver.do(command).results == [bytes([GONE])]
+
+
+def test_a_message_that_continues_in_a_second_slot_is_shown_with_its_worker(driver: Driver, late: Leased) -> None:
+    driver.do(extend(late, 0, 1))
+    driver.settle(late, 0, kind=Nack)
+    command = extend(late, 3)
+    command.messages = [[DeliveredMessage(0, 1, 1)]]
+    assert driver.do(command).results == [bytes([DONE])]
+    found = driver.machine.view().message(QUEUE, 0, 1)
+    assert (found.state, found.worker) == ("leased", "w")
