@@ -64,6 +64,7 @@ LEFT_OUT: Final = {
     "replace_key": "replace keys (the messages would replace newer ones in the queue)",
     "finished_dedup_id": "dedup ids of finished messages",
     "result": "outcomes and results of finished messages",
+    "signal": "stored signals (a message that begins to wait later does not get them)",
     "counters": "counters of the queue (they start again)",
     "redrive": "redrives that were running (start them again)",
     "pause_end": "the end of a timed pause (it needs version 0.5.0 on the nodes: resume the queue yourself)",
@@ -244,6 +245,7 @@ class DefinitionCopier:
         source, report = self._source, self._report
         report.leave_out("finished_dedup_id", source.finished_dedup_ids)
         report.leave_out("result", source.results)
+        report.leave_out("signal", source.signals)
         report.leave_out("redrive", source.is_redriving)
         for index, group in enumerate(source.paused_groups):
             report.leave_out("group_pause", detail=group if index < _GROUPS_NAMED_MAX else "")
@@ -329,15 +331,23 @@ def is_dead_letter(copy: MessageCopy) -> bool:
 
 
 def content_fields(data: bytes) -> dict[str, Any]:
-    """Unpack a stored message into the body, encoding, attributes and group fields of a copy."""
+    """Unpack a stored message into the fields of a copy that it contains."""
     content = message_format.unpack_message(data)
     is_text = content.kind != message_format.BINARY
-    return {
+    return _wait_fields(content.extension) | {
         "body": content.body.decode() if is_text else content.body,
         "encoding": "json" if is_text else None,
         "attributes_json": "" if content.attributes == b"{}" else content.attributes.decode(),
         "group": content.group or None,
     }
+
+
+def _wait_fields(extension: message_format.Extension) -> dict[str, Any]:
+    if extension.wait_for is None:  # older nodes refuse the fields
+        return {}
+    if extension.awaited_name is not None:
+        return {"wait_for": extension.wait_for}
+    return {"wait_for": extension.wait_for, "signal_json": (extension.signal or message_format.TIMED_OUT).decode()}
 
 
 def _follow_up_fields(follow_up: FollowUp) -> dict[str, Any]:

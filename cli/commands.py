@@ -37,6 +37,7 @@ COMMANDS = {
     "lease": CommandEntry("raftq.cli.messages.commands", "Lease messages from a queue."),
     "ack": CommandEntry("raftq.cli.messages.commands", "Ack leased messages: their work is done."),
     "nack": CommandEntry("raftq.cli.messages.commands", "Return leased messages to the queue and count a failure."),
+    "signal": CommandEntry("raftq.cli.messages.signals", "Wake the messages that wait for the signal NAME."),
     "stats": CommandEntry(
         "raftq.cli.monitoring.stats", "Show the counts, wait time and run time of one queue, or of all queues together."
     ),
@@ -106,6 +107,7 @@ SECTIONS = {
         "topics",
         "schedules",
         "batches",
+        "signal",
         "worker",
         "check",
         "apply",

@@ -351,6 +351,7 @@ class Queue:
         dedup_until: DedupUntil | None = None,
         replace_key: str | None = None,
         expires_seconds: float | None = None,
+        wait_for: str | None = None,
         batch: BatchName | None = None,
         then: Then = (),
     ) -> EnqueuedMessage:
@@ -372,6 +373,7 @@ class Queue:
                 `dedup_id` are dropped as duplicates. By default, the queue's dedup window applies.
             replace_key: The message replaces the queue's earlier message with the same key.
             expires_seconds: If the message is still ready after this time, it is dead-lettered or discarded.
+            wait_for: The name of a signal that ends the delay early. `delay_seconds` or `eta` is the timeout.
             batch: The batch that the message is a part of.
             then: Follow-up messages that the cluster sends when this message has succeeded, or as their `when`
                 says.
@@ -395,6 +397,7 @@ class Queue:
             dedup_until=dedup_until,
             replace_key=replace_key,
             expires_seconds=expires_seconds,
+            wait_for=wait_for,
             batch=batch,
             then=then,
         )

@@ -66,6 +66,8 @@ class NewMessage(MessageFields, omit_defaults=True, repr_omit_defaults=True, kw_
         check_seconds(**{name: getattr(self, name) for name in _DURATIONS})
         if self.eta is not None:
             check_eta(self.eta, self.delay_seconds)
+        if self.wait_for is not None and self.delay_seconds is None and self.eta is None:
+            raise ValueError("wait_for needs a timeout: pass delay_seconds or eta")
         if self.batch is not None:
             self.batch = batch_name(self.batch)
         # Normalize an empty `then` to `()`, because msgspec omits the field from the request only if it is that
@@ -194,6 +196,11 @@ class Message(Model, kw_only=True):
     dead_letter: DeadLetter | None = None
     #: The reason of the last nack, if it gave one.
     nack_reason: str | None = None
+    #: The name of the signal for which the message waits, or has waited, and whether it still waits.
+    wait_for: str | None = None
+    waiting: bool = False
+    #: The value of that signal. None while the message waits, and after a timeout.
+    signal: Any = None
     #: "json" if the body is still JSON text, because it has a number that Python cannot parse. Otherwise None.
     encoding: str | None = None
 
@@ -230,6 +237,15 @@ class LeasedMessage(Message, kw_only=True):
     needs_result: bool = False
     #: The queue's `max_leased`, if it has one.
     max_leased: int | None = None
+
+
+class StoredSignal(Model, kw_only=True):
+    """A signal that a queue stores for messages that begin to wait later."""
+
+    name: str
+    value: Any
+    #: When the queue deletes the signal, in milliseconds since the Unix epoch.
+    expires_at_ms: int
 
 
 class Settled(Model, kw_only=True):
@@ -524,7 +540,7 @@ class ListedJob(Model, kw_only=True):
     #: The queue or partition that holds the message, or from which it was archived.
     queue: str
     id: str
-    state: Literal["running", "ready", "retrying", "scheduled", "dead", "finished"] | str
+    state: Literal["running", "ready", "retrying", "waiting", "scheduled", "dead", "finished"] | str
     #: The first 200 bytes of the body, as JSON text. None for a binary body.
     preview: str | None = None
     #: The message's attribute `kind`, or its Celery or Django task, or else the only handler of its queue.
@@ -535,6 +551,8 @@ class ListedJob(Model, kw_only=True):
     enqueued_at_ms: int = 0
     worker: str | None = None
     started_at_ms: int | None = None
+    #: The name of the signal for which the job waits until `due_ms`.
+    wait_for: str | None = None
     due_ms: int | None = None
     ended_at_ms: int | None = None
     #: How a finished job left its queue, such as `acked` or `dead`.

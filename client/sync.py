@@ -63,6 +63,7 @@ from raftq.client.models import (
     ScheduleRun,
     ScheduleRuns,
     Settled,
+    StoredSignal,
     Then,
     Token,
     Transacted,
@@ -76,6 +77,7 @@ from raftq.client.operations.archive import (
 )
 from raftq.client.operations.base import Consistency, T
 from raftq.client.operations.replays import ReplayProgress, UndoProgress
+from raftq.client.operations.signals import SignalOutcome
 from raftq.client.operations.stream import Stream, Subscription
 from raftq.client.pauses import PauseLength
 from raftq.client.producing.batches import Batch
@@ -649,6 +651,39 @@ class Client(SyncClient[AsyncClient]):
     def batches(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[BatchState]:
         """Return all batches whose names begin with `prefix`, sorted by name. A completed batch is listed for a day."""
         return self._loop.run(self._wrapped.batches(prefix=prefix, consistency=consistency))
+
+    def signal(
+        self,
+        queue: str,
+        name: str,
+        value: Any = True,
+        *,
+        keep_seconds: float | None = None,
+        request_id: str | None = None,
+    ) -> SignalOutcome:
+        """Wake the queue's messages whose `wait_for` is `name`, and give them `value` as `delivery.signal`.
+
+        Return "delivered" if a message was waiting, and "stored" if none was. Return "duplicate" if an earlier signal
+        has this name: the first signal wins.
+
+        Args:
+            queue: The queue of the messages. A missing queue is created.
+            name: The name for which they wait.
+            value: Any JSON value except None, up to 4 KiB.
+            keep_seconds: How long the queue stores the signal for later messages. The default is 7 days.
+            request_id: A repetition with the same id returns the first result.
+        """
+        return self._loop.run(
+            self._wrapped.signal(queue, name, value, keep_seconds=keep_seconds, request_id=request_id)
+        )
+
+    def signals(self, queue: str, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[StoredSignal]:
+        """Return the stored signals of a `queue` whose names begin with `prefix`, sorted by name."""
+        return self._loop.run(self._wrapped.signals(queue, prefix=prefix, consistency=consistency))
+
+    def delete_signal(self, queue: str, name: str) -> bool:
+        """Delete the stored signal with this `name` from a `queue`. Return whether it existed."""
+        return self._loop.run(self._wrapped.delete_signal(queue, name))
 
     def queues(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[QueueState]:
         """Return all queues whose names begin with `prefix`, sorted by name."""
@@ -1482,6 +1517,7 @@ class SyncQueue(SyncObject[Queue]):
         dedup_until: DedupUntil | None = None,
         replace_key: str | None = None,
         expires_seconds: float | None = None,
+        wait_for: str | None = None,
         batch: BatchName | None = None,
         then: Then = (),
     ) -> EnqueuedMessage:
@@ -1503,6 +1539,7 @@ class SyncQueue(SyncObject[Queue]):
                 `dedup_id` are dropped as duplicates. By default, the queue's dedup window applies.
             replace_key: The message replaces the queue's earlier message with the same key.
             expires_seconds: If the message is still ready after this time, it is dead-lettered or discarded.
+            wait_for: The name of a signal that ends the delay early. `delay_seconds` or `eta` is the timeout.
             batch: The batch that the message is a part of.
             then: Follow-up messages that the cluster sends when this message has succeeded, or as their `when`
                 says.
@@ -1527,6 +1564,7 @@ class SyncQueue(SyncObject[Queue]):
                 dedup_until=dedup_until,
                 replace_key=replace_key,
                 expires_seconds=expires_seconds,
+                wait_for=wait_for,
                 batch=batch,
                 then=then,
             )
@@ -1955,6 +1993,14 @@ class SyncDelivery(SyncObject[Delivery]):
     @property
     def needs_result(self) -> bool:
         return self._wrapped.needs_result
+
+    @property
+    def signal(self) -> Any:
+        return self._wrapped.signal
+
+    @property
+    def timed_out(self) -> bool:
+        return self._wrapped.timed_out
 
     @property
     def receipt(self) -> str:

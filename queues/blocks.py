@@ -606,6 +606,15 @@ class BlockStore:
         else:
             self._dirty_bitmaps[position] = (gone, count, before)
 
+    def rewrite(self, queue: int, message_range: MessageRange, data: bytes) -> int:
+        """Replace a message that has a block of its own in SIDE_BLOCK. Update its range, and return the added size."""
+        enqueued_at_ms, added = self.block_of(queue, message_range).enqueued_at_ms, len(data) - message_range.bytes
+        self._delete(queue, message_range)
+        blob = message_format.pack([data])
+        self.store(keys.SIDE_BLOCK, queue, message_range.priority, message_range.block, blob, enqueued_at_ms)
+        message_range.bytes += added
+        return added
+
     def _delete(self, queue: int, message_range: MessageRange) -> None:
         key = self.key_of(queue, message_range)
         self._evict(key)

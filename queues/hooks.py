@@ -171,6 +171,9 @@ class Feature:
     def on_delay_change(self, queue: QueueRecord, message_range: MessageRange, change: int) -> None:
         """Called when messages become delayed (`change` is 1), or stop being delayed (`change` is -1)."""
 
+    def on_delay_end(self, queue: QueueRecord, message_range: MessageRange) -> None:
+        """Called before delayed messages become ready, because their delay is over or an operator has ended it."""
+
     # Hooks for finished messages
 
     def on_ack(self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:

@@ -36,6 +36,7 @@ from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.features.replace_keys import ReplaceKeys
 from raftq.queues.features.results import CompletedRange, Results
 from raftq.queues.features.schedules.schedules import ScheduleRecord, Schedules
+from raftq.queues.features.signals import Signals
 from raftq.queues.features.tokens import Tokens
 from raftq.queues.features.topics.topics import Topics
 from raftq.queues.features.unique_jobs import UniqueJobs
@@ -54,7 +55,7 @@ __all__ = ["InvariantBroken", "Machine"]
 #: lease limits reduce it. `CancelledParts` looks up a dropped part before `Batches` forgets it.
 FEATURES: Final[tuple[type[Feature], ...]] = (
     *(MessageHistory, Results, CancelledParts, Batches, MessageTtls, UniqueJobs, ReplaceKeys, GroupLimits, RateLimits),
-    *(LeaseLimits, FairQueues, ExpiryReasons),
+    *(LeaseLimits, FairQueues, ExpiryReasons, Signals),
     *(QueueOptions, QueueMetadata, Partitions, Pauses, Topics, Schedules, Tokens, IdSkips),
     ArchiveOptions,
 )

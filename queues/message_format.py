@@ -36,6 +36,9 @@ BLOB_BYTES_MAX = 64 * 1024
 PLAIN_JSON = b"\0\0\0\0"
 _PLAIN_BYTES = len(PLAIN_JSON)
 
+#: The `signal` of a message whose wait has ended without one.
+TIMED_OUT = b"null"
+
 _HEADER = struct.Struct("<BBH")
 _COUNT = struct.Struct("<I")
 _SINGLE = struct.Struct("<II")
@@ -86,6 +89,15 @@ class Extension(msgspec.Struct, array_like=True, gc=False, frozen=True):
     #: Where the job failed, if the nack or reject that made it a dead letter said so. It is stored from machine version
     #: 15 on, because older nodes would not remove it in a redrive.
     traceback: str | None = None
+    #: The name of the signal for which the message waits, or has waited. See `features.signals`.
+    wait_for: str | None = None
+    #: How that wait has ended: the signal's value as JSON text, or `TIMED_OUT`.
+    signal: bytes | None = None
+
+    @property
+    def awaited_name(self) -> str | None:
+        """The name for which the message still waits. A message that has expired meanwhile never waits again."""
+        return self.wait_for if self.signal is None and self.dead is None and not self.redriven else None
 
     def last_reason(self, failures: int, reason: str | None) -> str | None:
         """Return why the message failed last, or None.
@@ -123,7 +135,8 @@ def pack_message(
     extension: Extension = _NO_EXTENSION,
 ) -> bytes:
     if extension is not _NO_EXTENSION and extension != _NO_EXTENSION:
-        return _join_fields(kind, group, attributes, _encode(extension), body)
+        fields = msgspec.structs.astuple(extension)
+        return _join_fields(kind, group, attributes, _encode(fields if extension.wait_for else fields[:-2]), body)
     if not group and not attributes:
         return (PLAIN_JSON if kind == JSON else b"\1\0\0\0") + body
     return _join_fields(kind, group, attributes, b"", body)
@@ -148,14 +161,32 @@ def _sender_extension(sender: str) -> tuple[bytes, bytes]:
 
 
 def with_sender(messages: Sequence[bytes], sender: str) -> list[bytes]:
-    """Return the packed messages with the name of their sender added. They must not have an extension yet."""
+    """Return the packed messages with the name of their sender added. Only a wait may be in their extension."""
     extension, head = _sender_extension(sender)
     return [
-        head + message[_PLAIN_BYTES:]
-        if message.startswith(PLAIN_JSON)
-        else _join_fields(*_split_fields(message)[:3], extension, _split_fields(message)[4])
+        head + message[_PLAIN_BYTES:] if message.startswith(PLAIN_JSON) else _with_sender(message, sender, extension)
         for message in messages
     ]
+
+
+def _with_sender(data: bytes, sender: str, extension: bytes) -> bytes:
+    if data[0] >= EXTENDED:
+        return _with_field(data, "sender", sender)
+    kind, group, attributes, _, body = _split_fields(data)
+    return _join_fields(kind, group, attributes, extension, body)
+
+
+def with_signal(data: bytes, signal: bytes) -> bytes:
+    """Return the packed message, which has `wait_for`, with the outcome of its wait."""
+    return _with_field(data, "signal", signal)
+
+
+def _with_field(data: bytes, name: str, value: object) -> bytes:
+    """Change a field that the extension of the packed message already has."""
+    kind, group, attributes, extension, body = _split_fields(data)
+    fields: list[object] = list(_decode_fields(extension))
+    fields[Extension.__struct_fields__.index(name)] = value
+    return _join_fields(kind, group, attributes, _encode(fields), body)
 
 
 def plain_prefix(data: bytes) -> bytes | None:
@@ -237,7 +268,9 @@ def with_content(data: bytes, content: bytes) -> bytes:
 
 
 def without_body(data: bytes) -> bytes:
-    """Return the packed message with the JSON value null as its body."""
+    """Return the packed message with the JSON value null as its body, and without the value of its signal."""
+    if extension_of(data).signal is not None:
+        data = with_signal(data, TIMED_OUT)
     _, group, attributes, extension, _ = _split_fields(data)
     return _join_fields(JSON, group, attributes, extension, b"null")
 

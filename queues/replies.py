@@ -35,6 +35,7 @@ from raftq.queues.features.schedules.schedules import (
     ScheduleWithRepeatDefined,
     Ticked,
 )
+from raftq.queues.features.signals import SignalDeleted, SignalSent
 from raftq.queues.features.tokens import TokenCreated, TokenRevoked
 from raftq.queues.features.topics.publishing import Published
 from raftq.queues.features.topics.topics import TopicDefined, TopicDefinedWithMetadata, TopicDeleted

@@ -182,3 +182,5 @@ SWEEPS: Final = 17
 RESTARTED_RETENTION: Final = 17
 #: A waiting message can be replaced by an edited copy.
 MESSAGE_EDITS: Final = 17
+#: Messages can wait for a signal.
+SIGNALS: Final = 17

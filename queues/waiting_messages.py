@@ -124,15 +124,19 @@ class WaitingMessages:
         )
         for remainder in remainders:
             self.delay(queue, remainder, delayed.due_ms)
-        self.ages.on_delay_end(queue.number, message_range, delayed.due_ms)
-        self.make_ready(queue, message_range)
+        self._on_delay_end(queue, message_range, delayed.due_ms)
         return message_range.count
 
     def end_delay_of(self, queue: QueueRecord, priority: int, number: int) -> None:
         """Make one delayed message ready."""
         message_range = self.remove_delayed(queue, priority, number, 1)
         assert message_range is not None, (queue, priority, number)
-        self.ages.on_delay_end(queue.number, message_range, self._cluster.wall_ms)
+        self._on_delay_end(queue, message_range, self._cluster.wall_ms)
+
+    def _on_delay_end(self, queue: QueueRecord, message_range: MessageRange, ended_ms: int) -> None:
+        for feature in self._hooks.by_queue[queue.number]:
+            feature.on_delay_end(queue, message_range)
+        self.ages.on_delay_end(queue.number, message_range, ended_ms)
         self.make_ready(queue, message_range)
 
     def index_ready(self, queue_of: Callable[[int], QueueRecord | None]) -> None:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from raftq.api.http.response_schemas import Action
 from raftq.api.request.audit import ACTION_IDS_MAX
 
-#: Actions that are aggregated. Their `changes` field has the number of messages, and may have the first ids.
+#: Actions that are aggregated. Their `changes` field has the number of messages or signals, and may have the first ids.
 AGGREGATED_ACTIONS: Final = frozenset(
     {
         "messages cancelled",
@@ -26,6 +26,7 @@ AGGREGATED_ACTIONS: Final = frozenset(
         "messages redriven",
         "messages restored",
         "leases ended",
+        "signalled",
     }
 )
 _MINUTE_MS: Final = 60_000
@@ -84,8 +85,8 @@ def _row_key(action: Action) -> _RowKey:
 
 
 def _add_counts(first: Action, second: Action) -> Action:
-    messages = sum(action.changes.get("messages", 0) for action in (first, second))
-    changes = first.changes | {"messages": messages}
+    unit = "signals" if "signals" in first.changes else "messages"
+    changes = first.changes | {unit: sum(action.changes.get(unit, 0) for action in (first, second))}
     if "ids" in second.changes:
         changes["ids"] = [*first.changes.get("ids", ()), *second.changes["ids"]][:ACTION_IDS_MAX]
     return replace(first, at_ms=min(first.at_ms, second.at_ms), changes=changes)

@@ -198,7 +198,7 @@ def _as_invalid_field(field: str) -> Iterator[None]:
 
 def _message_part(ctx: RequestContext, message: MessageRequest) -> EnqueuePart:
     """Validate and pack the schedule's message. Raises Problem 409, 413 or 422."""
-    message_options.refuse_options([message], "message.", "batch", "then", "expires_seconds")
+    message_options.refuse_options([message], "message.", "batch", "then", "expires_seconds", "wait_for")
     if message.dedup_id is not None:
         raise problems.invalid("message.dedup_id", "leave it out: each tick is a new message")
     if message.dedup_until is not None:  # the schedule's name serves as the dedup id

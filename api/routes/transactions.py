@@ -65,7 +65,7 @@ async def transact(ctx: RequestContext) -> Response:
     if len(ctx.body) > value_conversion.STEP_BYTES:
         await value_conversion.convert_in_steps([_kind_of(item)[1] for item in payload.operations], ctx.content_type)
     messages = [message for item in payload.operations if item.enqueue is not None for message in item.enqueue.messages]
-    await message_options.confirm_version_for(ctx, [later for item in messages for later in item.then or ()])
+    await message_options.confirm_version_for(ctx, messages)
     if ctx.token is not None and _lacks_partition(ctx, payload.operations):
         await up_to_date_view(ctx)
     await catch_up_for_targets(ctx, message_options.target_queues(messages))

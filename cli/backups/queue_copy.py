@@ -122,14 +122,15 @@ class QueueCopier:
         self.report.restored_before += repeated
 
     async def _enqueue(self, queue: str, copies: list[dict[str, Any]], request_id: str) -> list[CopyResult]:
-        if self._sends_copies:
+        needs_copies = any("signal_json" in fields for fields in copies)  # no enqueue can set a signal's value
+        if self._sends_copies or needs_copies:
             try:
                 results = await self._client.enqueue_copies(
                     queue, copies, request_id=request_id, request_seconds=_REQUEST_SECONDS
                 )
                 return msgspec.convert(results, list[CopyResult])
             except Refused as error:
-                if error.status not in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
+                if needs_copies or error.status not in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
                     raise
                 self._sends_copies = False
         for fields in copies:

@@ -19,14 +19,17 @@ def as_json(message: Message) -> dict[str, Any]:
     A binary body becomes base64.
     """
     fields = msgspec.structs.asdict(message)
-    fields.pop("encoding", None)
+    for name in ("encoding", *(("wait_for", "waiting", "signal") if message.wait_for is None else ())):
+        fields.pop(name, None)
     return fields | {"encoding": "base64"} if isinstance(message.body, bytes) else fields
 
 
 def state_text(message: Message) -> str:
-    """Return the message's state: `dead` for a waiting dead letter, and `retry` for a delay after an attempt."""
+    """Return the message's state: `dead` for a ready dead letter, its signal, or `retry` after an attempt."""
     if message.state == "ready" and message.dead_letter is not None:
         return "dead"
+    if message.waiting:
+        return f"waits for {message.wait_for}"
     return "retry" if message.state == "delayed" and message.deliveries else message.state or "-"
 
 

@@ -34,6 +34,7 @@ from raftq.cli.messages.message_options import (
     request_id_kwargs,
 )
 from raftq.cli.messages.message_search import find
+from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.errors import NotFound
 from raftq.client.models import Cause, Job, LeasedMessage, Managed, Message, MessageStory, Settled
 from raftq.client.worker.idle_diagnostics import blocking_cause, known_causes
@@ -395,6 +396,9 @@ def _show_message(queue: str, message_id: str, wait: float) -> None:
     rows += [("failed with", message.nack_reason or "-")]
     rows += [("enqueued", format_utc(message.enqueued_at_ms)), ("due", format_utc(message.due_ms))]
     rows += [("expires", format_utc(message.expires_at_ms))]
+    if message.wait_for is not None and not message.waiting:
+        outcome = "timed out" if message.signal is None else encode_json(message.signal).decode()
+        rows += [("waited for", message.wait_for), ("signal", outcome)]
     rows += [("leased by", message.worker or "-"), ("leased", format_utc(message.leased_at_ms))]
     rows += [("progress", "-" if job.progress is None else message_output.one_line(job.progress))]
     rows += [_checkpoints_row(job)]

@@ -42,6 +42,7 @@ _REQUEST_OPTIONS = (
         type=DurationOrTime(0),
         help="Deliver the messages only after this duration, or at this time (UTC).",
     ),
+    click.option("--wait-for", metavar="NAME", help="End the delay when this signal arrives. Needs --delay."),
     click.option("--dedup-id", help="Drop the message if the queue has seen this id within its deduplication window."),
     click.option(
         "--dedup-until",
@@ -108,6 +109,8 @@ def new_messages(body: tuple[str, ...], **fields: Any) -> list[NewMessage]:
     """Build one message for each BODY argument. Raises UsageError."""
     if sum(map(is_stdin, body)) > 1:
         raise click.UsageError("standard input is one message: write - once")
+    if fields["wait_for"] is not None and fields["delay_seconds"] is None:
+        raise click.UsageError("--wait-for needs a timeout: add --delay")
     if len(body) > 1 and (fields["dedup_id"] or fields["replace_key"]):
         raise click.UsageError("--dedup-id and --replace-key apply to one message: give one BODY")
     return [new_message(text, **fields) for text in body]

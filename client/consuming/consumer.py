@@ -522,6 +522,8 @@ class _Prefetcher:
             decode_error = leases.coding.decode_error(delivery.body)
             if decode_error is None and delivery.progress is not None:
                 decode_error = leases.coding.decode_error(encoded_checkpoints(delivery.progress))
+            if decode_error is None and delivery.signal is not None:  # a ciphertext would count as a true value
+                decode_error = leases.coding.decode_error(delivery.signal)
             if delivery.needs_result and NEEDS_CODEC in delivery.attributes and leases.coding.codec is None:
                 decode_error = "their results go to a worker with a codec, and this program has no codec"
             if decode_error is None:

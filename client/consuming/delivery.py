@@ -79,6 +79,10 @@ class Delivery:
     #: True if a batch or a follow-up message needs the job's result. A worker then always sends the result with the
     #: ack.
     needs_result: bool
+    #: The value of the signal for which the message has waited. None after a timeout, and without `wait_for`.
+    signal: Any = None
+    #: True if the message had `wait_for`, and its delay has ended without the signal.
+    timed_out: bool = False
     #: True after `ack` or `transact` has acked the message without a result. Only the worker reads this.
     acked_without_result = False
     #: True after a node has confirmed the ack. Only the worker reads this.
@@ -117,6 +121,8 @@ class Delivery:
         if self.progress is not None:
             self._record, self.progress = ProgressRecord(leases, self.progress), split_progress(self.progress)[1]
         self.batch, self.needs_result = message.batch, message.needs_result
+        if message.wait_for is not None:
+            self.signal, self.timed_out = message.signal, message.signal is None
         if FAILURE_ATTRIBUTE in message.attributes:
             self._failed = _failed_job(message.attributes, leases)
         #: The receipt, for the client's own use. When the program reads the public `receipt`, it may settle the message

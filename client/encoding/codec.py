@@ -42,8 +42,8 @@ _PLAINTEXT_FIELDS = ("attributes", "filter")
 
 
 class Codec(Protocol):
-    """Encodes all bodies, results, progress, failure reasons and tracebacks that a client sends, and decodes them when
-    the client receives them. Both methods should be fast, since they block the client. If `decode` raises, the value
+    """Encodes all bodies, results, progress, signals, failure reasons and tracebacks that a client sends, and decodes
+    them when they arrive. Both methods should be fast, since they block the client. If `decode` raises, the value
     stays encoded, and workers leave the message in its queue.
 
     Example::
@@ -135,6 +135,12 @@ class PayloadCodec:
         if is_needed and not self.is_used and is_encoded(value) and isinstance(value, str):
             raise ValueError(LOOKS_ENCODED)
         return self.encode_limited(value, RESULT_BYTES_MAX)
+
+    def encode_signal(self, value: Any, bytes_max: int) -> bytes:
+        """Like `encode_limited`, for the value of a signal."""
+        if not self.is_used and isinstance(value, str) and is_encoded(value):
+            raise ValueError(LOOKS_ENCODED)
+        return self.encode_limited(value, bytes_max)
 
     def reuse_encoding(self, body: Any, stored: bytes) -> Any:
         """Return a stand-in for `body` that is sent as exactly the `stored` bytes, since the codec may produce
@@ -231,6 +237,7 @@ class PayloadCodec:
                 field is None
                 or field is msgspec.UNSET
                 or name in _PLAINTEXT_FIELDS
+                or (name == "value" and isinstance(field, msgspec.Raw))  # `encode_signal` has encoded it
                 or (self.codec is None and name in ("results", "progress", "reason", "traceback"))
             ):
                 continue
@@ -303,7 +310,7 @@ class PayloadCodec:
     def _decode_field(self, name: str, field: Any) -> Any:
         if name == "progress" and (encoded := encoded_checkpoints(field)):
             return field if (record := self._try_decode(encoded)) is encoded else record
-        if name in ("body", "result", "progress", "traceback"):
+        if name in ("body", "result", "progress", "traceback", "signal", "value"):
             return self._try_decode(field)
         if name == "results" and not isinstance(field[0], msgspec.Struct):
             return [self._try_decode(result) for result in field]

@@ -15,6 +15,7 @@ from raftq.client.operations.monitoring import MonitoringOperations
 from raftq.client.operations.queues import QueueOperations
 from raftq.client.operations.replays import ReplayOperations
 from raftq.client.operations.schedules import ScheduleOperations
+from raftq.client.operations.signals import SignalOperations
 from raftq.client.operations.tokens import TokenOperations
 from raftq.client.operations.topics import TopicOperations
 
@@ -24,6 +25,7 @@ __all__ = ["FRESH", "Consistency", "Fresh", "Operations", "RequestId", "RequestO
 class Operations(
     MessageOperations,
     JobOperations,
+    SignalOperations,
     QueueOperations,
     MonitoringOperations,
     TopicOperations,

@@ -47,7 +47,14 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
     #: "always" after a batch.
     when: When | None = None
 
-    def run(self, handler: Callable[..., T], *, progress: Any = None, results: Sequence[Any] | None = None) -> T:
+    def run(
+        self,
+        handler: Callable[..., T],
+        *,
+        progress: Any = None,
+        results: Sequence[Any] | None = None,
+        signal: Any = None,
+    ) -> T:
         """Call a handler with the message, in this thread and without middlewares, and return its result. For an
         async handler, await the result. The handler's errors propagate. A bulk handler gets a list of one.
 
@@ -55,20 +62,21 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
             handler: The function to call.
             progress: The progress that an earlier attempt reported.
             results: The results of the parts of the batch that the message follows.
+            signal: The value of the signal for which the message has waited. None is a timeout.
 
         Raises:
             Rejected: The body does not match the type of the handler's parameter.
         """
         ended: dict[str, Attribute] = {} if results is None else {"batch": "recorded", "batch_acked": len(results)}
         delivery = self.delivery(
-            RecordedLease(results, self.namespace), attributes=self.attributes | ended, progress=progress
+            RecordedLease(results, self.namespace), attributes=self.attributes | ended, progress=progress, signal=signal
         )
         parameters = BulkParameters if getattr(handler, MARK, False) is True else Parameters
         return handler(*parameters(handler, sys._getframe(1).f_locals).arguments(delivery))
 
     def delivery(self, leases: RecordedLease, progress: Any = None, **fields: Any) -> HandlerDelivery:
         """Build a delivery of this message. `fields` override the `LeasedMessage` fields of a first delivery."""
-        own = {name: getattr(self, name) for name in ("id", "attributes", "group", "priority", "batch")}
+        own = {name: getattr(self, name) for name in ("id", "attributes", "group", "priority", "batch", "wait_for")}
         fields = {**own, "deliveries": 1, "progress": progress, **fields}
         message = LeasedMessage(**fields, body=deepcopy(self.body), receipt="", fence=1)
         return HandlerDelivery(Delivery(message, cast("Leases", leases), self.queue or "", 0.0, 0.0), _InlineLoop())

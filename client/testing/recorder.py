@@ -39,10 +39,12 @@ from raftq.client.testing.simulated_worker import SimulatedWorker
 from raftq.client.validation import check_seconds
 from raftq.client.worker.circuit_breaker import CircuitBreakers
 from raftq.client.worker.worker import Worker
+from raftq.requests import SIGNAL_KEEP_SECONDS
 
 _NEW_MESSAGES = re.compile(r"/v1/(queue|topic)s/([^/]+)/messages")
 _QUEUE = re.compile(r"/v1/queues/([^/?]+)(\?.*)?")
 _SUBSCRIPTION = re.compile(r"/v1/topics/([^/]+)/subscriptions/([^/]+)")
+_SIGNALS = re.compile(r"/v1/queues/([^/]+)/signals")
 _PAUSE = re.compile(r"/v1/queues/([^/]+)/(pause|resume)")
 _BATCH = re.compile(r"/v1/batches/([^/?]+)(/close)?")
 
@@ -169,6 +171,10 @@ class Recorder:
             seconds = body.get("seconds", math.inf) if found[2] == "pause" else 0.0
             self._jobs.pauses.replace(found[1], body.get("group"), self._jobs.now_seconds + seconds)
             return self._jobs.settings.get(found[1], {})
+        if method == "POST" and (found := _SIGNALS.fullmatch(path)):
+            self._routes.store_messages()
+            keep_seconds = body.get("keep_seconds", SIGNAL_KEEP_SECONDS)
+            return {"outcome": self._jobs.signal(found[1], body["name"], _json(body["value"]), keep_seconds)}
         if method == "PUT":
             return self._define(path, body, namespace)
         if (method, path) == ("GET", "/v1/cluster"):  # every client sends this to discover the nodes
@@ -176,7 +182,7 @@ class Recorder:
         if method == "POST" and (found := _NEW_MESSAGES.fullmatch(path)):
             kind, name = found.groups()
             self._check_count(len(body["messages"]))
-            for message, option in product(body["messages"], ("batch", "then")) if kind == "topic" else ():
+            for message, option in product(body["messages"], ("batch", "then", "wait_for")) if kind == "topic" else ():
                 if message.get(option):
                     raise ValueError(f"{option}: is only for messages that are enqueued")
             new = self._convert_messages(body["messages"], namespace, **{kind: name})

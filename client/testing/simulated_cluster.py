@@ -51,6 +51,8 @@ class Job:
     result: Any = None
     #: True if the message was cancelled while it was leased. It is removed when the lease ends without an ack.
     is_cancelled: bool = False
+    #: The value of the signal that has ended the message's wait.
+    signal: Any = None
 
     @property
     def has_failure_message(self) -> bool:
@@ -90,6 +92,8 @@ class SimulatedCluster:
         #: (queue, group key) -> id of the message of this group that was leased last.
         self._last_leased: dict[tuple[str | None, str | None], str] = {}
         self.pauses = SimulatedPauses(self.settings)
+        #: (queue, name) -> (simulated time at which the signal expires, its value).
+        self._signals: dict[tuple[str | None, str | None], tuple[float, Any]] = {}
         #: Jobs by message id. A dead letter gets a new id, but remains the same job.
         self._jobs: dict[str, Job] = {}
         #: Message id -> final state of each completed message, in the API's format.
@@ -164,6 +168,9 @@ class SimulatedCluster:
             **{name: getattr(message, name) for name in ("id", "body", "group", "priority", "batch")},
             **{name: getattr(job, name) for name in ("deliveries", "failures", "nack_reason", "dead_letter")},
             "attributes": message.attributes | job.attributes,
+            "wait_for": message.wait_for,
+            "waiting": self._is_waiting(job),
+            "signal": job.signal,
             "state": "leased" if lease is not None else "delayed" if is_delayed else "ready",
             "progress": job.progress if lease is None else lease.progress,
             "cancelled": job.is_cancelled,
@@ -175,6 +182,26 @@ class SimulatedCluster:
     def job(self, message_id: str) -> Job:
         """Return the job of a message that `pending` has seen, even if it has completed or become a dead letter."""
         return self._jobs[message_id]
+
+    def signal(self, queue: str, name: str, value: Any, keep_seconds: float) -> str:
+        """Store a signal, wake the jobs that wait for it, and return the outcome."""
+        if self._signals.get((queue, name), (0.0, None))[0] > self.now_seconds:
+            return "duplicate"
+        self._signals[queue, name] = self.now_seconds + keep_seconds, value
+        self.created_queues.add(queue)
+        waiting = [job for job in self._jobs.values() if self._is_waiting(job)]
+        for job in waiting:
+            self._wake_if_signalled(job)
+        return "stored" if all(map(self._is_waiting, waiting)) else "delivered"
+
+    def _is_waiting(self, job: Job) -> bool:
+        is_new = not job.deliveries and job.dead_letter is None and job.message.id not in self._final_states
+        return job.message.wait_for is not None and is_new and job.due_seconds > self.now_seconds
+
+    def _wake_if_signalled(self, job: Job) -> None:
+        expires_seconds, value = self._signals.get((job.message.queue, job.message.wait_for), (0.0, None))
+        if expires_seconds > self.now_seconds and job.dead_letter is None:
+            job.signal, job.due_seconds = value, self.now_seconds
 
     def find_batch(self, name: str) -> SimulatedBatch | None:
         return self._batches.get(name)
@@ -300,6 +327,7 @@ class SimulatedCluster:
         job.due_seconds = self.now_seconds + self._delay_seconds(job)
         self.created_queues.add(job.message.queue)
         self._jobs[job.message.id] = job
+        self._wake_if_signalled(job)
 
     def _send(self, job: Job, **changes: Any) -> RecordedMessage:
         job.message = structs.replace(job.message, id=self._new_id(), **changes)

@@ -248,7 +248,7 @@ class SimulatedWorker:
             lease,
             attributes=message.attributes | job.attributes,
             needs_result=self._jobs.needs_result(job),
-            **{name: getattr(job, name) for name in ("deliveries", "failures", "nack_reason", "progress")},
+            **{name: getattr(job, name) for name in ("deliveries", "failures", "nack_reason", "progress", "signal")},
             dead_letter=job.dead_letter,
             enqueued_at_ms=self._jobs.wall_ms(job.stored_seconds),
             expires_at_ms=self._jobs.expires_at_ms(job),

@@ -18,6 +18,7 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.encoding.codec import LOOKS_ENCODED, is_encoded
 from raftq.client.encoding.recipients import Recipient, addressed, recipient_of
 from raftq.client.models import Attribute, BatchName, EnqueuedMessage, NewMessage, NextMessage, Then
+from raftq.client.operations.signals import SignalOutcome
 from raftq.client.producing.watch import JobWatch
 from raftq.client.sync import SyncDelivery
 from raftq.client.worker.kind_routing import with_kind
@@ -71,6 +72,7 @@ class BulkOptions(TypedDict, total=False):
     priority: int
     delay_seconds: float | None
     expires_seconds: float | None
+    wait_for: str | None
     batch: BatchName | None
     then: Then
     eta: datetime | None
@@ -197,6 +199,20 @@ class HandlerFunction(Protocol[P, R_co]):
 
     async def acancel(self, message_id: str, /) -> bool:
         """Like `cancel`, with the same `message_id`, for async code. Await it whether or not the handler is async."""
+        ...
+
+    def signal(
+        self, name: str, value: Any = True, *, keep_seconds: float | None = None, request_id: str | None = None
+    ) -> SignalOutcome:
+        """Call the client's `signal` for this handler's queue, with the same `name`, `value`, `keep_seconds` and
+        `request_id`. In async code, use `asignal`.
+        """
+        ...
+
+    async def asignal(
+        self, name: str, value: Any = True, *, keep_seconds: float | None = None, request_id: str | None = None
+    ) -> SignalOutcome:
+        """Like `signal`, with the same `name`, `value`, `keep_seconds` and `request_id`, for async code."""
         ...
 
     def with_result(self, **options: Unpack[NextOptions]) -> NextMessage:

@@ -38,8 +38,8 @@ Urls = str | Sequence[str] | AsyncClient | None
 FOREIGN_NAMES = ("delay", "apply_async", "send")
 #: The methods of a handler that read results.
 RESULT_NAMES = ("result", "results", "aresult", "aresults")
-#: The methods of a handler that follow or cancel a job. They never replace a program's own attribute of that name.
-JOB_NAMES = ("watch", "cancel", "acancel")
+#: The methods of a handler that follow, cancel or wake a job. They never replace a program's own attribute.
+JOB_NAMES = ("watch", "cancel", "acancel", "signal", "asignal")
 
 
 class WorkerClient:
@@ -127,6 +127,8 @@ class WorkerClient:
             "watch": partial(_refuse, ValueError, no_results) if read is None else partial(self._watch, queue),
             "cancel": partial(self._cancel if is_async else self._cancel_in_a_thread, queue),
             "acancel": partial(self._cancel, queue),
+            "signal": partial(self._signal_in_a_thread, queue),
+            "asignal": partial(self._signal, queue),
         }
 
     def _methods(self, target: EnqueueTarget, *, is_async: bool) -> list[HandlerMethod]:
@@ -249,6 +251,13 @@ class WorkerClient:
     def _cancel_in_a_thread(self, queue: str, message: str) -> Any:
         _refuse_in_a_loop("cancel", "handler.acancel(id)")
         return self._with_client_blocking(lambda client: client.cancel_message(queue, message))
+
+    async def _signal(self, queue: str, name: str, value: Any = True, **options: Any) -> Any:
+        return await self._with_client(lambda client: client.signal(queue, name, value, **options))
+
+    def _signal_in_a_thread(self, queue: str, name: str, value: Any = True, **options: Any) -> Any:
+        _refuse_in_a_loop("signal", "handler.asignal(name, value)")
+        return self._with_client_blocking(lambda client: client.signal(queue, name, value, **options))
 
     async def _with_client(self, operation: Callable[[Any], Any]) -> Any:
         """Run `operation`, which calls a method of an AsyncClient, with the client that suits the current thread.

@@ -32,6 +32,7 @@ MENU = {
         "docs/queues",
         "docs/groups",
         "docs/workflows",
+        "docs/signals",
         "docs/bulk-handlers",
         "docs/checkpoints",
         "docs/topics",

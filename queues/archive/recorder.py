@@ -46,6 +46,7 @@ from raftq.queues.features.queue_export import CopyReads
 from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.features.replace_keys import REPLACE_KEY
 from raftq.queues.features.results import OUTCOME
+from raftq.queues.features.signals import SIGNAL, WAITER, WAKING
 from raftq.queues.hooks import Feature
 from raftq.queues.invariants import OBSERVER_BUGS, InvariantBroken
 from raftq.queues.records import MessageRange, QueueRecord
@@ -59,7 +60,19 @@ _log = structlog.get_logger("raftq.archive")
 
 #: Leftover records that an undo does not need.
 _UNNEEDED: Final = frozenset(
-    (keys.REQUEST, keys.REMOVED, OUTLINE, RATE_WINDOW, OUTCOME, HISTORY, MOVED, FINISHED_HISTORY)
+    (
+        keys.REQUEST,
+        keys.REMOVED,
+        OUTLINE,
+        RATE_WINDOW,
+        OUTCOME,
+        HISTORY,
+        MOVED,
+        FINISHED_HISTORY,
+        SIGNAL,
+        WAITER,
+        WAKING,
+    )
 )
 #: These records outlive a purge, so they are leftovers only after a deletion.
 _SURVIVE_PURGE: Final = (keys.DEDUP, keys.DEDUP_FLOOR, GROUP_PAUSE)

@@ -26,6 +26,7 @@ from raftq.queues.features.pauses import Pause, Pauses
 from raftq.queues.features.redrives import REDRIVE, decode_redrive
 from raftq.queues.features.replace_keys import REPLACE_KEY
 from raftq.queues.features.results import JOB, OUTCOME, JobRecord, decode_job, decode_outcome
+from raftq.queues.features.signals import SIGNAL, Signals
 from raftq.queues.features.topics.topics import Topics
 from raftq.queues.invariants import InvariantBroken
 from raftq.queues.reads import PeekedMessage, QueueInfo, Reads
@@ -80,6 +81,8 @@ class QueueCopy(NamedTuple):
     finished_dedup_ids: int
     #: Number of finished messages whose outcome is still retained.
     results: int
+    #: Number of stored signals.
+    signals: int
     is_redriving: bool
     #: The pause by an operator or a worker, which redefining the queue does not lift.
     pause: Pause | None
@@ -113,6 +116,7 @@ class CopyReads(Reads):
             self.subscription_copies(key),
             finished_dedup_ids=sum([finished for _, finished in ids]),
             results=sum(outcome.count for outcome in outcomes if outcome.expires_ms > now_ms),
+            signals=sum(1 for _ in self._records(SIGNAL, queues[0].ids_number)),
             is_redriving=any(redrive.due_ms is not None for redrive in redrives),
             pause=state.component(Pauses).find(key),
             paused_groups=sorted({group for group, pause in pauses if (pause.until_ms or keys.MS_MAX) > now_ms}),
@@ -231,7 +235,7 @@ class CopyReads(Reads):
         is_retry = message.state == "delayed" and message.deliveries > 0
         has_limit = queue.settings.max_leased_per_group == 1 and bool(message_format.group_of(message.data))
         return MessageCopy(
-            message,
+            self._with_pending_signal(queue, message),
             queue.number,
             partition,
             dedup_id if dedup_id is None or until is None else dedup_id.removeprefix(unique_jobs.PREFIXES[until]),
@@ -252,6 +256,13 @@ class CopyReads(Reads):
                 else None
             ),
         )
+
+    def _with_pending_signal(self, queue: QueueRecord, message: PeekedMessage) -> PeekedMessage:
+        """Wake the copy of a message that a signal has reached, since the signal does not follow it."""
+        name = message_format.extension_of(message.data).awaited_name
+        if name is None or (value := self._state.component(Signals).pending_value(queue, name)) is None:
+            return message
+        return message._replace(data=message_format.with_signal(message.data, value), state="ready", due_ms=None)
 
     def _range_at(self, table: bytes, queue: QueueRecord, message: PeekedMessage) -> tuple[int, bytes] | None:
         """Find the table's last record that begins at or before the message.

@@ -38,6 +38,7 @@ from raftq.queues.features.queue_export import CopyReads, MessageCopy
 from raftq.queues.features.queue_options import DefineQueueWithOptions, QueueOptions
 from raftq.queues.features.redrives import REDRIVEN
 from raftq.queues.features.replace_keys import ReplaceKeys
+from raftq.queues.features.signals import Signals
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.keys import table
 from raftq.queues.message_format import DeadLetter
@@ -213,7 +214,9 @@ def part_of(meta: Meta, copy: MessageCopy) -> EnqueuePart:
     message = copy.message
     delay_ms = max((message.due_ms or 0) - meta.wall_ms, 0)
     # A message past its TTL is delayed, so that no lease gets it before `Expire` has dead-lettered it.
-    delay_ms = max(delay_ms, 1) if copy.obsolete == "expired" else delay_ms
+    # So is a message that waits, so that the end of its delay records a timeout.
+    if copy.obsolete == "expired" or message_format.extension_of(message.data).awaited_name is not None:
+        delay_ms = max(delay_ms, 1)
     part = EnqueuePart(message.priority, delay_ms, message_format.pack([message.data]))
     if copy.replace_key is not None:
         part.replace_keys = [copy.replace_key]
@@ -246,6 +249,8 @@ def store_copy(
         assert message_range is not None, position
         message_range.deliveries, message_range.failures = message.deliveries, message.failures
         state.waiting.delay(target, message_range, keys.after(meta.wall_ms, delay_ms))
+    elif delay_ms:
+        state.component(Signals).add_waiter(position)
     if state.hooks.pending_flush:
         state.hooks.flush()
 

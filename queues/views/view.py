@@ -22,6 +22,7 @@ from raftq.queues.features.redrives import RedriveReads
 from raftq.queues.features.replay_states import ReplayReads
 from raftq.queues.features.results import MessageOutcome, ResultReads
 from raftq.queues.features.schedules.schedules import ScheduleReads
+from raftq.queues.features.signals import SignalReads
 from raftq.queues.features.tokens import TokenReads
 from raftq.queues.features.topics.durable_subscriptions import DurableSubscriptionReads
 from raftq.queues.features.topics.topics import TopicReads
@@ -81,6 +82,7 @@ class View(
     ReplayReads,
     ResultReads,
     ScheduleReads,
+    SignalReads,
     HistoryReads,
     TimingReads,
     TokenReads,

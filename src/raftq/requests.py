@@ -32,6 +32,10 @@ REASON_BYTES_MAX = 1024
 TRACEBACK_BYTES_MAX = 1024
 #: The attribute that tells the error callback of a chain which job has failed: `QUEUE ID REASON`.
 FAILURE_ATTRIBUTE = "batch_failure"
+#: Maximum size of the value of a signal, as JSON text.
+SIGNAL_BYTES_MAX = 4 * 1024
+#: How long a queue stores a signal by default.
+SIGNAL_KEEP_SECONDS = 7 * DAY_SECONDS
 #: Maximum size of the result of a message, and of its progress, as JSON text.
 RESULT_BYTES_MAX = 64 * 1024
 PROGRESS_BYTES_MAX = 16 * 1024
@@ -119,6 +123,8 @@ class MessageFields(msgspec.Struct, kw_only=True):
     #: If the message is still waiting after this time, it is dead-lettered or discarded, as after the queue's
     #: `retention_seconds`.
     expires_seconds: ExpirySeconds | None = None
+    #: The name of a signal that ends the delay early. It needs `delay_seconds`, which is the timeout.
+    wait_for: Id | None = None
 
 
 class GenericSchedule(

@@ -294,6 +294,8 @@ def body_of(route: Route, held: Held) -> dict[str, Any]:
             return {"operations": [{"enqueue": {"queue": "q00000", "messages": [message] * held.batch}}]}
         case "PUT", "/schedules/{schedule}":
             return {"interval_seconds": 3600, "queue": "jobs", "message": {"body": 1}}
+        case _, "/signals" | "/signals/delete":
+            return {"name": "paid"}
         case _, "/notes":
             return {"notes": {"tag.team": "red"}}
         case _, "/muted":

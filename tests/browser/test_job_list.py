@@ -69,6 +69,18 @@ def test_each_state_shows_its_jobs_and_keeps_the_filter(page: Any, url: str, cli
     page.locator(".panel pre").first.wait_for()
 
 
+def test_a_waiting_job_shows_its_signal_and_an_operator_sends_it(page: Any, url: str, client: Client) -> None:
+    client.enqueue("approvals", [NewMessage(body=7, wait_for=MARKUP, delay_seconds=7500)])
+    page.goto(f"{url}/#/jobs?state=waiting&queue=approvals")
+    row = page.get_by_role("row").filter(has_text=MARKUP).filter(has_text="in 2 h")
+    row.get_by_role("button", name="Send the signal").click()
+    page.get_by_label("Value, as JSON").fill("false")
+    page.get_by_role("dialog").get_by_role("button", name="Send the signal").click()
+    see(page, "The signal was delivered.")
+    [delivery] = client.lease("approvals")
+    assert (delivery.signal, delivery.timed_out) == (False, False)
+
+
 def test_a_long_list_is_loaded_in_parts(page: Any, url: str, client: Client) -> None:
     client.enqueue("reminders", [NewMessage(body=at, delay_seconds=7200) for at in range(350)])
     page.goto(f"{url}/#/jobs?state=scheduled&queue=reminders")

@@ -59,20 +59,21 @@ BACKUP = str(MADE[-1] / "backup.raftq")
 # `api/queue_copy.py`, and to a test below.
 RESTORED, INTERNAL = "restored", "internal"
 TABLES = {
-    RESTORED: [*b"qbcupNOvGQiokBP\x92\xbc"],
+    RESTORED: [*b"qbcupNOvGQiokBP\x92\xbc\xe1\xe2"],
     "lease": [*b"lLJ\xbf\xd3"],
     "identity": [*b"\x90\x91"],
     "attempts": [*b"RSX6"],
     "progress": [*b"W"],
     "result": [*b"F9"],
     "redrive": [*b"fZ"],
+    "signal": [*b"\xe0"],
     "counters": [*b"D"],
     "group_pause": [*b"\xc0"],
     "subscription": [*b"0"],
     "batch": [*b"VH\x98"],
     "cancelled": [*b"\xc1\xce"],
     INTERNAL: [
-        *b"anzgrKIxdws\xb8\xb9\xba\xbb\xd5\xbd\xc8mejE123457\xca\xcb\xccCAUyY8TtM\x84\x88\x93\xde\xda\xd8\xd9\xdb"
+        *b"anzgrKIxdws\xb8\xb9\xba\xbb\xd5\xbd\xc8mejE123457\xca\xcb\xccCAUyY8TtM\x84\x88\x93\xe3\xde\xda\xd8\xd9\xdb"
     ],
 }
 FIELDS: dict[Any, dict[str, str]] = {
@@ -90,7 +91,7 @@ FIELDS: dict[Any, dict[str, str]] = {
     SubscriptionRecord: {RESTORED: "filter", INTERNAL: "created_index"},
     NewMessage: {
         RESTORED: "body encoding attributes group priority delay_seconds eta dedup_id dedup_until replace_key "
-        "expires_seconds then",
+        "expires_seconds wait_for then",
         "batch": "batch",
     },
     PeekedMessage: {
@@ -101,7 +102,7 @@ FIELDS: dict[Any, dict[str, str]] = {
     },
     message_format.UnpackedMessage: {RESTORED: "kind group attributes body", INTERNAL: "extension"},
     message_format.Extension: {
-        RESTORED: "dead traceback",
+        RESTORED: "dead traceback wait_for signal",
         "attempts": "redriven nack_reason",
         "sender": "sender",
         INTERNAL: "replace_key",
@@ -189,17 +190,18 @@ async def test_messages_have_every_field_again(scene: Scene) -> None:
         NewMessage(body=3, dedup_id="held", dedup_until="done", then=NextMessage(queue="ship", body=None)),
         NewMessage(body=4, dedup_id="held", dedup_until="leased"),
         NewMessage(body=5, priority=7),
+        NewMessage(body=6, wait_for="paid", delay_seconds=600),
     )
     before = list(scene.copy().messages)
     assert [(one.dedup_id, one.dedup_until, one.replace_key, len(one.then)) for one in before] == [
         *((None, None, None, 1), ("window", None, "key", 0), ("held", "done", None, 1), ("held", "leased", None, 0)),
-        (None, None, None, 0),
+        *((None, None, None, 0), (None, None, None, 0)),
     ]
     assert before[1].expires_ms == before[1].message.enqueued_at_ms + 900_000
     await scene.lose()
     assert await scene.restore() == {}
     assert list(map(without_place, scene.copy().messages)) == list(map(without_place, before))
-    options = {"InBatch", "Expires", "HoldsId", "SendCondition", "FailureMessageAhead", "CopiedProgress"}
+    options = {"InBatch", "Expires", "HoldsId", "SendCondition", "FailureMessageAhead", "CopiedProgress", "Waits"}
     assert {kind.__name__ for kind in MessageOption.__subclasses__()} == options, "give a message the new option"
 
 

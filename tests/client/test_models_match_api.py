@@ -30,7 +30,7 @@ from raftq.api.monitoring import (
 )
 from raftq.api.monitoring.causes import cause_types
 from raftq.api.monitoring.jobs import job_list, job_rows, schedule_runs
-from raftq.api.routes import quarantines
+from raftq.api.routes import quarantines, signals
 from raftq.api.routes.batch_cancellation import BatchCancellation
 from raftq.client import models, settings, stats, transactions
 from raftq.client.operations import archive, replays
@@ -81,6 +81,7 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.ScheduleRun, shown.ScheduleRun, set()),
     (models.OperationDone, shown.OperationResult, set()),
     (models.Transacted, shown.TransactionResponse, set()),
+    (models.StoredSignal, signals.StoredSignal, set()),
     (models.ListedJob, job_rows.ListedJob, set()),
     (models.QueueRest, job_list.QueueRest, set()),
     (models.JobPage, job_list.JobPage, set()),
@@ -158,5 +159,6 @@ def test_a_delivery_has_every_field_of_its_message() -> None:
     message = (
         fields(models.LeasedMessage) - {"encoding", "deadline_ms", "receipt", "rate_limited", "max_leased"} - PEEKED
     )
+    message = message - {"wait_for", "waiting"} | {"timed_out"}
     assert isinstance(Delivery.receipt, property)
     assert {name for name in fields(Delivery) if name[0] != "_"} - {"queue"} == message, "change Delivery"

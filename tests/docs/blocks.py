@@ -65,6 +65,7 @@ RUN_BY = {
     "docs/django.md": "tests/django/test_documented.py",
     "docs/erasure.md": "tests/docs/test_erasure.py",
     "docs/growth.md": "tests/docs/test_growth.py",
+    "docs/signals.md": "tests/client/test_signals.py",
     "docs/kubernetes.md": "tests/release/test_kubernetes.py",
     "docs/machines.md": "tests/docker/test_machines.py",
     "docs/monitoring.md": "tests/docker/test_machines.py",

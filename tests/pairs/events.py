@@ -75,7 +75,7 @@ def reject_and_edit(scenario: Scenario, queue: str) -> None:
 def compare_holds_with_lease(scenario: Scenario, queue: str) -> None:
     """A lease delivers no message whose history names a hold, and leaves no other message behind."""
     root, count = scenario.root, scenario.root.queue_settings(queue)["partitions"]
-    if scenario.rows["option"] not in ("delay", "eta"):  # a short delay could end between two requests
+    if scenario.rows["option"] not in ("delay", "eta", "signal"):  # a short delay could end between two requests
         wait_until("no message is delayed", lambda: not root.stats(queue)["delayed"])
     for name in [f"{queue}.{index}" for index in range(count or 0)] or [queue]:
         ids = {message.id for message in root.peek(name, state="any", limit=100).messages}

@@ -22,10 +22,10 @@ UNSUPPORTED = {
     "A follow-up message with a `dedup_id`, a `replace_key` or an `eta`": [
         f"{_FOLLOW_UPS}, option=dedup id|unique job|replace key|eta"
     ],
-    "The message of a schedule with a `dedup_id`, an `eta`, an expiry, `then` or `batch`": [
-        "send=schedule, option=dedup id|unique job|eta|expiry|follow-up|error callback|batch part"
+    "The message of a schedule with a `dedup_id`, an `eta`, an expiry, `wait_for`, `then` or `batch`": [
+        "send=schedule, option=dedup id|unique job|eta|expiry|signal|follow-up|error callback|batch part"
     ],
-    "A publish with `then` or `batch`": ["send=topic, option=follow-up|error callback|batch part"],
+    "A publish with `wait_for`, `then` or `batch`": ["send=topic, option=signal|follow-up|error callback|batch part"],
     "An outbox message with `batch`": [f"{_OUTBOXES}, option=batch part"],
     "A Django task with arguments that are not JSON": [f"{_TASKS}, body=dataclass|pydantic|bytes"],
 }
@@ -49,6 +49,7 @@ INEXPRESSIBLE = [
     # SQS and SNS have text bodies, few options and no codec, and the token decides their namespace.
     "send=SQS|SNS, option=priority|eta|expiry|unique job|replace key|follow-up|error callback|batch part",
     "send=SNS, option=delay",
+    "send=SQS|SNS|Celery task|Django task|Django task in a transaction, option=signal",
     "send=SQS|SNS, body=bytes|empty",
     "send=SQS|SNS, codec=both|sender only",
     # The protocol of AWS forbids these.

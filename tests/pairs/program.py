@@ -227,7 +227,12 @@ class Program:
         def attempt(body: Any, delivery: Delivery | SyncDelivery, key: uuid.UUID | None) -> None:
             assert lifespan is None or lifespan.value == os.getpid()
             self.attempt(
-                body, key, attributes=dict(delivery.attributes), group=delivery.group, priority=delivery.priority
+                body,
+                key,
+                attributes=dict(delivery.attributes),
+                group=delivery.group,
+                priority=delivery.priority,
+                signal=delivery.signal,
             )
 
         def job(body, delivery: SyncDelivery) -> str:

@@ -72,6 +72,8 @@ def _check_metadata(scenario: Scenario, number: int, call: dict[str, Any]) -> No
         if scenario.rows["send"] in ("SQS", "SNS"):
             names = [name for name in call["attributes"] if not name.startswith("AWS.")]  # SQS clients never see these
             assert len(names) <= SQS_ATTRIBUTES_MAX, f"too many attributes: {names}"
+    if "signal" in call:
+        expect("signal", call["signal"], [sent["wait_for"], SECRET] if "wait_for" in sent else None)
     for field in call.keys() & {"group", "priority"}:
         expect(field, call[field], sent[field])
 

@@ -157,6 +157,7 @@ class Scenario(Program):
                 self.admin.resume(self.queue)
             Recorder.running.work(self.worker, follow_failures=True, seconds=NEVER_SECONDS / 2)
             waiting = len(self.sent) - len(self.calls("job"))
+            self._send_signals()
             Recorder.running.work(self.worker, follow_failures=True)
             self.delayed += waiting
             return
@@ -197,6 +198,11 @@ class Scenario(Program):
         worker = django_project.task_worker(self) if queue == self.queue else TaskWorker()
         self.run_worker(worker, queue)
 
+    def _send_signals(self) -> None:
+        if self.rows["option"] == "signal":
+            for name in "s0", "s1":
+                self.receiver.signal(self.queue, name, [name, SECRET])
+
     def _inspect_times(self) -> None:
         """Count the messages that still have their delay or expiry. End the delays, instead of waiting for them."""
 
@@ -210,6 +216,10 @@ class Scenario(Program):
                 if ids := [message.id for message in delayed if is_as_sent(message.due_ms)]:
                     self.root.make_ready(queue, ids)
                     self.delayed += len(ids)
+        if self.rows["option"] == "signal":
+            before = self.root.stats(self.queue)["delayed"]
+            self._send_signals()
+            self.delayed += before - self.root.stats(self.queue)["delayed"]
         if self.rows["option"] == "expiry" and self.depth(self.queue):
             self.back_up(file := self.folder / "inspected")  # no response has the expiry of a message
             with open_backup(file) as view:

@@ -30,6 +30,7 @@ OPTION: dict[str, Callable[[Scenario, int], dict[str, Any]]] = {
     "priority": lambda _, n: {"priority": 1 + n % 2},
     "delay": lambda _, n: {"delay_seconds": NEVER_SECONDS},
     "eta": lambda _, n: {"eta": datetime.now(UTC) + timedelta(seconds=NEVER_SECONDS)},
+    "signal": lambda _, n: {"delay_seconds": NEVER_SECONDS, "wait_for": f"s{n % 2}"},
     "expiry": lambda _, n: {"expires_seconds": NEVER_SECONDS},
     "dedup id": lambda _, n: {"dedup_id": f"k{n % 4}"},
     "unique job": lambda _, n: {"dedup_id": f"k{n % 4}", "dedup_until": "done"},

@@ -36,6 +36,12 @@ def reject(scenario, queue):
     scenario.admin.reject(queue, lease(scenario, queue), reason="invalid", traceback="tests/pairs/program.py")
 
 
+def send_signal(scenario, queue):
+    """Leave no stored signal, from which a copy could get the value again."""
+    assert scenario.admin.signal(queue, "s0", 7) == "delivered"
+    assert scenario.admin.delete_signal(queue, "s0")
+
+
 def content(copy):
     fields = content_fields(copy.message.data)
     return fields["body"], re.findall(r'"a\d":"0+"', fields["attributes_json"]), fields["group"], copy.message.priority
@@ -66,6 +72,8 @@ ROWS = {
     "Progress and checkpoints": Row(attrgetter("progress"), prepare=fail_with_progress),
     "Remaining delay": Row(lambda copy: is_far_ahead(copy.message.due_ms), "delay"),
     "`expires_seconds`": Row(lambda copy: is_far_ahead(copy.expires_ms), "expiry"),
+    "Wait for a signal": Row(lambda copy: extension_of(copy.message.data).awaited_name, "signal"),
+    "Value of a signal": Row(lambda copy: extension_of(copy.message.data).signal, "signal", send_signal),
     "Dedup id with `dedup_until`": Row(attrgetter("dedup_id"), "unique job"),
     "Replace key": Row(attrgetter("replace_key"), "replace key"),
     "Next steps of a chain": Row(lambda copy: [step.queue for step in copy.then], "follow-up"),
@@ -105,7 +113,8 @@ def only_message(scenario, queue):
 
 
 def observe(shared, row, operation):
-    if row.option == "delay" and operation in (*RETURNS, "Replay"):  # the message was delivered before
+    is_delayed = row.option in ("delay", "signal") and row.prepare is events.nothing
+    if is_delayed and operation in (*RETURNS, "Replay"):  # the message was delivered before
         return "n/a"
     if row.prepare is reject and operation == "Other edit":
         return "n/a"

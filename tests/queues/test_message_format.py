@@ -37,11 +37,13 @@ def test_the_bytes_of_a_dead_letter_are_those_of_every_release() -> None:
 
 def test_a_message_keeps_fields_of_a_newer_version() -> None:
     """Nodes of different versions must store the same bytes."""
-    extension = msgspec.msgpack.encode([None, 0, None, "old reason", "shop", "old traceback", {"newer": [1]}])
+    extension = msgspec.msgpack.encode(
+        [None, 0, None, "old reason", "shop", "old traceback", None, None, {"newer": [1]}]
+    )
     data = b"\x81\1\2\0" + b"g" + b"{}" + len(extension).to_bytes(2, "little") + extension + b"body"
     changed = message_format.with_attributes(message_format.for_move(data, DEAD, 3, None), b'{"a":1}')
     assert message_format.unpack_message(changed) == UnpackedMessage(
         message_format.BINARY, "g", b'{"a":1}', b"body", Extension(DEAD, 3, sender="shop")
     )
-    extension = msgspec.msgpack.encode([DEAD, 3, None, None, "shop", None, {"newer": [1]}])
+    extension = msgspec.msgpack.encode([DEAD, 3, None, None, "shop", None, None, None, {"newer": [1]}])
     assert changed == b"\x81\1\7\0" + b"g" + b'{"a":1}' + len(extension).to_bytes(2, "little") + extension + b"body"

@@ -113,6 +113,7 @@ from tests.queues.model.message_option_rules import OptionRules
 from tests.queues.model.pause_rules import PauseRules
 from tests.queues.model.quarantine_rules import QuarantineRules
 from tests.queues.model.replica import Outcome, Replica
+from tests.queues.model.signal_rules import SignalRules
 from tests.queues.model.strategies import (
     ATTRIBUTES,
     DURATIONS,
@@ -149,6 +150,7 @@ class MachineModel(
     LeaseLimitRules,
     OptionRules,
     PauseRules,
+    SignalRules,
     QuarantineRules,
     TimerTurnRules,
     TopicRules,
@@ -197,6 +199,8 @@ class MachineModel(
         if isinstance(expected, Expired) and uncounted:
             assert isinstance(reply, Expired)
             assert (reply.leases, reply.delays, reply.dead) == (expected.leases, expected.delays, expected.dead)
+            # The timers that a deleted queue leaves behind take turns too, and the model does not know them.
+            self.model.next_timer_turn = self.leader.machine._state.timer_turns.next_queue
         else:
             assert strip_details(reply) == expected
         assert sorted(effects, key=lambda effect: effect.queue) == expected_effects

@@ -5,6 +5,7 @@ import { outcomeOf } from "./finished_job_panel.js";
 import { count, duration, elapsed, time } from "./format.js";
 import { queueLink } from "./links.js";
 import { urlOf, withFilter } from "./routing.js";
+import { signalButton } from "./signals.js";
 
 /** Return the address of a job's panel on its queue's page. */
 export const jobUrl = ({ queue, id, state }) =>
@@ -33,6 +34,8 @@ const COLUMNS = {
   running: { label: "Running for", number: true, kind: "long-label lead", value: (job) => -job.started_at_ms, cell: timeCell("started_at_ms", since) },
   age: { label: "Age", number: true, kind: "lead", value: (job) => -job.enqueued_at_ms, cell: timeCell("enqueued_at_ms", since) },
   due: { label: "Due", number: true, kind: "long-label lead", value: (job) => job.due_ms, cell: timeCell("due_ms", (seconds) => (seconds < 0 ? `in ${duration(Math.ceil(-seconds))}` : "now")) },
+  signal: { label: "Waits for", kind: "place", value: (job) => job.wait_for, cell: (job) => text(job.wait_for) },
+  send: { label: "Action", kind: "minor", cell: (job) => signalButton(job.queue, job.wait_for) },
   ended: { label: "Ended", number: true, kind: "long-label lead", value: (job) => -job.ended_at_ms, cell: timeCell("ended_at_ms", (seconds) => `${since(seconds)} ago`) },
   outcome: { label: "Outcome", kind: "job-id", value: (job) => job.outcome, cell: (job) => h("span", { class: `level ${outcomeOf(job).level ?? ""}`, title: job.error }, outcomeOf(job).label) },
   ran: { label: "Ran", number: true, kind: "minor", value: runMs, cell: (job) => elapsed(runMs(job)) },
@@ -43,6 +46,7 @@ export const JOB_STATES = {
   running: { label: "Running", columns: ["worker", "attempts", "running"], sort: "running", descending: true, none: "No job is running" },
   ready: { label: "Ready", columns: ["attempts", "age"], sort: "age", descending: true, none: "No job waits for a worker" },
   retrying: { label: "Waiting for a retry", columns: ["error", "attempts", "due"], sort: "due", none: "No job waits for a retry" },
+  waiting: { label: "Waiting for a signal", columns: ["signal", "due", "send"], sort: "due", none: "No job waits for a signal" },
   scheduled: { label: "Scheduled", columns: ["due"], sort: "due", none: "No job is scheduled" },
   dead: { label: "Dead", columns: ["error", "attempts", "ended"], sort: "ended", none: "There are no dead letters" },
   finished: { label: "Finished", columns: ["outcome", "worker", "ran", "ended"], sort: "ended", none: "No finished job was found" },

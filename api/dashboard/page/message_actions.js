@@ -16,7 +16,7 @@ const ERRORS_MAX = 20;
 /** Action -> its title, its past participle, its extra fields, the message states that it is offered for, and whether it is destructive. */
 export const ACTIONS = {
   redrive: { title: "Redrive", done: "redriven", fields: () => [field("To another queue", "to", { placeholder: "their original queues" })] },
-  ready: { title: "Make ready", done: "made ready", states: ["delayed"] },
+  ready: { title: "Make ready", done: "made ready", fields: () => [h("p", {}, "A message that waits for a signal times out.")], states: ["delayed"] },
   delete: { title: "Delete", done: "deleted", danger: true },
 };
 

@@ -39,6 +39,7 @@ export const messageContent = (message) => {
   const life = { state: stateText(message), from: originOf(message) || null, attempts: attemptsOf(message) || null, due };
   const facts = { ...life, priority: message.priority, group: message.group, size: bytes(bodyBytes(message).length), ...(message.progress && progressFacts(message.progress)) };
   if (message.expires_at_ms) facts.expires = time(message.expires_at_ms);
+  if (message.wait_for && !message.waiting) Object.assign(facts, { "waited for": message.wait_for, signal: message.signal === null ? "timed out" : JSON.stringify(message.signal) });
   if (message.cancelled) facts.cancelled = "its worker will stop";
   const traceback = message.dead_letter?.traceback;
   return [

@@ -11,6 +11,7 @@ import { messageHistory } from "./message_history.js";
 import { lastError } from "./message_state.js";
 import { may } from "./permissions.js";
 import { urlOf } from "./routing.js";
+import { signalButton } from "./signals.js";
 
 /** Return the panel. `move` opens the next or previous message, `close` closes the panel, and `changed` is called after an action. */
 export const messagePanel = (queue, message, { move, close, changed }) => {
@@ -53,7 +54,8 @@ export const messagePanel = (queue, message, { move, close, changed }) => {
         may("admin", queue) &&
         h("button", { type: "button", click: async () => (await endLease(queue, message.id)) && changed() }, "End the lease"),
       message.state === "leased" && cancelMessageButton(queue, message, changed),
-      isEditable && message.state === "delayed" && actionButton("ready", "Make ready now"),
+      message.waiting && signalButton(queue, message.wait_for, changed),
+      isEditable && message.state === "delayed" && actionButton("ready", message.waiting ? "Time out now" : "Make ready now"),
       isEditable && message.dead_letter && actionButton("redrive", "Redrive"),
       mayEdit(queue, message) && h("button", { type: "button", click: async () => (await editMessage(queue, message.id)) && changed() }, "Edit and send again"),
       isEditable && actionButton("delete", "Delete"),

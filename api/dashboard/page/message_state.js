@@ -13,6 +13,7 @@ export const stateText = (message) => {
   if (isDead(message)) return "dead";
   if (message.state !== "delayed" || !message.due_ms) return message.state;
   const seconds = Math.ceil((message.due_ms - Date.now()) / 1000);
+  if (message.waiting) return `waits for ${message.wait_for}`;
   return `${isRetry(message) ? "retry" : "due"} ${seconds > 0 ? `in ${duration(seconds)}` : "now"}`;
 };
 

@@ -18,7 +18,7 @@ from raftq.queues.message_format import UnpackedMessage
 from raftq.queues.views.view import PeekedMessage
 from raftq.requests import ArchiveOutcome
 
-StateName = Literal["running", "ready", "retrying", "scheduled", "dead", "finished"]
+StateName = Literal["running", "ready", "retrying", "waiting", "scheduled", "dead", "finished"]
 
 _PREVIEW_BYTES: Final = 200
 HANDLER_CHARACTERS_MAX: Final = 200
@@ -47,7 +47,9 @@ class ListedJob(ResponseStruct, kw_only=True, omit_defaults=True):
     #: The worker of a running or finished job, and when it leased the message.
     worker: str | None = None
     started_at_ms: Milliseconds | None = None
-    #: When a retry or a scheduled job becomes ready.
+    #: The name of the signal for which the job waits.
+    wait_for: str | None = None
+    #: When a retry or a scheduled job becomes ready, or a wait times out.
     due_ms: Milliseconds | None = None
     #: When the job finished, or became a dead letter.
     ended_at_ms: Milliseconds | None = None
@@ -73,6 +75,7 @@ def live_job(key: str, queue_number: int, peeked: PeekedMessage, state: StateNam
         enqueued_at_ms=(ended or peeked).enqueued_at_ms,
         worker=peeked.worker,
         started_at_ms=peeked.leased_at_ms,
+        wait_for=message.extension.awaited_name,
         due_ms=peeked.due_ms,
         ended_at_ms=None if ended is None else ended.dead_at_ms,
         origin=None if dead is None else identifiers.queue_name(dead.queue),

@@ -25,6 +25,10 @@ def is_dead_letter(message: PeekedMessage) -> bool:
     return message_format.extension_of(message.data).dead is not None
 
 
+def _is_waiting(message: PeekedMessage) -> bool:
+    return message_format.extension_of(message.data).awaited_name is not None
+
+
 #: A message is in the first state that contains it.
 STATES: Final[Mapping[StateName, JobState]] = {
     "running": JobState(
@@ -42,10 +46,15 @@ STATES: Final[Mapping[StateName, JobState]] = {
         lambda view, key, limit, cursor: view.peek_delayed(key, limit, cursor, retries=True),
         lambda message: message.state == "delayed" and message.deliveries > 0,
     ),
+    "waiting": JobState(
+        lambda counters: counters["delayed"],
+        lambda view, key, limit, cursor: view.peek_delayed(key, limit, cursor, retries=False),
+        lambda message: message.state == "delayed" and _is_waiting(message),
+    ),
     "scheduled": JobState(
         lambda counters: counters["delayed"],
         lambda view, key, limit, cursor: view.peek_delayed(key, limit, cursor, retries=False),
-        lambda message: message.state == "delayed" and not message.deliveries,
+        lambda message: message.state == "delayed" and not message.deliveries and not _is_waiting(message),
     ),
     "dead": JobState(
         lambda counters: counters["ready"],

@@ -28,7 +28,15 @@ from raftq.api.routes.messages import batch_access, message_content, message_opt
 from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_parts
 from raftq.queues import commands, message_format, records, replies
 from raftq.queues.views.view import View
-from raftq.requests import PROGRESS_BYTES_MAX, REQUEST_PROGRESS_BYTES_MAX, TRACEBACK_BYTES_MAX, Id, Name, Period
+from raftq.requests import (
+    PROGRESS_BYTES_MAX,
+    REQUEST_PROGRESS_BYTES_MAX,
+    SIGNAL_BYTES_MAX,
+    TRACEBACK_BYTES_MAX,
+    Id,
+    Name,
+    Period,
+)
 
 #: The largest stored body of an SQS message: 1 MiB of characters that JSON escapes, in quotation marks.
 _SQS_BODY_BYTES_MAX: Final = 2 * 2**20 + 2
@@ -69,6 +77,8 @@ class CopiedMessage(MessageRequest, forbid_unknown_fields=True, gc=False, kw_onl
     dead_letter: CopiedOrigin | None = None
     #: The JSON text of the job's progress, which contains its checkpoints.
     progress_json: Annotated[str, Meta(max_length=PROGRESS_BYTES_MAX)] = ""
+    #: With `wait_for`: how the wait has ended, as the JSON text of the signal's value, or `null` for a timeout.
+    signal_json: Annotated[str, Meta(max_length=SIGNAL_BYTES_MAX)] = ""
 
 
 class CopyRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -165,12 +175,7 @@ async def _checked_progress(ctx: RequestContext, messages: Sequence[CopiedMessag
     options = {}
     for index, text in texts.items():
         await asyncio.sleep(0)
-        field = f"messages[{index}].progress_json"
-        try:
-            raw = msgspec.json.decode(text, type=msgspec.Raw)
-        except (msgspec.MsgspecError, RecursionError) as error:
-            raise problems.invalid(field, str(error)) from error
-        if progress := value_conversion.convert_value(raw, JSON, field, PROGRESS_BYTES_MAX):
+        if progress := _json_value(text, f"messages[{index}].progress_json", PROGRESS_BYTES_MAX):
             options[index] = msgspec.Raw(records.encode(commands.CopiedProgress(progress)))
     return options
 
@@ -210,7 +215,8 @@ def _pack(ctx: RequestContext, message: CopiedMessage, field: str, *, is_genuine
     if not is_genuine:
         _check_content(ctx, body, attributes, field, is_alone=is_alone)
     group = b"" if message.group is None else identifiers.checked_id(f"{field}group", message.group).encode()
-    data = message_format.pack_message(body, kind=kind, group=group, attributes=attributes)
+    extension = _extension(message, field)
+    data = message_format.pack_message(body, kind=kind, group=group, attributes=attributes, extension=extension)
     if (sender := sender_name(ctx)) is not None:
         [data] = message_format.with_sender([data], sender)
     if (origin := message.dead_letter) is None:
@@ -224,6 +230,26 @@ def _pack(ctx: RequestContext, message: CopiedMessage, field: str, *, is_genuine
     is_supported = ctx.node.replica.stale().version >= commands.RejectWithTraceback.since
     traceback = origin.traceback if is_supported else None
     return message_format.for_move(data, dead, origin.redriven, origin.nack_reason, traceback)
+
+
+def _extension(message: CopiedMessage, field: str) -> message_format.Extension:
+    if message.wait_for is None:
+        if message.signal_json:
+            raise problems.invalid(f"{field}signal_json", "it needs wait_for")
+        return message_format.Extension()
+    if not message.signal_json:
+        return message_content.wait_extension(message, field)
+    signal = _json_value(message.signal_json.encode(), f"{field}signal_json", SIGNAL_BYTES_MAX)
+    return message_content.wait_extension(message, field, signal or message_format.TIMED_OUT)
+
+
+def _json_value(text: bytes, field: str, bytes_max: int) -> bytes:
+    """Return the validated JSON text, or b"" for null. Raises Problem 413 or 422."""
+    try:
+        raw = msgspec.json.decode(text, type=msgspec.Raw)
+    except (msgspec.MsgspecError, RecursionError) as error:
+        raise problems.invalid(field, str(error)) from error
+    return value_conversion.convert_value(raw, JSON, field, bytes_max)
 
 
 def _check_content(ctx: RequestContext, body: bytes, attributes: bytes, field: str, *, is_alone: bool) -> None:

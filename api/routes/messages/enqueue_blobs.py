@@ -50,7 +50,7 @@ def split_into_parts(
         for item in messages:
             if item.priority != priority or item.delay_seconds != delay:
                 break
-            if item.dedup_id is not None or item.replace_key is not None:
+            if item.dedup_id is not None or item.replace_key is not None or item.wait_for is not None:
                 break
         else:
             return [EnqueuePart(priority, _delay_ms(delay), message_format.pack(packed))]
@@ -78,7 +78,7 @@ def _groups(messages: Sequence[MessageRequest]) -> list[list[int]]:
 
     A change of the delay begins a new group, so that messages of one priority are numbered in the order of the request.
     If a dedup id or replace key occurs twice, a change of the priority also begins a new group, because it then matters
-    which message comes last.
+    which message comes last. A message that waits for a signal is alone in its group.
     """
     groups: list[list[int]] = []
     by_priority: dict[int, list[int]] = {}
@@ -90,6 +90,8 @@ def _groups(messages: Sequence[MessageRequest]) -> list[list[int]]:
         if (
             group is None
             or messages[group[-1]].delay_seconds != message.delay_seconds
+            or message.wait_for is not None
+            or messages[group[-1]].wait_for is not None
             or (in_order and group is not groups[-1])
         ):
             group = by_priority[message.priority] = []

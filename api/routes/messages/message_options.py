@@ -1,4 +1,4 @@
-"""Translates the rarely used message options (`batch`, `then`, `expires_seconds`, `dedup_until`) into commands."""
+"""Translates the rarely used message options (such as `batch`, `then` and `expires_seconds`) into commands."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def publish_command(
     request: commands.RequestKey | None,
 ) -> commands.Publish:
     """Return the command that publishes the messages with their options, like `enqueue_command`."""
-    refuse_options(messages, "messages[{}]." if len(messages) > 1 else "", "batch", "then")
+    refuse_options(messages, "messages[{}]." if len(messages) > 1 else "", "batch", "then", "wait_for")
     options = _options(ctx, messages)
     if not options:
         return commands.Publish(topic, parts, request)
@@ -74,6 +74,8 @@ def has_options(messages: Sequence[MessageRequest]) -> bool:
     """Return whether one of the messages has an option. Most have none, so this check must be cheap."""
     for item in messages:  # `any` over a generator takes twice as long
         if item.batch is not None or item.then or item.dedup_until is not None or item.expires_seconds is not None:
+            return True
+        if item.wait_for is not None:
             return True
     return False
 
@@ -144,9 +146,17 @@ def dedup_until_option(_ctx: RequestContext, message: MessageRequest, field: str
     return HoldsId()
 
 
+def _wait_option(ctx: RequestContext, message: MessageRequest, _field: str) -> commands.Waits | None:
+    if message.wait_for is None:
+        return None
+    # An older node would exit if the log contained an option that it cannot decode.
+    check_version(ctx, commands.Waits.since, commands.SendSignal.feature_name)
+    return commands.Waits()
+
+
 #: Returns one option of a message, or None if it is not set. The string is the message's path, for error messages.
 _OptionBuilder = Callable[[RequestContext, MessageRequest, str], MessageOption | None]
-_OPTION_BUILDERS: tuple[_OptionBuilder, ...] = (_batch_option, _expiry_option, dedup_until_option)
+_OPTION_BUILDERS: tuple[_OptionBuilder, ...] = (_batch_option, _expiry_option, dedup_until_option, _wait_option)
 
 
 def refuse_options(messages: Sequence[MessageRequest], field: str, *options: str) -> None:
@@ -160,17 +170,19 @@ def refuse_options(messages: Sequence[MessageRequest], field: str, *options: str
                 raise problems.invalid(f"{field.format(position)}{name}", "is only for messages that are enqueued")
 
 
-async def confirm_version_for(ctx: RequestContext, messages: Sequence[FollowUpRequest]) -> None:
-    """Refresh the cached state machine version if any of these follow-up messages, at any depth, has the field `when`.
-
-    Only newer versions support that field. Raises like `confirm_version`.
+async def confirm_version_for(ctx: RequestContext, messages: Sequence[MessageRequest]) -> None:
+    """Refresh the cached state machine version if one of these messages or of their follow-ups has `when` or
+    `wait_for`, which only newer versions support. Raises like `confirm_version`.
     """
-    pending = list(messages)
+    pending, version = list(messages), 0
     for message in pending:
-        if message.when is not None:
-            await confirm_version(ctx, SendCondition.since)
-            return
+        if message.wait_for is not None:
+            version = commands.Waits.since
+        elif isinstance(message, FollowUpRequest) and message.when is not None:
+            version = max(version, SendCondition.since)
         pending += message.then or ()
+    if version:
+        await confirm_version(ctx, version)
 
 
 def target_queues(messages: Sequence[MessageRequest]) -> Iterator[str]:

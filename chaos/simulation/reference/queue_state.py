@@ -210,6 +210,10 @@ class Message:
         return message_format.unpack_message(self.data).group
 
     @property
+    def awaited_name(self) -> str | None:
+        return message_format.extension_of(self.data).awaited_name
+
+    @property
     def nack_reason(self) -> str | None:
         """Return the reason of the message's last failure: in this queue, or else in the queue that it
         was moved from.
@@ -328,6 +332,8 @@ class Queue:
     pause: Pause | None = None
     #: Group key -> the pause of that group.
     group_pauses: dict[str, Pause] = field(default_factory=dict)
+    #: Name -> (expiry time, value) of the stored signals. The first partition has those of its whole queue.
+    signals: dict[str, tuple[int, bytes]] = field(default_factory=dict)
     #: The order in which groups are served. Used only if the queue is fair.
     round_robin: RoundRobin = field(default_factory=RoundRobin)
     #: The cumulative counters of `QueueInfo` since the queue was created, such as "acked".
@@ -546,6 +552,8 @@ class Queue:
             self.schedule_retention_check(message.age_start_ms, self.now_ms + 1)
 
     def end_delay(self, message: Message, ended_ms: int | None, version: int) -> None:
+        if message.awaited_name is not None:
+            message.data = message_format.with_signal(message.data, message_format.TIMED_OUT)
         if version >= versions.MESSAGE_AGES and not message.deliveries:
             message.delay_ended_ms = ended_ms
         self.make_ready(message)

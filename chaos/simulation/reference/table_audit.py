@@ -26,6 +26,7 @@ from raftq.chaos.simulation.reference import (
     message_history_audit,
     message_options,
     quarantine_audit,
+    signal_audit,
 )
 from raftq.queues import keys, records, versions
 from raftq.queues.acked_leases import ACKED_LEASE, ACKED_LEASE_TIMER, decode_bitmap
@@ -169,6 +170,7 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
         live[queue.number], unmoved[queue.number] = scan.live, scan.unmoved()
     batch_audit.check(txn, unmoved, from_version_10=from_version_10)
     message_options.check(txn, live)
+    signal_audit.check(txn, live)
     message_history_audit.check(txn, live)
 
 
@@ -309,6 +311,7 @@ def _expected_wall_timers(txn: Tables) -> Counter[tuple[int, bytes]]:
     found += [(key, ms and removal_ms(ms)) for key, ms in expiring]
     timers.update(batch_audit.expected_timers(txn))
     timers.update(message_options.expected_timers(txn))
+    timers.update(signal_audit.expected_timers(txn))
     for key, due_ms in found:
         if due_ms is not None:
             timers[due_ms, key] += 1

@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from raftq.client.models import EnqueuedMessage, NextMessage
+from raftq.client.operations.signals import SignalOutcome
 from raftq.client.producing.watch import JobWatch
 from raftq.client.worker.bulk.result import BulkResult
 from raftq.client.worker.handler_function import EnqueueManyOptions, NextOptions, Options
@@ -32,6 +33,12 @@ class BulkTarget(Protocol[B_contra]):
     def with_result(self, **options: Unpack[NextOptions]) -> NextMessage: ...
     def watch(self, message_id: str, /) -> JobWatch: ...
     async def acancel(self, message_id: str, /) -> bool: ...
+    def signal(
+        self, name: str, value: Any = True, *, keep_seconds: float | None = None, request_id: str | None = None
+    ) -> SignalOutcome: ...
+    async def asignal(
+        self, name: str, value: Any = True, *, keep_seconds: float | None = None, request_id: str | None = None
+    ) -> SignalOutcome: ...
     async def aenqueue(self, body: B_contra, **options: Unpack[Options]) -> EnqueuedMessage: ...
     async def aenqueue_many(
         self, bodies: Iterable[B_contra | NextMessage], **options: Unpack[EnqueueManyOptions]

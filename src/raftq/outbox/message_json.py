@@ -142,7 +142,7 @@ def _check_priorities(fields: dict[str, Any], field: str) -> None:
 
 def _check(message: NewMessage, field: str) -> None:
     """Raise ValueError if the message breaks a limit that the types of its fields do not enforce."""
-    for name in ("group", "dedup_id", "replace_key"):
+    for name in ("group", "dedup_id", "replace_key", "wait_for"):
         value = getattr(message, name)
         if value is not None and not 1 <= len(value.encode()) <= ID_BYTES_MAX:
             raise ValueError(f"{field}{name} must have 1 to {ID_BYTES_MAX} bytes, not {len(value.encode())}")

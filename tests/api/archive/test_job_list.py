@@ -55,6 +55,7 @@ async def one_job_in_each_state(cluster: Cluster, queue: str = "jobs", **setting
         if ending is not None:
             await cluster.settle(ending[0], reply.json["messages"], queue, **ending[1])
     await send(client, queue, f"{queue} scheduled", delay_seconds=60, attributes={"task": "shop.DoScheduled"})
+    await send(client, queue, f"{queue} waiting", delay_seconds=60, wait_for="x", attributes={"kind": "DoWaiting"})
     await send(client, queue, f"{queue} ready", attributes={"kind": "DoReady"})
 
 

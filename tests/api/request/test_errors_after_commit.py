@@ -61,6 +61,8 @@ BODIES: dict[str, Any] = {
     "POST /v1/batches/{batch}/close": {},
     "POST /v1/batches/{batch}/cancel": {},
     f"POST {QUEUE}/copies": {"messages": [{"body": 1}]},
+    f"POST {QUEUE}/signals": {"name": "paid"},
+    f"POST {QUEUE}/signals/delete": {"name": "paid"},
     f"PUT {QUEUE}/notes": {"notes": {"tag.team": "red"}},
     f"PUT {QUEUE}/muted": {"types": ["paused"]},
     "POST /v1/cluster/backups": {},

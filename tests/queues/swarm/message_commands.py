@@ -7,6 +7,8 @@ from typing import Any, get_args
 import msgspec
 
 from raftq.queues import commands as c
+from raftq.queues import message_format
+from raftq.queues.features.message_ttl import Expires
 from raftq.queues.receipt_checks import check_of
 from raftq.requests import DIED_ALONE
 from tests.queues.swarm import messages
@@ -109,6 +111,31 @@ def settle(load: Workload, kind: Any) -> Any:
         c.CheckedSlots(lease_id, slots, [held.messages[slot].number for slot in slots]),
     ]
     return kind(held.queue, held.reply.queue_number, [receipts[lease_id % 3]], **fields)
+
+
+@generates(c.SendSignal, weight=10)
+def send_signal(load: Workload, kind: Any) -> Any:
+    """Send a signal, or enqueue messages that wait for one, perhaps as the next step of another message."""
+    queue, name = load.queue(), load.pick("s0", "s1")
+    if load.pick(True, False, False):
+        return kind(queue, name, load.pick(b"true", b"7" * 300), load.pick(1, 300, 60_000), load.request())
+    waits, extension = msgspec.Raw(c.encode(c.Waits())), message_format.Extension(wait_for=name)
+    body = load.pick(b"1", b"1", b"1" * 3_000)
+    data = message_format.pack_message(body, group=load.pick(b"", load.group().encode()), extension=extension)
+    part = c.EnqueuePart(load.pick(0, 0, 5), load.pick(1, 300, 60_000), message_format.pack([data]))
+    part.replace_keys = load.pick(None, None, None, ["k"])
+    if load.pick(True, False, False, False):
+        part.replace_keys = None
+        first = c.EnqueuePart(0, 0, message_format.pack([message_format.pack_message(b"0")]))
+        then = c.InBatch(None, [c.FollowUp(queue, part, [waits])])
+        return c.EnqueueWithOptions(queue, [first], options=[c.AppliedOption(msgspec.Raw(c.encode(then)))])
+    options = [*load.pick([], [], [msgspec.Raw(c.encode(Expires(100)))]), waits]
+    return c.EnqueueWithOptions(queue, [part] * load.pick(1, 2, 4), options=[*map(c.AppliedOption, options)])
+
+
+@generates(c.DeleteSignal)
+def delete_signal(load: Workload, kind: Any) -> Any:
+    return kind(load.queue(), load.pick("s0", "s1"))
 
 
 @generates(c.PauseGroup, weight=3)

@@ -53,6 +53,7 @@ from raftq.queues.commands import (
     DeleteMessage,
     DeleteQueue,
     DeleteSchedule,
+    DeleteSignal,
     DeleteTopic,
     DeliveredMessage,
     EditMessage,
@@ -108,6 +109,7 @@ from raftq.queues.commands import (
     RevokeToken,
     SaveReplayState,
     Schedule,
+    SendSignal,
     SetArchiveMode,
     SkipIds,
     Slots,
@@ -115,6 +117,7 @@ from raftq.queues.commands import (
     SubscribeDurable,
     Transact,
     Unsubscribe,
+    Waits,
 )
 from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.queues.features.message_ttl import Expires
@@ -219,6 +222,16 @@ class Story:
         )
         edit = sent.queue_number, 0, 1, "default/edited", message_format.pack_message(b"2", group=b"ada"), 3
         await self._do(EditMessage("default/edited", *edit, True, RequestKey("edit-1", 60 * MINUTE_MS)))
+        waiting = message_format.pack_message(b"1", extension=message_format.Extension(wait_for="paid"))
+        parts = [EnqueuePart(0, 60 * MINUTE_MS, message_format.pack([waiting]))]
+        for queue in "default/waiting", "default/signalled":
+            await self._do(
+                EnqueueWithOptions(queue, parts, options=[AppliedOption(msgspec.Raw(commands.encode(Waits())))])
+            )
+        await self._do(
+            SendSignal("default/signalled", "paid", b"false", 60 * MINUTE_MS, RequestKey("s-1", 60 * MINUTE_MS))
+        )
+        await self._do(DeleteSignal("default/waiting", "paid"))
         await self._do(TakeDigest())
 
     async def _do(self, command: Command) -> Any:

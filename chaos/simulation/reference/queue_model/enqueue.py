@@ -13,9 +13,10 @@ from raftq.chaos.simulation.reference import queue_state
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
+from raftq.chaos.simulation.reference.queue_model.signals import wake_if_signalled
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, size_of
 from raftq.queues import commands, message_format
-from raftq.queues.commands import Enqueue, EnqueuePart, InBatch, QueueSettings
+from raftq.queues.commands import Enqueue, EnqueuePart, InBatch, QueueSettings, Waits
 from raftq.queues.features import message_options, redrives
 from raftq.queues.features.message_history import Move
 from raftq.queues.features.unique_jobs import HELD_PREFIX
@@ -178,6 +179,10 @@ def attach_options(
         new = [message for message in selected if message is not None]
         if isinstance(option, InBatch):
             model.batches.join(option, new)
+        elif isinstance(option, Waits):
+            for queue in model.queues.values():
+                for message in [message for message in new if message in queue.messages]:
+                    wake_if_signalled(model, queue, message)
         else:
             model.message_options.attach(
                 option, {message_id: message for message_id, message in by_id if message in new}

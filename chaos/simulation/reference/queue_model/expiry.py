@@ -252,6 +252,9 @@ def due_by_wall_time(model: ModelState, meta: Meta) -> list[tuple[Any, Any, Any]
         for dedup_id, (ms, *_) in queue.dedup.items():
             if ms <= until:
                 found.append(((ms, 0, queue.first_queue_number, dedup_id.encode()), queue.dedup, dedup_id))
+        for name, (ms, _) in queue.signals.items():
+            if ms <= until:
+                found.append(((ms, 7, queue.first_queue_number, name.encode()), queue.signals, name))
     for queue in model.running_queues():
         if queue.redrive is not None and queue.redrive.due_ms is not None and queue.redrive.due_ms <= until:
             target = queue.redrive.command.target

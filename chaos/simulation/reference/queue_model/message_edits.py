@@ -8,6 +8,7 @@ from __future__ import annotations
 from raftq.chaos.simulation.reference.queue_model.enqueue import add_successor
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY, UNKNOWN_QUEUE
+from raftq.chaos.simulation.reference.queue_model.signals import wake_if_signalled
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, size_of
 from raftq.queues import message_format
 from raftq.queues.commands import EditMessage, EnqueuePart
@@ -43,6 +44,7 @@ def edit_message(model: ModelState, meta: Meta, command: EditMessage, queue: Que
     expires_ms = None if is_dead else model.message_options.expires_ms(older, meta.wall_ms)
     due_ms = max(older.due_ms or 0, meta.wall_ms) if older.state == "delayed" and not is_dead else meta.wall_ms
     due_ms = max(due_ms, meta.wall_ms + 1) if expires_ms == meta.wall_ms else due_ms
+    due_ms = max(due_ms, meta.wall_ms + 1) if message.awaited_name is not None else due_ms
     if due_ms > meta.wall_ms:
         message.state, message.due_ms = "delayed", due_ms
         message.failures, message.deliveries = older.failures, older.deliveries
@@ -59,6 +61,7 @@ def edit_message(model: ModelState, meta: Meta, command: EditMessage, queue: Que
         model.message_options.follow_edit(queue, older, message)
     if expires_ms is not None:
         model.message_options.expire_at(message, expires_ms)
+    wake_if_signalled(model, target, message)
     target.update_round_robin()
     return MessageEdited(target.key, *target.id_of(message))
 

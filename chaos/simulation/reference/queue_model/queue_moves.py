@@ -9,6 +9,7 @@ from raftq.chaos.simulation.reference.queue_model.enqueue import add_successor, 
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import purge_queue
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY, UNKNOWN_QUEUE
+from raftq.chaos.simulation.reference.queue_model.signals import wake_if_signalled
 from raftq.chaos.simulation.reference.queue_state import Message, Queue
 from raftq.queues import commands, message_format
 from raftq.queues.commands import EnqueuePart, MoveMessages
@@ -94,6 +95,7 @@ def _copy(model: ModelState, meta: Meta, queue: Queue, older: Message, target_ke
     is_finished = older.cancelled or older.superseded
     due_ms = max(older.due_ms or 0, meta.wall_ms) if older.state == "delayed" else meta.wall_ms
     due_ms = max(due_ms, meta.wall_ms + 1) if expires_ms == meta.wall_ms and not is_finished else due_ms
+    due_ms = max(due_ms, meta.wall_ms + 1) if message.awaited_name is not None else due_ms
     if due_ms > meta.wall_ms:
         message.state, message.due_ms = "delayed", due_ms
         message.failures, message.deliveries = counts
@@ -105,4 +107,6 @@ def _copy(model: ModelState, meta: Meta, queue: Queue, older: Message, target_ke
         model.message_options.expire_at(message, expires_ms)
     if is_finished:
         target.remove(message, "cancelled" if older.cancelled else "replaced")
+    else:
+        wake_if_signalled(model, target, message)
     target.update_round_robin()

@@ -15,6 +15,8 @@ from tests.api.conftest import Client
 SHOWN: dict[str, Any] = {"body": {"a": [1]}, "attributes": {"kind": "x"}, "group": "ada", "priority": 3}
 #: Fields that responses do not show, because they only control how the message is decoded or stored.
 NOT_SHOWN = {"encoding", "delay_seconds", "dedup_id", "replace_key", "batch", "then", "expires_seconds", "dedup_until"}
+#: Only an enqueue takes it, and `test_signals` checks its responses.
+NOT_SHOWN |= {"wait_for"}
 
 PAGE = Path(__file__).parents[4] / "docs/api.md"
 

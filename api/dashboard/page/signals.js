@@ -1,0 +1,38 @@
+// The button that sends the signal for which a message waits.
+
+import { field, notice, requestDialog } from "./dialog.js";
+import { h } from "./dom.js";
+import { path } from "./http.js";
+import { may } from "./permissions.js";
+
+const OUTCOMES = {
+  delivered: "The signal was delivered.",
+  stored: "No message waits for the signal any more. The queue has stored it.",
+  duplicate: "An earlier signal has this name, so this one was ignored.",
+};
+
+const valueOf = (text) => {
+  try {
+    return JSON.parse(text);
+  } catch {
+    throw new Error('The value must be JSON, such as true, 7 or "approved" with its quotes.');
+  }
+};
+
+/** Return the button, if the token may send the signal `name` to the queue. `changed` is called after it was sent. */
+export const signalButton = (queue, name, changed) => {
+  const send = async () => {
+    const requestId = `${Date.now()}-${Math.random()}`;
+    const response = await requestDialog({
+      title: "Send the signal?",
+      text: `Every message of ${queue} that waits for ${name} runs with this value.`,
+      button: "Send the signal",
+      fields: [field("Value, as JSON", "value", { value: "true", required: true })],
+      buildRequest: (values) => ({ method: "POST", path: path`v1/queues/${queue}/signals`, body: { name, value: valueOf(values.value), request_id: requestId } }),
+    });
+    if (!response) return;
+    notice(OUTCOMES[response.outcome]);
+    changed?.();
+  };
+  return may("produce", queue) && h("button", { type: "button", click: send }, "Send the signal");
+};

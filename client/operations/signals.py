@@ -1,0 +1,58 @@
+"""The client's methods for signals, which wake the messages that wait for them."""
+
+from __future__ import annotations
+
+from typing import Any, Literal, cast
+
+import msgspec
+
+from raftq.client.connection.request_ids import FRESH, request_fields
+from raftq.client.models import StoredSignal
+from raftq.client.operations.base import BaseOperations, Consistency, queue_path
+from raftq.client.validation import check_seconds
+from raftq.requests import SIGNAL_BYTES_MAX
+
+SignalOutcome = Literal["delivered", "stored", "duplicate"]
+
+
+class SignalOperations(BaseOperations):
+    async def signal(
+        self,
+        queue: str,
+        name: str,
+        value: Any = True,
+        *,
+        keep_seconds: float | None = None,
+        request_id: str | None = None,
+    ) -> SignalOutcome:
+        """Wake the queue's messages whose `wait_for` is `name`, and give them `value` as `delivery.signal`.
+
+        Return "delivered" if a message was waiting, and "stored" if none was. Return "duplicate" if an earlier signal
+        has this name: the first signal wins.
+
+        Args:
+            queue: The queue of the messages. A missing queue is created.
+            name: The name for which they wait.
+            value: Any JSON value except None, up to 4 KiB.
+            keep_seconds: How long the queue stores the signal for later messages. The default is 7 days.
+            request_id: A repetition with the same id returns the first result.
+        """
+        if value is None:
+            raise ValueError("None stands for a timeout: give the signal another value")
+        check_seconds(keep_seconds=keep_seconds)
+        body = {"name": name, "value": msgspec.Raw(self._coding.encode_signal(value, SIGNAL_BYTES_MAX))}
+        more = request_fields(FRESH if request_id is None else request_id) | (
+            {} if keep_seconds is None else {"keep_seconds": keep_seconds}
+        )
+        response = await self._post(queue_path(queue, "/signals"), body | more, dict[str, Any])
+        return cast("SignalOutcome", response["outcome"])
+
+    async def signals(
+        self, queue: str, *, prefix: str = "", consistency: Consistency = "linearizable"
+    ) -> list[StoredSignal]:
+        """Return the stored signals of a `queue` whose names begin with `prefix`, sorted by name."""
+        return await self._list(queue_path(queue, "/signals"), "signals", StoredSignal, consistency, prefix=prefix)
+
+    async def delete_signal(self, queue: str, name: str) -> bool:
+        """Delete the stored signal with this `name` from a `queue`. Return whether it existed."""
+        return bool((await self._post(queue_path(queue, "/signals/delete"), {"name": name}, dict[str, Any]))["existed"])

@@ -1,0 +1,351 @@
+"""Signals: a delayed message that waits for a name becomes ready as soon as someone sends a signal with that name.
+
+The name is the `wait_for` of the message's `Extension`, and its delay is the timeout. When the wait ends, the message
+is rewritten once, with the signal's value or with `TIMED_OUT`. So every attempt and every copy has the same outcome,
+and no attribute can forge one. A waiting message has a block of its own.
+
+A queue stores each signal for `keep_ms`, so a signal may arrive before its message. The first signal of a name wins.
+
+Owns the tables SIGNAL, SIGNAL_TOTALS, WAITER and WAKING. Invariants: each record in WAITER belongs to a waiting message
+in its initial delay. If a signal has reached that message, it is in WAKING, and any end of the delay applies it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import Final, Literal
+
+import msgspec
+
+from raftq.queues import enqueue, keys, message_format, records, versions
+from raftq.queues.command_base import (
+    Effect,
+    QueueCommand,
+    Refused,
+    Reply,
+    RequestKey,
+    handles,
+    too_many_queues,
+)
+from raftq.queues.expiry import CLEANUP_HANDLERS, GLOBAL_TIMER_HANDLERS, QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
+from raftq.queues.features.message_options import MessageOption
+from raftq.queues.features.partitions import Partitions
+from raftq.queues.features.results import queues_in
+from raftq.queues.hooks import Feature
+from raftq.queues.keys import table
+from raftq.queues.message_format import TIMED_OUT
+from raftq.queues.reads import Reads
+from raftq.queues.records import MessagePosition, MessageRange, QueueKey, QueueRecord
+from raftq.queues.state import State
+from raftq.queues.typing_compat import override
+from raftq.replication.state_machine import Meta
+from raftq.requests import ID_BYTES_MAX
+
+#: Table: (original number of the queue or of its first partition, name) -> SignalRecord, with a timer for its expiry.
+SIGNAL = table(b"\xe0", cleanup_order=224, survives_purge=True)
+#: Table: (queue, length of the name, name, priority, sequence number) -> empty, for each message that waits.
+WAITER = table(b"\xe1", cleanup_order=225)
+#: Table: (queue, name) -> SignalRecord of a signal that has more messages to wake, with a timer that is due.
+WAKING = table(b"\xe2", cleanup_order=226)
+#: Table: namespace -> (number, bytes) of its records in SIGNAL.
+SIGNAL_TOTALS = table(b"\xe3")
+
+#: Limits of the stored signals of one namespace. Names and values count.
+STORED_MAX: Final = 1_000_000
+STORED_BYTES_MAX: Final = 256 << 20
+#: A signal itself wakes at most this many messages, and no further message after this many bytes. `Expire` continues.
+WOKEN_MAX = 20
+WOKEN_BYTES_MAX = 1 << 20
+#: Cost of waking one message, in units of an `Expire` command's work budget.
+WAKE_COST: Final = 4
+
+_POSITION_BYTES: Final = keys.POSITION_KEY_BYTES - keys.QUEUE_PREFIX_BYTES
+
+
+class SignalRecord(msgspec.Struct, array_like=True, gc=False):
+    #: JSON text.
+    value: bytes
+    namespace: str
+    due_ms: int
+
+
+decode = msgspec.msgpack.Decoder(SignalRecord).decode
+decode_totals = msgspec.msgpack.Decoder(tuple[int, int]).decode
+
+
+class SendSignal(QueueCommand, tag=190):
+    """Wake the messages of a queue that wait for `name`, now and for `keep_ms`. A missing queue is created.
+
+    A partition stands for its whole queue.
+    """
+
+    since = versions.SIGNALS
+    feature_name = "Signals"
+    queue: QueueKey
+    name: str
+    #: JSON text other than null.
+    value: bytes
+    keep_ms: int
+    request: RequestKey | None = None
+
+    @override
+    def needs_disk_space(self) -> bool:
+        return True
+
+
+class DeleteSignal(QueueCommand, tag=191):
+    """Delete a stored signal. The messages that it has reached keep its value."""
+
+    since = versions.SIGNALS
+    feature_name = "Signals"
+    queue: QueueKey
+    name: str
+
+
+class SignalSent(Reply, tag=190):
+    outcome: Literal["delivered", "stored", "duplicate"]
+
+
+class SignalDeleted(Reply, tag=191):
+    existed: bool
+
+
+class Waits(MessageOption, tag=20):
+    """The message has `wait_for` in its extension, and is alone in a delayed part."""
+
+    since = versions.SIGNALS
+
+    @override
+    def on_store(self, state: State, meta: Meta, positions: Sequence[MessagePosition]) -> None:
+        for position in positions:
+            state.component(Signals).add_waiter(position)
+
+
+def _key(prefix: bytes, queue: int, name: str) -> bytes:
+    return keys.queue_prefix(prefix, queue) + name.encode()
+
+
+def _waiters_prefix(queue: int, name: str) -> bytes:
+    return keys.queue_prefix(WAITER, queue) + bytes([len(name.encode())]) + name.encode()
+
+
+def waiter_key(name: str, position: MessagePosition) -> bytes:
+    return _waiters_prefix(position[0], name) + keys.position_key(WAITER, *position)[-_POSITION_BYTES:]
+
+
+def size_of(key: bytes, record: SignalRecord) -> int:
+    return len(key) - keys.QUEUE_PREFIX_BYTES + len(record.value)
+
+
+class Signals(Feature):
+    def __init__(self, state: State) -> None:
+        self._state, self._txn = state, state.txn
+        #: Numbers of the queues that may have records in WAITER. The hooks are skipped for other queues.
+        self._queues = set(queues_in(state.txn, WAITER))
+        #: Number -> queue, for the queues in which the current command has woken messages.
+        self._woken: dict[int, QueueRecord] = {}
+        #: The waiter whose delay has just ended, and its name. It is valid only until `on_delay_end`.
+        self._forgotten: tuple[MessagePosition | None, str] = None, ""
+
+    @override
+    def applies_to(self, queue: QueueRecord) -> bool:
+        return queue.number in self._queues
+
+    @override
+    def before_clear(self, queue: QueueRecord) -> None:
+        self._queues.discard(queue.number)
+
+    # Stored signals
+
+    def stored_key(self, queue: QueueRecord, name: str) -> bytes:
+        parent = self._state.component(Partitions).parent_of(queue.key)
+        first = queue if parent is None else self._state.queues.peek(parent.partitions[0])
+        return _key(SIGNAL, (first or queue).ids_number, name)
+
+    def stored(self, queue: QueueRecord, name: str) -> SignalRecord | None:
+        value = self._txn.get(self.stored_key(queue, name))
+        return record if value is not None and (record := decode(value)).due_ms > self._state.cluster.wall_ms else None
+
+    def totals(self, namespace: str) -> tuple[int, int]:
+        value = self._txn.get(SIGNAL_TOTALS + namespace.encode())
+        return (0, 0) if value is None else decode_totals(value)
+
+    def count(self, key: bytes, record: SignalRecord, change: int) -> None:
+        count, size = self.totals(record.namespace)
+        totals_key = SIGNAL_TOTALS + record.namespace.encode()
+        if count + change:
+            self._txn.put(totals_key, records.encode((count + change, size + change * size_of(key, record))))
+        else:
+            self._txn.delete(totals_key)
+
+    def store(self, key: bytes, record: SignalRecord) -> None:
+        self.delete(key)  # it has expired
+        self._txn.put(key, records.encode(record))
+        self._state.wall_timers.add(record.due_ms, key)
+        self.count(key, record, 1)
+
+    def delete(self, key: bytes) -> None:
+        if (value := self._txn.get(key)) is not None:
+            self._txn.delete(key)
+            self._state.wall_timers.remove((record := decode(value)).due_ms, key)
+            self.count(key, record, -1)
+
+    # Waiting messages
+
+    def add_waiter(self, position: MessagePosition) -> None:
+        """Let a new message wait, or wake it with a stored signal. Do nothing for a message that cannot wait."""
+        queue = self._state.queues.by_number(position[0])
+        value = self._txn.get(keys.position_key(keys.DELAYED, *position))
+        if queue is None or value is None:
+            return
+        if (name := self._awaited_name(queue, records.decode_delayed(value).message_range)) is None:
+            return
+        if (signal := self.stored(queue, name)) is not None:
+            self._wake(queue, position, signal.value)
+            return
+        self._txn.put(waiter_key(name, position), b"")
+        if queue.number not in self._queues:
+            self._queues.add(queue.number)
+            self._state.hooks.by_queue.pop(queue.number, None)
+
+    def _awaited_name(self, queue: QueueRecord, message_range: MessageRange) -> str | None:
+        if message_range.deliveries or message_range.block_count != 1 or not message_range.in_side_table:
+            return None
+        [header] = self._state.blocks.block_of(queue.number, message_range).headers(0, 1)
+        return message_format.extension_of(header).awaited_name
+
+    def pending_value(self, queue: QueueRecord, name: str) -> bytes | None:
+        """Return the value of a signal that has reached the messages that wait for `name`, and has yet to wake them."""
+        value = self._txn.get(_key(WAKING, queue.number, name))
+        return None if value is None else decode(value).value
+
+    def waiters(self, queue: QueueRecord, name: str) -> Iterator[MessagePosition]:
+        low = _waiters_prefix(queue.number, name)
+        for key in self._txn.keys(low, low + b"\xff"):
+            yield queue.number, *keys.position_of(keys.queue_prefix(WAITER, queue.number) + key[-_POSITION_BYTES:])
+
+    @override
+    def on_delay_change(self, queue: QueueRecord, message_range: MessageRange, change: int) -> None:
+        """Forget a waiter whose delay ends in any way: by its signal, its timeout, or its removal."""
+        position = queue.number, message_range.priority, message_range.first
+        self._forgotten, name = (None, ""), self._awaited_name(queue, message_range) if change < 0 else None
+        if name is not None and self._txn.get(key := waiter_key(name, position)) is not None:
+            self._txn.delete(key)
+            self._forgotten = position, name
+
+    @override
+    def on_delay_end(self, queue: QueueRecord, message_range: MessageRange) -> None:
+        position, name = self._forgotten
+        if position == (queue.number, message_range.priority, message_range.first):
+            self._write_outcome(queue, message_range, self.pending_value(queue, name) or TIMED_OUT)
+
+    def _write_outcome(self, queue: QueueRecord, message_range: MessageRange, value: bytes) -> None:
+        blocks = self._state.blocks
+        [data] = blocks.block_of(queue.number, message_range).messages(0, 1)
+        queue.bytes += blocks.rewrite(queue.number, message_range, message_format.with_signal(data, value))
+
+    def _wake(self, queue: QueueRecord, position: MessagePosition, value: bytes) -> int:
+        """Make a waiting message ready with the value of its signal. Return its size."""
+        state = self._state
+        message_range = state.waiting.remove_delayed(queue, *position[1:], 1)
+        assert message_range is not None, position
+        self._write_outcome(queue, message_range, value)
+        state.waiting.ages.on_delay_end(queue.number, message_range, state.cluster.wall_ms)
+        state.waiting.requeue(queue, message_range)
+        state.queues.mark_changed(queue)
+        if not self._woken:
+            state.hooks.pending_after_command.append(self)
+        self._woken[queue.number] = queue
+        return message_range.bytes
+
+    @override
+    def after_command(self, meta: Meta) -> Iterator[QueueRecord]:
+        woken, self._woken = self._woken, {}
+        return (queue for queue in woken.values() if queue.leasable)
+
+    def deliver(self, queues: Sequence[QueueRecord], name: str, signal: SignalRecord) -> bool:
+        """Wake the first messages that wait for the signal, and leave the others to `Expire`. Return if any waited."""
+        count, size, now_ms = 0, 0, self._state.cluster.wall_ms
+        for queue in queues:
+            for position in self.waiters(queue, name):
+                if count >= WOKEN_MAX or size >= WOKEN_BYTES_MAX:
+                    key = _key(WAKING, queue.number, name)
+                    self._txn.put(key, records.encode(msgspec.structs.replace(signal, due_ms=now_ms)))
+                    self._state.wall_timers.add(now_ms, key)
+                    break
+                count, size = count + 1, size + self._wake(queue, position, signal.value)
+        return count > 0
+
+    def on_waking_due(self, step: ExpiryStep, queue: QueueRecord, key: bytes) -> None:
+        record = decode(self._txn.get(key) or b"")
+        step.before_change(queue)
+        for position in self.waiters(queue, key[keys.QUEUE_PREFIX_BYTES :].decode()):
+            if step.is_exhausted:
+                return
+            step.read_budget -= self._wake(queue, position, record.value)
+            step.budget -= WAKE_COST
+        step.remove(self._state.wall_timers, record.due_ms, key)
+
+
+def _queues_of(state: State, key: str) -> list[QueueRecord]:
+    """Return the queue, or its partitions. The list is empty if there is no such queue."""
+    partitioned = state.partitioned.get(key)
+    found = map(state.queues.get_flushed, partitioned.queues if partitioned else [key])
+    return [queue for queue in found if queue is not None]
+
+
+@handles(SendSignal, weight=4 + WOKEN_MAX, accepts_partitioned=True)
+def send(state: State, meta: Meta, command: SendSignal) -> tuple[SignalSent | Refused, list[Effect]]:
+    name, signals, queues = command.name, state.component(Signals), _queues_of(state, command.queue)
+    if not 0 < len(name.encode()) <= ID_BYTES_MAX or command.value in (b"", TIMED_OUT) or command.keep_ms < 1:
+        return Refused("invalid", "a signal needs a name, a value and a lifetime"), []
+    if (parent := state.component(Partitions).parent_of(command.queue)) is not None:
+        queues = _queues_of(state, parent.key)
+    if queues and (signals.stored(queues[0], name) or any(signals.pending_value(queue, name) for queue in queues)):
+        return SignalSent("duplicate"), []
+    record = SignalRecord(command.value, command.queue.partition("/")[0], keys.after(meta.wall_ms, command.keep_ms))
+    count, size = signals.totals(record.namespace)
+    if count >= STORED_MAX or size + len(name.encode()) + len(record.value) > STORED_BYTES_MAX:
+        limits = f"at most {STORED_MAX:,} signals and {STORED_BYTES_MAX >> 20} MiB of them"
+        return Refused("signals_full", f"A namespace stores {limits}: delete some, or use a shorter keep_seconds"), []
+    if not queues:
+        if (created := state.queues.create(command.queue, enqueue.DEFAULTS, meta.index)) is None:
+            return too_many_queues(state), []
+        queues = [created]
+    signals.store(signals.stored_key(queues[0], name), record)
+    return SignalSent("delivered" if signals.deliver(queues, name, record) else "stored"), []
+
+
+@handles(DeleteSignal, accepts_partitioned=True)
+def delete(state: State, _meta: Meta, command: DeleteSignal) -> tuple[SignalDeleted, list[Effect]]:
+    signals, queues = state.component(Signals), _queues_of(state, command.queue)
+    if not queues or len(command.name.encode()) > ID_BYTES_MAX or signals.stored(queues[0], command.name) is None:
+        return SignalDeleted(existed=False), []
+    signals.delete(signals.stored_key(queues[0], command.name))
+    return SignalDeleted(existed=True), []
+
+
+def _on_expired(step: ExpiryStep, key: bytes) -> None:
+    step.state.component(Signals).delete(key)
+    step.budget -= 1
+    step.result.records_removed += 1
+
+
+GLOBAL_TIMER_HANDLERS[SIGNAL] = _on_expired
+QUEUE_TIMER_HANDLERS[WAKING] = lambda step, queue, key: step.state.component(Signals).on_waking_due(step, queue, key)
+TIMER_LOOKUPS[SIGNAL] = TIMER_LOOKUPS[WAKING] = lambda state, value: (decode(value).due_ms, state.wall_timers)
+CLEANUP_HANDLERS[SIGNAL] = lambda step, key, value: step.state.component(Signals).count(key, decode(value), -1)
+
+
+class SignalReads(Reads):
+    __slots__ = ()
+
+    def signals(self, key: str, prefix: str, after: str, limit: int) -> list[tuple[str, SignalRecord]]:
+        """Return (name, record) of up to `limit` stored signals after the name `after`. Some may have just expired."""
+        if not (queues := self._queue_records(key)):
+            return []
+        low = self._state.component(Signals).stored_key(queues[0], prefix)
+        start = max(low, low[: keys.QUEUE_PREFIX_BYTES] + after.encode() + b"\0")
+        found = islice(self._state.txn.scan(start, low + b"\xff"), limit)
+        return [(item[keys.QUEUE_PREFIX_BYTES :].decode(), decode(value)) for item, value in found]

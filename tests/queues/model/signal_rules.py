@@ -1,0 +1,43 @@
+"""A rule about messages that wait for signals."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, rule
+
+from raftq.queues import commands as c
+from raftq.queues import message_format
+from raftq.queues.features import signals
+from raftq.replication.commands import SetVersion
+from tests.queues.model.batch_rules import raw
+from tests.queues.model.strategies import QUEUES, REQUESTS
+
+STEPS = st.lists(
+    st.sampled_from(["wait", "wait", "signal", "signal", "delete", "time", "lease"]), min_size=2, max_size=6
+)
+
+
+class SignalRules(RuleBasedStateMachine):
+    """The rules of a machine that has `do` and what else `test_model` uses."""
+
+    @rule(queue=QUEUES, name=st.sampled_from("ab"), steps=STEPS, ms=st.sampled_from([500, 60_000]), request=REQUESTS)
+    def signals_race_with_their_messages(
+        self: Any, queue: str, name: str, steps: list[str], ms: int, request: Any
+    ) -> None:
+        self.do(SetVersion(c.SendSignal.since))
+        data = message_format.pack_message(b"1", group=b"a", extension=message_format.Extension(wait_for=name))
+        for turn, step in enumerate(steps):
+            waiting = sum(bool(one.awaited_name) for found in self.model.queues.values() for one in found.messages)
+            if step == "wait" and waiting < signals.WOKEN_MAX:
+                part = c.EnqueuePart(turn % 2, ms, message_format.pack([data]))
+                self.do(c.EnqueueWithOptions(queue, [part], options=[c.AppliedOption(raw(c.Waits()))]))
+            elif step == "signal":
+                self.do(c.SendSignal(queue, name, b"%d" % turn, ms, request))
+            elif step == "delete":
+                self.do(c.DeleteSignal(queue, name))
+            elif step == "time":
+                self.time_passes(500, 600, 1_000)
+            else:
+                self.lease(queue, 2, None, None, 8 << 20, False)
