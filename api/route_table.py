@@ -528,12 +528,19 @@ ROUTES: tuple[Route, ...] = (
         curl_routes.take_one,
         CONSUME,
         TAKE_RESPONSES,
-        query="lease wait",
+        query="lease wait wait_for_queue",
         proxied=True,
         leader=True,
     ),
     post(
-        "curl", "/q/{queue}/take", curl_routes.take_one, CONSUME, None, TAKE_RESPONSES, query="lease wait", proxied=True
+        "curl",
+        "/q/{queue}/take",
+        curl_routes.take_one,
+        CONSUME,
+        None,
+        TAKE_RESPONSES,
+        query="lease wait wait_for_queue",
+        proxied=True,
     ),
     post("curl", "/q/{queue}/ack/{receipt}", curl_routes.ack, CONSUME, None, resp.PLAIN, proxied=True),
     get(

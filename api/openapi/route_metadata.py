@@ -165,6 +165,11 @@ QUERY: dict[str, Any] = {
         "default": 0,
         "description": "Maximum number of seconds to wait for a message.",
     },
+    "wait_for_queue": {
+        "type": "boolean",
+        "default": False,
+        "description": "Treat a queue that does not exist as empty, instead of returning 404. It is not created.",
+    },
     "lease": {
         "type": "number",
         "minimum": 0.001,

@@ -15,7 +15,7 @@ from raftq.api.http.responses import JSON, Response
 from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose
-from raftq.api.request.reads import seconds_parameter
+from raftq.api.request.reads import bool_parameter, seconds_parameter
 from raftq.api.request.routing import FETCH_SITE
 from raftq.api.routes.messages import message_content, value_conversion
 from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_parts
@@ -27,7 +27,7 @@ from raftq.requests import LEASE_SECONDS_MAX
 
 TEXT = "text/plain; charset=utf-8"
 BINARY = "application/octet-stream"
-_QUERY = ("lease", "wait")
+_QUERY = ("lease", "wait", "wait_for_queue")
 
 
 async def put(ctx: RequestContext) -> Response:
@@ -65,7 +65,8 @@ async def take_one(ctx: RequestContext) -> Response:
     lease = seconds_parameter(ctx, "lease", minimum=0.001, maximum=LEASE_SECONDS_MAX)
     lease_ms = None if lease is None else milliseconds(lease)
     command = commands.LeaseBy(queue, 1, lease_ms, settle=lease is None, worker=ctx.worker)
-    committed = await acquire(ctx, command, remaining_wait_seconds(ctx, wait or 0.0))
+    wait_for_queue = bool_parameter(ctx, "wait_for_queue")
+    committed = await acquire(ctx, command, remaining_wait_seconds(ctx, wait or 0.0), wait_for_queue=wait_for_queue)
     if committed is None or not committed.details:
         return Response(status=204, content_type="")
     reply, [delivery] = committed.reply, committed.details

@@ -1,0 +1,66 @@
+"""With `wait_for_queue`, a long poll treats a queue that does not exist as empty."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from raftq.api.interfaces import Limits
+from tests.api.conftest import Client, Serve
+from tests.api.routes.messages.test_leases import Raw, until
+
+TAKE = "/q/jobs/take?wait=30&wait_for_queue=true"
+LEASE = "/v1/queues/jobs/lease"
+
+
+async def test_a_take_waits_for_the_first_message_of_a_new_queue(client: Client) -> None:
+    taken = asyncio.ensure_future(client("POST", TAKE))
+    await until(client.node.api.shared.waiters.waiting)
+    assert (await client("GET", "/v1/queues")).json["queues"] == []
+    await client("POST", "/q/jobs", data=b"hello")
+    assert (await taken).data == b"hello"
+
+
+@pytest.mark.parametrize(
+    ("settings", "groups"),
+    [
+        ({}, None),
+        ({"partitions": 2}, None),
+        ({"partitions": 2, "max_leased": 1}, None),
+        ({"max_leased_per_group": 1}, ["a"]),
+    ],
+)
+async def test_a_lease_waits_for_a_queue_that_is_defined_later(
+    client: Client, settings: dict[str, int], groups: list[str] | None
+) -> None:
+    leased = asyncio.ensure_future(
+        client("POST", LEASE, {"wait_seconds": 60, "wait_for_queue": True, "groups": groups})
+    )
+    await until(client.node.api.shared.waiters.waiting)
+    assert (await client("PUT", "/v1/queues/jobs", settings)).status == 201
+    await client("POST", "/v1/queues/jobs/messages", {"body": "hello", "group": "a"})
+    await until(leased.done)
+    assert [message["body"] for message in leased.result().json["messages"]] == ["hello"]
+
+
+@pytest.mark.parametrize("seconds", [0, 0.01])
+async def test_a_missing_queue_counts_as_empty_only_on_request(client: Client, seconds: float) -> None:
+    assert (await client("GET", f"/q/jobs?wait={seconds}&wait_for_queue=true")).status == 204
+    assert (await client("POST", LEASE, {"wait_seconds": seconds, "wait_for_queue": True})).json == {"messages": []}
+    assert (await client("GET", f"/q/jobs?wait={seconds}")).status == 404
+    assert (await client("POST", LEASE, {"wait_seconds": seconds})).status == 404
+    assert client.node.api.shared.waiters.wait_queues == {}
+
+
+async def test_the_wait_has_the_limits_of_other_long_polls(serve: Serve) -> None:
+    client = await serve(Limits(waits=1))
+    assert (await client("POST", "/q/jobs/take?wait=61&wait_for_queue=true")).status == 422
+    assert (await client("POST", "/q/jobs/take?wait_for_queue=perhaps")).status == 422
+    raw = Raw(client)
+    await raw.send(TAKE, None)
+    await until(client.node.api.shared.waiters.waiting)
+    assert (await client("POST", TAKE)).status == 429
+    await raw.vanish()
+    await until(lambda: not client.node.api.shared.counters.in_flight)
+    assert (await client("POST", "/q/jobs/take?wait=0.01&wait_for_queue=true")).status == 204
