@@ -33,6 +33,7 @@ from raftq.bench import (
     noisy_neighbours,
     outbox,
     overload,
+    peers_chart,
     signals,
     sqs,
     standby,
@@ -78,22 +79,7 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "archive-list": archive.run_listing,
 }
 #: The benchmarks that write to `docs/benchmarks.md`. The others write to `bench/DESIGN.md`.
-FOR_USERS: Final = (
-    "load",
-    "peers",
-    "peers-jobs",
-    "peers-json",
-    "fleet",
-    "sizing",
-    "failover",
-    "workers",
-    "nodes",
-    "overload",
-    "scale",
-    "catchup",
-    "verify",
-    "large",
-)
+FOR_USERS: Final = ("workers", "failover", "sizing", "large")
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -118,9 +104,25 @@ def main(arguments: list[str] | None = None) -> int:
     flags = [f"--{name} {value}" for name, value in values.items() if value != ""]
     command = " ".join(["python -m raftq.bench", options.command, *flags])
     report = Report(options.name, command, datetime.date.today(), machine, outcome)
-    file = save(report, options.results or options.data / "results", options.page)
-    print(report.as_markdown(), "", *outcome.thresholds, f"\nwritten: {file} and {options.page}", sep="\n")
+    written = publish(report, options)
+    print(report.as_markdown(), "", *outcome.thresholds, f"\nwritten: {', '.join(map(str, written))}", sep="\n")
     return 0
+
+
+def publish(report: Report, options: argparse.Namespace) -> list[Path]:
+    """Write the report and any chart that shows it, and return the paths of the files."""
+    results, page = options.results or options.data / "results", options.page
+    if page == default_page(options.command) and getattr(options, "source", ""):
+        page = results / f"{report.name}.md"  # the documents do not compare versions of raftq
+    written = [save(report, results, page), page]
+    if page == default_page(options.command) and report.name in peers_chart.SECTIONS:
+        peers_chart.FILE.write_text(peers_chart.draw(page.read_text()))
+        written.append(peers_chart.FILE)
+    return written
+
+
+def default_page(benchmark: str) -> Path:
+    return Path("docs/benchmarks.md" if benchmark in FOR_USERS else "bench/DESIGN.md")
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -133,8 +135,9 @@ def build_parser() -> argparse.ArgumentParser:
         command.add_argument("--name", default=name, help="of the JSON file and the page's section")
         command.add_argument("--data", type=Path, default=Path("data"), help="folder for clusters")
         command.add_argument("--results", type=Path, help="folder for the JSON file (results in --data)")
-        page = "docs/benchmarks.md" if name in FOR_USERS else "bench/DESIGN.md"
-        command.add_argument("--page", type=Path, default=Path(page), help="Markdown file to write to (%(default)s)")
+        command.add_argument(
+            "--page", type=Path, default=default_page(name), help="Markdown file to write to (%(default)s)"
+        )
     return parser
 
 

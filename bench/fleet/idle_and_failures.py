@@ -63,8 +63,10 @@ def run(
         "refused.",
         Table(("starved of CPU", "interrupted jobs", "seconds until all jobs run again"), recoveries),
         f"For the table, the workers run {polls:,} endless jobs with leases of {LEASE_SECONDS} s. For {overload} s, "
-        f"the starved processes get {_STARVED} times the CPU time that they normally use. Then the clock starts, and "
-        f"they get {_RELIEVED} times as much as normal. All workers share one process, and have no lease guard.",
+        f"the starved processes get {_STARVED} times the CPU time that they normally use, so that leases expire. Then "
+        f"their limit is raised to {_RELIEVED} times their normal use, and the table shows how long the recovery takes "
+        "from that moment. All workers share one process, without the helper process that extends the leases of a "
+        "blocked worker.",
     )
     thresholds = [
         at_most("log entries of idle workers", entries, 0, "entries"),
