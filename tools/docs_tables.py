@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 
+from raftq import __version__
 from raftq.api.monitoring.causes.cause_types import TEMPLATES, CauseType
 from raftq.api.monitoring.metric_families import FAMILIES
 from raftq.api.request.routing import Permission
@@ -140,7 +141,7 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     "quarantined": {
         "owner": "queue `thumbnails`",
         "entry": "48211",
-        "release": "0.5.0",
+        "release": __version__,
         "error": "KeyError at leases.py:214",
         "wait": " 59 messages wait.",
         "advice": "See [a queue is quarantined](halts.md#a-queue-is-quarantined).",

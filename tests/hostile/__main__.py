@@ -1,10 +1,8 @@
-"""`make chaos NAME=hostile`: the hostile pass with more crafted frames, and its summary in chaos/DESIGN.md."""
+"""`make chaos NAME=hostile`: the hostile pass with more crafted frames, and a summary of the responses."""
 
 from __future__ import annotations
 
 import argparse
-import datetime
-import subprocess
 import tempfile
 import time
 from collections import Counter
@@ -16,13 +14,10 @@ from tests.hostile import decoding, peers
 from tests.hostile.campaign import FAMILIES, GUARDED, Tally, attacked, run
 from tests.hostile.target import DESCRIPTORS_MAX, MEMORY_MIB_MAX
 
-ROOT = Path(__file__).parents[2]
-
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.hostile", description=__doc__)
     parser.add_argument("--examples", type=int, default=200, help="crafted frames of each kind")
-    parser.add_argument("--page", type=Path, default=ROOT / "chaos" / "DESIGN.md")
     given = parser.parse_args()
     peers.EXAMPLES, decoding.EACH_OF_MSGPACK = given.examples, 1
     began = time.monotonic()
@@ -35,7 +30,6 @@ def main() -> None:
             held = target.check_at_the_end()
             more |= {f"{node}, secure" if secure else node: mib for node, mib in held.items()}
     text = summary(tally, more, time.monotonic() - began)
-    given.page.write_text(report.with_section(given.page.read_text(), "hostile", text))
     rows = [
         (row, f"{tally.attacks[row]:,}", f"{answers.total():,}", _came(answers))
         for row, answers in tally.answers.items()
@@ -45,12 +39,8 @@ def main() -> None:
 
 def summary(tally: Tally, more_mib: dict[str, float], seconds: float) -> str:
     attacks, requests = tally.attacks.total(), sum(answers.total() for answers in tally.answers.values())
-    commit = subprocess.run(
-        ["git", "describe", "--always", "--dirty=+"], cwd=ROOT, capture_output=True, text=True, check=True
-    )
     held = ", ".join(f"{node} {mib:+.0f}" for node, mib in more_mib.items())
     return (
-        f"`make chaos NAME=hostile`, {datetime.date.today()}, commit {commit.stdout.strip()}: "
         f"{attacks:,} attacks, {requests:,} responses, {seconds:.0f} s. "
         "After each attack all nodes ran under the same leader, a message could be "
         "enqueued, leased and acked, and no log reported a failure. At the end no smuggled request was applied and "

@@ -190,7 +190,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "{queue} --for 30m`, so that the messages do not use up their retries. Python workers can also back off with "
         "`circuit_breaker_seconds`, or by raising `PauseQueue`. Afterwards, redrive any dead letters.",
         "Every job has failed for 10 seconds, including at least 5 jobs that had never failed before. Nacks, rejects, "
-        "expired leases and releases with a delay all count as failures. The cause disappears as soon as a job is "
+        "expired leases and releases with a delay all count here. The cause disappears as soon as a job is "
         "acked. If workers only release messages, which may be intended, the cause has the level `look`, and appears "
         "only after one minute and 50 releases. If the bodies do not fit the handler, the advice is instead to run "
         "`raftq check` and to roll back.",
@@ -349,8 +349,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`{batch}` was cancelled, but still has parts in `{part_queue}` that the cancellation has not reached.",
         "",
         "Unless the cancellation is still running, repeat it: `raftq batches cancel {batch}`.",
-        "The leader removes the parts of a cancelled batch in steps. Parts in a quarantined queue wait. Until every "
-        "node runs 0.7.0, an interrupted cancellation leaves parts that workers may lease.",
+        "The leader removes the parts of a cancelled batch in steps. Parts in a quarantined queue wait.",
     ),
     "silent-node": CauseTemplate(
         "stuck",
