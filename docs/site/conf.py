@@ -28,6 +28,7 @@ MENU = {
         "docs/results",
         "docs/schedules",
         "docs/idempotency",
+        "docs/transactions",
         "docs/outbox",
         "docs/queues",
         "docs/groups",
@@ -46,7 +47,7 @@ MENU = {
         "examples/README",
     ),
     "How do I deploy my program?": ("docs/deploy", "docs/apply"),
-    "How do I move to it?": ("docs/celery", "docs/celery-equivalents", "docs/sqs", "docs/sns"),
+    "How do I move to it?": ("docs/celery", "docs/celery-equivalents", "docs/rabbitmq", "docs/sqs", "docs/sns"),
     "How do I run it?": ("docs/machines", "docs/docker", "docs/kubernetes", "docs/by-hand", "docs/growth"),
     "How do I keep it running?": (
         "docs/operations",

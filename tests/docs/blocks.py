@@ -46,6 +46,7 @@ PROGRAM_PAGES = (
     "docs/schedules.md",
     "docs/testing.md",
     "docs/topics.md",
+    "docs/transactions.md",
     "docs/worker-monitoring.md",
     "docs/workers.md",
     "docs/workflows.md",
