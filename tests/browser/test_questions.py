@@ -170,7 +170,7 @@ def test_who_deleted_the_queue(person: Person) -> None:
 
 
 def test_do_schedules_fire(person: Person) -> None:
-    person.cause("audit", "A schedule fails").get_by_text(re.compile("its queue is full")).wait_for()
+    person.cause("audit", "A schedule fails").locator(".why").get_by_text("its queue is full").wait_for()
     person.click(person.page.get_by_role("link", name="Schedules", exact=True))
     cells = person.page.get_by_role("row").filter(has_text="cleanup").get_by_role("cell")
     cells.first.wait_for()
