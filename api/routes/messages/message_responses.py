@@ -6,7 +6,8 @@ In all three forms, the fields that the producer set come from `message_content.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from operator import attrgetter
+from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET, Raw
@@ -22,6 +23,19 @@ from raftq.queues.replies import Leased
 from raftq.queues.views.view import Delivery, View
 from raftq.queues.views.view import PeekedMessage as PeekedRecord
 
+#: The optional fields of a `Delivery` that no fast path writes. A new field is among them without a change here.
+_EXTRA_FIELDS: Final = [
+    field for field in msgspec.structs.fields(Delivery) if not field.required and field.name != "expires_at_ms"
+]
+_extra_values = attrgetter(*(field.name for field in _EXTRA_FIELDS))
+_NO_EXTRA_VALUES: Final = tuple(field.default for field in _EXTRA_FIELDS)
+#: Returns the values that most messages of a lease have in common.
+_shared_values = attrgetter(*(name for name in Delivery.__struct_fields__ if name not in ("number", "data")))
+
+
+def _has_extra_fields(message: Delivery) -> bool:
+    return bool(_extra_values(message) != _NO_EXTRA_VALUES)
+
 
 def leased_message(
     reply: Leased, receipt: str, message: Delivery, response_type: str, body: dict[str, Any] | None = None
@@ -29,7 +43,7 @@ def leased_message(
     """Return a leased message for the response. `body` has the body fields if they were already converted."""
     message_id = identifiers.message_id(reply.queue_number, message.priority, message.number)
     prefix = message_format.plain_prefix(message.data)
-    if prefix and message.batch is None and message.nack_reason is None and not message.progress:
+    if prefix and not _has_extra_fields(message):
         # Fast path for a message that has only a JSON body.
         body = body or message_content.json_body_fields(message.data[len(prefix) :], response_type)
         return LeasedMessage(
@@ -121,20 +135,20 @@ def leased_json(reply: Leased, receipt_prefix: bytes, messages: Iterable[Deliver
     With the rest encoded once in a template, 100 messages take 90 us instead of 600 us.
     """
     fragments: list[bytes | memoryview] = []
-    last, template, plain = None, b"", b""
+    last, template, plain, has_extra_fields = None, b"", b"", False
     # The bytes that precede the body in the previous stored message. Most messages of a lease have the same ones.
     head = message_format.PLAIN_JSON
     for slot, message in enumerate(messages):
         if message is None:
             continue
-        shared = message.priority, message.deliveries, message.failures, message.enqueued_at_ms, message.expires_at_ms
-        if shared != last:
-            last, queue, lease = shared, reply.queue_number, reply.lease_id
-            template = _TEMPLATE % (queue, message.priority, receipt_prefix, lease, *shared[:-1], reply.deadline_ms)
+        if (shared := _shared_values(message)) != last:
+            last, has_extra_fields = shared, _has_extra_fields(message)
+            ids = reply.queue_number, message.priority, receipt_prefix, reply.lease_id
+            counts = message.priority, message.deliveries, message.failures, message.enqueued_at_ms
+            template = _TEMPLATE % (*ids, *counts, reply.deadline_ms)
             if message.expires_at_ms is not None:
                 template = template.replace(_DEADLINE, b',"expires_at_ms":%d%b' % (message.expires_at_ms, _DEADLINE))
             plain = template.replace(b"%b", _PLAIN_CONTENT)
-        has_extra_fields = message.batch is not None or message.nack_reason is not None or message.progress
         data = message.data
         if not data.startswith(head):
             head = message_format.plain_prefix(data) or _NO_HEAD
