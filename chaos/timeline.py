@@ -98,7 +98,9 @@ class Timeline:
     def _fault_width(self, fault: FaultSpan) -> float:
         """Return the width of a fault's box in pixels, including its label if that does not fit inside."""
         inside, label_width = (fault.ended - fault.began) * self._per_second, len(fault.what) * _CHARACTER_WIDTH + 10
-        return max(inside, 4) if self._crowded else inside if inside > label_width else inside + label_width
+        if self._crowded:
+            return max(inside, 4)
+        return inside if inside > label_width else inside + label_width
 
     @property
     def _crowded(self) -> bool:
@@ -213,7 +215,7 @@ class Timeline:
         query = "SELECT at, up, role, term FROM sample WHERE node = ? ORDER BY at"
         current: Segment | None = None
         for at, up, role, term in self._db.query(query, node):
-            state = "down" if not up else "silent" if role is None else "leader" if role == "leader" else "follower"
+            state = {None: "silent", "leader": "leader"}.get(role, "follower") if up else "down"
             if current is not None and (state, term if state == "leader" else None) == (current.state, current.term):
                 continue
             if current is not None:

@@ -42,7 +42,8 @@ def add(file: Path, cluster_id: str, folder_uuid: str = NO_FOLDER) -> None:
     if cluster_id in read(file):
         return
     content = file.read_bytes() if file.exists() else b""
-    start = HEADER if not content else "" if content.endswith(b"\n") else "\n"
+    separator = "" if content.endswith(b"\n") else "\n"
+    start = separator if content else HEADER
     with open(file, "a", encoding="utf-8", opener=lambda path, flags: os.open(path, flags, 0o600)) as out:
         out.write(f"{start}{cluster_id} {folder_uuid}\n")
         out.flush()

@@ -28,7 +28,9 @@ def markdown() -> str:
     """Return the Markdown table of settings for docs/configuration.md."""
     lines = ["| key, variable and flag | type | default | meaning |", "|---|---|---|---|"]
     for row in rows():
-        default = "required" if row.required else f"`{row.default}`" if row.default else ""
+        default = f"`{row.default}`" if row.default else ""
+        if row.required:
+            default = "required"
         names = "<br>".join(f"`{name}`" for name in (row.name, variable(row.name), flag(row.name)))
         cells = (names, row.kind, default, row.help)
         lines.append(f"| {' | '.join(cells)} |")

@@ -84,7 +84,11 @@ class FolderSummary(NamedTuple):
         A `last_term` of 0 means that the folder is empty: its log has only the initial entry that every log begins
         with.
         """
-        return self.fenced or ("damaged" if self.damage else "" if self.last_term else "empty")
+        if self.fenced:
+            return self.fenced
+        if self.damage:
+            return "damaged"
+        return "" if self.last_term else "empty"
 
 
 def inspect_folder(folder: Path) -> FolderSummary:

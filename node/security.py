@@ -40,7 +40,9 @@ def load(config: Config) -> Security:
     try:
         api, peers = _load_certificates(config)
         secrets = SecretWatcher(Path(config.peer_secret_file), peers) if config.peer_secret_file else None
-        peer = secrets.peer if secrets else PeerSecurity(tls=peers) if peers else None
+        peer = secrets.peer if secrets else None
+        if not secrets and peers:
+            peer = PeerSecurity(tls=peers)
         first_token = read(Path(config.first_token_file)) if config.first_token_file else None
         return Security(api, peers, peer, first_token, secrets)
     except UnusableFile as error:

@@ -406,7 +406,11 @@ def settle_weight(state: State, command: Settle) -> int:
     if len(command.leases) == 1 and len(command.leases[0].slots) == 1:
         return 2
     slots = _count_slots(command.leases)
-    slot_weight = slots // 4 if isinstance(command, Ack) else slots // 2 if isinstance(command, Release) else slots
+    slot_weight = slots
+    if isinstance(command, Ack):
+        slot_weight = slots // 4
+    elif isinstance(command, Release):
+        slot_weight = slots // 2
     return 1 + len(command.leases) + slot_weight + int(slots * _weight_per_message(state, command.queue))
 
 

@@ -121,7 +121,11 @@ def commit_failure(folder: Path, exc: BaseException, what: str = "commit") -> St
         return EnvironmentDamaged(f"{folder}: the data is damaged, as a commit found: {exc}")
     if isinstance(exc, lmdb.MapFullError):
         return StorageFailed(f"{folder}: {what} failed: the map is full")
-    code = exc.code if isinstance(exc, lmdb.Error) else exc.errno if isinstance(exc, OSError) else None
+    code = None
+    if isinstance(exc, lmdb.Error):
+        code = exc.code
+    elif isinstance(exc, OSError):
+        code = exc.errno
     failure = _write_failure(folder, exc, code, what)
     failure.__cause__ = exc  # the cause, such as MemoryError, decides the exit code
     return failure

@@ -113,9 +113,9 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
         if dead is not None and dlq_applied and view.queue(dead) is None:
             create_dlq = commands.DefineQueue(dead, QueueSettings(), only=[])
             await ctx.node.replica.propose(guarded(ctx, create_dlq), ctx.client, ctx.token)
-    options = (
-        reply.options if isinstance(reply, replies.QueueDefinedWithOptions) else {} if info is None else info.options
-    )
+    options = {} if info is None else info.options
+    if isinstance(reply, replies.QueueDefinedWithOptions):
+        options = reply.options
     if reply.settings is not None:
         ctx.activity = settings_activity(previous, reply.settings, options, created=reply.created)
     partitions = command.partitions if info is None else info.partitions
@@ -150,8 +150,13 @@ def settings_activity(
     their queues at each start. `previous` is the queue before the change. It is None if this node did not know the
     queue yet, and then only a pause counts as a change.
     """
-    old = QueueSettings() if created else replace(after, paused=False) if previous is None else previous.settings
-    old_options = {} if created else options if previous is None else previous.options
+    old_options: Mapping[str, int]
+    if created:
+        old, old_options = QueueSettings(), {}
+    elif previous is None:
+        old, old_options = replace(after, paused=False), options
+    else:
+        old, old_options = previous.settings, previous.options
     fields_before, fields_after = (
         msgspec.to_builtins(queue_response("", *state)) for state in ((old, old_options), (after, options))
     )

@@ -47,7 +47,9 @@ async def define(ctx: RequestContext) -> Response:
     previous_partitions = read_before_change(ctx, lambda view: (stored := view.topic(topic)) and stored.partitions)
     reply, _ = await propose(ctx, commands.DefineTopic(topic, payload.partitions), replies.TopicDefined, topic)
     changes = {} if reply.partitions == previous_partitions else {"partitions": reply.partitions}
-    action = "created" if reply.created else "changed" if changes else ""
+    action = "changed" if changes else ""
+    if reply.created:
+        action = "created"
     ctx.activity = RequestActivity(
         action, changes, previous={} if reply.created else {"partitions": previous_partitions}
     )
@@ -105,9 +107,8 @@ async def subscribe(ctx: RequestContext) -> Response:
     previous = read_before_change(ctx, lambda view: view.subscription(topic, queue))
     reply, _ = await propose(ctx, commands.Subscribe(topic, queue, text), replies.TopicDefined, topic)
     is_same = previous is None or previous.filter == text
-    ctx.activity = subscription_activity(
-        queue, "subscribed" if reply.created else "" if is_same else "subscription changed"
-    )
+    change = "" if is_same else "subscription changed"
+    ctx.activity = subscription_activity(queue, "subscribed" if reply.created else change)
     return ctx.respond(_subscription(queue, text), 201 if reply.created else 200)
 
 

@@ -144,7 +144,8 @@ class Simulation:
         rng = scheduler.rng_for("cluster")
         self.network = Network(scheduler, self.trace)
         self.network.bytes_per_second = rng.choice([50e6, 1e6, 200e3])
-        sizes = pair_faults.VOTERS if has_pairs else (3, 3, 3, 5) if self._is_short else (3, 3, 3, 5, 5, 7)
+        usual_sizes = (3, 3, 3, 5) if self._is_short else (3, 3, 3, 5, 5, 7)
+        sizes = pair_faults.VOTERS if has_pairs else usual_sizes
         size = options.nodes or (3 if has_copies else rng.choice(sizes))
         self._names = [f"n{number}" for number in range(1, size + 1)]
         self._profile = _choose_profile(scheduler, options)

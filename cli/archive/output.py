@@ -61,7 +61,9 @@ def format_count(count: int, noun: str = "message") -> str:
 
 
 def format_ms(ms: int | None) -> str:
-    return "-" if ms is None else f"{ms} ms" if ms < 1000 else format_duration(ms / 1000)
+    if ms is None:
+        return "-"
+    return f"{ms} ms" if ms < 1000 else format_duration(ms / 1000)
 
 
 def body_text(message: ArchivedMessage) -> str:

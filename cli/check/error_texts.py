@@ -56,7 +56,8 @@ def _pydantic_text(detail: Mapping[str, Any], declared: Collection[str]) -> str:
     path, steps, field_error = "", detail["loc"], _FIELD_ERRORS.get(detail["type"])
     for index, step in enumerate(steps, 1):
         is_field = field_error is not None and index == len(steps)
-        name = safe_name(step) if step in declared else unknown_name(step) if is_field else "*"
+        undeclared = unknown_name(step) if is_field and step not in declared else "*"
+        name = safe_name(step) if step in declared else undeclared
         path = f"{path}[]" if isinstance(step, int) else join(path, name)
     return f"{field_error} field `{path}`" if field_error else _at(safe_name(detail["type"]), path)
 

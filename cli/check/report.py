@@ -83,8 +83,10 @@ class QueueReport:
 
     @property
     def status(self) -> str:
+        if self._findings:
+            return self.findings[0].level
         has_data = self.checked and all(handler.checked for handler in self.handlers.values())
-        return self.findings[0].level if self._findings else "ok" if has_data else "no data"
+        return "ok" if has_data else "no data"
 
     def note(self, level: Level, text: str) -> None:
         """Add a finding that concerns no particular message."""

@@ -74,16 +74,15 @@ def cluster(context: click.Context) -> None:
         echo(cluster_headline(state))
         restart_checks = [] if state.leader is None else call_cluster(lambda client: check_restarts(client, state))
         reasons = {item.node: item.reason for item in restart_checks}
+        verdicts = {node: "not now" if reason else "safe" for node, reason in reasons.items()}
         rows = [
             (
-                *(
-                    node.id,
-                    node.api_url or "-",
-                    format_role(node),
-                    format_value(node.applied_index),
-                    node.version or "-",
-                ),
-                "-" if node.id not in reasons else "not now" if reasons[node.id] else "safe",
+                node.id,
+                node.api_url or "-",
+                format_role(node),
+                format_value(node.applied_index),
+                node.version or "-",
+                verdicts.get(node.id, "-"),
             )
             for node in state.nodes
         ]

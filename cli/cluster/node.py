@@ -42,7 +42,8 @@ def _option(row: config_table.Row) -> Callable[[Callable[..., Any]], Callable[..
     flag, text = config_sources.flag(row.name), row.help.replace("`", "")
     if config_sources.is_switch(row.name):
         return click.option(flag, row.name, is_flag=True, flag_value="true", default=None, help=text)
-    default = "  [required]" if row.required else f"  [{row.default}]" if row.default else ""
+    shown = "required" if row.required else row.default
+    default = f"  [{shown}]" if shown else ""
     option = partial(click.option, flag, row.name, metavar=_metavar(row), help=f"{text}{default}")
     # --members may be repeated. If only the last value counted, a node could start a cluster of its own.
     return option(multiple=True, callback=_join_values) if row.name == "members" else option()

@@ -85,7 +85,9 @@ def write(queue: str, file: Path, again: bool, json_lines: bool, as_is: bool, ba
     _check_source(queue, file)
     if json_lines and as_is:
         raise click.UsageError("--json-lines and --as-is exclude each other: leave one out")
-    form = "messages" if json_lines else "bytes" if as_is else file_checks.format_from_suffix(file)
+    form = "bytes" if as_is else file_checks.format_from_suffix(file)
+    if json_lines:
+        form = "messages"
     options: dict[str, Any] = {} if as_is else {"check": partial(file_checks.check, form=form)}
 
     async def move(client: AsyncClient) -> WriteResult:

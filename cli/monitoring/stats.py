@@ -67,20 +67,13 @@ def estimate_drain_time(counts: Mapping[str, Any], rates: Mapping[str, float]) -
 
     Return None if it is already empty or nothing is being acked.
     """
-    backlog, enqueue_rate, ack_rate = (
-        counts["ready"] + counts["leased"],
-        rates.get("enqueued", 0.0),
-        rates.get("acked", 0.0),
-    )
+    backlog = counts["ready"] + counts["leased"]
+    enqueue_rate, ack_rate = rates.get("enqueued", 0.0), rates.get("acked", 0.0)
     if not backlog or not ack_rate:
         return None
-    return (
-        f"in about {format_duration(backlog / (ack_rate - enqueue_rate))}"
-        if ack_rate > enqueue_rate
-        else "never: it grows"
-        if enqueue_rate > ack_rate
-        else "never"
-    )
+    if ack_rate > enqueue_rate:
+        return f"in about {format_duration(backlog / (ack_rate - enqueue_rate))}"
+    return "never: it grows" if enqueue_rate > ack_rate else "never"
 
 
 class QueueCounts(NamedTuple):

@@ -242,7 +242,9 @@ class Deployment:
         # A node that has data has been added before. Replacing it again would discard that data.
         if find_member(cluster, name) is None or (replaces == name and self.cluster.is_empty(name)):
             standby = joining.standby and replaces is None
-            role = f" in place of {replaces}" if replaces else " as a standby" if standby else ""
+            role = " as a standby" if standby else ""
+            if replaces:
+                role = f" in place of {replaces}"
             echo(f"  add {name} to the cluster{role}")
             body = {"id": name, "peer_address": address, "replaces": replaces} | ({"standby": True} if standby else {})
             self.cluster.call_leader("POST", "/v1/cluster/nodes", dict, body)

@@ -566,8 +566,8 @@ class _Prefetcher:
         if self._waiting or (newly_taken and not (self.is_shared and newly_taken < left)):
             self._start_idle_timer()  # tasks are still taking the messages, so release none and check again later
             return
-        keep_count = newly_taken if self.is_shared else 0 if self._prefetch is None else self._prefetch_target
-        self._release_buffered(keep_count)
+        requested_count = 0 if self._prefetch is None else self._prefetch_target
+        self._release_buffered(newly_taken if self.is_shared else requested_count)
         if newly_taken:
             self._start_idle_timer()
 

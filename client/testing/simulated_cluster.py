@@ -164,6 +164,7 @@ class SimulatedCluster:
         job = self._jobs[message_id]
         message, lease = job.message, self.leases.get(job)
         is_delayed = job.due_seconds > self.now_seconds
+        waiting_state = "delayed" if is_delayed else "ready"
         return {
             **{name: getattr(message, name) for name in ("id", "body", "group", "priority", "batch")},
             **{name: getattr(job, name) for name in ("deliveries", "failures", "nack_reason", "dead_letter")},
@@ -171,7 +172,7 @@ class SimulatedCluster:
             "wait_for": message.wait_for,
             "waiting": self._is_waiting(job),
             "signal": job.signal,
-            "state": "leased" if lease is not None else "delayed" if is_delayed else "ready",
+            "state": waiting_state if lease is None else "leased",
             "progress": job.progress if lease is None else lease.progress,
             "cancelled": job.is_cancelled,
             "enqueued_at_ms": self.wall_ms(job.stored_seconds),

@@ -57,9 +57,10 @@ class SimulatedRoutes:
         batch = self._batch(name)
         outcomes = [part.outcome for part in batch.parts]
         dead = [part.message.queue or "" for part in batch.parts if part.outcome is None and part.dead_letter]
+        running_state = "closed" if batch.is_closed else "open"
         return BatchState(
             name=name,
-            state="done" if batch.ended_at_ms is not None else "closed" if batch.is_closed else "open",
+            state=running_state if batch.ended_at_ms is None else "done",
             parts=len(outcomes),
             left=outcomes.count(None),
             dead_letters=len(dead),

@@ -470,7 +470,8 @@ class EnqueueTarget(NamedTuple):
             raise TypeError(f"{self.name} would never get this body: {LOOKS_ENCODED}")
         if self.body is not None and (reason := self.body.mismatch(bodies[0], may_be_rewritten=bool(self.middlewares))):
             kind = self.body.kind
-            wanted = "no body" if kind is NoneType else kind.__name__ if isinstance(kind, type) else kind
+            type_name = kind.__name__ if isinstance(kind, type) else kind
+            wanted = "no body" if kind is NoneType else type_name
             raise TypeError(f"{self.name} takes {wanted}, and this body does not fit: {reason}")
         return bodies[0]
 

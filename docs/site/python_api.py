@@ -41,7 +41,9 @@ def _directive(name: str) -> str:
         if inspect.isfunction(member) and last_overload(owner, member_name):
             lines.append(textwrap.indent(_overloaded_method(member), "   "))
         else:
-            kind = "method" if inspect.isfunction(member) else "property" if hasattr(member, "fget") else "attribute"
+            kind = "property" if hasattr(member, "fget") else "attribute"
+            if inspect.isfunction(member):
+                kind = "method"
             lines.append(f"   .. auto{kind}:: {member_name}")
     return "\n```{eval-rst}\n" + "\n\n".join(lines) + "\n```\n"
 

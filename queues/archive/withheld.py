@@ -74,7 +74,9 @@ def _moves(state: State, position: MessagePosition) -> list[DeadLetter]:
 def _strictest(state: State, moves: Iterable[DeadLetter]) -> ArchiveMode:
     options = state.component(ArchiveOptions)
     modes = {options.mode_of_origin(origin) for origin in moves if origin.reason not in (REDRIVEN, EDITED)}
-    return "off" if "off" in modes else "no-bodies" if "no-bodies" in modes else "on"
+    if "off" in modes:
+        return "off"
+    return "no-bodies" if "no-bodies" in modes else "on"
 
 
 def is_excluded(table: bytes, value: bytes, mode: ArchiveMode) -> bool:

@@ -40,6 +40,8 @@ _PAGE: Final = 500
 #: What reading a malformed or inconsistent record raises. Errors of the storage layer are faults of one node instead.
 _UNREADABLE: Final = (InvariantBroken, AssertionError, LookupError, ValueError, struct.error, msgspec.DecodeError)
 
+Obsolete = Literal["cancelled", "replaced", "expired"]
+
 
 class MessageCopy(NamedTuple):
     message: PeekedMessage
@@ -60,7 +62,7 @@ class MessageCopy(NamedTuple):
     #: True if the message waits for a retry, and so blocks the later messages of its group.
     blocks_group: bool
     #: Why the message must not be delivered again, or None.
-    obsolete: Literal["cancelled", "replaced", "expired"] | None
+    obsolete: Obsolete | None
 
 
 class SubscriptionCopy(NamedTuple):
@@ -246,15 +248,7 @@ class CopyReads(Reads):
             batch,
             job.progress,
             blocks_group=is_retry and has_limit,
-            obsolete=(
-                "cancelled"
-                if job.cancelled
-                else "replaced"
-                if replace_key == b""
-                else "expired"
-                if is_expired
-                else None
-            ),
+            obsolete=_why_obsolete(is_cancelled=job.cancelled, is_replaced=replace_key == b"", is_expired=is_expired),
         )
 
     def _with_pending_signal(self, queue: QueueRecord, message: PeekedMessage) -> PeekedMessage:
@@ -290,3 +284,11 @@ class CopyReads(Reads):
         # A message with follow-ups (`then`) is tracked as an unnamed batch of its own, which stores them. The
         # follow-ups of a named batch belong to the whole batch, and not to this message.
         return [] if record.key else record.then, name or None
+
+
+def _why_obsolete(*, is_cancelled: bool, is_replaced: bool, is_expired: bool) -> Obsolete | None:
+    if is_cancelled:
+        return "cancelled"
+    if is_replaced:
+        return "replaced"
+    return "expired" if is_expired else None

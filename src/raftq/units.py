@@ -91,7 +91,9 @@ def check_separators(text: str) -> None:
     """Raises Ambiguous for a number such as `1.000`, which may mean 1 or 1000."""
     if found := _THOUSANDS.search(text):
         decimals = found[2].rstrip("0")
-        point = f".{found[2]}0" if len(decimals) == 3 else f".{decimals}" if decimals else ""
+        if len(decimals) == 3:
+            decimals = f"{found[2]}0"
+        point = f".{decimals}" if decimals else ""
         forms = (text.replace(found[0], f"{found[1]}{rest}") for rest in (found[2], point))
         raise Ambiguous(f"{text!r} is ambiguous: write {' or '.join(forms)}")
 

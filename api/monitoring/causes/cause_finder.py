@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from time import monotonic
 
-from msgspec.structs import astuple
+from msgspec.structs import replace
 
 from raftq.api.http import identifiers
 from raftq.api.interfaces import Node
@@ -353,7 +353,9 @@ class CauseFinder:
             return list(queue_rules.find(facts))
         cached, findings = self._idle_cache.get(queue.key, (None, ()))
         ttl_ms = _QUEUE_CACHE_LONG_MS if findings and not queue.delayed else _QUEUE_CACHE_MS
-        if cached is None or facts.now_ms - cached.now_ms >= ttl_ms or astuple(facts)[2:] != astuple(cached)[2:]:
+        is_recent = cached is not None and facts.now_ms - cached.now_ms < ttl_ms
+        # A change of the queue itself removes its entry from the cache.
+        if cached is None or not is_recent or facts != replace(cached, queue=queue, now_ms=facts.now_ms):
             findings = tuple(queue_rules.find(facts))
             self._idle_cache[queue.key] = facts, findings
         return findings

@@ -104,7 +104,9 @@ def _find(
         if not is_silent(lease, consumers.workers.get(lease.worker, 0), now_ms):
             if pace != "normal" and item.waiting:
                 level: Level = "stuck" if has_average and not may_progress else "look"
-                advice = _CHECK_PROGRESS if may_progress else _RESTART if has_average else _MAY_HANG
+                advice = _RESTART if has_average else _MAY_HANG
+                if may_progress:
+                    advice = _CHECK_PROGRESS
                 yield _blocked_group_cause(queue, item, now_ms, "and still extends its lease", level, advice)
             elif pace != "normal" and (workload.waiting or has_average):
                 slow.setdefault(lease.worker, (lease, may_progress))

@@ -195,8 +195,10 @@ def _header(count: int, *, is_object: bool) -> bytes:
 
 def _without_header(value: Collection[Any]) -> bytes:
     """Return an array or object in msgpack without its header."""
-    count = len(value)
-    return encoding.as_msgpack(value)[1 if count < 16 else 3 if count < 1 << 16 else 5 :]
+    packed = encoding.as_msgpack(value)
+    if len(value) < 16:
+        return packed[1:]
+    return packed[3:] if len(value) < 1 << 16 else packed[5:]
 
 
 def _match_end(pattern: re.Pattern[bytes], text: bytes, offset: int) -> int:

@@ -279,7 +279,8 @@ class Batches(Feature):
 
     def _as_sender(self, number: int, record: BatchRecord) -> BatchRecord:
         """Return the record that decides the follow-ups of a completed batch, which may be sent by a later command."""
-        named = number if record.key else None if record.parent is None else record.parent[0]
+        parent = None if record.parent is None else record.parent[0]
+        named = number if record.key else parent
         is_cancelled = named is not None and cancellations.cancelled_by(self._state, named) is not None
         return msgspec.structs.replace(record, failed=True) if is_cancelled else record
 
@@ -338,7 +339,8 @@ class Batches(Feature):
         if record.key:
             self._retain(number, record)
         if record.parent is not None:
-            outcome: PartOutcome = "acked" if record.acked else "cancelled" if record.cancelled else "lost"
+            failure: PartOutcome = "cancelled" if record.cancelled else "lost"
+            outcome: PartOutcome = "acked" if record.acked else failure
             self.part_ended(record.parent, 1, outcome, [failed_jobs.split(record.result)[0]], dead=bool(record.dead))
 
     def _retain(self, number: int, record: BatchRecord) -> None:

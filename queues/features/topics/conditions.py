@@ -331,7 +331,8 @@ OPERANDS: Final = {
 def _checked_value(where: str, value: Any) -> Any:
     """Validate a literal value in a filter, and return it normalized by `comparable`."""
     if not isinstance(value, str | int | float):
-        type_name = "null" if value is None else "an array" if isinstance(value, list) else "an object"
+        container = "an array" if isinstance(value, list) else "an object"
+        type_name = "null" if value is None else container
         raise ValueError(f"{where}: an attribute is a text, a number, true or false, not {type_name}")
     if isinstance(value, int) and not _INT_MIN <= value <= _INT_MAX:
         raise ValueError(f"{where}: {value} does not fit in 64 bits, so no attribute can be equal to it")
@@ -340,4 +341,6 @@ def _checked_value(where: str, value: Any) -> Any:
 
 def comparable(value: Any) -> Any:
     """Normalize a JSON scalar for comparison: true and false become sentinels, so that they do not equal 1 and 0."""
-    return _TRUE if value is True else _FALSE if value is False else value
+    if value is True:
+        return _TRUE
+    return _FALSE if value is False else value

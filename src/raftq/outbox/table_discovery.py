@@ -88,7 +88,9 @@ class SqlOutbox(Outbox):
         # table.
         if entry.name == TASK_TABLE and not entry.is_readable:
             return False
-        return "*" in self._schemas or entry.schema in self._schemas if self._schemas else entry.is_visible
+        if not self._schemas:
+            return entry.is_visible
+        return "*" in self._schemas or entry.schema in self._schemas
 
     def unserved(self) -> dict[str, int]:
         found = {}

@@ -22,10 +22,9 @@ def apply_to_token(model: ModelState, meta: Meta, command: commands.CreateToken 
             return Refused("unknown_token")
         del model.tokens[command.id]
         return replies.TokenRevoked(command.id)
-    scopes = [grant.scope for grant in command.grants]
-    if model.version < (
-        16 if "backup" in scopes else 15 if "cancel" in scopes else 4 if "read" in scopes else command.since
-    ):
+    later_scopes = {"read": 4, "cancel": 15, "backup": 16}
+    needed = [later_scopes[grant.scope] for grant in command.grants if grant.scope in later_scopes]
+    if model.version < max(needed, default=command.since):
         return TOO_EARLY
     is_repeat = existing is not None and msgspec.structs.replace(existing[0], first=command.first) == command
     if is_repeat or (command.first and command.id in model.first_tokens):

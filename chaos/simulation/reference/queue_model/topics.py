@@ -151,7 +151,8 @@ def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Top
             copies += len(share) * (2 * grouped + 10 * (partitioned is not None))
             for _, part in share:
                 [dedup_id], [replace_key] = part.dedup_ids or [None], part.replace_keys or [None]
-                copies += 0 if dedup_id is None else 6 if dedup_id.startswith(HELD_PREFIX) else 1
+                if dedup_id is not None:
+                    copies += 6 if dedup_id.startswith(HELD_PREFIX) else 1
                 copies += 0 if replace_key is None else 5
     if copies > publishing.COPIES_MAX:
         return Refused("too_large")

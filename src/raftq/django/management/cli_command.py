@@ -24,7 +24,8 @@ class CliCommand(BaseCommand):
         text = "Only the tasks of this backend of TASKS. Repeat it for more.  [all of raftq]"
         parser.add_argument("--backend", metavar="ALIAS", action="append", help=text)
         for option in self._options:
-            action = "store_true" if option.is_flag else "append" if option.multiple else "store"
+            value_action = "append" if option.multiple else "store"
+            action = "store_true" if option.is_flag else value_action
             parser.add_argument(*option.opts, dest=option.name, action=action, help=option.help)
 
     def handle(self, *_: Any, backend: str | list[str] | None, **given: Any) -> None:
