@@ -14,7 +14,7 @@ from typing import Any, TypeVar, cast
 import msgspec
 
 from raftq.client.client import AsyncClient
-from raftq.client.connection.request_retries import ApiRequest
+from raftq.client.connection.api_request import ApiRequest
 from raftq.client.encoding.body_encoding import JsonText, encode_json
 from raftq.client.errors import OutcomeUnknown
 from raftq.client.models import Leased, LeasedMessage, Message, Page

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from raftq.client.connection.request_retries import AttemptFailure
+from raftq.client.connection.api_request import AttemptFailure
 from raftq.client.errors import NotApplied, OutcomeUnknown, RaftqError, Refused, Unavailable, unknown_field
 from raftq.client.models import Leased, Settled
 

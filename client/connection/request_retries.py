@@ -16,22 +16,25 @@ import math
 import random
 import time
 import traceback
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, NoReturn
 
 import msgspec
 from msgspec import structs
 
 from raftq import __version__
+from raftq.client.connection import retry_state
+from raftq.client.connection.api_request import MSGPACK, ApiRequest, AttemptFailure
 from raftq.client.connection.attempt_ids import ATTEMPT_HEADER, AttemptId, AttemptIds
 from raftq.client.connection.discovery import Discovery
 from raftq.client.connection.event_loop_binding import EventLoopBinding
 from raftq.client.connection.failure_detector import Abandoned, FailureDetector, WatchedSocket
 from raftq.client.connection.proxy_watch import ProxiedSocket, ProxyWatch
+from raftq.client.connection.response_outcomes import classify_response, corrected_url, is_gateway_error
+from raftq.client.connection.retry_state import RetryState
 from raftq.client.connection.shared_probes import SharedProbes
 from raftq.client.connection.transport import (
     AiohttpTransport,
@@ -46,15 +49,14 @@ from raftq.client.connection.transport import (
     Transport,
 )
 from raftq.client.connection.worker_identity import WORKER_HEADER, process_name, with_handler
-from raftq.client.errors import Busy, OutcomeUnknown, RaftqError, Refused, Unavailable, error_for_refusal
+from raftq.client.errors import OutcomeUnknown, RaftqError, Refused, Unavailable
 from raftq.client.lease_guard.guard import ClusterAccess
 from raftq.client.log import Log
 from raftq.client.models import Cluster
 from raftq.client.validation import check_fields
 from raftq.requests import PREFER_JSON_TEXT
-from raftq.urls import node_url, without_path
+from raftq.urls import without_path
 
-MSGPACK = "application/msgpack"
 #: Response header in which a node that forwarded the request names the leader.
 LEADER_HEADER = "Raftq-Leader"
 #: Request header that tells a follower to serve the request instead of redirecting it to the leader.
@@ -69,12 +71,6 @@ SLOW_SECONDS = 2.0
 _REMAINING_SECONDS_MIN = 1.0
 #: If a timer fires more than this many seconds late, the program's event loop is assumed to have been blocked.
 _BLOCKED_SECONDS = 1.0
-#: Nodes deduplicate retries only while they remember the request id. A request is retried for this fraction of that
-#: time, and the rest is a margin for the last attempt.
-RETRY_WINDOW_FRACTION = 0.9
-#: Time reserved for the response to the last attempt: this many seconds, or this fraction of a shorter timeout.
-_LAST_ATTEMPT_SECONDS = 1.0
-_LAST_ATTEMPT_FRACTION = 0.25
 #: A node may first report an epoch of attempts that is itself outdated.
 _EPOCH_CORRECTIONS_MAX = 3
 #: How often, and after which delay, a client asks its only seed again for the other nodes.
@@ -125,173 +121,7 @@ class Patience(msgspec.Struct, frozen=True, kw_only=True):
             delay = min(delay * 2, self.max_delay_seconds)
 
 
-class ApiRequest(NamedTuple):
-    method: str
-    path: str
-    body: bytes | None = None
-    #: Applying the request twice has the same effect as applying it once.
-    idempotent: bool = False
-    #: How long the nodes remember the request id, and so deduplicate retries. 0 if the request has no id.
-    reply_cache_seconds: float = 0.0
-    #: How long the node may wait before it responds (long poll).
-    wait_seconds: float = 0.0
-    timeout_seconds: float | None = None
-    #: Any node can serve the request, not only the leader.
-    any_node: bool = False
-    #: Whether to retry while the queue is full. If false, Busy is raised at once.
-    waits_if_full: bool = True
-    #: Builds the path and body for a retry of a long poll, given the remaining `wait_seconds`.
-    for_retry: Callable[[float], tuple[str, bytes | None]] | None = None
-    content_type: str = MSGPACK
-    accept: str = MSGPACK
-    #: The same request without JSON text in it, which is sent if a node refuses the content of `body`. Nodes of
-    #: release 0.1 accept no such text, and text may exceed a size limit that msgpack stays within.
-    fallback_body: bytes | None = None
-    #: The request id of a lease, if the caller has chosen it, and can therefore repeat the lease in another call.
-    lease_request_id: str | None = None
-    #: For a lease request that also acks: called after each attempt that may be retried.
-    on_failure: Callable[[AttemptFailure], None] | None = None
-
-    @property
-    def is_read(self) -> bool:
-        return self.method == "GET"
-
-    def safe_retry_deadline(self, began_at: float) -> float:
-        """Return the wall time until which a retry is safe, after an attempt that began at `began_at` and may have been
-        applied.
-        """
-        if self.idempotent:
-            return math.inf
-        return began_at + RETRY_WINDOW_FRACTION * self.reply_cache_seconds if self.reply_cache_seconds else -math.inf
-
-    def with_wait(self, seconds: float) -> ApiRequest:
-        """Return the request for a retry of a long poll that has `seconds` of its waiting time left."""
-        if self.for_retry is None:
-            return self
-        path, body = self.for_retry(seconds)
-        return self._replace(path=path, body=body, wait_seconds=seconds)
-
-
-class AttemptFailure(NamedTuple):
-    """A failed attempt that may be retried."""
-
-    reason: str
-    #: The request may have been applied despite the failure.
-    maybe_applied: bool
-    #: URL of the leader, if a node redirected the request.
-    leader: str | None = None
-    retry_after_seconds: float = 0.0
-    #: Set if the leader received the request but refused it because it is overloaded or the queue is full.
-    busy: Busy | None = None
-    #: The server's TLS certificate is not trusted. Retrying will not help.
-    untrusted: bool = False
-    #: False if nothing has come from the node since the attempt began, not even the response to a probe.
-    connected: bool = True
-    #: The failure detector has ended the attempt, and has already chosen the node for the next one.
-    abandoned: bool = False
-    #: True if `reason` comes from a node's response, which makes it more informative than a connection error.
-    from_node: bool = False
-    #: The field `acked` of the problem: the results of the ack in a lease request whose lease has failed.
-    acked: Sequence[Any] = ()
-
-
 _CLOSED = AttemptFailure("the client was closed", maybe_applied=False)
-
-
-class _RetryState:
-    """The retry state of one operation: decides whether another attempt is allowed, and which error to raise if not.
-
-    At first, the operation was certainly not applied. It may be retried until the deadline, and its error says that it
-    did not happen. Once the response to a write is lost, the operation stays in doubt: it may be retried only while
-    that is safe, and every error becomes OutcomeUnknown.
-    """
-
-    def __init__(self, request: ApiRequest, timeout: float, *, waits_for_queue: bool = True) -> None:
-        """`timeout` is the number of seconds for all attempts, not counting the waiting time of a long poll."""
-        self._request, self._waits_for_queue = request, waits_for_queue
-        last_attempt_seconds = min(_LAST_ATTEMPT_SECONDS, timeout * _LAST_ATTEMPT_FRACTION)
-        #: In event loop time: when the long poll ends, and the latest time at which an attempt may start.
-        self._polls_until = _now() + request.wait_seconds
-        self.last_start = self._polls_until + timeout - last_attempt_seconds
-        #: Time reserved for the last attempt. With a timeout of 0, only `Patience.attempt_seconds` limits the single
-        #: attempt.
-        self._last_attempt_seconds = last_attempt_seconds or math.inf
-        #: Start of the first attempt that may have been applied. None if there was no such attempt. This is wall time,
-        #: because the monotonic clock stops while the computer sleeps, but the nodes' memory of the request id still
-        #: expires.
-        self._in_doubt_since: float | None = None
-        #: The most recent failure, for the final error. A redirect to the leader does not replace an earlier failure.
-        self._last_failure: AttemptFailure | None = None
-        #: Number of consecutive attempts that failed because of an untrusted TLS certificate.
-        self._untrusted_count = 0
-        #: Number of attempts that were abandoned because their node seemed silent.
-        self.abandoned = 0
-        #: Reason shown in the warning about a slow operation. A reason from a node is preferred to a connection error.
-        self.reason: str | None = None
-        #: Timer that logs the warning about a slow operation.
-        self.timer: asyncio.TimerHandle | None = None
-
-    def attempt_timeout(self) -> float:
-        """Return the maximum duration of the next attempt, in seconds."""
-        return self.seconds_to_last_start() + self._last_attempt_seconds
-
-    def seconds_to_last_start(self) -> float:
-        return max(0.0, self.last_start - _now())
-
-    def fall_back(self) -> ApiRequest:
-        """Switch to the request's `fallback_body` for all further attempts."""
-        self._request = self._request._replace(body=self._request.fallback_body, fallback_body=None)
-        return self.next_request()
-
-    def next_request(self) -> ApiRequest:
-        return self._request.with_wait(max(0.0, self._polls_until - _now()))
-
-    def record_failure(self, failure: AttemptFailure, began_at: float) -> None:
-        """Record the failure of an attempt that began at wall time `began_at`."""
-        if failure.maybe_applied and self._in_doubt_since is None and not self._request.is_read:
-            self._in_doubt_since = began_at
-        if self._last_failure is None or failure.leader is None:
-            self._last_failure = failure
-        if self.reason is None or failure.from_node:
-            self.reason = failure.reason
-        self.abandoned += failure.abandoned
-        self._untrusted_count = self._untrusted_count + 1 if failure.untrusted else 0
-
-    def forget_failure(self) -> None:
-        self._last_failure = None
-
-    def raise_if_exhausted(self, nodes: int) -> None:
-        """Raise the operation's final error if no further attempt is allowed. `nodes` is the number of known nodes."""
-        self.raise_if_unsafe()
-        assert self._last_failure is not None
-        busy, is_refused = self._last_failure.busy, False
-        if busy is not None and self._in_doubt_since is None:
-            if self._waits_for_queue:
-                is_refused = busy.is_queue_full and not self._request.waits_if_full
-            else:
-                is_refused = busy.is_queue_full or busy.type.endswith("/quarantined")
-        if is_refused or _now() >= self.last_start or self._untrusted_count > nodes:
-            self.give_up(self._last_failure)
-
-    def raise_if_unsafe(self) -> None:
-        """Raise OutcomeUnknown if another attempt could apply the operation twice."""
-        if self._in_doubt_since is not None and time.time() >= self._request.safe_retry_deadline(self._in_doubt_since):
-            assert self._last_failure is not None
-            raise OutcomeUnknown(f"the answer was lost, it may have happened or not ({self._last_failure.reason})")
-
-    def give_up(self, failure: AttemptFailure) -> NoReturn:
-        """Raise the operation's final error, given the failure of its last attempt."""
-        if failure.busy is not None:
-            self.refuse(failure.busy)
-        if self._in_doubt_since is not None:
-            raise OutcomeUnknown(f"it may have happened or not: no answer in time ({failure.reason})")
-        raise Unavailable(f"no node accepted the request in time ({failure.reason})")
-
-    def refuse(self, refused: Refused) -> NoReturn:
-        """Raise the operation's final error after a node refused its last attempt."""
-        if self._in_doubt_since is not None:
-            raise OutcomeUnknown(f"it may have happened or not: an answer was lost, then: {refused}") from refused
-        raise refused
 
 
 class RequestSender:
@@ -332,7 +162,7 @@ class RequestSender:
         #: Number of requests in flight, not counting long polls.
         self._in_flight = 0
         #: The slow operation for which a warning was logged, until it completes.
-        self._warned: _RetryState | None = None
+        self._warned: RetryState | None = None
 
     def identify(self, worker_headers: Mapping[str, str], handlers: Mapping[str, str] = {}) -> None:
         """Send these headers with all further requests, except probes.
@@ -383,7 +213,7 @@ class RequestSender:
         """
         self._loop.enter()
         timeout = request.timeout_seconds or self.patience.timeout_seconds
-        attempts = _RetryState(request, timeout, waits_for_queue=self.patience.waits_for_queue)
+        attempts = RetryState(request, timeout, waits_for_queue=self.patience.waits_for_queue)
         self._warn_later(request.wait_seconds + SLOW_SECONDS, attempts, timeout)
         is_counted = not request.wait_seconds
         self._in_flight += is_counted
@@ -406,13 +236,14 @@ class RequestSender:
             if self._warned is attempts:
                 self._warned = None
 
-    def _warn_later(self, seconds: float, attempts: _RetryState, timeout: float) -> None:
-        due = _now() + seconds
+    def _warn_later(self, seconds: float, attempts: RetryState, timeout: float) -> None:
+        due = retry_state.loop_time() + seconds
         attempts.timer = asyncio.get_running_loop().call_later(seconds, self._warn, attempts, timeout, due)
 
-    def _warn(self, attempts: _RetryState, timeout: float, due: float) -> None:
+    def _warn(self, attempts: RetryState, timeout: float, due: float) -> None:
         """Log why an operation is slow. At most one of several concurrent operations is logged."""
-        if _now() - due > _BLOCKED_SECONDS:  # the event loop was blocked, so the response may already have arrived
+        # If the event loop was blocked, the response may already have arrived.
+        if retry_state.loop_time() - due > _BLOCKED_SECONDS:
             self._warn_later(SLOW_SECONDS, attempts, timeout)
             return
         left = timeout - SLOW_SECONDS
@@ -440,7 +271,7 @@ class RequestSender:
             await asyncio.sleep(_DISCOVERY_DELAY_SECONDS)
 
     async def _send_with_retries(
-        self, request: ApiRequest, attempts: _RetryState, attempt_id: AttemptId | None
+        self, request: ApiRequest, attempts: RetryState, attempt_id: AttemptId | None
     ) -> bytes:
         """Retry the request until it succeeds or fails for good. Raises the same errors as `call`."""
         self._start_discovery()
@@ -514,7 +345,7 @@ class RequestSender:
                 if isinstance(failure.__cause__, TimeoutError):
                     raise DownloadFailed(f"{url} sent nothing for {read_timeout_seconds:g} seconds") from failure
                 raise DownloadFailed(f"the connection to {url} ended early") from failure
-            outcome = _classify_response(response, url)
+            outcome = classify_response(response, url)
             if isinstance(outcome, Response):
                 return url, outcome
             error = outcome if isinstance(outcome, Refused) else Unavailable(outcome.reason)
@@ -541,7 +372,7 @@ class RequestSender:
                         if url in self.discovery.proxies:
                             connecting = self._proxy_watch(url).watch(connecting)
                         found = await self._detector.watch(url, connecting)
-                        outcome = _classify_response(found, url) if isinstance(found, Response) else found
+                        outcome = classify_response(found, url) if isinstance(found, Response) else found
                     except (NotSent, Lost) as error:
                         outcome = AttemptFailure(str(error), maybe_applied=False, connected=False)
                     if isinstance(outcome, Refused):
@@ -564,7 +395,7 @@ class RequestSender:
         raise Unavailable(f"no node accepted the connection in time ({reason})")
 
     async def _revocable_attempt(
-        self, request: ApiRequest, url: str, attempts: _RetryState, attempt_id: AttemptId, *, spread: bool
+        self, request: ApiRequest, url: str, attempts: RetryState, attempt_id: AttemptId, *, spread: bool
     ) -> Response | Refused | AttemptFailure:
         """Send a write with its attempt id. If the node only corrects the epoch, send it again at once."""
         for _ in range(_EPOCH_CORRECTIONS_MAX):
@@ -580,7 +411,7 @@ class RequestSender:
         return AttemptFailure(f"{url} keeps refusing the attempt id", maybe_applied=False, from_node=True)
 
     async def _attempt(
-        self, request: ApiRequest, url: str, attempts: _RetryState, *, spread: bool = False, attempt: str | None = None
+        self, request: ApiRequest, url: str, attempts: RetryState, *, spread: bool = False, attempt: str | None = None
     ) -> Response | Refused | AttemptFailure:
         """Send the request once. The timeout is `Patience.attempt_seconds`, or the time that the operation has left.
 
@@ -624,16 +455,16 @@ class RequestSender:
             hint = " (if the node has a certificate, write https://)" if is_plain else ""
             connected = self._detector.responses(url) != responses
             return AttemptFailure(f"{url}: {error}{hint}", maybe_applied=True, connected=connected)
-        if _is_gateway_error(response):
-            return _classify_response(response, url)
+        if is_gateway_error(response):
+            return classify_response(response, url)
         self._detector.record_response(url, served=response.status < 500 and not request.any_node)
         # Followers serve some reads but no writes, so only a successful write identifies the leader.
         leads = response.status < 300 and not request.is_read
         self.discovery.record_response(url, response.headers.get(LEADER_HEADER), leads=leads)
-        if (corrected := _corrected_url(response, url)) is not None:
+        if (corrected := corrected_url(response, url)) is not None:
             self.discovery.replace_seed(url, corrected)
             return AttemptFailure(f"{url} must not have a path", maybe_applied=False, leader=corrected)
-        return _classify_response(response, url)
+        return classify_response(response, url)
 
     def _lag_allowance_seconds(self) -> float:
         transport = self._transport
@@ -703,13 +534,13 @@ class RequestSender:
         exchange = Exchange("GET", url + "/v1/cluster", self._probe_headers, None, timeout)
         try:
             response = await self._transport.send(exchange)
-            if not _is_gateway_error(response):
+            if not is_gateway_error(response):
                 self.discovery.record_response(url, None, leads=False)
                 self._detector.record_response(url, served=False)
-            if (corrected := _corrected_url(response, url)) is not None:
+            if (corrected := corrected_url(response, url)) is not None:
                 self.discovery.replace_seed(url, corrected)
                 return await self._get_cluster(corrected)
-            outcome = _classify_response(response, url)
+            outcome = classify_response(response, url)
             return outcome if not isinstance(outcome, Response) else msgspec.msgpack.decode(outcome.body, type=Cluster)
         except Distrusted as error:
             return AttemptFailure(str(error), maybe_applied=False, untrusted=True)
@@ -719,78 +550,3 @@ class RequestSender:
         # Catch every error, because this may run in a background task, where an exception would go unnoticed.
         except Exception:
             return AttemptFailure(f"{url} does not answer", maybe_applied=False)
-
-
-def _classify_response(response: Response, url: str) -> Response | Refused | AttemptFailure:
-    if response.status < 300:
-        return response
-    if response.status in (307, 308):
-        return AttemptFailure(f"{url} does not lead", maybe_applied=False, leader=_location(response))
-    problem = _problem(response) or _foreign_problem(response, url)
-    reason = f"{url} answered {response.status}: {problem.get('detail') or problem.get('title') or ''}".rstrip(": ")
-    failure = AttemptFailure(reason, maybe_applied=False, from_node=True, acked=problem.get("acked", ()))
-    if response.status == 429:
-        return failure._replace(retry_after_seconds=_retry_after_seconds(response), busy=Busy(response.status, problem))
-    if response.status >= 500 and response.status != 507:
-        return failure._replace(maybe_applied=problem.get("applied") != "no", connected=not _is_gateway_error(response))
-    return error_for_refusal(response.status, problem)
-
-
-def _is_gateway_error(response: Response) -> bool:
-    """Return whether a proxy has responded in place of the node. A node's own errors are problem documents."""
-    return response.status in (502, 503, 504) and "problem" not in response.headers.get("Content-Type", "")
-
-
-def _corrected_url(response: Response, url: str) -> str | None:
-    """Return the URL without its path if a raftq node responded with "not found" to a request under that path.
-
-    Otherwise return None. The URL then has no path, or its path is assumed to be a proxy's prefix.
-    """
-    corrected = without_path(url)
-    if response.status != 404 or url == corrected or not str(_problem(response).get("type")).endswith("/not-found"):
-        return None
-    return corrected
-
-
-def _problem(response: Response) -> dict[str, Any]:
-    """Return the response's problem document (RFC 9457), or an empty dict if it has none, for example if the server is
-    not raftq.
-    """
-    kind = response.headers.get("Content-Type", "")
-    decode = msgspec.msgpack.decode if "msgpack" in kind else msgspec.json.decode
-    try:
-        document = decode(response.body)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return {}
-    return document if isinstance(document, dict) else {}
-
-
-def _foreign_problem(response: Response, url: str) -> dict[str, Any]:
-    """Build a problem document for an error response from a server that is not raftq, such as a proxy."""
-    server, to = response.headers.get("Server", "another program"), response.headers.get("Location")
-    if response.status in (502, 503, 504):
-        did = "refuses requests for now" if response.status == 503 else "got no answer from a node"
-        return {"title": f"a proxy ({server}) {did}"}
-    if not response.body:  # for example, the response to a refused WebSocket handshake
-        return {}
-    redirects = f" with a redirect to {to}" if to else ""
-    return {"title": f"{url} is not a raftq node: {server} answered {response.status}{redirects}. Correct the URL"}
-
-
-def _location(response: Response) -> str | None:
-    location = response.headers.get("Location", "")
-    try:
-        return node_url(location) if "://" in location else None
-    except ValueError:
-        return None
-
-
-def _retry_after_seconds(response: Response) -> float:
-    try:
-        return float(response.headers.get("Retry-After", 0))
-    except ValueError:
-        return 0.0
-
-
-def _now() -> float:
-    return asyncio.get_running_loop().time()

@@ -9,8 +9,9 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
+from raftq.client.connection.api_request import MSGPACK, ApiRequest
 from raftq.client.connection.request_ids import reply_cache_seconds
-from raftq.client.connection.request_retries import MSGPACK, ApiRequest, RequestSender
+from raftq.client.connection.request_retries import RequestSender
 from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.encoding.text_bodies import with_text_bodies
 from raftq.client.errors import NotFound, OutcomeUnknown

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 from urllib.parse import quote
 
-from raftq.client.connection.request_retries import ApiRequest
+from raftq.client.connection.api_request import ApiRequest
 from raftq.client.models import (
     BackedUp,
     Changed,

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Sequence
 from functools import partial
 from urllib.parse import quote
 
-from raftq.client.connection.request_retries import ApiRequest
+from raftq.client.connection.api_request import ApiRequest
 from raftq.client.errors import NotFound, OutcomeUnknown, Refused
 from raftq.client.models import BatchState, Cancelled, Job, MessageStory, with_checkpoints
 from raftq.client.operations.base import BaseOperations, Consistency, message_path, queue_path

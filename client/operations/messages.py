@@ -12,8 +12,8 @@ from urllib.parse import urlencode
 from msgspec import UNSET
 
 from raftq.client.connection.ack_with_lease import AckFieldSupport, AckWithLease
+from raftq.client.connection.api_request import ApiRequest, AttemptFailure
 from raftq.client.connection.request_ids import FRESH, RequestId, RequestOptions, reply_cache_seconds, request_fields
-from raftq.client.connection.request_retries import ApiRequest, AttemptFailure
 from raftq.client.encoding.body_encoding import as_new_message, encode, prepare_messages
 from raftq.client.encoding.tracing import producer_span
 from raftq.client.errors import NotFound, Refused, unknown_field

@@ -9,8 +9,8 @@ from typing import Any, Unpack
 
 import msgspec
 
+from raftq.client.connection.api_request import ApiRequest
 from raftq.client.connection.request_ids import RequestOptions, request_fields
-from raftq.client.connection.request_retries import ApiRequest
 from raftq.client.errors import Refused, unknown_field
 from raftq.client.log import Log
 from raftq.client.models import MoveStep, Purged, Redrive

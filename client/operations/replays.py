@@ -9,8 +9,8 @@ from typing import Any, TypeVar, Unpack
 
 import msgspec
 
+from raftq.client.connection.api_request import ApiRequest
 from raftq.client.connection.request_ids import RequestOptions, request_fields
-from raftq.client.connection.request_retries import ApiRequest
 from raftq.client.errors import NotApplied, OutcomeUnknown, Refused
 from raftq.client.models import Model
 from raftq.client.operations.archive import ArchivedPurge, ArchiveOperations, archive_path, to_ms

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Unpack
 
+from raftq.client.connection.api_request import ApiRequest
 from raftq.client.connection.request_ids import RequestOptions, request_fields
-from raftq.client.connection.request_retries import ApiRequest
 from raftq.client.models import ScheduleRun, ScheduleRuns
 from raftq.client.operations.base import BaseOperations, Consistency
 from raftq.client.settings import Schedule, ScheduleState

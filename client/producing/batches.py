@@ -17,7 +17,7 @@ from urllib.parse import quote
 
 from msgspec import structs
 
-from raftq.client.connection.request_retries import ApiRequest
+from raftq.client.connection.api_request import ApiRequest
 from raftq.client.encoding.codec import PayloadCodec, require_decoded
 from raftq.client.encoding.recipients import recipients
 from raftq.client.encoding.tracing import outgoing_attributes

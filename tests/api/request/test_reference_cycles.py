@@ -15,7 +15,8 @@ from raftq import NewMessage
 from raftq.api.request.connection import Connection, HttpProtocol
 from raftq.api.request.context import RequestContext
 from raftq.client.client import AsyncClient
-from raftq.client.connection.request_retries import ApiRequest, Patience
+from raftq.client.connection.api_request import ApiRequest
+from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import RaftqError
 from raftq.queues import commands
 from raftq.queues.views.next_lease_estimate import Lookahead

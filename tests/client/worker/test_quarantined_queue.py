@@ -15,7 +15,7 @@ async def test_a_queue_that_cannot_be_set_up_does_not_delay_the_others(
     node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftq.client.worker.run_loop.SET_UP_SECONDS", 0.01)
-    monkeypatch.setattr("raftq.client.connection.request_retries._retry_after_seconds", lambda _response: 0.0)
+    monkeypatch.setattr("raftq.client.connection.response_outcomes._retry_after_seconds", lambda _response: 0.0)
     worker, done = Worker(client), list[str]()
 
     async def handle(body: str) -> None:

@@ -1,0 +1,85 @@
+"""Turns the HTTP response of a node or a proxy into a success, a refusal, or a failure that may be retried."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from raftq.client.connection.api_request import AttemptFailure
+from raftq.client.connection.transport import (
+    Response,
+)
+from raftq.client.errors import Busy, Refused, error_for_refusal
+from raftq.urls import node_url, without_path
+
+
+def classify_response(response: Response, url: str) -> Response | Refused | AttemptFailure:
+    if response.status < 300:
+        return response
+    if response.status in (307, 308):
+        return AttemptFailure(f"{url} does not lead", maybe_applied=False, leader=_location(response))
+    problem = _problem(response) or _foreign_problem(response, url)
+    reason = f"{url} answered {response.status}: {problem.get('detail') or problem.get('title') or ''}".rstrip(": ")
+    failure = AttemptFailure(reason, maybe_applied=False, from_node=True, acked=problem.get("acked", ()))
+    if response.status == 429:
+        return failure._replace(retry_after_seconds=_retry_after_seconds(response), busy=Busy(response.status, problem))
+    if response.status >= 500 and response.status != 507:
+        return failure._replace(maybe_applied=problem.get("applied") != "no", connected=not is_gateway_error(response))
+    return error_for_refusal(response.status, problem)
+
+
+def is_gateway_error(response: Response) -> bool:
+    """Return whether a proxy has responded in place of the node. A node's own errors are problem documents."""
+    return response.status in (502, 503, 504) and "problem" not in response.headers.get("Content-Type", "")
+
+
+def corrected_url(response: Response, url: str) -> str | None:
+    """Return the URL without its path if a raftq node responded with "not found" to a request under that path.
+
+    Otherwise return None. The URL then has no path, or its path is assumed to be a proxy's prefix.
+    """
+    corrected = without_path(url)
+    if response.status != 404 or url == corrected or not str(_problem(response).get("type")).endswith("/not-found"):
+        return None
+    return corrected
+
+
+def _problem(response: Response) -> dict[str, Any]:
+    """Return the response's problem document (RFC 9457), or an empty dict if it has none, for example if the server is
+    not raftq.
+    """
+    kind = response.headers.get("Content-Type", "")
+    decode = msgspec.msgpack.decode if "msgpack" in kind else msgspec.json.decode
+    try:
+        document = decode(response.body)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return {}
+    return document if isinstance(document, dict) else {}
+
+
+def _foreign_problem(response: Response, url: str) -> dict[str, Any]:
+    """Build a problem document for an error response from a server that is not raftq, such as a proxy."""
+    server, to = response.headers.get("Server", "another program"), response.headers.get("Location")
+    if response.status in (502, 503, 504):
+        did = "refuses requests for now" if response.status == 503 else "got no answer from a node"
+        return {"title": f"a proxy ({server}) {did}"}
+    if not response.body:  # for example, the response to a refused WebSocket handshake
+        return {}
+    redirects = f" with a redirect to {to}" if to else ""
+    return {"title": f"{url} is not a raftq node: {server} answered {response.status}{redirects}. Correct the URL"}
+
+
+def _location(response: Response) -> str | None:
+    location = response.headers.get("Location", "")
+    try:
+        return node_url(location) if "://" in location else None
+    except ValueError:
+        return None
+
+
+def _retry_after_seconds(response: Response) -> float:
+    try:
+        return float(response.headers.get("Retry-After", 0))
+    except ValueError:
+        return 0.0

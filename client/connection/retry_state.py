@@ -1,0 +1,115 @@
+"""Decides whether an operation may make another attempt, and which error it raises if not."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from typing import NoReturn
+
+from raftq.client.connection.api_request import ApiRequest, AttemptFailure
+from raftq.client.errors import OutcomeUnknown, Refused, Unavailable
+
+#: Time reserved for the response to the last attempt: this many seconds, or this fraction of a shorter timeout.
+_LAST_ATTEMPT_SECONDS = 1.0
+_LAST_ATTEMPT_FRACTION = 0.25
+
+
+class RetryState:
+    """The retry state of one operation: decides whether another attempt is allowed, and which error to raise if not.
+
+    At first, the operation was certainly not applied. It may be retried until the deadline, and its error says that it
+    did not happen. Once the response to a write is lost, the operation stays in doubt: it may be retried only while
+    that is safe, and every error becomes OutcomeUnknown.
+    """
+
+    def __init__(self, request: ApiRequest, timeout: float, *, waits_for_queue: bool = True) -> None:
+        """`timeout` is the number of seconds for all attempts, not counting the waiting time of a long poll."""
+        self._request, self._waits_for_queue = request, waits_for_queue
+        last_attempt_seconds = min(_LAST_ATTEMPT_SECONDS, timeout * _LAST_ATTEMPT_FRACTION)
+        #: In event loop time: when the long poll ends, and the latest time at which an attempt may start.
+        self._polls_until = loop_time() + request.wait_seconds
+        self.last_start = self._polls_until + timeout - last_attempt_seconds
+        #: Time reserved for the last attempt. With a timeout of 0, only `Patience.attempt_seconds` limits the single
+        #: attempt.
+        self._last_attempt_seconds = last_attempt_seconds or math.inf
+        #: Start of the first attempt that may have been applied. None if there was no such attempt. This is wall time,
+        #: because the monotonic clock stops while the computer sleeps, but the nodes' memory of the request id still
+        #: expires.
+        self._in_doubt_since: float | None = None
+        #: The most recent failure, for the final error. A redirect to the leader does not replace an earlier failure.
+        self._last_failure: AttemptFailure | None = None
+        #: Number of consecutive attempts that failed because of an untrusted TLS certificate.
+        self._untrusted_count = 0
+        #: Number of attempts that were abandoned because their node seemed silent.
+        self.abandoned = 0
+        #: Reason shown in the warning about a slow operation. A reason from a node is preferred to a connection error.
+        self.reason: str | None = None
+        #: Timer that logs the warning about a slow operation.
+        self.timer: asyncio.TimerHandle | None = None
+
+    def attempt_timeout(self) -> float:
+        """Return the maximum duration of the next attempt, in seconds."""
+        return self.seconds_to_last_start() + self._last_attempt_seconds
+
+    def seconds_to_last_start(self) -> float:
+        return max(0.0, self.last_start - loop_time())
+
+    def fall_back(self) -> ApiRequest:
+        """Switch to the request's `fallback_body` for all further attempts."""
+        self._request = self._request._replace(body=self._request.fallback_body, fallback_body=None)
+        return self.next_request()
+
+    def next_request(self) -> ApiRequest:
+        return self._request.with_wait(max(0.0, self._polls_until - loop_time()))
+
+    def record_failure(self, failure: AttemptFailure, began_at: float) -> None:
+        """Record the failure of an attempt that began at wall time `began_at`."""
+        if failure.maybe_applied and self._in_doubt_since is None and not self._request.is_read:
+            self._in_doubt_since = began_at
+        if self._last_failure is None or failure.leader is None:
+            self._last_failure = failure
+        if self.reason is None or failure.from_node:
+            self.reason = failure.reason
+        self.abandoned += failure.abandoned
+        self._untrusted_count = self._untrusted_count + 1 if failure.untrusted else 0
+
+    def forget_failure(self) -> None:
+        self._last_failure = None
+
+    def raise_if_exhausted(self, nodes: int) -> None:
+        """Raise the operation's final error if no further attempt is allowed. `nodes` is the number of known nodes."""
+        self.raise_if_unsafe()
+        assert self._last_failure is not None
+        busy, is_refused = self._last_failure.busy, False
+        if busy is not None and self._in_doubt_since is None:
+            if self._waits_for_queue:
+                is_refused = busy.is_queue_full and not self._request.waits_if_full
+            else:
+                is_refused = busy.is_queue_full or busy.type.endswith("/quarantined")
+        if is_refused or loop_time() >= self.last_start or self._untrusted_count > nodes:
+            self.give_up(self._last_failure)
+
+    def raise_if_unsafe(self) -> None:
+        """Raise OutcomeUnknown if another attempt could apply the operation twice."""
+        if self._in_doubt_since is not None and time.time() >= self._request.safe_retry_deadline(self._in_doubt_since):
+            assert self._last_failure is not None
+            raise OutcomeUnknown(f"the answer was lost, it may have happened or not ({self._last_failure.reason})")
+
+    def give_up(self, failure: AttemptFailure) -> NoReturn:
+        """Raise the operation's final error, given the failure of its last attempt."""
+        if failure.busy is not None:
+            self.refuse(failure.busy)
+        if self._in_doubt_since is not None:
+            raise OutcomeUnknown(f"it may have happened or not: no answer in time ({failure.reason})")
+        raise Unavailable(f"no node accepted the request in time ({failure.reason})")
+
+    def refuse(self, refused: Refused) -> NoReturn:
+        """Raise the operation's final error after a node refused its last attempt."""
+        if self._in_doubt_since is not None:
+            raise OutcomeUnknown(f"it may have happened or not: an answer was lost, then: {refused}") from refused
+        raise refused
+
+
+def loop_time() -> float:
+    return asyncio.get_running_loop().time()
