@@ -99,7 +99,7 @@ def write(folders: Sequence[Path], file: Path, *, stop_at_memory_error: bool = F
         warnings: list[str] = []
         opened = _open_folders(folders, stack, warnings)
         work = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="raftq-backup-", dir=file.parent)))
-        # Prefer the tables of an intact member. A folder that was fenced may have applied entries that were voided.
+        # Prefer the tables of an intact member. A folder that was excluded may have applied entries that were voided.
         for source in sorted(opened, key=_preference):
             try:
                 with data_folders.errors_as_fatal(work):
@@ -170,7 +170,7 @@ def _preference(folder: _Folder) -> tuple[bool, bool, int]:
     applied = 0
     with suppress(EnvironmentDamaged):
         applied = folder.reader.applied()
-    return bool(folder.summary.fenced), bool(folder.summary.damage), -applied
+    return bool(folder.summary.exclusion), bool(folder.summary.damage), -applied
 
 
 def _write_from(source: _Folder, folders: list[_Folder], work: Path, file: Path, warnings: list[str]) -> OfflineBackup:

@@ -63,12 +63,12 @@ class Replay:
 
         Raises UnknownCommand and StorageError, which say nothing about the entry.
         """
-        while (raised := self._attempt(self._unapplied())) is not None:
+        while (raised := self._try_entries(self._unapplied())) is not None:
             index = raised.entry[1]
-            if (earlier := self._attempt(self._unapplied(below=index))) is not None:
+            if (earlier := self._try_entries(self._unapplied(below=index))) is not None:
                 raise earlier.__cause__ or earlier
             # Like a node, try the entry once more with a new state machine, whose caches are empty.
-            if (raised := self._attempt([raised.entry])) is not None:
+            if (raised := self._try_entries([raised.entry])) is not None:
                 return self._keep_acknowledged(raised)
         return None
 
@@ -93,16 +93,16 @@ class Replay:
 
         kept, too_many, count = 0, answered + 1, answered
         while count > kept:
-            if self._attempt(prefix(count), saves=False) is None:
+            if self._try_entries(prefix(count), saves=False) is None:
                 kept = count
             else:
                 too_many = count
             count = (kept + too_many) // 2
-        if kept and (again := self._attempt(prefix(kept))) is not None:
+        if kept and (again := self._try_entries(prefix(kept))) is not None:
             raise again.__cause__ or again
         return FailedEntry(index, type(raised.__cause__).__name__, len(encoded), kept, answered - kept)
 
-    def _attempt(self, log: Iterable[Entry], *, saves: bool = True) -> _Raised | None:
+    def _try_entries(self, log: Iterable[Entry], *, saves: bool = True) -> _Raised | None:
         """Apply the entries with a new state machine. After a failure, some earlier entries may be unsaved too."""
         with closing(Overlay(self._database)) as overlay:
             machine, values = QueueMachine(overlay), dict[str, bytes]()

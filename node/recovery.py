@@ -26,7 +26,7 @@ from raftq.replication.network.wire import Recovery
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, REGULAR
 from raftq.replication.raft.membership import Configuration, Member
-from raftq.replication.raft.metadata_keys import FENCED, MEMBERSHIP, RECOVERY_POINT, ROSTER, decode_clocks
+from raftq.replication.raft.metadata_keys import EXCLUDED, MEMBERSHIP, RECOVERY_POINT, ROSTER, decode_clocks
 from raftq.replication.standby import recovery_point
 from raftq.storage import damage_record
 from raftq.storage.data_folder_reader import FolderReader
@@ -57,8 +57,8 @@ class FolderSummary(NamedTuple):
     #: Unix time in milliseconds of the last change to the data. The log entry that a recovery or restore adds is
     #: ignored, unless the node has run since.
     changed_ms: int
-    #: Why the folder was fenced (permanently excluded from the cluster), or "" if it was not.
-    fenced: str
+    #: Why the folder was permanently excluded from the cluster, or "" if it was not.
+    exclusion: str
     #: Description of the corruption that makes the rest of the log unreadable, or that the node has recorded.
     #: "" if there is none.
     damage: str
@@ -84,8 +84,8 @@ class FolderSummary(NamedTuple):
         A `last_term` of 0 means that the folder is empty: its log has only the initial entry that every log begins
         with.
         """
-        if self.fenced:
-            return self.fenced
+        if self.exclusion:
+            return self.exclusion
         if self.damage:
             return "damaged"
         return "" if self.last_term else "empty"
@@ -134,7 +134,7 @@ def recover(
         except OSError as error:
             raise commit_failure(folder, error) from error
         environment.append(
-            {identity.IDENTITY_KEY: identity.encode(owner), "term": u64(term), "vote": b"", ROSTER: b"", FENCED: b""},
+            {identity.IDENTITY_KEY: identity.encode(owner), "term": u64(term), "vote": b"", ROSTER: b"", EXCLUDED: b""},
             [(term, CONFIGURATION + single_node.encode()), (term, incarnation_entry(summary.clocks, wall_ms))],
         )
     return summary
@@ -182,7 +182,7 @@ def _summarize(reader: FolderReader) -> FolderSummary:
         configuration=configuration,
         clocks=clocks,
         changed_ms=changed_ms,
-        fenced=log.named.get(FENCED, b"").decode(),
+        exclusion=log.named.get(EXCLUDED, b"").decode(),
         damage=str(damage or ""),
         torn=log.torn,
         is_standby=is_standby,

@@ -46,7 +46,7 @@ class DiskLatency:
         self.own: tuple[int, int] | None = None
         #: On the leader: follower -> its `own`. Older versions report none.
         self._reports: dict[str, tuple[int, int] | None] = {}
-        self._attempted_at = self._paused_until = float("-inf")
+        self._tried_at = self._paused_until = float("-inf")
         self._pause_seconds = _PAUSE_SECONDS_MIN
         #: Number of times that this node has given up the leadership.
         self.transfers = 0
@@ -65,9 +65,9 @@ class DiskLatency:
         if self._raft.is_leader:
             return
         self._reports.clear()
-        if now - self._attempted_at < _RETRY_SECONDS:
+        if now - self._tried_at < _RETRY_SECONDS:
             self.transfers += 1
-            self._attempted_at, self._paused_until = float("-inf"), now + self._pause_seconds
+            self._tried_at, self._paused_until = float("-inf"), now + self._pause_seconds
             self._pause_seconds = min(2 * self._pause_seconds, _PAUSE_SECONDS_MAX)
 
     def slow_voters(self) -> dict[str, tuple[int, list[str]]]:
@@ -86,11 +86,11 @@ class DiskLatency:
     def transfer_if_slow(self, now: float, unfit: Collection[str | None]) -> None:
         """Leader: start a transfer if a majority can commit much faster without this node. `unfit` must not lead."""
         raft = self._raft
-        if raft.transferring or now < max(self._paused_until, self._attempted_at + _RETRY_SECONDS):
+        if raft.transferring or now < max(self._paused_until, self._tried_at + _RETRY_SECONDS):
             return
         write_ms, faster = self.slow_voters().get(raft.id, (0, []))
         successor = next((node for node in faster if node not in unfit and raft.can_succeed(node)), None)
         if successor is not None and len(faster) >= raft.majority():
             _log.warning("transferring the leadership, because this disk is slow", peer=successor, write_ms=write_ms)
-            self._attempted_at = now
+            self._tried_at = now
             raft.transfer(successor)

@@ -205,16 +205,16 @@ class RaftReplica(Cycle[View]):
     def has_rejoined(self) -> bool:
         """Return whether the applied configuration has this data folder as a voter or a standby."""
         applied = self._raft.memberships.base
-        return self._members.self_fencing.is_named(applied) and not applied.members[self._raft.id].is_learner
+        return self._members.self_exclusion.is_named(applied) and not applied.members[self._raft.id].is_learner
 
     def reported_applied_index(self, node: str) -> int:
         """Return the applied index that another member has last reported during a halt, or 0."""
         return self._applier.halts.applied.get(node, 0)
 
     def fail_if_folder_is_empty(self) -> None:
-        """From now on, fail with EmptyFolderRefused instead of fencing a folder that has no entries yet."""
+        """From now on, fail with EmptyFolderRefused instead of excluding a folder that has no entries yet."""
         error = EmptyFolderRefused(f"the folder is empty, but the member {self._raft.id} had another one")
-        self._members.self_fencing.on_empty_folder = lambda: self.fail(error)
+        self._members.self_exclusion.on_empty_folder = lambda: self.fail(error)
 
     # Start and stop
 

@@ -96,7 +96,7 @@ class ChangeUnderway(ChangeRefused):
     """Not applied: another membership change is in progress. Retry shortly."""
 
 
-class Fenced(ReplicaError):
+class Excluded(ReplicaError):
     """This node's data folder is permanently excluded from the cluster: it was removed, emptied, or is an old copy."""
 
 
@@ -451,7 +451,7 @@ class Replica(Protocol[View]):
     async def void(self, index: int, without: Sequence[str] = (), *, token: Token | None = None) -> int:
         """End the halt at the entry `index` with a `Void`, where the leader would not do so by itself.
 
-        The nodes `without`, which have not promised, are first removed from the cluster, which fences their data
+        The nodes `without`, which have not promised, are first removed from the cluster, which excludes their data
         folders. Return the log index of the committed `Void`. Errors are those of `add`.
         """
         ...

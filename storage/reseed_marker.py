@@ -1,6 +1,6 @@
 """The marker file `reseed.json`, with which a node finishes a re-seed after a crash at any step.
 
-    moving    the cluster has fenced the old folder, and its files may be partly moved (`damaged_files`)
+    moving    the cluster has excluded the old folder, and its files may be partly moved (`damaged_files`)
     joining   the folder is new. The node waits to be added whatever its settings say, so it never founds a cluster
     done      the node votes again, and the folder has the members on disk. The marker only says when that began
 
@@ -48,7 +48,7 @@ def write(folder: Path, marker: Marker) -> None:
 def begin(folder: Path, now_ms: int, detail: str, *, deletes: bool = False) -> None:
     """Empty the locked data folder, and keep its files unless `deletes` is set. Raises OSError.
 
-    Call this only after the cluster has fenced the folder.
+    Call this only after the cluster has excluded the folder.
     """
     while damaged_files.path_for(folder, now_ms).exists():
         now_ms += 1000

@@ -58,7 +58,7 @@ async def _replace(context: NemesisContext, node: str) -> None:
 
     async def add(client: AsyncClient) -> bool:
         nonlocal was_asked
-        # An earlier request with an unknown outcome may have added the node. Another one would fence its new folder.
+        # An earlier request with an unknown outcome may have added the node. Another one would exclude its new folder.
         if was_asked and await _has_joined(context, client, node):
             return True
         was_asked = True

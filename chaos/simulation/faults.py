@@ -6,7 +6,7 @@ a role (`leader`, `follower`) that is resolved when the fault begins.
 Crashes, pauses and network cuts may hit all nodes at once: Raft stays safe, and continues when they end. Faults that
 destroy data must stay within what Raft tolerates: a minority of nodes that forgot votes or acknowledged entries. Such a
 fault therefore comes alone, in a quiet period in which all other nodes are up and connected. The period is long enough
-before the fault for the peers to know the node, and long enough after it for the cluster to exclude (fence) the node
+before the fault for the peers to know the node, and long enough after it for the cluster to exclude the node
 and for an operator to replace it.
 """
 

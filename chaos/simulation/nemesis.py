@@ -29,8 +29,8 @@ Request = Callable[[RaftReplica[Any]], Coroutine[Any, Any, Any]]
 
 #: Time that an operator waits before retrying a request.
 _OPERATOR_SECONDS: Final = 0.4
-#: Interval at which a simulated operator polls whether the cluster has excluded (fenced) a node that lost data.
-_FENCED_WITHIN_SECONDS: Final = 2.0
+#: Interval at which a simulated operator polls whether the cluster has excluded a node that lost data.
+_EXCLUDED_WITHIN_SECONDS: Final = 2.0
 #: Maximum number of times that a simulated operator polls whether the cluster has excluded a node that lost data.
 _FENCE_POLLS: Final = 5
 _VOTERS_MIN: Final = 3
@@ -579,7 +579,7 @@ class Nemesis:
     def _wipe(self, node: str) -> None:
         """Wipe the node's data folder.
 
-        The cluster must exclude (fence) the node, and an operator then adds it again under the same name.
+        The cluster must exclude the node, and an operator then adds it again under the same name.
         """
         self._repair_all()
         self._scheduler.after(SETTLE_SECONDS, self._destroy_data, node, SimNode.wipe)
@@ -613,7 +613,7 @@ class Nemesis:
             node.kill(power=True)
             destroy(node)
             self._scheduler.after(0.2, node.start)
-            self._scheduler.after(_FENCED_WITHIN_SECONDS, self._replace, node, _FENCE_POLLS)
+            self._scheduler.after(_EXCLUDED_WITHIN_SECONDS, self._replace, node, _FENCE_POLLS)
 
     def _replace(self, node: SimNode, polls: int) -> None:
         """Add a node again as a new member if it was wiped or the cluster has excluded it. Otherwise check again later,
@@ -624,7 +624,7 @@ class Nemesis:
         if node.exclusion is not None or not self._target.is_member(node.id, node.uuid):
             self.join(node, replaces=node.id)
         elif polls > 1:
-            self._scheduler.after(_FENCED_WITHIN_SECONDS, self._replace, node, polls - 1)
+            self._scheduler.after(_EXCLUDED_WITHIN_SECONDS, self._replace, node, polls - 1)
 
     def _exchange(self, node: str) -> None:
         """Lose a machine permanently, and replace it with a spare."""

@@ -59,7 +59,7 @@ from raftq.replication.halts.failures import EntryFailed
 from raftq.replication.raft import membership
 from raftq.replication.raft.membership import Configuration
 from raftq.replication.raft.progress import Flow, Timing
-from raftq.replication.replica import Committed, Fenced
+from raftq.replication.replica import Committed, Excluded
 from raftq.replication.snapshots.snapshot_receiver import FAILED_SECONDS
 from raftq.storage.errors import StorageFailed
 
@@ -455,7 +455,7 @@ class Simulation:
         return self._containment.may_be_wrong(op)
 
     def ended(self, node: SimNode, error: BaseException) -> None:
-        if isinstance(error, Fenced):
+        if isinstance(error, Excluded):
             node.exclusion = error
         elif not self._containment.excuses_exit(node, error) and not isinstance(error, StorageFailed):
             self.fail("no node ends by itself", f"{node.id}: {error!r}")

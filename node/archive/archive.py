@@ -148,19 +148,19 @@ class Archive:
             batch.compresses = has_time and self.machine_version >= versions.ARCHIVE_COMPRESSION
             has_failed = False
             for stream in (FINISHED, PURGED):
-                if not self._attempt(self._store.write, batch, stream, forgotten):
+                if not self._try(self._store.write, batch, stream, forgotten):
                     has_failed = True
-                    self._attempt(self._store.close, stream)
+                    self._try(self._store.close, stream)
             self._is_failing = has_failed
             if has_failed or batch.lost:
                 self.lost_entries += batch.span.last - batch.span.after
             self._has_unsynced_data = True
-        if forgotten is not self._erased and self._attempt(self._erase, forgotten):
+        if forgotten is not self._erased and self._try(self._erase, forgotten):
             self._erased = forgotten
         if self._is_in_use():
-            self._attempt(self._store.make_room)
+            self._try(self._store.make_room)
         if sync and self._has_unsynced_data:
-            self._has_unsynced_data = not self._attempt(self._store.sync)
+            self._has_unsynced_data = not self._try(self._store.sync)
         self._finished_bytes += size
 
     def _erase(self, forgotten: Mapping[str, Forgotten]) -> None:
@@ -171,7 +171,7 @@ class Archive:
             if files.moved_ms <= newest_ms:
                 damaged_files.remove(files)
 
-    def _attempt(self, action: Callable[..., object], *arguments: object) -> bool:
+    def _try(self, action: Callable[..., object], *arguments: object) -> bool:
         """Return whether the action succeeded. No error of the archive may stop the node."""
         try:
             action(*arguments)
@@ -216,7 +216,7 @@ class Archive:
             return
         self.flush(sync=True)
         self._is_closed = True
-        tasks = [self._writer.submit(self._attempt, self._store.close, stream) for stream in (FINISHED, PURGED)]
+        tasks = [self._writer.submit(self._try, self._store.close, stream) for stream in (FINISHED, PURGED)]
         await asyncio.wait([asyncio.wrap_future(task) for task in tasks], timeout=_CLOSE_WAIT_SECONDS)
         self._writer.shutdown(wait=False)
         self._reader.shutdown(wait=False, cancel_futures=True)

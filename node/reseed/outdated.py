@@ -1,7 +1,7 @@
 """A node's part in replacing outdated data, beside which a new copy does not fit (`replication.reseed.outdated_node`).
 
-Invariant: a fenced node deletes its files only if it has asked for that, which it has then recorded in a file, and only
-if the copy fits afterwards. Any other fenced node exits, and keeps its files.
+Invariant: an excluded node deletes its files only if it has asked for that, which it has then recorded in a file, and
+only if the copy fits afterwards. Any other excluded node exits, and keeps its files.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Repairs a node that has stopped on damaged or outdated data, within the same process, so no supervisor is needed.
 
-The node asks the leader until the cluster has fenced the damaged folder. Only then does it move its files aside. It
+The node asks the leader until the cluster has excluded the damaged folder. Only then does it move its files aside. It
 then starts again as a learner with an empty folder, and the cluster does the rest.
 """
 
@@ -79,9 +79,9 @@ async def reseed(config: Config, security: Security, damage: Damage, stop: async
 
 
 async def replace_outdated(config: Config, security: Security, stop: asyncio.Future[Any]) -> bool:
-    """Delete the data of a fenced node that has asked for it, once the copy fits. Return early when `stop` is done.
+    """Delete the data of an excluded node that has asked for it, once the copy fits. Return early when `stop` is done.
 
-    Return False if the node has not asked, or was fenced for another reason. Raises Fatal and StorageError.
+    Return False if the node has not asked, or was excluded for another reason. Raises Fatal and StorageError.
     """
     size, member = outdated.asked_for_bytes(config.data), member_file.salvage(config.data, config.cluster_id)
     if size is None or member is None or config.reseed_damaged != "auto":

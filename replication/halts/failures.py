@@ -38,7 +38,7 @@ class EntryFailed(Exception):
         except Exception:  # the state machine is broken, and may well fail again
             self.owner = None
         if isinstance(error, MemoryError):
-            traceback.clear_frames(error.__traceback__)  # the second attempt needs the memory of their variables
+            traceback.clear_frames(error.__traceback__)  # the second run needs the memory of their variables
 
     def log_fields(self) -> dict[str, Any]:
         command = getattr(self.command, "command", self.command)  # an envelope's name would say nothing

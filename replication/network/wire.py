@@ -73,7 +73,7 @@ class ReseedRequest(msgspec.Struct, frozen=True):
 
 
 class ReseedDecision(msgspec.Struct, frozen=True):
-    #: "approved": the old folder is fenced. "waiting": ask again. "refused": never. "not-leader": ask another node.
+    #: "approved": the old folder is excluded. "waiting": ask again. "refused": never. "not-leader": ask another node.
     state: Name
     #: Why the node must wait, or is refused.
     reason: str = ""

@@ -10,7 +10,7 @@ from raftq.replication.entries import Clocks
 #: Key of the cluster configuration as of the applied index, encoded by `membership.Memberships.encode`.
 MEMBERSHIP: Final = "membership"
 #: Key of the reason why this data folder is permanently excluded from the cluster.
-FENCED: Final = "fenced"
+EXCLUDED: Final = "fenced"
 #: Key of what this node remembers about its peers' data folders, encoded by `peer_roster.Roster.encode`.
 ROSTER: Final = "roster"
 #: Key of the entries that this node has promised not to apply, encoded by `halts.promises.encode`.

@@ -1,6 +1,6 @@
 """The conditions under which a member may be re-seeded, as pure functions.
 
-Re-seeding fences the member's old data folder permanently. That is safe for the data only if the other nodes are the
+Re-seeding excludes the member's old data folder permanently. That is safe for the data only if the other nodes are the
 same cluster, are healthy, and agree. Each refusal has a reason that the log and `raftq why` show to operators.
 """
 
@@ -59,7 +59,7 @@ def replace_command(node: str, peer_address: str) -> str:
 
 
 def is_approved(applicant: Applicant, committed: Configuration) -> bool:
-    """Return whether the `committed` configuration has fenced the applicant's old folder, and waits for a new one."""
+    """Return whether the `committed` configuration has excluded the applicant's old folder, and waits for a new one."""
     member = committed.members.get(applicant.node)
     if member is None or member.voter or member.uuid is not None:
         return False

@@ -66,7 +66,7 @@ class DamagedNode:
         )
 
     async def wait_for_approval(self) -> None:
-        """Return once the cluster has fenced the damaged folder, and waits for this node with an empty one.
+        """Return once the cluster has excluded the damaged folder, and waits for this node with an empty one.
 
         Raises ReseedRefused, and OSError if the peer address is in use.
         """

@@ -1,7 +1,7 @@
 """Lets a member ask for a re-seed if it needs a snapshot that does not fit beside its outdated data.
 
 The member keeps running, with its data and its vote, and repeats the request in a peer message. Once the leader has
-committed the change, the member is fenced like any replaced folder. It then confirms the approval as a damaged node
+committed the change, the member is excluded like any replaced folder. It then confirms the approval as a damaged node
 does, before it deletes anything. A leader of an older release ignores the message.
 """
 

@@ -21,7 +21,7 @@ from raftq.replication.entries import Clocks
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, NO_OP, REGULAR
 from raftq.replication.raft.membership import Configuration, Member, Memberships
-from raftq.replication.raft.metadata_keys import CLOCKS, FENCED, MEMBERSHIP, RECOVERY_POINT, ROSTER
+from raftq.replication.raft.metadata_keys import CLOCKS, EXCLUDED, MEMBERSHIP, RECOVERY_POINT, ROSTER
 from raftq.storage import log_format
 from raftq.storage.database import u64
 from raftq.storage.environment import Environment
@@ -39,7 +39,7 @@ def folder_of(path: Path, *entries_: tuple[int, bytes], committed: int = 1, **va
     environment = Environment(path)
     owner = identity.record_start(environment, "c1", "n1")
     assert owner.boot == 1
-    named = {"term": u64(3), "vote": b"n2"} | {name: values.pop(name) for name in (ROSTER, FENCED) if name in values}
+    named = {"term": u64(3), "vote": b"n2"} | {name: values.pop(name) for name in (ROSTER, EXCLUDED) if name in values}
     environment.log.append(Record(1, [(0, NO_OP), *entries_], named, committed))
     save(environment, applied=1, clocks=CLOCKS.pack(5, 6), **values)
     environment.close()
@@ -71,7 +71,7 @@ def test_a_folder_is_described(tmp_path: Path) -> None:
     found = recovery.inspect_folder(folder)
     assert (found.identity.node_id, found.identity.cluster_id, found.identity.boot) == ("n1", "c1", 1)
     assert (found.term, found.last_log_position, found.committed_index) == (3, (3, 5), 2)
-    assert (found.configuration, found.clocks, found.fenced) == (learner, Clocks(9, 10), "")
+    assert (found.configuration, found.clocks, found.exclusion) == (learner, Clocks(9, 10), "")
 
 
 @pytest.mark.parametrize("made", MADE, ids=[made.name for made in MADE])
@@ -138,7 +138,7 @@ def test_recovery_makes_a_cluster_of_one_with_the_folders_data(tmp_path: Path) -
         tmp_path / "n1",
         (2, regular(7, 8)),
         (2, CONFIGURATION + THREE.without("n1").encode()),
-        **{ROSTER: b"known", FENCED: b"it was removed", MEMBERSHIP: Memberships((0, THREE)).encode()},
+        **{ROSTER: b"known", EXCLUDED: b"it was removed", MEMBERSHIP: Memberships((0, THREE)).encode()},
     )
     before = recovery.inspect_folder(folder).identity
     recovery.recover(folder, "c2", "h:9", wall_ms=1000)
@@ -153,7 +153,7 @@ def test_recovery_makes_a_cluster_of_one_with_the_folders_data(tmp_path: Path) -
     assert clocks == Clocks(7, 1000)
     assert list(map(commands.decode, encoded)) == [SetVersion(11), Incarnate(), commands.SkipIds()]
     assert (named["term"], named["vote"], named[ROSTER]) == (u64(4), b"", b"")
-    assert after.fenced == ""
+    assert after.exclusion == ""
 
 
 def test_cluster_time_never_goes_back(tmp_path: Path) -> None:

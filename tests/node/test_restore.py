@@ -24,7 +24,7 @@ from raftq.replication.entries import Clocks
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import NO_OP, REGULAR
 from raftq.replication.raft.membership import Memberships, decode_base
-from raftq.replication.raft.metadata_keys import BACKUP, CLOCKS, FENCED, MEMBERSHIP, ROSTER
+from raftq.replication.raft.metadata_keys import BACKUP, CLOCKS, EXCLUDED, MEMBERSHIP, ROSTER
 from raftq.storage import snapshot
 from raftq.storage.database import u64
 from raftq.storage.environment import Environment
@@ -44,7 +44,7 @@ def backup_in(folder: Path) -> Path:
     environment = Environment(folder / "old")
     identity.record_start(environment, "c1", "n1")
     log = [(index, term, NO_OP) for index, term in ((1, 0), (2, 1), (3, 1), (4, 2), (5, 2))]
-    append(environment, *log, term=u64(9), vote=b"n2", **{ROSTER: b"r", FENCED: b"f"})
+    append(environment, *log, term=u64(9), vote=b"n2", **{ROSTER: b"r", EXCLUDED: b"f"})
     values = {"applied_term": u64(2), "clocks": CLOCKS.pack(50, 60), MEMBERSHIP: Memberships((3, OLD)).encode()}
     save(environment, [(b"k", b"v")], applied=4, **values)
     snapshot.write(environment, folder / "b.snapshot", "c1")

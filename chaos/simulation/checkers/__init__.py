@@ -79,7 +79,7 @@ class Checkers:
 
     def before_folder_moved(self, node: str, uuid: str) -> None:
         """Called when a damaged node is about to give up its data folder, which has this uuid."""
-        self._folders.check_fenced(node, uuid)
+        self._folders.check_excluded(node, uuid)
         self._majorities.check_other_copy(node)
 
     def extend_recovery(self, now: float, seconds: float = 0.0) -> None:

@@ -74,7 +74,9 @@ class FolderChecker:
             self._gone |= self._current - uuids
             self._current = uuids
 
-    def check_fenced(self, node: str, uuid: str) -> None:
+    def check_excluded(self, node: str, uuid: str) -> None:
         self.advance()
         if uuid in self._current:
-            raise Violation("only a fenced folder is moved", f"{node} moves {uuid}, which is still a member's folder")
+            raise Violation(
+                "only an excluded folder is moved", f"{node} moves {uuid}, which is still a member's folder"
+            )

@@ -22,7 +22,7 @@ from raftq.replication.raft.journal import CONFIGURATION, REGULAR
 from raftq.replication.raft.membership import Configuration, Member
 from raftq.replication.raft.progress import Flow
 from raftq.replication.raft_replica import RaftReplica
-from raftq.replication.replica import ChangeRefused, CheckFailed, Fenced, Halted, HaltSummary, OutcomeUnknown
+from raftq.replication.replica import ChangeRefused, CheckFailed, Excluded, Halted, HaltSummary, OutcomeUnknown
 from raftq.storage.errors import EnvironmentDamaged
 from tests.replication.halts.faulty_machine import Defects, FaultyMachine, Put
 from tests.replication.replicas import Replicas, free_addresses, until
@@ -145,7 +145,7 @@ async def test_an_entry_that_fails_once_is_applied_and_a_digest_follows(tmp_path
         await cluster.agree_on("first", BAD)
         assert cluster.defects[at].effects == ["first", BAD]
         assert cluster.running[at].machine_errors == {"apply": 1}
-        cluster.running[at]._applier.second_attempts.tick()
+        cluster.running[at]._applier.second_runs.tick()
         await until(lambda: commands_in(leader, commands.TakeDigest()))
 
 
@@ -310,7 +310,7 @@ async def test_a_person_voids_without_an_unreachable_member_whose_folder_is_then
         assert [peer.id for peer in follower.status().peers] == ["n1", "n2"]
         await cluster.start("n3")
         await until(lambda: "n3" in cluster.fatal)
-        assert isinstance(cluster.fatal["n3"], Fenced)
+        assert isinstance(cluster.fatal["n3"], Excluded)
 
 
 async def test_a_member_that_was_removed_after_the_entry_must_be_named_and_an_incarnation_is_kept(

@@ -22,7 +22,7 @@ from raftq.replication.raft.membership import (
     remove_member,
 )
 from raftq.replication.raft_replica import RaftReplica
-from raftq.replication.replica import ChangeRefused, ChangeUnderway, Fenced, NotLeader
+from raftq.replication.replica import ChangeRefused, ChangeUnderway, Excluded, NotLeader
 from tests.replication.replicas import Replicas, enqueue, free_addresses, replicas, until
 
 THREE = bootstrap({"n1": "h:1", "n2": "h:2", "n3": "h:3"})
@@ -195,7 +195,7 @@ async def test_a_dead_node_is_replaced_while_the_cluster_works(tmp_path: Path) -
         await cluster.start(dead)
         await until(lambda: dead in cluster.fatal)
         error = cluster.fatal.pop(dead)
-        assert isinstance(error, Fenced)
+        assert isinstance(error, Excluded)
         assert "removed" in str(error)
 
 
@@ -209,7 +209,7 @@ async def test_a_removed_leader_hands_over_first_and_then_ends(tmp_path: Path) -
         leader = await on_leader(cluster, lambda leader: leader.remove(name))
         assert leader is not first
         await until(lambda: name in cluster.fatal)
-        assert isinstance(cluster.fatal.pop(name), Fenced)
+        assert isinstance(cluster.fatal.pop(name), Excluded)
         await leader.propose(enqueue(b"1"))
         assert voters(leader) == sorted({"n1", "n2", "n3"} - {name})
 
@@ -227,7 +227,7 @@ async def test_a_leader_that_gets_a_new_folder_hands_over_first(tmp_path: Path) 
         leader = await on_leader(cluster, lambda leader: leader.add(name, cluster.voters[name], replaces=name))
         assert leader is not first
         await until(lambda: name in cluster.fatal)
-        assert isinstance(cluster.fatal.pop(name), Fenced)
+        assert isinstance(cluster.fatal.pop(name), Excluded)
         assert voters(leader) == sorted({"n1", "n2", "n3"} - {name})
 
 
@@ -242,10 +242,10 @@ async def test_a_node_with_an_emptied_folder_ends_and_returns_as_a_learner(tmp_p
         await cluster.start(name, node_uuid="another")
         await until(lambda: name in cluster.fatal)
         error = cluster.fatal.pop(name)
-        assert isinstance(error, Fenced)
+        assert isinstance(error, Excluded)
         assert "another data folder" in str(error)
         await cluster.kill(name)
-        with pytest.raises(Fenced):
+        with pytest.raises(Excluded):
             await cluster.start(name, node_uuid="another")
         shutil.rmtree(tmp_path / name)
         await on_leader(cluster, lambda leader: leader.add(name, cluster.voters[name], replaces=name))
@@ -380,7 +380,7 @@ async def test_a_node_started_alone_by_mistake_does_not_end_a_working_cluster(tm
         both = [await cluster.start(name) for name in ("n1", "n2")]
         await (await cluster.leader()).propose(enqueue(b"kept"))
         await cluster.start("n3", members=alone)
-        await until(lambda: all(replica._members.self_fencing._refused_by == {"n3"} for replica in both))
+        await until(lambda: all(replica._members.self_exclusion._refused_by == {"n3"} for replica in both))
         assert not cluster.fatal, cluster.fatal
         leader = await cluster.leader()
         await leader.propose(enqueue(b"more"))

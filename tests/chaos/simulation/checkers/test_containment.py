@@ -67,10 +67,10 @@ def test_a_folder_is_moved_only_once_it_is_fenced_and_never_returns() -> None:
         history.commit(history.last + 1, 1, CONFIGURATION + Configuration({"n1": member}).encode(), "n1", 1)
 
     commit("old")
-    with pytest.raises(Violation, match="only a fenced folder is moved"):
-        checker.check_fenced("n1", "old")
+    with pytest.raises(Violation, match="only an excluded folder is moved"):
+        checker.check_excluded("n1", "old")
     commit(None)
-    checker.check_fenced("n1", "old")
+    checker.check_excluded("n1", "old")
     commit("old")
     with pytest.raises(Violation, match="no uuid returns"):
         checker.advance()

@@ -1,4 +1,4 @@
-"""Decides when this node must fence itself, that is, leave the cluster permanently with its current data folder.
+"""Decides when this node must exclude itself, that is, leave the cluster permanently with its current data folder.
 
 That happens once the cluster has removed or replaced the node, or has found that its data was wiped or rolled back. The
 node learns this from its own log, or from peers that refuse its connections.
@@ -16,15 +16,15 @@ from raftq.replication.raft.raft import Raft
 from raftq.replication.replica_config import ReplicaConfig
 
 
-class SelfFencing:
-    def __init__(self, config: ReplicaConfig, raft: Raft, on_fenced: Callable[[str], None]) -> None:
-        """`on_fenced` is called with the reason when this node's data folder is permanently excluded
+class SelfExclusion:
+    def __init__(self, config: ReplicaConfig, raft: Raft, on_excluded: Callable[[str], None]) -> None:
+        """`on_excluded` is called with the reason when this node's data folder is permanently excluded
         from the cluster.
         """
-        self._node, self._uuid, self._raft, self._on_fenced = config.node_id, config.node_uuid, raft, on_fenced
+        self._node, self._uuid, self._raft, self._on_excluded = config.node_id, config.node_uuid, raft, on_excluded
         #: True if this data folder is or was a member. False while the node waits to be added.
         self._was_member = not config.join or any(map(self.is_named, raft.memberships.all()))
-        #: If set, this is called instead of `on_fenced` when the folder has no entries, and was refused only because
+        #: If set, this is called instead of `on_excluded` when the folder has no entries, and was refused only because
         #: the member had another folder. Such a folder has promised nothing, so it can still join as a learner.
         self.on_empty_folder: Callable[[], None] | None = None
         #: Peers that have sent this node a final refusal, and have not admitted it since.
@@ -40,14 +40,14 @@ class SelfFencing:
         self._was_member |= self.is_named(configuration)
 
     def check_removed(self, before: Configuration) -> None:
-        """Fence this node if it was in the configuration `before`, and a committed entry has just removed it.
+        """Exclude this node if it was in the configuration `before`, and a committed entry has just removed it.
 
         A node that catches up also applies old configurations in which another data folder had its name. Those are
         ignored.
         """
         members = self._raft.memberships.base.members
         if self.is_named(before) and self._node not in members:
-            self._on_fenced(f"{self._node} was removed from the cluster ({', '.join(members)}). {ADD_AGAIN}")
+            self._on_excluded(f"{self._node} was removed from the cluster ({', '.join(members)}). {ADD_AGAIN}")
 
     def on_admitted(self, node: str) -> None:
         """Called when the peer `node` has admitted this node, which cancels its earlier refusal."""
@@ -73,7 +73,7 @@ class SelfFencing:
         if is_credible and is_empty and self.on_empty_folder is not None:
             self.on_empty_folder()
         elif is_credible or refusal.config_index == PERMANENT:
-            self._on_fenced(f"{node} says: {confirmed_reason(refusal)}")
+            self._on_excluded(f"{node} says: {confirmed_reason(refusal)}")
 
     def _is_removed(self) -> bool:
         """Return whether the active configuration excludes this node's data folder.

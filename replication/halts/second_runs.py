@@ -34,7 +34,7 @@ class EntryApplier(Protocol):
     def propose_digest(self) -> None: ...
 
 
-class SecondAttempts:
+class SecondRuns:
     def __init__(self, applier: EntryApplier, raft: ExtendedRaft, peers: Peers, clock: ClusterClock) -> None:
         self._applier, self._halts, self._raft, self._peers, self._clock = applier, applier.halts, raft, peers, clock
         self._next_digest_at = float("-inf")
@@ -57,7 +57,7 @@ class SecondAttempts:
             applier.roll_back()
             self._halts.halt(second, applier.machine)
             return False
-        if (request := self._halts.on_second_attempt_passed(failure, applier.machine)) is not None:
+        if (request := self._halts.on_second_run_passed(failure, applier.machine)) is not None:
             if self._raft.is_leader:
                 self._on_quarantine_asked(request)
             else:
