@@ -64,6 +64,9 @@ _FIXED = {
     "Segment.offsets": 2048,  # one for each 64 KiB of the log
     "Store.segments": 64,  # the archive's files
     "SharedLeases._free": 1024,
+    **dict.fromkeys(("StatsHistory.marks", "SavedHistory.marks"), 500),
+    # Writes that were repeated after an unknown outcome, and their table.
+    **dict.fromkeys(("Revocations.lowest", "table b'\\xc8'"), 2 * 8192),
 }
 
 
