@@ -229,34 +229,10 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
 
 
 #: The causes that are described in the runbook of an alert. problems.md describes all others.
-CAUSES_BY_ALERT: dict[str, tuple[CauseType, ...]] = {
-    "RaftqNoLeader": ("no-majority",),
-    "RaftqHalted": ("halted",),
-    "RaftqNodeDown": ("silent-node",),
-    "RaftqTwoClusters": ("other-cluster",),
-    "RaftqFewVoters": ("few-voters",),
-    "RaftqStandbyLags": ("lagging-standby",),
-    "RaftqDataDamaged": ("damaged-node", "differing-nodes"),
-    "RaftqDataNotVerified": ("unverified",),
-    "RaftqClockOff": ("clock",),
-    "RaftqBackupMissed": ("missed-backup",),
-    "RaftqRenewCertificates": ("certificate",),
-    "RaftqStuck": (
-        "no-consumer",
-        "silent-worker",
-        "blocked-group",
-        "failing-schedule",
-        "waiting-batch",
-        "held-messages",
-        "reseed",
-    ),
-    "RaftqQuarantine": ("quarantined",),
-    "RaftqAllJobsFail": ("failing-queue",),
-    "RaftqWorkerFails": ("failing-worker",),
-    "RaftqJobRunsLong": ("long-lease",),
-    "RaftqDiskAlmostFull": ("disk",),
-    "RaftqSlowDisk": ("slow-disk",),
-    "RaftqLogLinesDropped": ("dropped-log-lines",),
+CAUSES_BY_ALERT: dict[str, list[CauseType]] = {
+    alert: [name for name, row in TEMPLATES.items() if row.alert == alert]
+    for alert in dict.fromkeys(row.alert for row in TEMPLATES.values())
+    if alert is not None
 }
 
 

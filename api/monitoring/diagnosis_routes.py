@@ -49,25 +49,6 @@ _SORT_CHUNK = 500
 #: Key of the queue metadata entry that lists, separated by spaces, the types of diagnostic findings that an operator
 #: has muted for the queue.
 _MUTED_KEY = "raftq.muted"
-#: The kinds of harm, the worst first. A type of cause that `_HARM` does not list delays work.
-_FAILS_ALL_WORK, _ENDANGERS_WORK, _DELAYS_WORK, _WAS_REQUESTED = range(4)
-_HARM: Final[dict[CauseType, int]] = {
-    "failing-queue": _FAILS_ALL_WORK,
-    "no-majority": _FAILS_ALL_WORK,
-    "other-cluster": _FAILS_ALL_WORK,
-    "certificate": _ENDANGERS_WORK,
-    "expiring-token": _ENDANGERS_WORK,
-    "discarded-messages": _ENDANGERS_WORK,
-    "few-voters": _ENDANGERS_WORK,
-    "silent-node": _ENDANGERS_WORK,
-    "disk": _ENDANGERS_WORK,
-    "full": _ENDANGERS_WORK,
-    "failing-worker": _ENDANGERS_WORK,
-    "failing-schedule": _ENDANGERS_WORK,
-    "paused": _WAS_REQUESTED,
-    "timed-pause": _WAS_REQUESTED,
-    "paused-group": _WAS_REQUESTED,
-}
 
 
 class CauseList(ResponseStruct):
@@ -212,7 +193,8 @@ def _sort_key(cause: Cause) -> tuple[bool, bool, int, int, bool, int | None]:
 
     The number of waiting messages counts in powers of two, so that similar causes do not keep swapping places.
     """
-    harm, size = _HARM.get(cause.type, _DELAYS_WORK), (cause.waiting or 0).bit_length()
+    harm = TEMPLATES[cause.type].harm
+    size = (cause.waiting or 0).bit_length()
     return cause.headline is None, cause.level != "stuck", harm, -size, cause.since_ms is None, cause.since_ms
 
 

@@ -1,6 +1,6 @@
 """Defines the causes that `raftq why` reports: reasons why messages are not being processed, each as one sentence.
 
-`TEMPLATES` has the texts of every cause type. The rule modules (`queue_rules`, `node_rules` and others) decide which
+`TEMPLATES` declares every cause type. The rule modules (`queue_rules`, `node_rules` and others) decide which
 causes apply, and `make_finding` fills a template with facts. The API, the command line and the dashboard all show the
 same text.
 """
@@ -10,6 +10,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
+from enum import IntEnum
 from typing import Any, Final, Literal, NamedTuple, get_args
 
 import msgspec
@@ -75,8 +76,21 @@ HANDSHAKE_ADVICE: Final = (
 )
 
 
+class Harm(IntEnum):
+    """What a cause does to work. Causes of one level are listed in this order."""
+
+    FAILS_ALL_WORK, ENDANGERS_WORK, DELAYS_WORK, WAS_REQUESTED = range(4)
+
+
+class Added(NamedTuple):
+    """The release that has added a cause type, and the closest type of 0.4.0, which older nodes get in its place."""
+
+    release: str
+    older_type: CauseType
+
+
 class CauseTemplate(NamedTuple):
-    """The texts of one cause type. Names in braces are placeholders for facts."""
+    """Everything about one cause type except its rule. Names in braces are placeholders for facts."""
 
     level: Level
     #: The sentence that describes the cause. `redacted_text` is the variant for tokens without the `read` permission,
@@ -86,6 +100,11 @@ class CauseTemplate(NamedTuple):
     help: str
     #: The condition under which the cause is reported, as shown in the manual.
     condition: str
+    harm: Harm = Harm.DELAYS_WORK
+    #: The alert whose runbook describes the cause. problems.md describes all others.
+    alert: str | None = None
+    #: None only for the types of 0.4.0.
+    added: Added | None = None
 
 
 class Cause(ResponseStruct, kw_only=True, omit_defaults=True):
@@ -142,6 +161,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "if workers poll the queue only occasionally: it is twice the longest wait so far. For a worker that runs "
         "once an hour, it is two hours. This cause is never reported for dead letters. It is also not reported while "
         "a node is unreachable.",
+        alert="RaftqStuck",
     ),
     "silent-worker": CauseTemplate(
         "stuck",
@@ -152,6 +172,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "worker may still be running, so the work may be done twice.",
         "A worker holds a lease, but has been silent for 5 minutes: it has neither extended the lease nor requested "
         "messages. For leases longer than 10 minutes, the threshold is half of the lease duration.",
+        alert="RaftqStuck",
     ),
     "long-lease": CauseTemplate(
         "look",
@@ -163,6 +184,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "least a minute. The level becomes `stuck` if every running job is this slow and messages have waited for 5 "
         "minutes. A job whose progress is seen to change is not reported. If no job of the queue was acked lately, a "
         "long job may be normal: only `raftq why QUEUE` then reports it, at the level `look`.",
+        alert="RaftqJobRunsLong",
     ),
     "blocked-group": CauseTemplate(
         "stuck",
@@ -172,6 +194,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "first worker may still be running, so the work may be done twice.",
         "A [silent](#silent-worker) or [slow](#long-lease) worker holds a message that has a group key. The setting "
         "`max_leased_per_group` allows no further lease in this group, so the group's other messages must wait.",
+        alert="RaftqStuck",
     ),
     "failing-message": CauseTemplate(
         "look",
@@ -194,6 +217,9 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "acked. If workers only release messages, which may be intended, the cause has the level `look`, and appears "
         "only after one minute and 50 releases. If the bodies do not fit the handler, the advice is instead to run "
         "`raftq check` and to roll back.",
+        harm=Harm.FAILS_ALL_WORK,
+        alert="RaftqAllJobsFail",
+        added=Added("0.5", "failing-message"),
     ),
     "failing-worker": CauseTemplate(
         "look",
@@ -206,6 +232,9 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "succeed, so the messages are not the problem. raftq identifies a worker by its `Raftq-Worker` header. "
         "Without that header, it uses the worker's token or address. If the bodies do not fit the handler, the advice "
         "is instead to run `raftq check` and to roll back.",
+        harm=Harm.ENDANGERS_WORK,
+        alert="RaftqWorkerFails",
+        added=Added("0.5", "failing-message"),
     ),
     "all-delayed": CauseTemplate(
         "look",
@@ -220,6 +249,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`{queue}` {paused}. {wait}.",
         "`raftq queues resume {whole_queue}` lets consumers lease again.",
         "Messages are waiting in a queue that is paused indefinitely.",
+        harm=Harm.WAS_REQUESTED,
     ),
     "timed-pause": CauseTemplate(
         "look",
@@ -227,6 +257,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`{queue}` is paused until {until}, for another {left}. {wait}.",
         "It resumes by itself. `raftq queues resume {whole_queue}` ends the pause now.",
         "Messages are waiting in a queue that an operator or a worker has paused for a limited time.",
+        harm=Harm.WAS_REQUESTED,
+        added=Added("0.5", "paused"),
     ),
     "paused-group": CauseTemplate(
         "look",
@@ -236,6 +268,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`raftq queues groups {queue}` lists all paused groups.",
         "Messages are waiting in a group that an operator or a worker has paused. The cause names the paused group "
         "with the most messages.",
+        harm=Harm.WAS_REQUESTED,
+        added=Added("0.6", "group-limit"),
     ),
     "full": CauseTemplate(
         "look",
@@ -243,6 +277,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "{advice} `raftq queues set {whole_queue}` can make the queue larger.",
         "The queue has reached `max_messages` or `max_bytes`.",
+        harm=Harm.ENDANGERS_WORK,
     ),
     "group-limit": CauseTemplate(
         "look",
@@ -276,6 +311,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "The queue has reached `max_leased`. `raftq why QUEUE` always reports this cause. Without a queue name, "
         "`raftq why` reports it in only two cases: the backlog is growing, or one of the queue's workers also has a "
         "problem.",
+        added=Added("0.5", "rate-limit"),
     ),
     "dead-letters": CauseTemplate(
         "look",
@@ -299,6 +335,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "{advice} Please report the defect, with the log of a node.",
         "A bug in raftq has stopped a queue, topic, batch, schedule or background task.",
+        alert="RaftqQuarantine",
+        added=Added("0.5", "paused"),
     ),
     "held-messages": CauseTemplate(
         "stuck",
@@ -307,6 +345,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`raftq move {queue} --to {target}` delivers them.",
         "While a queue was [quarantined](#quarantined), messages from topics, schedules and other queues were stored "
         "in a separate *holding queue*. The quarantine has ended, but the messages are still there.",
+        alert="RaftqStuck",
+        added=Added("0.5", "no-consumer"),
     ),
     "failing-schedule": CauseTemplate(
         "stuck",
@@ -315,6 +355,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "Fix the error. The schedule then enqueues its message at the next scheduled time. To enqueue the message "
         "now, run `raftq schedules run {schedule}`.",
         "The last time that a schedule ran, it could not enqueue its message.",
+        harm=Harm.ENDANGERS_WORK,
+        alert="RaftqStuck",
     ),
     "waiting-batch": CauseTemplate(
         "stuck",
@@ -326,6 +368,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "A [batch](api.md#batches) is a set of jobs, called *parts*, that is tracked together. One part has become a "
         "dead letter, so the batch cannot complete. The level is `look` at first. It becomes `stuck` when the batch "
         "is closed (accepts no more parts) and all other parts have finished.",
+        alert="RaftqStuck",
     ),
     "open-batch": CauseTemplate(
         "look",
@@ -350,6 +393,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "Unless the cancellation is still running, repeat it: `raftq batches cancel {batch}`.",
         "The leader removes the parts of a cancelled batch in steps. Parts in a quarantined queue wait.",
+        added=Added("0.6", "waiting-batch"),
     ),
     "silent-node": CauseTemplate(
         "stuck",
@@ -359,6 +403,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "A node has been down or unresponsive for 10 seconds. In two cases, the threshold is 2 minutes instead: after "
         "a graceful stop, and during an upgrade if the node still runs the old release. If the node runs, but the "
         "handshake with it fails, the cause gives the reason.",
+        harm=Harm.ENDANGERS_WORK,
+        alert="RaftqNodeDown",
     ),
     "damaged-node": CauseTemplate(
         "stuck",
@@ -367,6 +413,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "{advice} Check its disk and memory.",
         "A node has found a wrong checksum, or its data differs from the data of a majority. The node has left the "
         "cluster, or keeps voting until it can be repaired.",
+        alert="RaftqDataDamaged",
+        added=Added("0.5", "silent-node"),
     ),
     "differing-nodes": CauseTemplate(
         "stuck",
@@ -375,6 +423,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "{advice}",
         "The last verification found different data on nodes that run the same release. No majority of the nodes has "
         "the same data, so raftq cannot tell which node is damaged. A node and its unverified copy count as one.",
+        alert="RaftqDataDamaged",
+        added=Added("0.5", "disk"),
     ),
     "unverified": CauseTemplate(
         "look",
@@ -383,6 +433,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`raftq cluster verify` runs one now, and names the nodes that do not finish. Their logs say why.",
         "The nodes regularly verify their data, but no verification has succeeded for two days. The threshold is "
         "twice `verify_interval_seconds`, but never less than 2 hours.",
+        alert="RaftqDataNotVerified",
+        added=Added("0.5", "disk"),
     ),
     "no-majority": CauseTemplate(
         "stuck",
@@ -391,6 +443,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "{advice}",
         "The node that handles your request has seen no leader for 5 seconds. Either it reaches too few voters, or the "
         "elections fail, for example because the disks are slow.",
+        harm=Harm.FAILS_ALL_WORK,
+        alert="RaftqNoLeader",
     ),
     "halted": CauseTemplate(
         "stuck",
@@ -398,6 +452,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "{advice}",
         "A node has halted because a log entry raised an exception twice.",
+        alert="RaftqHalted",
+        added=Added("0.5", "no-majority"),
     ),
     "disk": CauseTemplate(
         "look",
@@ -407,6 +463,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "The free disk space of a node has been close to `disk_reserve_bytes` for 5 minutes. When the cluster starts "
         "to refuse enqueues, the cause is reported immediately, at the level `stuck`. The advice then lists "
         "[the ways to accept enqueues again](runbooks.md#raftqenqueuesrefused).",
+        harm=Harm.ENDANGERS_WORK,
+        alert="RaftqDiskAlmostFull",
     ),
     "slow-disk": CauseTemplate(
         "look",
@@ -415,6 +473,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "Check its disk for errors, for a limit on IOPS, and for other programs that use it.{advice}",
         "In 8 of the last 10 seconds with writes, a voter's log writes took at least 20 ms, and five times as long as "
         "another voter's. A slow leader [transfers the leadership](runbooks.md#raftqslowdisk) by itself.",
+        alert="RaftqSlowDisk",
+        added=Added("0.7", "lagging-node"),
     ),
     "dropped-log-lines": CauseTemplate(
         "look",
@@ -422,6 +482,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "Repair the program that collects its log, such as journald or the log driver of its container.",
         "The node's [buffer for log lines](monitoring.md#logs) is full, or the reader of its stderr has exited.",
+        alert="RaftqLogLinesDropped",
+        added=Added("0.7", "lagging-node"),
     ),
     "lagging-node": CauseTemplate(
         "look",
@@ -440,6 +502,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "seconds. The cause is also reported if the standby has no data yet, or is low on disk space. If you run "
         "`raftq why` against the standby itself, the level is `stuck` after 2 seconds without a leader, and at once if "
         "the standby reaches no voter.",
+        alert="RaftqStandbyLags",
+        added=Added("0.5", "lagging-node"),
     ),
     "outdated-standby": CauseTemplate(
         "look",
@@ -448,6 +512,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "Upgrade and start `{node}`, or remove it with `raftq cluster remove {node}`.",
         "All other nodes have been upgraded to a release with new features, but a standby still runs an older release "
         "or has not connected.",
+        added=Added("0.5", "lagging-node"),
     ),
     "reseed": CauseTemplate(
         "look",
@@ -460,6 +525,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "The level becomes `stuck` if the node has waited for 90 seconds, unless the other nodes are still comparing "
         "their data. If the node needs your approval, lacks disk space, or was already re-seeded within 24 hours, the "
         "level is `stuck` from the start.",
+        alert="RaftqStuck",
+        added=Added("0.5", "silent-node"),
     ),
     "clock": CauseTemplate(
         "look",
@@ -470,6 +537,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "clocks of the nodes were set back by more than a minute. The cluster's own clock never goes backwards, so it "
         "is then ahead. This too is reported after 5 minutes. Clocks that have jumped ahead by more than a week are "
         "reported at once, as stuck.",
+        alert="RaftqClockOff",
     ),
     "certificate": CauseTemplate(
         "look",
@@ -480,6 +548,9 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "CA as in docs/security.md.",
         "A certificate that a member depends on expires within 30 days: its own, an intermediate CA's, or the root "
         "CA's. Standbys are included. The level becomes `stuck` when the certificate has expired.",
+        harm=Harm.ENDANGERS_WORK,
+        alert="RaftqRenewCertificates",
+        added=Added("0.6", "clock"),
     ),
     "expiring-token": CauseTemplate(
         "look",
@@ -489,6 +560,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`raftq tokens revoke {token}`.",
         "A token that was valid for at least a week was used in the last 27 hours, and has less than 30 days and less "
         "than a fifth of its lifetime left. The level becomes `stuck` when the token has expired.",
+        harm=Harm.ENDANGERS_WORK,
+        added=Added("0.8", "clock"),
     ),
     "discarded-messages": CauseTemplate(
         "look",
@@ -497,6 +570,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "{advice}",
         "In the last 24 hours, messages were removed more than 10 minutes after their retention had ended. A shorter "
         "`retention_seconds` can cause that too. A node forgets this cause when it restarts.",
+        harm=Harm.ENDANGERS_WORK,
+        added=Added("0.8", "clock"),
     ),
     "missed-backup": CauseTemplate(
         "look",
@@ -505,6 +580,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "On its machine, `sudo journalctl -u raftq-backup` shows why, and `sudo systemctl start raftq-backup` makes a "
         "backup now. `raftq setup deploy` replaces a revoked token, and installs a missing timer.",
         "Nightly backups are set up, and a voter has not reported a complete one for 27 hours.",
+        alert="RaftqBackupMissed",
+        added=Added("0.7", "disk"),
     ),
     "other-cluster": CauseTemplate(
         "stuck",
@@ -514,6 +591,9 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "After `raftq recover`, a node of the [old site](old-site.md) has reached the recovered cluster. Both clusters "
         "report the cause. In the recovered cluster, the level is `look` if these nodes have stopped serving clients. "
         "It is also `look` for any other cluster that tries to connect.",
+        harm=Harm.FAILS_ALL_WORK,
+        alert="RaftqTwoClusters",
+        added=Added("0.6", "lagging-node"),
     ),
     "few-voters": CauseTemplate(
         "look",
@@ -521,6 +601,9 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "Add nodes until there are three voters: `raftq cluster add NODE --peer-address HOST:PORT`.",
         "A cluster that `raftq recover` has made has fewer than three voters.",
+        harm=Harm.ENDANGERS_WORK,
+        alert="RaftqFewVoters",
+        added=Added("0.6", "lagging-node"),
     ),
 }
 assert set(TEMPLATES) == set(get_args(CauseType))

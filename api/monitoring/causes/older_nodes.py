@@ -7,65 +7,38 @@ leader does not know.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
-from raftq.api.monitoring.causes.cause_types import Cause, CauseType, Finding
+from raftq.api.monitoring.causes.cause_types import TEMPLATES, Cause, CauseType, Finding
 from raftq.api.monitoring.causes.metrics_summary import CauseLabels
 
 #: A type that a release does not know -> the closest type that it knows. The texts of a cause stay the same.
 Translation = Mapping[CauseType, CauseType]
 
-ALL_TYPES: Final = "-0.8"
+#: The releases that have added types, oldest first. Each is also the suffix of the requests of its nodes.
+RELEASES: Final = sorted(
+    {template.added.release for template in TEMPLATES.values() if template.added},
+    key=lambda release: [*map(int, release.split("."))],
+)
+ALL_TYPES: Final = f"-{RELEASES[-1]}"
 
-#: Each type that was added after 0.7.0 -> the closest type of 0.4.0.
-TYPES_AFTER_0_7: Final[Translation] = {"expiring-token": "clock", "discarded-messages": "clock"}
-#: Each type that was added after 0.6.0 -> the closest type of 0.4.0.
-TYPES_AFTER_0_6: Final[Translation] = {
-    **TYPES_AFTER_0_7,
-    "slow-disk": "lagging-node",
-    "dropped-log-lines": "lagging-node",
-    "missed-backup": "disk",
-}
-#: Each type that was added after 0.5.0 -> the closest type of 0.4.0.
-TYPES_AFTER_0_5: Final[Translation] = {
-    **TYPES_AFTER_0_6,
-    "certificate": "clock",
-    "other-cluster": "lagging-node",
-    "few-voters": "lagging-node",
-    "paused-group": "group-limit",
-    "cancelled-batch": "waiting-batch",
-}
-#: Each type that was added after 0.4.0 -> the closest type of 0.4.0.
-OLDER_TYPES: Final[Translation] = {
-    **TYPES_AFTER_0_5,
-    "failing-queue": "failing-message",
-    "failing-worker": "failing-message",
-    "halted": "no-majority",
-    "damaged-node": "silent-node",
-    "differing-nodes": "disk",
-    "unverified": "disk",
-    "timed-pause": "paused",
-    "quarantined": "paused",
-    "held-messages": "no-consumer",
-    "lease-limit": "rate-limit",
-    "reseed": "silent-node",
-    "lagging-standby": "lagging-node",
-    "outdated-standby": "lagging-node",
-}
+
+def _types_of(releases: Sequence[str]) -> Translation:
+    added = {name: template.added for name, template in TEMPLATES.items() if template.added}
+    return {name: older_type for name, (release, older_type) in added.items() if release in releases}
+
+
+#: The translation for nodes of 0.4.0, which send no suffix, and for each suffix.
+OLDER_TYPES: Final = _types_of(RELEASES)
+_BY_SUFFIX: Final = {f"-{release}": _types_of(RELEASES[count:]) for count, release in enumerate(RELEASES, 1)}
 
 
 def parse_request(name: str) -> tuple[str, Translation]:
     """Return the name of a peer request without its suffix, and the translation that its sender needs."""
-    translations: dict[str, Translation] = {
-        ALL_TYPES: {},
-        "-0.7": TYPES_AFTER_0_7,
-        "-0.6": TYPES_AFTER_0_6,
-        "-0.5": TYPES_AFTER_0_5,
-    }
-    for suffix, types in translations.items():
+    for suffix, types in _BY_SUFFIX.items():
         if name.endswith(suffix):
             return name.removesuffix(suffix), types
     return name, OLDER_TYPES

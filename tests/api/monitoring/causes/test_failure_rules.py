@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import random
+import re
+from pathlib import Path
 from typing import Any, get_args
 from unittest.mock import patch
 
@@ -10,8 +12,9 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
+from raftq.api import dashboard
 from raftq.api.monitoring.causes.cause_types import CauseType
-from raftq.api.monitoring.causes.older_nodes import ALL_TYPES, OLDER_TYPES
+from raftq.api.monitoring.causes.older_nodes import ALL_TYPES, parse_request
 from raftq.queues import commands
 from raftq.queues.views import failure_streaks
 from raftq.queues.views.failure_streaks import FailureReads, FailureStreaks
@@ -326,10 +329,17 @@ async def test_an_older_follower_gets_only_types_that_it_knows(client: Client, n
     assert b"failing-message" in response
 
 
-def test_each_type_that_is_newer_than_version_0_4_has_an_older_type() -> None:
-    older = set(get_args(CauseType)) - set(OLDER_TYPES)
-    assert len(older) == 22, "nodes of 0.4.0 refuse unknown types: add the new type to OLDER_TYPES"
-    assert older.issuperset(OLDER_TYPES.values())
+@pytest.mark.parametrize(("suffix", "known"), [("", 22), ("-0.5", 35), ("-0.6", 40), ("-0.7", 43)])
+def test_a_released_node_gets_only_the_types_that_it_knows(suffix: str, known: int) -> None:
+    name, translation = parse_request(f"causes{suffix}")
+    untranslated = set(get_args(CauseType)) - set(translation)
+    assert (name, len(untranslated)) == ("causes", known), "give the new type `added`, with the next release"
+    assert untranslated.issuperset(translation.values())
+
+
+def test_the_dashboard_has_a_title_for_each_type() -> None:
+    script = (Path(dashboard.__file__).with_name("page") / "cause_types.js").read_text(encoding="utf-8")
+    assert set(re.findall(r'^  "?([\w-]+)"?: \{ title', script, re.MULTILINE)) == set(get_args(CauseType))
 
 
 async def test_a_follower_of_an_older_leader_names_the_outage_itself(client: Client) -> None:

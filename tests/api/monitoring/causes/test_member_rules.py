@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from raftq.api.monitoring.causes import certificate_rules, node_rules, recovery_rules
-from raftq.api.monitoring.causes.older_nodes import ALL_TYPES, TYPES_AFTER_0_5
+from raftq.api.monitoring.causes.older_nodes import ALL_TYPES, OLDER_TYPES
 from raftq.api.state import member_reports
 from raftq.api.state.member_reports import CertificateExpiry, MemberReport, OtherNode
 from raftq.replication.network.wire import Recovery
@@ -99,7 +99,7 @@ async def test_a_follower_of_0_5_gets_only_types_that_it_knows(client: Client, n
     data = msgspec.msgpack.encode(arguments)
     assert b"few-voters" in await client.node.api.on_peer_request(name + ALL_TYPES, data)
     response = await client.node.api.on_peer_request(f"{name}-0.5", data)
-    assert (b"few-voters" in response, TYPES_AFTER_0_5["few-voters"].encode() in response) == (False, True)
+    assert (b"few-voters" in response, OLDER_TYPES["few-voters"].encode() in response) == (False, True)
 
 
 def test_a_drill_does_not_hide_that_production_has_no_leader() -> None:
