@@ -15,26 +15,22 @@ from raftq.api.archive import schemas as archived
 from raftq.api.dashboard import dashboard_page
 from raftq.api.http import request_schemas as req
 from raftq.api.http import response_schemas as resp
+from raftq.api.inspection import group_stats, message_history, pending_batch_parts
+from raftq.api.inspection.dead_letter_origins import OriginCounts
+from raftq.api.inspection.jobs import job_list, schedule_runs
 from raftq.api.monitoring import (
     backup_status,
     diagnosis_routes,
     event_stream,
-    failure_reasons,
-    group_stats,
     history_routes,
-    message_history,
-    message_search,
     metrics,
     origin_routes,
     peer_handlers,
-    pending_batch_parts,
     producers,
     restart_safety,
     secret_status,
     workers,
 )
-from raftq.api.monitoring.dead_letter_origins import OriginCounts
-from raftq.api.monitoring.jobs import job_list, schedule_runs
 from raftq.api.openapi import docs_page, generator
 from raftq.api.request.audit import Kind, RouteActivity
 from raftq.api.request.routing import Handler, Permission, Route
@@ -60,8 +56,10 @@ from raftq.api.routes.messages import (
     curl_routes,
     edits,
     enqueue,
+    failure_reasons,
     job_status,
     leases,
+    message_search,
     settlements,
 )
 from raftq.api.sqs import queue_metadata

@@ -7,8 +7,6 @@ across leader changes, `consuming/` prefetches messages and renews their leases,
 
 from __future__ import annotations
 
-import sys
+from raftq import moved_modules
 
-from raftq.client.moved_modules import MovedModules
-
-sys.meta_path.append(MovedModules())
+moved_modules.install()

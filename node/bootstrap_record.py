@@ -19,8 +19,8 @@ import msgspec
 import structlog
 
 from raftq import text_files
-from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.settings.config import Config
 
 #: Stands for the uuid where no data folder may bootstrap the cluster.
 NO_FOLDER = "-"

@@ -24,17 +24,18 @@ from raftq.api.app import Api
 from raftq.api.interfaces import Backup, BackupRefused, Limits, NodeMetric, SecretState
 from raftq.api.request import advertised_urls
 from raftq.api.state.member_reports import CertificateExpiry, MemberReport
-from raftq.node import damage, first_token, listen_sockets, log_buffer, startup_checks
+from raftq.node import damage, listen_sockets, log_buffer, startup_checks
 from raftq.node.archive.archive import Archive
 from raftq.node.archive.store import Budget
 from raftq.node.backups import Backups
-from raftq.node.config import Config
+from raftq.node.credentials import first_token
+from raftq.node.credentials.security import Security
 from raftq.node.identity import Identity
 from raftq.node.metrics import collect_metrics
 from raftq.node.old_site.watch import OldSiteWatch, WatchedPeers
 from raftq.node.replica_settings import replica_config
 from raftq.node.reseed.upkeep import ReseedUpkeep
-from raftq.node.security import Security
+from raftq.node.settings.config import Config
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.views.view import View
 from raftq.replication.clock_and_io_providers import Dependencies
@@ -121,7 +122,7 @@ class Node:
         yield self._old_site.run()
         yield self._api.shared.members.run()
         if self.security.certificate_sets:
-            from raftq.node import certificates  # imported lazily: the import takes 0.1 seconds
+            from raftq.node.credentials import certificates  # imported lazily: the import takes 0.1 seconds
 
             yield certificates.watch(self.security.certificate_sets)
         if self.security.secrets is not None:

@@ -9,9 +9,9 @@ import socket
 
 import msgspec
 
-from raftq.node import addresses
-from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.settings import addresses
+from raftq.node.settings.config import Config
 
 SETTINGS = ("api_listen", "peer_listen")
 _POLL_SECONDS = 0.5

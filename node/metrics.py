@@ -8,10 +8,10 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from raftq.api.interfaces import NodeMetric
 from raftq.node.archive.archive import Archive
-from raftq.node.config import Config
+from raftq.node.credentials.security import Security
 from raftq.node.log_buffer import dropped_total
 from raftq.node.reseed.upkeep import ReseedUpkeep
-from raftq.node.security import Security
+from raftq.node.settings.config import Config
 from raftq.queues.archive.records import FINISHED, PURGED
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica import NotLeader

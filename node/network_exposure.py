@@ -9,8 +9,9 @@ from __future__ import annotations
 import ipaddress
 import socket
 
-from raftq.node import addresses, listen_sockets
-from raftq.node.config import Config
+from raftq.node import listen_sockets
+from raftq.node.settings import addresses
+from raftq.node.settings.config import Config
 
 
 def refusal_reason(config: Config) -> str | None:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import raftq
-from raftq.node.config import Config
+from raftq.node.credentials.security import Security
 from raftq.node.identity import Identity
-from raftq.node.security import Security
+from raftq.node.settings.config import Config
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.raft.progress import Timing
 from raftq.replication.replica_config import ReplicaConfig

@@ -13,8 +13,9 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from raftq.api.request.listener import HEALTH_CHECK_CONNECTIONS
-from raftq.node import addresses, identity
-from raftq.node.config import Config
+from raftq.node import identity
+from raftq.node.settings import addresses
+from raftq.node.settings.config import Config
 from raftq.replication.raft.metadata_keys import CLOCKS
 from raftq.storage.environment import Environment
 

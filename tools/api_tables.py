@@ -18,7 +18,7 @@ from raftq import requests
 from raftq.api.http import request_schemas as req
 from raftq.api.http import response_schemas as resp
 from raftq.api.http.problems import KINDS
-from raftq.api.monitoring.group_stats import Group
+from raftq.api.inspection.group_stats import Group
 from raftq.api.monitoring.secret_status import NodeSecrets
 from raftq.api.openapi.generator import field_descriptions, problem_description, summary_and_description
 from raftq.api.openapi.route_metadata import QUERY

@@ -12,13 +12,13 @@ from functools import partial
 from pathlib import Path
 
 from raftq import __version__
-from raftq.api.monitoring.causes.cause_types import TEMPLATES, CauseType
+from raftq.api.diagnosis.cause_types import TEMPLATES, CauseType
 from raftq.api.monitoring.metric_families import FAMILIES
 from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES
-from raftq.node import config_table
 from raftq.node.exit_codes import Exit, needs_operator
 from raftq.node.metrics import METRICS
+from raftq.node.settings import config_table
 from tools import api_tables
 
 #: Text of the column "Run it again?" for exit codes that need neither a restart nor an operator.

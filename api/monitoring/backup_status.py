@@ -5,10 +5,10 @@ A node cannot know whether a download has reached a disk intact, so a backup cou
 
 from __future__ import annotations
 
+from raftq.api.diagnosis.backup_rules import missed_since_ms
 from raftq.api.http import problems, request_schemas
 from raftq.api.http.response_schemas import ResponseStruct
 from raftq.api.http.responses import Response
-from raftq.api.monitoring.causes.backup_rules import missed_since_ms
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose

@@ -15,15 +15,15 @@ from typing import Final
 import msgspec
 from msgspec import Raw
 
+from raftq.api.diagnosis.cause_history import PastCause, condense, to_past_cause
+from raftq.api.diagnosis.cause_types import TEMPLATES, Cause, CauseType, Finding
+from raftq.api.diagnosis.metrics_summary import CauseLabels, to_labels
+from raftq.api.diagnosis.older_nodes import ALL_TYPES
 from raftq.api.http import identifiers
 from raftq.api.http.request_schemas import Schema
 from raftq.api.http.response_schemas import ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.interfaces import Node
-from raftq.api.monitoring.causes.cause_history import PastCause, condense, to_past_cause
-from raftq.api.monitoring.causes.cause_types import TEMPLATES, Cause, CauseType, Finding
-from raftq.api.monitoring.causes.metrics_summary import CauseLabels, to_labels
-from raftq.api.monitoring.causes.older_nodes import ALL_TYPES
 from raftq.api.monitoring.monitoring_state import MonitoringState, monitoring_state
 from raftq.api.request import grants
 from raftq.api.request.audit import RequestActivity

@@ -10,18 +10,18 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from raftq.api.diagnosis.cause_history import as_action
+from raftq.api.history import version_marks
+from raftq.api.history.action_aggregation import merge_actions
+from raftq.api.history.activity_log import ACTIONS_MAX
+from raftq.api.history.stats_history import MINUTE_MS, HistoryMark, Samples
+from raftq.api.history.time_series import HOUR_MS
 from raftq.api.http import identifiers, problems
 from raftq.api.http.response_schemas import Action, Count, Milliseconds, ResponseStruct
 from raftq.api.http.responses import Response
-from raftq.api.monitoring import version_marks
-from raftq.api.monitoring.action_aggregation import merge_actions
-from raftq.api.monitoring.activity_log import ACTIONS_MAX
-from raftq.api.monitoring.causes.cause_history import as_action
 from raftq.api.monitoring.monitoring_state import MonitoringState, monitoring_state
-from raftq.api.monitoring.peer_client import STANDBY_TIMEOUT_SECONDS, query_peers
-from raftq.api.monitoring.stats_history import MINUTE_MS, HistoryMark, Samples
-from raftq.api.monitoring.time_series import HOUR_MS
 from raftq.api.request.context import RequestContext
+from raftq.api.request.peer_client import STANDBY_TIMEOUT_SECONDS, query_peers
 from raftq.api.request.reads import (
     PAGE_MAX,
     bool_parameter,

@@ -15,7 +15,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import generate_latest
 from prometheus_client.registry import Collector
 
-from raftq.api.monitoring.causes.cause_types import TEMPLATES, CauseType, Level
+from raftq.api.diagnosis.cause_types import TEMPLATES, CauseType, Level
 from raftq.api.request.shared_state import SharedState
 from raftq.api.routes.stats import age_seconds
 from raftq.queues.commands import Ack, Enqueue, LeaseBy

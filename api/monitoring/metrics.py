@@ -15,12 +15,12 @@ from typing import NamedTuple
 import structlog
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
+from raftq.api.diagnosis.cause_types import CauseType, Level
+from raftq.api.diagnosis.metrics_summary import CauseLabels
 from raftq.api.http import identifiers
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import Response, StreamedResponse
 from raftq.api.monitoring import metric_families
-from raftq.api.monitoring.causes.cause_types import CauseType, Level
-from raftq.api.monitoring.causes.metrics_summary import CauseLabels
 from raftq.api.monitoring.diagnosis_routes import cause_labels
 from raftq.api.monitoring.metric_families import OLDEST, QUEUE_COUNTS, QUEUE_TOTALS, TIMINGS, timing_values, total_name
 from raftq.api.monitoring.monitoring_state import MonitoringState, monitoring_state

@@ -8,18 +8,19 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from raftq.api.archive import reader as archive_reader
+from raftq.api.diagnosis import older_nodes
+from raftq.api.diagnosis.consumer_activity import local_activity
+from raftq.api.history import version_marks
 from raftq.api.http import identifiers, problems
 from raftq.api.http.problems import Problem
 from raftq.api.http.response_schemas import Count, ResponseStruct
 from raftq.api.http.responses import Response
+from raftq.api.inspection.jobs import job_reader
 from raftq.api.interfaces import Node
-from raftq.api.monitoring import diagnosis_routes, producers, restart_safety, secret_status, version_marks
-from raftq.api.monitoring.causes import older_nodes
-from raftq.api.monitoring.causes.consumer_activity import local_activity
-from raftq.api.monitoring.jobs import job_reader
+from raftq.api.monitoring import diagnosis_routes, producers, restart_safety, secret_status
 from raftq.api.monitoring.monitoring_state import MonitoringState
-from raftq.api.monitoring.peer_client import TIMEOUT_SECONDS
 from raftq.api.request.context import RequestContext
+from raftq.api.request.peer_client import TIMEOUT_SECONDS
 from raftq.api.state import member_reports
 from raftq.queues.features.tokens import TokenRecord
 from raftq.replication.replica import ChangeRefused, ReplicaError

@@ -9,9 +9,9 @@ import msgspec
 from raftq.api.http import identifiers
 from raftq.api.http.response_schemas import Count, ResponseStruct
 from raftq.api.http.responses import Response
-from raftq.api.monitoring.peer_client import query_peers
 from raftq.api.request import grants
 from raftq.api.request.context import RequestContext
+from raftq.api.request.peer_client import query_peers
 from raftq.api.request.shared_state import SharedState
 from raftq.api.state.producer_records import Producer
 

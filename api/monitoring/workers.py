@@ -10,13 +10,13 @@ from functools import partial
 
 import msgspec
 
+from raftq.api.diagnosis.worker_rules import is_silent
 from raftq.api.http import identifiers
 from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
 from raftq.api.http.responses import Response
-from raftq.api.monitoring.causes.worker_rules import is_silent
-from raftq.api.monitoring.peer_client import query_peers
 from raftq.api.request import grants
 from raftq.api.request.context import RequestContext
+from raftq.api.request.peer_client import query_peers
 from raftq.api.request.reads import local_view, require_queue
 from raftq.api.state import consumer_records
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP

@@ -11,7 +11,7 @@ from raftq.cli.access.secret_files import write_secret_file
 from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.option_types import FILE
 from raftq.cli.common.output import echo
-from raftq.node.local_credentials import new_secret
+from raftq.node.local.local_credentials import new_secret
 
 
 @click.group(

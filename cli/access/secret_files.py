@@ -6,7 +6,7 @@ import stat
 from pathlib import Path
 
 from raftq import disk_errors
-from raftq.node import secret_file
+from raftq.node.credentials import secret_file
 from raftq.node.exit_codes import Exit, Fatal
 
 

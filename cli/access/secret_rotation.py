@@ -22,13 +22,13 @@ from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import print_table
 from raftq.client.errors import Refused
+from raftq.node.credentials.secret_file import UnusableFile
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node.local_credentials import new_secret
-from raftq.node.secret_file import UnusableFile
+from raftq.node.local.local_credentials import new_secret
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
-    from raftq.node.cluster_secrets import ClusterSecrets
+    from raftq.node.credentials.cluster_secrets import ClusterSecrets
 
 _POLL_SECONDS = 0.5
 #: Maximum number of tokens that an error message names.
@@ -155,7 +155,7 @@ def status(file: Path, wait: float) -> None:
 
 
 def read_secrets(file: Path) -> ClusterSecrets:
-    from raftq.node import cluster_secrets  # imported lazily because it is slow to import
+    from raftq.node.credentials import cluster_secrets  # imported lazily because it is slow to import
 
     try:
         return cluster_secrets.read(file, "the secret file")
@@ -229,7 +229,7 @@ def find_obstacles(file: Path, secrets: ClusterSecrets, found: SecretStatus) -> 
 
 
 def _obstacle(file: Path, secrets: ClusterSecrets, node: NodeSecrets) -> str:
-    from raftq.node.cluster_secrets import is_later_step  # imported lazily because it is slow to import
+    from raftq.node.credentials.cluster_secrets import is_later_step  # imported lazily because it is slow to import
 
     if node.problem:
         return node.problem

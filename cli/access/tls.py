@@ -12,8 +12,8 @@ import click
 from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.option_types import FOLDER
 from raftq.cli.common.output import echo
-from raftq.node import addresses, config_sources
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.settings import addresses, config_sources
 
 _HOST = re.compile(r"[A-Za-z0-9._-]{1,253}")
 
@@ -43,7 +43,7 @@ def dev(folder: Path, nodes: tuple[str, ...]) -> None:
     """
     node_hosts = [parse_node(text, "--node") for text in nodes]
     # imported lazily: the import takes 0.1 seconds
-    from raftq.node.certificate_authority import NODE_DAYS, CertificateAuthority
+    from raftq.node.credentials.certificate_authority import NODE_DAYS, CertificateAuthority
 
     try:
         authority = CertificateAuthority(folder)

@@ -22,8 +22,8 @@ from raftq.cli.common.option_types import FILE, DurationOrTime
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_utc, print_table
 from raftq.client.models import Grant, Token
+from raftq.node.credentials.secret_file import UnusableFile
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node.secret_file import UnusableFile
 
 
 class AwsKeys(msgspec.Struct):
@@ -151,7 +151,7 @@ def first(file: Path, replace: bool) -> None:
     If you have lost the admin token, run this command with --replace on the first_token_file of one node. The node
     reloads the file, and the new token works a few seconds later. Other tokens stay valid.
     """
-    from raftq.node import first_token  # imported lazily because it is slow to import
+    from raftq.node.credentials import first_token  # imported lazily because it is slow to import
 
     text, file_content = first_token.generate()
     if replace:

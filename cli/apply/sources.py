@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftq import text_files
-from raftq.node.config_file import explain_toml_error
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.settings.config_file import explain_toml_error
 
 Table = dict[str, Any]
 #: The keys that lead to a value, such as ("queues", "mails", "rate_limit").

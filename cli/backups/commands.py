@@ -38,10 +38,11 @@ from raftq.cli.common.suggested_commands import suggest
 from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.models import BackedUp
 from raftq.client.operations.backups import copy_mode, sync_folder
-from raftq.node import config_sources, http_probe
-from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node.local_cluster import FIRST_PORT
+from raftq.node.local import http_probe
+from raftq.node.local.local_cluster import FIRST_PORT
+from raftq.node.settings import config_sources
+from raftq.node.settings.config import Config
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -115,7 +116,7 @@ def _backup_to_file(file: Path) -> tuple[str, BackedUp]:
 
     Return the cluster id and the backup. Raises Fatal.
     """
-    from raftq.node import restore  # imported lazily: it loads the storage layer
+    from raftq.node.offline import restore  # imported lazily: it loads the storage layer
 
     with _replacing(file) as staging:
         part = staging.with_name(f"{staging.name}.part")
@@ -142,7 +143,7 @@ def _backup_offline(file: Path, given: Sequence[Path], stop_at_memory_error: boo
     """Make a backup from the data folders of stopped nodes. Raises Fatal."""
     # imported lazily: they load the storage layer and the state machine
     from raftq.cli.backups.offline_backup import print_report
-    from raftq.node import offline_backup, restore
+    from raftq.node.offline import offline_backup, restore
 
     if click.get_current_context().get_parameter_source("url") is ParameterSource.COMMANDLINE:
         raise click.UsageError("--data reads stopped nodes, and --url a running cluster: leave one of them out")
@@ -409,7 +410,7 @@ def _rereadable_file(file: Path) -> Iterator[Path]:
 def _verify(file: Path, restarts_retention: bool, resets_clock: bool, *, is_single_node: bool) -> SnapshotHead:
     """Verify the backup, and print what its time means for the new cluster. Raises Fatal."""
     from raftq.cli.backups.expiring_queues import ExpiringQueues
-    from raftq.node import restore
+    from raftq.node.offline import restore
 
     queues, now_ms = ExpiringQueues(), time.time_ns() // 1_000_000
     head = restore.verify_backup(file, queues.on_chunk)
@@ -424,7 +425,7 @@ def _verify(file: Path, restarts_retention: bool, resets_clock: bool, *, is_sing
 
 
 def _restore_node(file: Path, at_ms: int, restarts_retention: bool, resets_clock: bool, node_config: Config) -> None:
-    from raftq.node import restore
+    from raftq.node.offline import restore
 
     if node_config.join:
         raise Fatal(Exit.CONFIG, "a restored node starts a new cluster and cannot join another one: leave out join")
@@ -449,7 +450,7 @@ def _restore_node(file: Path, at_ms: int, restarts_retention: bool, resets_clock
 
 
 def _restore_local(file: Path, data: Path, nodes: int, port: int, restarts_retention: bool, resets_clock: bool) -> None:
-    from raftq.node import restore
+    from raftq.node.offline import restore
 
     head = _verify(file, restarts_retention, resets_clock, is_single_node=False)
     state, _ = restore.restore_local_cluster(

@@ -7,8 +7,8 @@ import time
 from urllib.parse import urlsplit
 
 from raftq.cli.common.output import echo
-from raftq.node import http_probe
-from raftq.node.http_probe import Credentials
+from raftq.node.local import http_probe
+from raftq.node.local.http_probe import Credentials
 
 #: The pauses before the attempts. Together they outlast an election.
 _PAUSES_SECONDS = (0, 1, 3)

@@ -13,7 +13,7 @@ from raftq.cli.common.output import echo, echo_exact
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_utc
 from raftq.client.encoding.body_encoding import encode_json
-from raftq.node.offline_backup import OfflineBackup
+from raftq.node.offline.offline_backup import OfflineBackup
 from raftq.replication.replica import MEMORY_ERROR
 
 

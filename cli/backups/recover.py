@@ -17,13 +17,15 @@ from raftq.cli.common.option_types import FOLDER, PATH
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import print_table
-from raftq.node import bootstrap_record, config_file, config_sources, data_folders, recovery
-from raftq.node.cluster_file import ClusterFile, LocalClusterState
-from raftq.node.config import Config
+from raftq.node import bootstrap_record, data_folders
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
+from raftq.node.local.cluster_file import ClusterFile, LocalClusterState
+from raftq.node.offline import recovery
+from raftq.node.offline.recovery import FolderSummary
 from raftq.node.old_site import records
-from raftq.node.recovery import FolderSummary
+from raftq.node.settings import config_file, config_sources
+from raftq.node.settings.config import Config
 
 _DATA_LOSS_WARNING = """
 This turns {node} into a new cluster of one node. It cannot be undone. Do it only if a majority of the nodes is

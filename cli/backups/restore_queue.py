@@ -20,8 +20,9 @@ from raftq.cli.common.connection import call_cluster, print_result
 from raftq.cli.common.interruption import reporting_interruption
 from raftq.cli.common.left_out import left_out_lines
 from raftq.client.errors import NotFound
-from raftq.node import data_folders, restore
+from raftq.node import data_folders
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.offline import restore
 from raftq.queues.machine import Machine
 from raftq.queues.views.view import View
 from raftq.storage import snapshot

@@ -18,8 +18,8 @@ from raftq.cli.common.interruption import reporting_interruption
 from raftq.cli.common.left_out import left_out_lines
 from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import format_utc_ms
-from raftq.node import restore
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.offline import restore
 from raftq.queues.features.queue_export import QueueCopy
 from raftq.queues.views.view import View
 from raftq.storage.snapshot import SnapshotHead

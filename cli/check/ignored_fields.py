@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from raftq.cli.check.error_texts import join, unknown_name
-from raftq.client.worker import pydantic_types
+from raftq.client.worker.arguments import pydantic_types
 
 
 def ignored_fields(body: Any, value: Any, declared: Collection[str], path: str = "") -> Iterator[str]:

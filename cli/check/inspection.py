@@ -14,11 +14,11 @@ from raftq.cli.check.report import Problem, Verdict
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import one_line
 from raftq.client.models import Message
+from raftq.client.worker.arguments.parameters import interpretations, is_deterministic, may_pass_elsewhere
 from raftq.client.worker.bulk.handler import BulkHandler
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.kind_routing import KIND, select_handler
-from raftq.client.worker.parameters import interpretations, is_deterministic, may_pass_elsewhere
 from raftq.client.worker.run_loop import QueueBinding
 from raftq.client.worker.worker import Worker
 

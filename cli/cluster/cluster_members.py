@@ -32,10 +32,11 @@ from raftq.cli.common.output import echo
 from raftq.cli.local.local_nodes import read_node, require_running_cluster, wait_or_fail
 from raftq.client.client import AsyncClient
 from raftq.client.models import Cluster, ClusterNode
-from raftq.node import config_sources, http_probe
-from raftq.node.cluster_file import ClusterFile, LocalClusterState, LocalNode
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node.local_cluster import new_joining_node
+from raftq.node.local import http_probe
+from raftq.node.local.cluster_file import ClusterFile, LocalClusterState, LocalNode
+from raftq.node.local.local_cluster import new_joining_node
+from raftq.node.settings import config_sources
 
 POLL_SECONDS = 0.3
 #: Give up when the joining node has been unreachable, short of disk space, or not a member, for this long.

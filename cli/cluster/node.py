@@ -1,6 +1,6 @@
 """The commands `raftq node`, which runs one node, and `raftq doctor`, which checks its settings.
 
-Each setting in `node/config.py` has a flag.
+Each setting in `node/settings/config.py` has a flag.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ import click
 
 from raftq.cli.common.option_types import PATH
 from raftq.cli.common.output import echo
-from raftq.node import config_sources, config_table
-from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.settings import config_sources, config_table
+from raftq.node.settings.config import Config
 
 
 def setting_flags(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -124,8 +124,12 @@ def doctor(config_file: Path | None, ca: Path | None, **flags: str | None) -> No
     The command also checks the certificates as a client and as another node would: the whole chain, its dates, and the
     host of each URL in api_url.
     """
-    from raftq.node import certificate_checks, network_exposure, security  # imported lazily: they are slow to import
+    from raftq.node import network_exposure  # imported lazily: they are slow to import
     from raftq.node import startup_checks as checks
+    from raftq.node.credentials import (
+        certificate_checks,  # imported lazily: they are slow to import
+        security,  # imported lazily: they are slow to import
+    )
 
     node_config = load_config(config_file, flags)
     if (refusal := network_exposure.refusal_reason(node_config)) is not None:

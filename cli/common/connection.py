@@ -32,10 +32,11 @@ from raftq.client.errors import (
 )
 from raftq.client.older_errors import OLDER_NODE_HINT
 from raftq.client.validation import checked_token
-from raftq.node import local_credentials, secret_file
-from raftq.node.cluster_file import ClusterFile, LocalClusterState
+from raftq.node.credentials import secret_file
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node.http_probe import Credentials
+from raftq.node.local import local_credentials
+from raftq.node.local.cluster_file import ClusterFile, LocalClusterState
+from raftq.node.local.http_probe import Credentials
 from raftq.urls import DEFAULT_URL, node_urls
 
 if TYPE_CHECKING:  # shell completion does not need the client, and importing aiohttp would make it slow

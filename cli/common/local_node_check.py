@@ -15,8 +15,8 @@ from contextlib import asynccontextmanager
 from urllib.parse import urlsplit
 
 from raftq.client.errors import Unavailable
-from raftq.node.cluster_file import LocalClusterState
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.local.cluster_file import LocalClusterState
 from raftq.urls import DEFAULT_URL, FALLBACK_URLS
 
 #: The user may have started `raftq up` or `raftq trial` in the background just before the command.

@@ -15,8 +15,8 @@ import click
 import msgspec
 
 from raftq.cli.common.connection import resolve_credentials, resolve_urls
-from raftq.node import http_probe
 from raftq.node.exit_codes import Fatal
+from raftq.node.local import http_probe
 
 NAMES_MAX = 100
 #: Timeout of a completion request to one node, and the maximum number of nodes to try.

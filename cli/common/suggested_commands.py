@@ -14,8 +14,8 @@ import click
 from click.core import ParameterSource
 
 from raftq import units
-from raftq.node import local_credentials
-from raftq.node.cluster_file import ClusterFile
+from raftq.node.local import local_credentials
+from raftq.node.local.cluster_file import ClusterFile
 
 #: A word as `shlex.quote` writes it, which is users' text, or the first words of a command.
 _QUOTED_OR_COMMAND = re.compile(

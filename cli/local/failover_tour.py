@@ -13,11 +13,11 @@ from typing import Any, NoReturn
 from urllib.parse import urljoin
 
 from raftq.cli.common.output import echo
-from raftq.node import http_probe
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node.http_probe import Credentials, ProbeResponse
-from raftq.node.local_cluster import LocalCluster
-from raftq.node.polling import wait_until
+from raftq.node.local import http_probe
+from raftq.node.local.http_probe import Credentials, ProbeResponse
+from raftq.node.local.local_cluster import LocalCluster
+from raftq.node.local.polling import wait_until
 
 TIMEOUT_SECONDS = 60.0
 BODY = '{"pay": 250, "to": "ada"}'

@@ -14,8 +14,8 @@ from raftq.cli.common.option_types import FOLDER, Number
 from raftq.cli.common.output import echo
 from raftq.cli.main import interrupt_on_signals
 from raftq.client.testing.server import Server
-from raftq.node import addresses
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.settings import addresses
 from raftq.node_process import NotStarted
 
 _PORT = 7701

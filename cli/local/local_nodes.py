@@ -18,9 +18,9 @@ from raftq.cli.common.option_types import FOLDER
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
 from raftq.node import folder_lock
-from raftq.node.cluster_file import ClusterFile, LocalNode
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node.polling import wait_until
+from raftq.node.local.cluster_file import ClusterFile, LocalNode
+from raftq.node.local.polling import wait_until
 
 WAIT_SECONDS = 60.0
 

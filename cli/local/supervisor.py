@@ -12,9 +12,9 @@ from pathlib import Path
 
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
-from raftq.node import http_probe
 from raftq.node.exit_codes import Exit, meaning, needs_operator
-from raftq.node.local_cluster import LocalCluster, NodeExit
+from raftq.node.local import http_probe
+from raftq.node.local.local_cluster import LocalCluster, NodeExit
 
 STEP_SECONDS = 0.1
 #: Restart backoff. The delay doubles each time the node dies, and is reset once the node has run for STABLE_SECONDS.

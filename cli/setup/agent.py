@@ -20,10 +20,11 @@ from raftq.cli.setup.file_errors import file_errors
 from raftq.cli.setup.installation import MOVED_PREFIX, Installation, Step
 from raftq.cli.setup.machine import Machine
 from raftq.cli.setup.node_folder import CA, ETC, RECORD, SECRET, SETTINGS, UNIT
-from raftq.node import bootstrap_record, folder_lock, secret_file
-from raftq.node.config import Config
+from raftq.node import bootstrap_record, folder_lock
+from raftq.node.credentials import secret_file
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.old_site import records
+from raftq.node.settings.config import Config
 from raftq.storage.fsync import sync_folder
 
 

@@ -26,7 +26,7 @@ from raftq.cli.setup.cluster_folder import ClusterFolder
 from raftq.cli.setup.live_cluster import ErrorResponse, LiveCluster, wait_while
 from raftq.cli.setup.node_folder import BACKUP_TOKEN
 from raftq.client.validation import checked_token
-from raftq.node import secret_file
+from raftq.node.credentials import secret_file
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.storage.fsync import sync_folder
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from raftq import text_files, units
-from raftq.node import secret_file
+from raftq.node.credentials import secret_file
 
 NAME = "client.env"
 

@@ -24,11 +24,13 @@ from raftq import text_files
 from raftq.cli.access.tls import parse_host
 from raftq.cli.setup import client_env, node_folder
 from raftq.cli.setup.node_folder import BACKUP_TOKEN, CA, FIRST_TOKEN, RECORD, SECRET, SETTINGS, UNIT, Network, NewNode
-from raftq.node import addresses, bootstrap_record, config_file, config_sources, first_token, secret_file
-from raftq.node.certificate_authority import CertificateAuthority
-from raftq.node.config import Config
+from raftq.node import bootstrap_record
+from raftq.node.credentials import first_token, secret_file
+from raftq.node.credentials.certificate_authority import CertificateAuthority
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node.local_credentials import new_secret
+from raftq.node.local.local_credentials import new_secret
+from raftq.node.settings import addresses, config_file, config_sources
+from raftq.node.settings.config import Config
 
 CA_KEY = "ca.key"
 #: Lists the names that are in the certificates of all nodes, one in each line.

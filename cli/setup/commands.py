@@ -18,8 +18,8 @@ from raftq.cli.setup import deploy_commands, node_folder
 from raftq.cli.setup.file_errors import file_errors
 from raftq.cli.setup.machine import Machine
 from raftq.cli.setup.node_folder import Network, NewNode
-from raftq.node import addresses, config_sources
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.settings import addresses, config_sources
 
 if TYPE_CHECKING:
     from raftq.cli.setup.cluster_folder import ClusterFolder
@@ -202,7 +202,7 @@ def renew(folder: Path, tls_names: list[str]) -> None:
     FOLDER/secret. Nodes load the installed files while they run.
     """
     from raftq.cli.setup.cluster_folder import CHANGE_CA, ClusterFolder
-    from raftq.node.certificate_authority import NODE_DAYS
+    from raftq.node.credentials.certificate_authority import NODE_DAYS
 
     with file_errors():
         cluster = ClusterFolder(folder)

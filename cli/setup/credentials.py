@@ -17,9 +17,9 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from raftq import text_files
 from raftq.cli.setup import node_folder
 from raftq.cli.setup.node_folder import CA, FIRST_TOKEN, SECRET
-from raftq.node import cluster_secrets, first_token
+from raftq.node.credentials import cluster_secrets, first_token
+from raftq.node.credentials.secret_file import UnusableFile
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node.secret_file import UnusableFile
 
 
 def select(source: Path, installed: Path, node: str, *, is_deployed: bool = False) -> tuple[list[str], list[str]]:

@@ -25,13 +25,13 @@ from raftq.cli.setup.machine import Machine
 from raftq.cli.setup.node_folder import BACKUP_TOKEN, CA, ETC, SECRET
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
-from raftq.node.http_probe import Credentials
-from raftq.node.local_credentials import new_secret
+from raftq.node.local.http_probe import Credentials
+from raftq.node.local.local_credentials import new_secret
 
 if TYPE_CHECKING:
     from raftq.cli.setup.cluster_folder import ClusterFolder
     from raftq.cli.setup.deployment import Deployment
-    from raftq.node.cluster_secrets import ClusterSecrets
+    from raftq.node.credentials.cluster_secrets import ClusterSecrets
 
 # The modules that need the extra `server` are imported lazily: they are slow to import, and --help works without them.
 

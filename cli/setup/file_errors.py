@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from raftq.node.credentials.secret_file import UnusableFile
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node.secret_file import UnusableFile
 
 
 @contextmanager

@@ -13,8 +13,9 @@ from raftq.cli.setup.cluster_folder import ClusterFolder
 from raftq.cli.setup.installation import Step
 from raftq.cli.setup.node_folder import CA, RECORD, SETTINGS, Network, NewNode
 from raftq.client.models import Cluster, ClusterNode
-from raftq.node import addresses, bootstrap_record
+from raftq.node import bootstrap_record
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.settings import addresses
 
 
 def plan(folder: ClusterFolder, cluster: Cluster) -> list[Step]:

@@ -23,9 +23,11 @@ from raftq.cli.setup.cluster_folder import CA_KEY
 from raftq.cli.setup.machine import Machine, last_line
 from raftq.cli.setup.node_folder import BACKUP_TOKEN, ETC, RECORD, SECRET, SETTINGS, UNIT, UNITS, USER
 from raftq.client.validation import checked_token
-from raftq.node import addresses, bootstrap_record, data_folders, identity, secret_file
-from raftq.node.config import Config
+from raftq.node import bootstrap_record, data_folders, identity
+from raftq.node.credentials import secret_file
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.settings import addresses
+from raftq.node.settings.config import Config
 from raftq.storage.fsync import sync_folder
 
 #: If the data folder is a mount point, the data of an old node moves into a subfolder whose name begins with this.

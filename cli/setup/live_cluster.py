@@ -25,9 +25,9 @@ from raftq.cli.setup.cluster_folder import ClusterFolder
 from raftq.cli.setup.node_folder import CA
 from raftq.client.models import Cluster, ClusterNode
 from raftq.client.validation import checked_token
-from raftq.node import http_probe
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node.http_probe import Credentials, ProbeResponse
+from raftq.node.local import http_probe
+from raftq.node.local.http_probe import Credentials, ProbeResponse
 
 T = TypeVar("T")
 

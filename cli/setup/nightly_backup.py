@@ -13,10 +13,11 @@ from typing import Any
 
 from raftq import text_files
 from raftq.cli.setup.node_folder import BACKUP_TOKEN, CA, PROGRAM, USER, load_settings
-from raftq.node import addresses, http_probe
-from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node.http_probe import Credentials
+from raftq.node.local import http_probe
+from raftq.node.local.http_probe import Credentials
+from raftq.node.settings import addresses
+from raftq.node.settings.config import Config
 
 FOLDER = Path("/var/backups/raftq")
 TIMER = "raftq-backup.timer"

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from raftq.node import addresses, config_sources
-from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, needs_operator
+from raftq.node.settings import addresses, config_sources
+from raftq.node.settings.config import Config
 
 SETTINGS = "raftq.toml"
 SECRET = "secret"  # noqa: S105 - a file name

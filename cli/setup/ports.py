@@ -8,9 +8,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
 from raftq.cli.setup import node_folder
-from raftq.node import addresses, listen_sockets
-from raftq.node.config import Config
+from raftq.node import listen_sockets
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.settings import addresses
+from raftq.node.settings.config import Config
 
 UNKNOWN_NAME = "unknown name"
 _CONNECT_SECONDS = 5.0

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 
-from raftq.api.monitoring.causes.cause_types import format_duration
+from raftq.api.diagnosis.cause_types import format_duration
 from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import print_table
 from raftq.cli.setup import backup_deployment, credentials

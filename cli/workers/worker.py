@@ -31,7 +31,7 @@ from raftq.client.worker.log_fields import LogFields
 from raftq.client.worker.processes.messages import NotStarted
 from raftq.client.worker.processes.worker_import import WorkerLocation
 from raftq.client.worker.signals import exit_cleanly
-from raftq.client.worker.thread_pool import cancel_other_tasks
+from raftq.client.worker.threads.thread_pool import cancel_other_tasks
 from raftq.client.worker.worker import Worker
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.systemd_journal import with_priorities

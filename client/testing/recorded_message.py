@@ -17,9 +17,9 @@ from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.encoding.recipients import check_namespaces, named_namespaces
 from raftq.client.models import Attribute, LeasedMessage, Transacted
 from raftq.client.transactions import to_api_operation
+from raftq.client.worker.arguments.parameters import Parameters
 from raftq.client.worker.bulk.signature import MARK, BulkParameters
 from raftq.client.worker.delivery import HandlerDelivery, WorkerLoop
-from raftq.client.worker.parameters import Parameters
 from raftq.requests import MessageFields, When
 
 T = TypeVar("T")

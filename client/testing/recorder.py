@@ -37,7 +37,7 @@ from raftq.client.testing.simulated_cluster import SimulatedCluster
 from raftq.client.testing.simulated_routes import SimulatedRoutes
 from raftq.client.testing.simulated_worker import SimulatedWorker
 from raftq.client.validation import check_seconds
-from raftq.client.worker.circuit_breaker import CircuitBreakers
+from raftq.client.worker.failures.circuit_breaker import CircuitBreakers
 from raftq.client.worker.worker import Worker
 from raftq.requests import SIGNAL_KEEP_SECONDS
 

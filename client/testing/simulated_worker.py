@@ -29,19 +29,20 @@ from raftq.client.settings import Backoff
 from raftq.client.testing import simulated_checkpoints
 from raftq.client.testing.recorded_message import RecordedLease, RecordedMessage
 from raftq.client.testing.simulated_cluster import Job, SimulatedCluster
-from raftq.client.worker import queue_setup, unawaited_coroutines
+from raftq.client.worker import unawaited_coroutines
+from raftq.client.worker.arguments.parameters import check_intact
 from raftq.client.worker.bulk.call import await_entries
 from raftq.client.worker.bulk.handler import BulkHandler, call_context, record_outcomes
 from raftq.client.worker.bulk.splitting import OUTAGE_RELEASE_SECONDS, RetrySize, Splitter, is_last_attempt
-from raftq.client.worker.circuit_breaker import CircuitBreaker, CircuitBreakers
-from raftq.client.worker.decision import Decision, decide
 from raftq.client.worker.delivery import CompletedAwaitable, HandlerDelivery, Rejected
-from raftq.client.worker.failure_log import one_line
+from raftq.client.worker.failures import queue_setup
+from raftq.client.worker.failures.circuit_breaker import CircuitBreaker, CircuitBreakers
+from raftq.client.worker.failures.decision import Decision, decide
+from raftq.client.worker.failures.failure_log import one_line
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.kind_routing import select_handler
 from raftq.client.worker.lifespan import LifespanRunner
-from raftq.client.worker.parameters import check_intact
-from raftq.client.worker.thread_pool import Outcome, has_type, refuse_lazy
+from raftq.client.worker.threads.thread_pool import Outcome, has_type, refuse_lazy
 from raftq.client.worker.worker import Worker
 
 #: The simulation reports an endless loop after this many handler runs in a row, each caused by the previous one, for

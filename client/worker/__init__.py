@@ -2,5 +2,6 @@
 
 Start with `worker.py` (`Worker` and its decorators). `run_loop.py` consumes the queues, `handler.py` runs one job and
 settles its message, and `handler_function.py` adds `enqueue` to a decorated function. Synchronous handlers run in
-`thread_pool.py`, or in the child processes of `processes/`. `bulk/` has the handlers that take a list of messages.
+`threads/`, or in the child processes of `processes/`. `arguments/` converts a message for its handler, `failures/`
+decides on failed jobs, and `bulk/` has the handlers that take a list of messages.
 """

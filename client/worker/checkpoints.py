@@ -24,7 +24,7 @@ from raftq.client.errors import Refused, is_content_error, one_line
 from raftq.client.log import Log
 from raftq.client.worker.checkpoint_results import ResultType, changed_type
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
-from raftq.client.worker.thread_pool import LAZY, has_type, name_of
+from raftq.client.worker.threads.thread_pool import LAZY, has_type, name_of
 
 P = ParamSpec("P")
 T = TypeVar("T")

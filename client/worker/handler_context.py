@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.worker.circuit_breaker import CircuitBreakers
 from raftq.client.worker.delivery import WorkerLoop
-from raftq.client.worker.failure_log import FailureLog
-from raftq.client.worker.pause_log import PauseLog
+from raftq.client.worker.failures.circuit_breaker import CircuitBreakers
+from raftq.client.worker.failures.failure_log import FailureLog
+from raftq.client.worker.failures.pause_log import PauseLog
 from raftq.client.worker.shared_timer import SharedTimer
-from raftq.client.worker.thread_pool import (
+from raftq.client.worker.threads.thread_pool import (
     ThreadPool,
 )
 

@@ -21,8 +21,8 @@ from raftq.client.models import Attribute, BatchName, EnqueuedMessage, NewMessag
 from raftq.client.operations.signals import SignalOutcome
 from raftq.client.producing.watch import JobWatch
 from raftq.client.sync import SyncDelivery
+from raftq.client.worker.arguments.parameters import RESULT_MARK, BodyConverter
 from raftq.client.worker.kind_routing import with_kind
-from raftq.client.worker.parameters import RESULT_MARK, BodyConverter
 from raftq.requests import DedupUntil, When
 
 P = ParamSpec("P")

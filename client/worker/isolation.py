@@ -17,9 +17,9 @@ from raftq.client.consuming.consumer import Consumer
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import Busy, RaftqError, Refused
 from raftq.client.log import Log
-from raftq.client.worker import circuit_breaker, poison
-from raftq.client.worker.decision import DeliveryOutcome
-from raftq.client.worker.failure_log import label
+from raftq.client.worker.failures import circuit_breaker, poison
+from raftq.client.worker.failures.decision import DeliveryOutcome
+from raftq.client.worker.failures.failure_log import label
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import HandlerContext
 

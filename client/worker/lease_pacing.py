@@ -11,8 +11,8 @@ from collections.abc import Sequence
 
 from raftq.client.consuming.consumer import Consumer
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.worker.circuit_breaker import START_INTERVAL_SECONDS, CircuitBreaker, CircuitBreakers
 from raftq.client.worker.concurrency_limit import ConcurrencyLimit
+from raftq.client.worker.failures.circuit_breaker import START_INTERVAL_SECONDS, CircuitBreaker, CircuitBreakers
 from raftq.client.worker.handler import Handler
 
 

@@ -25,7 +25,7 @@ from typing import Any, Generic, Protocol, TypeVar, overload
 
 from raftq.client.blocking.background_loop import BackgroundLoop
 from raftq.client.log import Log
-from raftq.client.worker.thread_pool import Escaped, ThreadPool, cancel_and_wait, name_of
+from raftq.client.worker.threads.thread_pool import Escaped, ThreadPool, cancel_and_wait, name_of
 
 T = TypeVar("T")
 Hook = Callable[[], Any]

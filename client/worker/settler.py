@@ -15,15 +15,15 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import WorkSpec
 from raftq.client.errors import BatchCancelled, Busy, LeaseLost, RaftqError, Refused, Unavailable
 from raftq.client.log import Log
-from raftq.client.worker import queue_setup
-from raftq.client.worker.circuit_breaker import release
-from raftq.client.worker.decision import DeliveryOutcome, Retries, decide
+from raftq.client.worker.arguments.parameters import check_intact
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
-from raftq.client.worker.failure_log import label, one_line
+from raftq.client.worker.failures import queue_setup
+from raftq.client.worker.failures.circuit_breaker import release
+from raftq.client.worker.failures.decision import DeliveryOutcome, Retries, decide
+from raftq.client.worker.failures.failure_log import label, one_line
+from raftq.client.worker.failures.settings_cache import SettingsCache
 from raftq.client.worker.handler_context import HandlerContext
-from raftq.client.worker.parameters import check_intact
-from raftq.client.worker.settings_cache import SettingsCache
-from raftq.client.worker.thread_pool import (
+from raftq.client.worker.threads.thread_pool import (
     Outcome,
 )
 

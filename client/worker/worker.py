@@ -34,21 +34,21 @@ from raftq.client.validation import (
     queue_name,
 )
 from raftq.client.worker import metrics, unawaited_coroutines
+from raftq.client.worker.arguments.parameters import signature_of
 from raftq.client.worker.bulk.function_types import BulkDecorator
 from raftq.client.worker.bulk.handler import BulkHandler, check_bulk_options, refuse_middlewares
-from raftq.client.worker.decision import Retries
+from raftq.client.worker.failures.decision import Retries
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import Middleware
 from raftq.client.worker.handler_function import HandlerFunction
 from raftq.client.worker.lifespan import Lifespan, LifespanDecorator, Lifespans
 from raftq.client.worker.metrics import DeliveryCounts
-from raftq.client.worker.parameters import signature_of
 from raftq.client.worker.processes import worker_import
 from raftq.client.worker.processes.messages import HandlerKey
 from raftq.client.worker.processes.worker_import import ChildProgram, WorkerLocation, refuse_in_child
 from raftq.client.worker.run_loop import Limits, QueueBinding, WorkerRun
 from raftq.client.worker.signals import stopped_by_signals
-from raftq.client.worker.thread_pool import name_of
+from raftq.client.worker.threads.thread_pool import name_of
 from raftq.client.worker.worker_client import WorkerClient
 
 P = ParamSpec("P")

@@ -26,11 +26,11 @@ from raftq.client.models import EnqueuedMessage, Job
 from raftq.client.operations.jobs import job_poller
 from raftq.client.producing.watch import JobWatch
 from raftq.client.sync import Client
+from raftq.client.worker.arguments.parameters import BodyConverter
 from raftq.client.worker.delivery import CompletedAwaitable, WorkerLoop
 from raftq.client.worker.handler_function import EnqueueTarget
 from raftq.client.worker.handler_methods import NAMES, HandlerMethod
-from raftq.client.worker.parameters import BodyConverter
-from raftq.client.worker.thread_pool import name_of
+from raftq.client.worker.threads.thread_pool import name_of
 
 #: Type of the worker's `urls` argument.
 Urls = str | Sequence[str] | AsyncClient | None

@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 import msgspec
 import structlog
 
-from raftq.node import secret_file
+from raftq.node.credentials import secret_file
 from raftq.replication.network.wire import Recovery
 from raftq.storage.fsync import sync_folder
 

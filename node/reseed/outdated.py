@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from raftq.node.config import Config
+from raftq.node.settings.config import Config
 from raftq.replication.network.wire import ReseedRequest
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.reseed.conditions import OUTDATED

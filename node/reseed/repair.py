@@ -20,13 +20,13 @@ import msgspec
 import structlog
 
 from raftq.node import identity, listen_sockets
-from raftq.node.config import Config
+from raftq.node.credentials.security import Security
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
 from raftq.node.replica_settings import replica_config
 from raftq.node.reseed import health_server, member_file, outdated
 from raftq.node.reseed.member_file import Member
-from raftq.node.security import Security
+from raftq.node.settings.config import Config
 from raftq.replication.network.wire import ReseedRequest
 from raftq.replication.reseed import conditions
 from raftq.replication.reseed.damaged_node import DamagedNode, ReseedRefused
@@ -197,7 +197,7 @@ async def _while_waiting(config: Config, security: Security) -> AsyncIterator[No
         if not security.certificate_sets:
             yield
             return
-        from raftq.node import certificates  # imported lazily: the import takes 0.1 seconds
+        from raftq.node.credentials import certificates  # imported lazily: the import takes 0.1 seconds
 
         watcher = asyncio.ensure_future(certificates.watch(security.certificate_sets))
         try:

@@ -13,10 +13,10 @@ import msgspec
 import structlog
 
 from raftq.api.http.response_schemas import Action
-from raftq.node.config import Config
 from raftq.node.identity import Identity
 from raftq.node.reseed import member_file
 from raftq.node.reseed.outdated import OutdatedRequests
+from raftq.node.settings.config import Config
 from raftq.replication.network.wire import ReseedRequest
 from raftq.replication.raft.metadata_keys import MEMBERSHIP
 from raftq.replication.raft_replica import RaftReplica

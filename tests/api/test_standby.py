@@ -9,13 +9,13 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from raftq.api.monitoring import peer_client
-from raftq.api.monitoring.causes import node_rules
+from raftq.api.diagnosis import node_rules
 from raftq.api.monitoring.restart_safety import restart_blocker
 from raftq.api.monitoring.secret_status import NodeSecrets
+from raftq.api.request import peer_client
 from raftq.replication.replica import Halt, HaltSummary, NotLeader, PeerStatus, Reseed
 from tests.api.conftest import Client
-from tests.api.monitoring.causes.test_node_rules import NOW_MS, peer, status, texts
+from tests.api.diagnosis.test_node_rules import NOW_MS, peer, status, texts
 from tests.api.routes.messages.test_leases import until
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from raftq.client.sync import Client
 from raftq.free_ports import free_port_range
-from raftq.node.local_cluster import PEER_PORT_OFFSET, LocalCluster
+from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
 from tests.cluster.conftest import LASTING_LEADER
 
 CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")

@@ -10,7 +10,7 @@ import pytest
 
 from raftq.client.models import Grant, NewMessage
 from raftq.client.sync import Client
-from raftq.node.local_credentials import ca_file_path
+from raftq.node.local.local_credentials import ca_file_path
 from tests.browser.conftest import start
 
 pytestmark = pytest.mark.browser

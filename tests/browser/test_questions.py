@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from raftq.chaos.clusters import faketime
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from tests.browser.steps import see
 from tests.browser.troubles import PastCluster, make_troubles, work
 

@@ -18,10 +18,11 @@ from raftq.chaos.clusters import faketime
 from raftq.client.models import Grant, NewMessage
 from raftq.client.sync import Client
 from raftq.free_ports import free_port_range
-from raftq.node import first_token, http_probe, secret_file
-from raftq.node.http_probe import Credentials
-from raftq.node.local_cluster import PEER_PORT_OFFSET, LocalCluster
-from raftq.node.polling import wait_until
+from raftq.node.credentials import first_token, secret_file
+from raftq.node.local import http_probe
+from raftq.node.local.http_probe import Credentials
+from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
+from raftq.node.local.polling import wait_until
 from tests.cluster.conftest import LASTING_LEADER
 
 

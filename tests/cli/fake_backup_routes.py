@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from raftq.api.http import token_format
-from raftq.node.http_probe import ProbeResponse
+from raftq.node.local.http_probe import ProbeResponse
 
 
 class FakeBackupRoutes:

@@ -9,7 +9,7 @@ from contextlib import nullcontext
 from pathlib import Path
 
 from raftq.cli.setup.machine import Machine
-from raftq.node.config import Config
+from raftq.node.settings.config import Config
 
 
 class FakeMachine(Machine):

@@ -16,7 +16,7 @@ from raftq.api.http.request_schemas import QueueRequest
 from raftq.cli.apply import commands, plan, reads
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound
-from raftq.node import first_token, secret_file
+from raftq.node.credentials import first_token, secret_file
 from raftq.node.exit_codes import Exit
 from raftq.queues.commands import SubscribeDurable
 from raftq.queues.features.topics import topics

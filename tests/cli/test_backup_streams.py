@@ -13,7 +13,7 @@ from raftq.node.exit_codes import Exit, Fatal
 from raftq.node_process import RAFTQ
 from tests.cli.conftest import Raftq
 from tests.cli.pseudo_terminal import Terminal
-from tests.node.test_restore import backup_in
+from tests.node.offline.test_restore import backup_in
 
 PIPE = asyncio.subprocess.PIPE
 

@@ -15,12 +15,12 @@ from raftq.cli.cluster import cluster_members
 from raftq.cli.cluster.restart_safety import check_restarts
 from raftq.cli.common import copy_progress
 from raftq.client.models import Cluster, ClusterNode
-from raftq.node.cluster_file import ClusterFile
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
-from raftq.node.local_cluster import new_state
+from raftq.node.local.cluster_file import ClusterFile
+from raftq.node.local.local_cluster import new_state
 from raftq.replication.replica import ChangeRefused, PeerStatus, Status
-from tests.api.monitoring.causes.test_node_rules import peer
+from tests.api.diagnosis.test_node_rules import peer
 from tests.api.test_standby import standby
 from tests.cli.conftest import Raftq
 from tests.client.fake_nodes import Node, running
@@ -226,7 +226,9 @@ async def test_only_a_verified_backup_is_recorded(raftq: Raftq, request: pytest.
 @pytest.fixture
 def valid_backups(monkeypatch: pytest.MonkeyPatch) -> None:
     """Accept the backup of the node in this process, which is not a real one."""
-    monkeypatch.setattr("raftq.node.restore.verify_backup", lambda _file: SimpleNamespace(cluster_id="c1", index=1))
+    monkeypatch.setattr(
+        "raftq.node.offline.restore.verify_backup", lambda _file: SimpleNamespace(cluster_id="c1", index=1)
+    )
 
 
 @pytest.mark.usefixtures("valid_backups")
@@ -283,7 +285,7 @@ async def test_two_backups_to_one_file_do_not_mix(raftq: Raftq, monkeypatch: pyt
             ended.append(raftq._run(("backup", "b")))
         return SimpleNamespace(cluster_id="c1", index=1, clocks=b"")
 
-    monkeypatch.setattr("raftq.node.restore.verify_backup", checked)
+    monkeypatch.setattr("raftq.node.offline.restore.verify_backup", checked)
     assert (await raftq("backup", "b")).code == 0
     assert ended[0].code == Exit.FILE_REFUSED
     assert "another raftq backup writes b: wait until it has ended" in ended[0].error
@@ -356,8 +358,8 @@ async def test_a_cluster_is_restored_into_the_home_folder(raftq: Raftq, monkeypa
         folders.append(folder)
         return SimpleNamespace(cluster_id="c2"), head
 
-    monkeypatch.setattr("raftq.node.restore.verify_backup", lambda *_args: head)
-    monkeypatch.setattr("raftq.node.restore.restore_local_cluster", local)
+    monkeypatch.setattr("raftq.node.offline.restore.verify_backup", lambda *_args: head)
+    monkeypatch.setattr("raftq.node.offline.restore.restore_local_cluster", local)
     raftq.environment["HOME"] = "/home/ada"
     assert (await raftq("restore", "b", "--data=~/new")).code == 0
     assert folders == [Path("/home/ada/new")]

@@ -10,8 +10,8 @@ import pytest
 from raftq.cli.backups import commands
 from raftq.cli.setup import deploy_commands, nightly_backup, node_folder
 from raftq.cli.setup.machine import Machine
-from raftq.node import http_probe
 from raftq.node.exit_codes import Fatal
+from raftq.node.local import http_probe
 
 READY = {"leader": "n2", "nodes": [{"id": "n1", "voter": True}]}
 LEADERLESS = READY | {"leader": None}

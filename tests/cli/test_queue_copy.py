@@ -21,7 +21,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.errors import Forbidden, Refused
 from raftq.client.models import NewMessage, NextMessage
 from raftq.node.exit_codes import Exit
-from raftq.node.restore import verify_backup
+from raftq.node.offline.restore import verify_backup
 from raftq.queues import keys, message_format
 from raftq.queues.commands import (
     VERSION_MAX,

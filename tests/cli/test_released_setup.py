@@ -13,8 +13,8 @@ import pytest
 from cryptography import x509
 
 from raftq.cli.main import run
-from raftq.node import config_sources
-from raftq.node.certificate_authority import CertificateAuthority
+from raftq.node.credentials.certificate_authority import CertificateAuthority
+from raftq.node.settings import config_sources
 
 RELEASED = sorted((Path(__file__).parents[1] / "storage" / "formats").glob("*/setup.tar"))
 

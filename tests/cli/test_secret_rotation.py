@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from raftq.api.monitoring import secret_status
-from raftq.api.monitoring.peer_client import PeerResponses
-from raftq.node import cluster_secrets, secret_file
-from raftq.node.cluster_secrets import ClusterSecrets, SecretWatcher
+from raftq.api.request.peer_client import PeerResponses
+from raftq.node.credentials import cluster_secrets, secret_file
+from raftq.node.credentials.cluster_secrets import ClusterSecrets, SecretWatcher
 from raftq.node.exit_codes import Exit
 from tests.cli.conftest import Raftq
 

@@ -25,19 +25,13 @@ from raftq.cli.main import run
 from raftq.cli.setup import commands, node_folder
 from raftq.cli.setup.machine import Machine
 from raftq.free_ports import free_port
-from raftq.node import (
-    bootstrap_record,
-    certificate_authority,
-    cluster_secrets,
-    http_probe,
-    identity,
-    listen_sockets,
-    secret_file,
-)
-from raftq.node.certificate_authority import CertificateAuthority
-from raftq.node.config import Config
+from raftq.node import bootstrap_record, identity, listen_sockets
+from raftq.node.credentials import certificate_authority, cluster_secrets, secret_file
+from raftq.node.credentials.certificate_authority import CertificateAuthority
 from raftq.node.exit_codes import Fatal
 from raftq.node.folder_lock import FolderLock
+from raftq.node.local import http_probe
+from raftq.node.settings.config import Config
 from raftq.storage.environment import Environment
 from tests.cli.fake_machine import FakeMachine
 from tests.docs.blocks import ROOT, of

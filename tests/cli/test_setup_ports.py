@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from raftq.cli.setup import ports
-from raftq.node.config import Config
 from raftq.node.exit_codes import Fatal
+from raftq.node.settings.config import Config
 
 
 def settings(api_listen):

@@ -7,8 +7,8 @@ import pytest
 from raftq.api.state.member_reports import MemberReport
 from raftq.cli.backups import restore_queue, stranded_messages
 from raftq.client.models import NewMessage
-from raftq.node import restore
 from raftq.node.exit_codes import Exit
+from raftq.node.offline import restore
 from raftq.replication.network.wire import Recovery
 from tests.cli.conftest import Raftq
 from tests.cli.test_queue_copy import Scene, scene  # noqa: F401 - a fixture

@@ -11,9 +11,9 @@ import click
 import pytest
 
 from raftq import AsyncClient, NewMessage
-from raftq.api.monitoring.causes import quarantine_rules
-from raftq.api.monitoring.causes.cause_finder import CauseFinder
-from raftq.api.monitoring.causes.cause_types import TEMPLATES, Finding, make_finding
+from raftq.api.diagnosis import quarantine_rules
+from raftq.api.diagnosis.cause_finder import CauseFinder
+from raftq.api.diagnosis.cause_types import TEMPLATES, Finding, make_finding
 from raftq.cli import commands
 from raftq.cli.common.suggested_commands import complete_commands, suggest
 from raftq.cli.monitoring import why_stuck

@@ -9,10 +9,10 @@ import pytest
 
 from raftq.cli.local import supervisor
 from raftq.cli.local.supervisor import RESTART_SECONDS_MAX, RESTART_SECONDS_MIN, Supervisor
-from raftq.node.cluster_file import LocalNode
 from raftq.node.exit_codes import Exit
-from raftq.node.http_probe import NO_CREDENTIALS
-from raftq.node.local_cluster import NodeExit
+from raftq.node.local.cluster_file import LocalNode
+from raftq.node.local.http_probe import NO_CREDENTIALS
+from raftq.node.local.local_cluster import NodeExit
 
 
 class Cluster:

@@ -12,9 +12,9 @@ import pytest
 
 from raftq.api.http import token_format
 from raftq.cli.main import run
-from raftq.node import cluster_secrets, first_token, secret_file
-from raftq.node.certificate_authority import CertificateAuthority
-from raftq.node.certificates import Certificates, TlsFiles
+from raftq.node.credentials import cluster_secrets, first_token, secret_file
+from raftq.node.credentials.certificate_authority import CertificateAuthority
+from raftq.node.credentials.certificates import Certificates, TlsFiles
 from raftq.node.exit_codes import Exit, Fatal
 from tests.cli.conftest import Raftq
 from tests.client.fake_nodes import Node, running

@@ -12,7 +12,7 @@ import pytest
 from raftq.cli.local.local_nodes import require_running_cluster
 from raftq.cli.local.up import _show_first_steps
 from raftq.node.exit_codes import Fatal
-from raftq.node.local_credentials import ca_file_path
+from raftq.node.local.local_credentials import ca_file_path
 
 URLS = ["https://127.0.0.1:7701", "https://127.0.0.1:7702"]
 

@@ -7,7 +7,7 @@ import re
 import click
 import pytest
 
-from raftq.api.monitoring.causes.cause_types import TEMPLATES, CauseType
+from raftq.api.diagnosis.cause_types import TEMPLATES, CauseType
 from raftq.cli import commands
 from raftq.cli.monitoring import why_stuck
 from raftq.node.exit_codes import Exit

@@ -17,9 +17,9 @@ import pytest
 
 from raftq.cli.workers.worker import export_cluster_environment, load_worker, setup_logging, worker
 from raftq.client.client import AsyncClient
-from raftq.node.cluster_file import ClusterFile, LocalClusterState, LocalNode
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node.local_credentials import ca_file_path
+from raftq.node.local.cluster_file import ClusterFile, LocalClusterState, LocalNode
+from raftq.node.local.local_credentials import ca_file_path
 from tests.cli.conftest import Raftq
 from tests.client.fake_nodes import Node, client_of
 

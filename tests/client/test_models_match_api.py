@@ -15,23 +15,15 @@ import pytest
 from raftq import Delivery, Queue
 from raftq.api.archive import run_schemas
 from raftq.api.archive import schemas as archived
+from raftq.api.diagnosis import cause_types
 from raftq.api.http import request_schemas
 from raftq.api.http import response_schemas as shown
-from raftq.api.monitoring import (
-    dead_letter_origins,
-    diagnosis_routes,
-    failure_reasons,
-    group_stats,
-    history_routes,
-    message_history,
-    message_holds,
-    pending_batch_parts,
-    workers,
-)
-from raftq.api.monitoring.causes import cause_types
-from raftq.api.monitoring.jobs import job_list, job_rows, schedule_runs
+from raftq.api.inspection import dead_letter_origins, group_stats, message_history, message_holds, pending_batch_parts
+from raftq.api.inspection.jobs import job_list, job_rows, schedule_runs
+from raftq.api.monitoring import diagnosis_routes, history_routes, workers
 from raftq.api.routes import quarantines, signals
 from raftq.api.routes.batch_cancellation import BatchCancellation
+from raftq.api.routes.messages import failure_reasons
 from raftq.client import models, settings, stats, transactions
 from raftq.client.operations import archive, replays
 from raftq.client.worker.handler_function import Options

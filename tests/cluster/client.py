@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
-from raftq.node import http_probe
-from raftq.node.http_probe import ProbeResponse
-from raftq.node.local_cluster import LocalCluster
-from raftq.node.polling import wait_until
+from raftq.node.local import http_probe
+from raftq.node.local.http_probe import ProbeResponse
+from raftq.node.local.local_cluster import LocalCluster
+from raftq.node.local.polling import wait_until
 
 SECONDS = 60.0
 

@@ -16,7 +16,7 @@ import pytest
 
 from raftq.bench import temporary_postgres
 from raftq.free_ports import free_port_range
-from raftq.node.local_cluster import PEER_PORT_OFFSET, LocalCluster
+from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
 from raftq.testing import Server
 from tests.cluster.programs import Start
 from tests.cluster.up import Up

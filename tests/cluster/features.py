@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from raftq import defects
 from raftq.free_ports import free_port, free_port_range
-from raftq.node.local_cluster import PEER_PORT_OFFSET, LocalCluster
+from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
 
 ROOT = Path(__file__).parents[2]
 COMMAND_SECONDS_MAX = 60.0

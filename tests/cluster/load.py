@@ -17,7 +17,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import NotFound, RaftqError
 from raftq.client.models import LeasedMessage, NewMessage
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 
 QUEUE = "jobs"
 #: Leases do not expire. Only some messages are released or nacked.

@@ -10,8 +10,8 @@ import sys
 from pathlib import Path
 
 from raftq.free_ports import free_port_range
-from raftq.node.local_cluster import PEER_PORT_OFFSET, LocalCluster
-from raftq.node.polling import wait_until
+from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
+from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask
 from tests.cluster.small_disks import SECONDS, has_equal_tables
 

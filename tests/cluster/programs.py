@@ -5,8 +5,8 @@ from __future__ import annotations
 import subprocess
 from collections.abc import Callable
 
-from raftq.node import http_probe
-from raftq.node.polling import wait_until
+from raftq.node.local import http_probe
+from raftq.node.local.polling import wait_until
 
 Start = Callable[..., subprocess.Popen[str]]
 

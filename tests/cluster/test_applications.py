@@ -8,7 +8,7 @@ import pytest
 
 from raftq import Client, NewMessage
 from raftq.free_ports import free_port
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 from tests.cluster.client import ask
 from tests.cluster.programs import Start, done, serves

@@ -11,8 +11,8 @@ from itertools import count
 import pytest
 
 from raftq import AsyncClient, Client
-from raftq.node.local_cluster import LocalCluster
-from raftq.node.polling import wait_until
+from raftq.node.local.local_cluster import LocalCluster
+from raftq.node.local.polling import wait_until
 from tests.cluster.up import READY, Up, run
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

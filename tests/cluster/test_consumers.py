@@ -10,7 +10,7 @@ from itertools import count
 import pytest
 
 from raftq import AsyncClient, Consumer, Delivery, OutcomeUnknown, Queue
-from raftq.node.local_cluster import LocalCluster
+from raftq.node.local.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

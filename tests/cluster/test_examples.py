@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from raftq.free_ports import free_port
-from raftq.node import http_probe
-from raftq.node.local_cluster import LocalCluster
-from raftq.node.polling import wait_until
+from raftq.node.local import http_probe
+from raftq.node.local.local_cluster import LocalCluster
+from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.node.local_cluster import LocalCluster
+from raftq.node.local.local_cluster import LocalCluster
 from tests.cluster.features import features, run
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]

@@ -8,7 +8,7 @@ from collections import Counter
 import aiohttp
 import pytest
 
-from raftq.node.local_cluster import LocalCluster
+from raftq.node.local.local_cluster import LocalCluster
 from tests.cluster.client import ask
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 
-from raftq.node.local_cluster import LocalCluster
-from raftq.node.polling import wait_until
+from raftq.node.local.local_cluster import LocalCluster
+from raftq.node.local.polling import wait_until
 from tests.api.test_fuzz import requests
 from tests.cluster.client import ask, enqueue
 from tests.cluster.test_paused_leader import answered

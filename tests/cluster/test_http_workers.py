@@ -18,8 +18,8 @@ from typing import ClassVar
 import pytest
 
 from raftq import Client, NotFound
-from raftq.node.local_cluster import LocalCluster
-from raftq.node.polling import wait_until
+from raftq.node.local.local_cluster import LocalCluster
+from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 from tests.client.fake_nodes import unknown_ack_field
 

@@ -8,7 +8,7 @@ import pytest
 
 from raftq.client.client import AsyncClient
 from raftq.client.models import NewMessage
-from raftq.node.local_cluster import LocalCluster
+from raftq.node.local.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.cluster
 

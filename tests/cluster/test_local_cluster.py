@@ -7,9 +7,9 @@ import threading
 
 import pytest
 
-from raftq.node import http_probe
-from raftq.node.local_cluster import LocalCluster
-from raftq.node.polling import wait_until
+from raftq.node.local import http_probe
+from raftq.node.local.local_cluster import LocalCluster
+from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask, drain, enqueue
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]

@@ -14,9 +14,9 @@ import msgspec
 import pytest
 
 from raftq.client.models import Cluster, ClusterNode
-from raftq.node import http_probe
 from raftq.node.exit_codes import Exit
-from raftq.node.polling import wait_until
+from raftq.node.local import http_probe
+from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask
 from tests.cluster.load import Load
 from tests.cluster.up import READY, Up, run

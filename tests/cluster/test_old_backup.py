@@ -10,7 +10,7 @@ import time
 import pytest
 
 from raftq import Client
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from raftq.free_ports import free_port_range
-from raftq.node import http_probe
+from raftq.node.local import http_probe
+from raftq.node.local.polling import wait_until
 from raftq.node.old_site import records
-from raftq.node.polling import wait_until
 from tests.cluster.client import ask
 from tests.cluster.up import run
 from tests.node.conftest import Node, start  # noqa: F401 - a fixture

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.node.local_cluster import LocalCluster
+from raftq.node.local.local_cluster import LocalCluster
 from tests.cluster.client import ask, enqueue
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]

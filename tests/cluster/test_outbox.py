@@ -18,7 +18,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from raftq import Client, Worker, outbox
 from raftq.bench import temporary_postgres
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from raftq.outbox import table_discovery
 from raftq.outbox.relay_thread import Relay
 from raftq.testing import Server

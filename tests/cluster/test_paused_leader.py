@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 import msgspec
 import pytest
 
-from raftq.node.local_cluster import LocalCluster
-from raftq.node.polling import wait_until
+from raftq.node.local.local_cluster import LocalCluster
+from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask, drain, enqueue
 
 pytestmark = pytest.mark.cluster

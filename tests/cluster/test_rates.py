@@ -12,8 +12,8 @@ import pytest
 from raftq import AsyncClient, NewMessage
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.client.errors import OutcomeUnknown, Unavailable
-from raftq.node import http_probe
-from raftq.node.local_cluster import LocalCluster
+from raftq.node.local import http_probe
+from raftq.node.local.local_cluster import LocalCluster
 from raftq.queues import message_format
 from raftq.queues.machine import Machine
 from raftq.queues.replies import Leased

@@ -9,7 +9,7 @@ import time
 import pytest
 
 from raftq import Client, NewMessage
-from raftq.node.local_cluster import LocalCluster
+from raftq.node.local.local_cluster import LocalCluster
 from raftq.node_process import RAFTQ
 from tests.cluster.conftest import NewCluster
 

@@ -6,8 +6,8 @@ import signal
 
 import pytest
 
-from raftq.node.local_cluster import LocalCluster
-from raftq.node.polling import wait_until
+from raftq.node.local.local_cluster import LocalCluster
+from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask
 from tests.cluster.load import Known, Load, Lost
 

@@ -23,9 +23,9 @@ from botocore.exceptions import ClientError
 
 from raftq import Client
 from raftq.free_ports import free_port
-from raftq.node import first_token, secret_file
-from raftq.node.local_credentials import new_secret
-from raftq.node.polling import wait_until
+from raftq.node.credentials import first_token, secret_file
+from raftq.node.local.local_credentials import new_secret
+from raftq.node.local.polling import wait_until
 from tests.cluster.conftest import LASTING_LEADER
 from tests.docs.blocks import ROOT, of
 

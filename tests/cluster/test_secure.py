@@ -23,9 +23,9 @@ from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import RaftqError, Unauthorized, Unavailable
 from raftq.client.models import Grant, NewMessage
 from raftq.node.exit_codes import Exit
-from raftq.node.http_probe import Credentials, request
-from raftq.node.local_credentials import ca_file_path
-from raftq.node.polling import wait_until
+from raftq.node.local.http_probe import Credentials, request
+from raftq.node.local.local_credentials import ca_file_path
+from raftq.node.local.polling import wait_until
 from tests.cluster.up import READY, Up, run
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("lasting_leader"), pytest.mark.long]

@@ -18,8 +18,8 @@ import boto3
 import pytest
 from botocore.config import Config
 
-from raftq.node.local_cluster import LocalCluster
-from raftq.node.polling import wait_until
+from raftq.node.local.local_cluster import LocalCluster
+from raftq.node.local.polling import wait_until
 from tests.docs import blocks
 
 # The programs know one follower: it must not lead by the time the leader is killed.

@@ -17,7 +17,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.errors import OutcomeUnknown, Unavailable
 from raftq.client.models import NewMessage
 from raftq.client.operations.stream import Stream
-from raftq.node.local_cluster import LocalCluster
+from raftq.node.local.local_cluster import LocalCluster
 from tests.cluster.client import drain, enqueue
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("lasting_leader"), pytest.mark.long]

@@ -15,7 +15,7 @@ import pytest
 
 from raftq import Client
 from raftq.free_ports import free_port
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from tests.cluster.up import READY, Running, Up
 from tests.docs.blocks import NOT_RUN, ROOT, Block, of
 

@@ -13,8 +13,8 @@ import pytest
 from raftq.free_ports import free_port_range
 from raftq.node import folder_lock
 from raftq.node.exit_codes import Exit
-from raftq.node.local_cluster import PEER_PORT_OFFSET
-from raftq.node.polling import wait_until
+from raftq.node.local.local_cluster import PEER_PORT_OFFSET
+from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask
 from tests.cluster.up import READY, Up, run
 

@@ -14,7 +14,7 @@ import pytest
 
 from raftq import Client
 from raftq.django.backend import Options
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 from tests.docs import blocks
 

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from tests.docker.composed import IMAGE
 from tests.docs.blocks import ROOT, of
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftq import Client
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 from tests.docs.blocks import ROOT, of
 

@@ -11,7 +11,7 @@ import click
 import pytest
 import yaml
 
-from raftq.api.monitoring.causes.cause_types import TEMPLATES
+from raftq.api.diagnosis.cause_types import TEMPLATES
 from raftq.cli.commands import raftq
 from tests.docs.blocks import PARSED, ROOT, of
 

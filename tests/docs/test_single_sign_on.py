@@ -19,7 +19,7 @@ from aiohttp.test_utils import RawTestServer
 
 from raftq.api.http import token_format
 from raftq.free_ports import free_port
-from raftq.node.certificate_authority import CertificateAuthority
+from raftq.node.credentials.certificate_authority import CertificateAuthority
 from tests.api.conftest import Client
 from tests.api.fake_node import LocalNode
 from tests.api.token_helpers import ALL, made

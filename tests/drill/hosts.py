@@ -16,7 +16,7 @@ import zlib
 from pathlib import Path
 
 from raftq import defects
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from tests.docs.blocks import ROOT
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"

@@ -10,7 +10,7 @@ import shlex
 import sys
 from datetime import UTC, datetime
 
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from tests.drill.conftest import MAIN_SITE, MARKS, SECOND_SITE
 from tests.drill.steps import Step
 

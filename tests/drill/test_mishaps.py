@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftq.node.exit_codes import Exit
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from tests.drill.conftest import MAIN_SITE, MARKS
 from tests.drill.steps import Step
 

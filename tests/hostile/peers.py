@@ -11,7 +11,7 @@ import msgspec
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
-from raftq.node import http_probe
+from raftq.node.local import http_probe
 from raftq.replication.network import wire
 from raftq.replication.network.links import UNIDENTIFIED_MAX
 from raftq.replication.network.wire import Hello

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import msgspec
 
-from raftq.node import http_probe
-from raftq.node.child_process import port_of
-from raftq.node.local_cluster import LocalCluster
-from raftq.node.polling import wait_until
+from raftq.node.local import http_probe
+from raftq.node.local.child_process import port_of
+from raftq.node.local.local_cluster import LocalCluster
+from raftq.node.local.polling import wait_until
 
 #: A node that does not answer within this time hangs.
 SECONDS = 10.0

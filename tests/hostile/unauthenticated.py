@@ -12,7 +12,7 @@ import msgspec
 from raftq.api.http import token_format
 from raftq.api.request.routing import Permission, Route
 from raftq.api.route_table import ROUTES
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from tests.hostile.attack import Attack, Session, request
 from tests.hostile.target import Target
 

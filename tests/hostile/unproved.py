@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftq.node.certificate_authority import CertificateAuthority
+from raftq.node.credentials.certificate_authority import CertificateAuthority
 from raftq.replication.network import wire
 from raftq.replication.network.security import Secret
 from raftq.replication.network.wire import Hello

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftq.free_ports import free_port_range
-from raftq.node.local_cluster import PEER_PORT_OFFSET
+from raftq.node.local.local_cluster import PEER_PORT_OFFSET
 from raftq.node_process import spawn_node, wait_until_ready
 
 

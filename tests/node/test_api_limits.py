@@ -12,9 +12,10 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from raftq.bench import system_stats
-from raftq.node import http_probe, startup_checks
-from raftq.node.config_sources import load
-from raftq.node.polling import wait_until
+from raftq.node import startup_checks
+from raftq.node.local import http_probe
+from raftq.node.local.polling import wait_until
+from raftq.node.settings.config_sources import load
 from tests.node.conftest import Node, Settings
 
 Start = Callable[..., Node]

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from raftq.api.interfaces import BackupRefused
-from raftq.node import http_probe
 from raftq.node.backups import Backups
-from raftq.node.http_probe import ProbeResponse
-from raftq.node.polling import wait_until
+from raftq.node.local import http_probe
+from raftq.node.local.http_probe import ProbeResponse
+from raftq.node.local.polling import wait_until
 from raftq.storage.snapshot import SnapshotError, SnapshotHead
 from tests.node.conftest import Node, Settings
 

@@ -9,10 +9,11 @@ import pytest
 
 from raftq import Client
 from raftq.cli.main import run
-from raftq.node import bootstrap_record, http_probe
-from raftq.node.config import Config
+from raftq.node import bootstrap_record
 from raftq.node.exit_codes import Fatal
-from raftq.node.polling import wait_until
+from raftq.node.local import http_probe
+from raftq.node.local.polling import wait_until
+from raftq.node.settings.config import Config
 
 
 def config_with(file, cluster_id="c1"):

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from raftq.cli.cluster.node import doctor
-from raftq.node.certificates import Certificates, TlsFiles
+from raftq.node.credentials.certificates import Certificates, TlsFiles
 
 
 class Issued(NamedTuple):

@@ -16,7 +16,7 @@ import pytest
 from xxhash import xxh3_64_digest
 
 from raftq.node.exit_codes import Exit
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from raftq.node_process import RAFTQ
 from raftq.queues import keys, records
 from raftq.queues.commands import VERSION_MAX

@@ -13,7 +13,7 @@ import pytest
 import structlog
 
 from raftq.node import log_buffer, logs
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from tests.node.test_logs import logging_as_before  # noqa: F401 - a fixture
 
 

@@ -12,7 +12,7 @@ import pytest
 import structlog
 
 from raftq.node import logs
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from tests.node.conftest import Node, Settings
 
 pytestmark = pytest.mark.plants_defects

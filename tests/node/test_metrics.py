@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from raftq.api.monitoring.metric_families import FAMILIES
 from raftq.bench import system_stats
-from raftq.node import http_probe
+from raftq.node.local import http_probe
 from raftq.node.metrics import METRICS
 from tests.node.conftest import Node, Settings
 

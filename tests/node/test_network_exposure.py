@@ -12,11 +12,13 @@ from typing import Any
 
 import pytest
 
-from raftq.node import first_token, http_probe, listen_sockets, network_exposure, secret_file
-from raftq.node.config import Config
+from raftq.node import listen_sockets, network_exposure
+from raftq.node.credentials import first_token, secret_file
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node.local_credentials import new_secret
-from raftq.node.polling import wait_until
+from raftq.node.local import http_probe
+from raftq.node.local.local_credentials import new_secret
+from raftq.node.local.polling import wait_until
+from raftq.node.settings.config import Config
 from tests.node.conftest import Node, Settings
 
 Start = Callable[..., Node]

@@ -14,14 +14,14 @@ from msgspec.structs import replace
 from raftq.api.state.member_reports import MemberReport, OtherNode
 from raftq.cli.main import run
 from raftq.free_ports import free_port_range
-from raftq.node import recovery
 from raftq.node.exit_codes import Fatal
+from raftq.node.offline import recovery
 from raftq.node.old_site import records
 from raftq.node.old_site.watch import SEEN_SECONDS, OldSiteWatch, WatchedPeers
 from raftq.replication.network.security import PeerSecurity
 from raftq.replication.network.wire import PROTOCOL, Hello, Recovery, Refusal
 from tests.cli.test_restore_queue import BACKUP
-from tests.node.test_recovery import folder_of, regular
+from tests.node.offline.test_recovery import folder_of, regular
 
 SECRET = b"s" * 32
 RECOVERY = Recovery(

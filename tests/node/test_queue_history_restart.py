@@ -8,7 +8,7 @@ import pytest
 
 from raftq.client.models import NewMessage
 from raftq.client.sync import Client
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from tests.node.conftest import Node, Settings
 
 

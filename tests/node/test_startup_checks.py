@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftq.node import identity, startup_checks
-from raftq.node.config_sources import load
+from raftq.node.settings.config_sources import load
 from raftq.replication.raft.metadata_keys import CLOCKS
 from raftq.storage import log_format
 from raftq.storage.environment import Environment

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from raftq import Client, Unauthorized, outbox
 from raftq.bench import temporary_postgres
-from raftq.node import first_token
+from raftq.node.credentials import first_token
 from raftq.testing import Server
 
 #: The deadline of each wait. Only a failing scenario reaches it.

@@ -12,7 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 
 _FILESYSTEM = [sys.executable, "-P", "-m", "tests.power.filesystem"]
 _TOP = Path(__file__).parents[2]

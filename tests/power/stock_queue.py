@@ -16,8 +16,8 @@ from pysyncobj import SyncObj, SyncObjConf
 from pysyncobj.batteries import ReplQueue
 
 from raftq.free_ports import free_port_range
-from raftq.node.local_cluster import PEER_PORT_OFFSET
-from raftq.node.polling import wait_until
+from raftq.node.local.local_cluster import PEER_PORT_OFFSET
+from raftq.node.local.polling import wait_until
 from tests.power.mount import Mount, sync
 
 PUTS = 100

@@ -11,7 +11,7 @@ import pytest
 
 from raftq.free_ports import free_port_range
 from raftq.node.exit_codes import Exit
-from raftq.node.local_cluster import PEER_PORT_OFFSET
+from raftq.node.local.local_cluster import PEER_PORT_OFFSET
 from tests.cluster.up import READY, Up
 from tests.release.build import Environment, build, installed, missing, shipped, sources, use
 from tests.release.lock import ROOT

@@ -16,9 +16,10 @@ import yaml
 from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES
 from raftq.free_ports import free_port_range
-from raftq.node import config_sources, http_probe
-from raftq.node.http_probe import Credentials
-from raftq.node.polling import wait_until
+from raftq.node.local import http_probe
+from raftq.node.local.http_probe import Credentials
+from raftq.node.local.polling import wait_until
+from raftq.node.settings import config_sources
 from raftq.node_process import spawn_node, wait_until_ready
 from tests.docs.blocks import ROOT, of
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from raftq.api.monitoring.causes.cause_types import TEMPLATES
+from raftq.api.diagnosis.cause_types import TEMPLATES
 from tests.release.lock import ROOT
 
 pytestmark = pytest.mark.extended

@@ -9,8 +9,8 @@ import pytest
 
 from raftq.cli.setup import nightly_backup
 from raftq.cli.setup.node_folder import UNIT_TEXT, adapt_unit
-from raftq.node import config_sources
 from raftq.node.exit_codes import Exit, needs_operator
+from raftq.node.settings import config_sources
 
 #: Exit codes of commands only: a node never ends with them.
 COMMANDS_ONLY = range(Exit.UNAVAILABLE, max(Exit) + 1)

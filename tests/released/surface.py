@@ -14,8 +14,8 @@ import click
 import msgspec
 
 from raftq.cli.commands import raftq
-from raftq.node.config import Config
 from raftq.node.exit_codes import Exit
+from raftq.node.settings.config import Config
 from raftq.testing import Server
 from tests.storage.formats.real_node import Request, ask
 

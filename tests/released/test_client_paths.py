@@ -27,6 +27,11 @@ def test_released_modules_can_be_imported() -> None:
         import_module("raftq.client.nothing")
 
 
+def test_modules_of_the_worker_and_the_node_can_be_imported_by_their_released_names() -> None:
+    for old in ("client.worker.circuit_breaker", "client.worker.parameters", "node.config", "node.local_cluster"):
+        assert import_module(f"raftq.{old}").__name__.count(".") == old.count(".") + 2
+
+
 def test_public_names_are_still_in_their_released_modules() -> None:
     for name, module in RELEASED["exports"].items():
         assert getattr(import_module(module), name) is getattr(testing if name in testing.__all__ else raftq, name)

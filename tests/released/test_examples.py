@@ -20,8 +20,8 @@ import requests
 from raftq import Client
 from raftq.bench import temporary_postgres
 from raftq.free_ports import free_port
-from raftq.node import http_probe
-from raftq.node.polling import wait_until
+from raftq.node.local import http_probe
+from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 from tests.cluster.client import ask
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftq import Client
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 
 pytestmark = pytest.mark.cluster

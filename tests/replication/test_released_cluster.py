@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from raftq.node import identity, recovery
+from raftq.node import identity
+from raftq.node.offline import recovery
 from raftq.node.reseed import member_file
 from raftq.replication.network import addresses
 from raftq.replication.raft import membership, metadata_keys

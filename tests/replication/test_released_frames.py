@@ -14,11 +14,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from raftq.api.diagnosis.cause_history import PastCause
+from raftq.api.diagnosis.cause_types import Cause, Finding
+from raftq.api.diagnosis.consumer_activity import NodeActivity
+from raftq.api.diagnosis.metrics_summary import CauseLabels
 from raftq.api.http.response_schemas import Action
-from raftq.api.monitoring.causes.cause_history import PastCause
-from raftq.api.monitoring.causes.cause_types import Cause, Finding
-from raftq.api.monitoring.causes.consumer_activity import NodeActivity
-from raftq.api.monitoring.causes.metrics_summary import CauseLabels
 from raftq.api.monitoring.peer_handlers import NodeInfo
 from raftq.api.monitoring.restart_safety import Restart
 from raftq.api.monitoring.secret_status import NodeSecrets

@@ -10,8 +10,8 @@ import re
 from collections.abc import Collection
 from typing import Any, Final
 
-from raftq.api.monitoring.causes import node_rules
-from raftq.api.monitoring.causes.cause_types import Cause
+from raftq.api.diagnosis import node_rules
+from raftq.api.diagnosis.cause_types import Cause
 from raftq.chaos.simulation.containment_operator import ContainmentOperator, ContainmentTarget
 from raftq.chaos.simulation.history import Violation
 from raftq.chaos.simulation.nemesis import Request

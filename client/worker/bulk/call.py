@@ -20,7 +20,7 @@ from raftq.client.errors import Rejected
 from raftq.client.log import Log
 from raftq.client.worker.bulk.result import BulkResult, created
 from raftq.client.worker.delivery import CompletedAwaitable
-from raftq.client.worker.thread_pool import LAZY, Outcome, has_type
+from raftq.client.worker.threads.thread_pool import LAZY, Outcome, has_type
 
 _FUTURES = asyncio.Future, concurrent.futures.Future
 _CONTAINERS = dict, list, tuple, set, frozenset, deque, MappingView

@@ -20,14 +20,14 @@ from raftq.client.validation import check_count, check_seconds
 from raftq.client.worker import per_job_context, unawaited_coroutines
 from raftq.client.worker.bulk.call import BulkCall, await_entries, wait_for_futures
 from raftq.client.worker.bulk.signature import MARK, BulkParameters, entry_converter
-from raftq.client.worker.circuit_breaker import CircuitBreaker
-from raftq.client.worker.decision import Retries
 from raftq.client.worker.delivery import HandlerDelivery
+from raftq.client.worker.failures.circuit_breaker import CircuitBreaker
+from raftq.client.worker.failures.decision import Retries
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import HandlerContext
 from raftq.client.worker.per_job_context import NO_CONTEXT
 from raftq.client.worker.processes.messages import JobResult, RemoteError, safe_pickle, safe_unpickle
-from raftq.client.worker.thread_pool import CLEAN_UP_SECONDS, Escaped, Outcome, cancel_and_wait, wait
+from raftq.client.worker.threads.thread_pool import CLEAN_UP_SECONDS, Escaped, Outcome, cancel_and_wait, wait
 
 #: The most messages of one call, which is also the limit of one lease request.
 SIZE_MAX = 1000

@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import RaftqError
 from raftq.client.worker import log_fields
-from raftq.client.worker.decision import DeliveryOutcome
-from raftq.client.worker.failure_log import log_failed_settlement
+from raftq.client.worker.failures.decision import DeliveryOutcome
+from raftq.client.worker.failures.failure_log import log_failed_settlement
 from raftq.client.worker.metrics import DeliveryCounts
 
 #: Settles a message, and returns the outcome for the metrics.

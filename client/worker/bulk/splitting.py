@@ -14,8 +14,8 @@ from random import Random
 from typing import Any, Generic, Protocol, TypeVar
 
 from raftq.client.pauses import asks_for_group_pause
-from raftq.client.worker.decision import Retries
-from raftq.client.worker.poison import failure_limit
+from raftq.client.worker.failures.decision import Retries
+from raftq.client.worker.failures.poison import failure_limit
 from raftq.requests import DIED_ALONE
 
 #: After this many failed calls in a row, random single messages test whether any call can succeed. Further halving

@@ -41,7 +41,7 @@ from raftq.client.worker.processes.messages import (
 from raftq.client.worker.processes.pipe import Pipe, encode
 from raftq.client.worker.processes.worker_import import NAME, WorkerLocation
 from raftq.client.worker.shared_timer import SharedTimer
-from raftq.client.worker.thread_pool import ThreadPool
+from raftq.client.worker.threads.thread_pool import ThreadPool
 
 #: Interval between checks that a child process is still alive. EOF on its pipe is not enough, since programs that it
 #: started may hold the pipe open.

@@ -24,7 +24,7 @@ from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.processes.child_process import CLOSE_SECONDS, LIVENESS_CHECK_SECONDS, ChildProcess
 from raftq.client.worker.processes.messages import HandlerKey, JobNotStarted
 from raftq.client.worker.processes.worker_import import ProgramWorker, WorkerLocation
-from raftq.client.worker.thread_pool import ThreadPool
+from raftq.client.worker.threads.thread_pool import ThreadPool
 
 #: Initial and maximum delay before another attempt to start a replacement. The delay doubles each time.
 PAUSE_SECONDS, PAUSE_SECONDS_MAX = 1.0, 30.0

@@ -1,7 +1,8 @@
 """Runs a task alone before crashes use up its `max_failures`, so that it does not die of another task's crashes.
 
-A crash counts a failure for every task that the worker held. `raftq.client.worker.poison` has the rule, and this module
-lets the `Isolation` of raftq's own worker apply it to Celery's tasks. Everything here runs in the background thread.
+A crash counts a failure for every task that the worker held. `raftq.client.worker.failures.poison` has the rule, and
+this module lets the `Isolation` of raftq's own worker apply it to Celery's tasks. Everything here runs in the
+background thread.
 """
 
 from __future__ import annotations
@@ -19,10 +20,10 @@ from raftq.client.consuming.consumer import Consumer
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import RaftqError
 from raftq.client.log import Log
-from raftq.client.worker import poison
-from raftq.client.worker.decision import DeliveryOutcome
+from raftq.client.worker.failures import poison
+from raftq.client.worker.failures.decision import DeliveryOutcome
+from raftq.client.worker.failures.settings_cache import SettingsCache
 from raftq.client.worker.isolation import Isolation
-from raftq.client.worker.settings_cache import SettingsCache
 
 #: How long to wait for a suspect that was released while the other tasks finished.
 _LEASE_AGAIN_SECONDS: Final = 2.0

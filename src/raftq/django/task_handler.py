@@ -15,15 +15,15 @@ from django.utils.module_loading import import_string
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import CANCELLED, WorkSpec
 from raftq.client.errors import LeaseLost, RaftqError
-from raftq.client.worker import queue_setup
-from raftq.client.worker.decision import DeliveryOutcome, Retries, decide
 from raftq.client.worker.delivery import Rejected
+from raftq.client.worker.failures import queue_setup
+from raftq.client.worker.failures.decision import DeliveryOutcome, Retries, decide
+from raftq.client.worker.failures.poison import failure_limit
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import HandlerContext
-from raftq.client.worker.poison import failure_limit
 from raftq.client.worker.processes.messages import JobCrashed
 from raftq.client.worker.settler import Settler
-from raftq.client.worker.thread_pool import Outcome
+from raftq.client.worker.threads.thread_pool import Outcome
 from raftq.django.attempts import Attempts
 from raftq.django.backend import RaftqBackend
 from raftq.django.jobs import error_line

@@ -9,10 +9,10 @@ from django.utils import timezone
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.log import Log
-from raftq.client.worker.circuit_breaker import LastAttemptFailed
-from raftq.client.worker.decision import Retries, decide
 from raftq.client.worker.delivery import Rejected
-from raftq.client.worker.thread_pool import Outcome
+from raftq.client.worker.failures.circuit_breaker import LastAttemptFailed
+from raftq.client.worker.failures.decision import Retries, decide
+from raftq.client.worker.threads.thread_pool import Outcome
 from raftq.django.attempts import Attempts
 from raftq.django.backend import RaftqBackend
 from raftq.django.jobs import (

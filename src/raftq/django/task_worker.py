@@ -18,7 +18,7 @@ from raftq.client.sync import Client
 from raftq.client.worker.processes.messages import HandlerKey
 from raftq.client.worker.processes.worker_import import ChildProgram
 from raftq.client.worker.run_loop import QueueBinding
-from raftq.client.worker.thread_pool import call_in_own_thread
+from raftq.client.worker.threads.thread_pool import call_in_own_thread
 from raftq.client.worker.worker import Worker
 from raftq.django.backend import RaftqBackend
 from raftq.django.jobs import Job

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 from raftq.client.sync import Client
-from raftq.client.worker.thread_pool import call_in_own_thread
+from raftq.client.worker.threads.thread_pool import call_in_own_thread
 from raftq.client.worker.worker import Worker
 from raftq.outbox import table_discovery
 from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, LIST_SECONDS, Relay

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 import pytest
 
 from raftq.api.dashboard import dashboard_page
-from raftq.api.monitoring.jobs import job_list, job_reader, job_states, schedule_runs
+from raftq.api.inspection.jobs import job_list, job_reader, job_states, schedule_runs
 from raftq.cli.monitoring import job_list as command
 from raftq.node.archive import scan
 from raftq.queues.features.schedules.schedules import Tick

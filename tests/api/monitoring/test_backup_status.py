@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.api.monitoring.causes import backup_rules
+from raftq.api.diagnosis import backup_rules
 from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES
 from raftq.queues.commands import ExpectNightlyBackups, RecordBackup

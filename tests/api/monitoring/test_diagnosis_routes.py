@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from raftq.api.diagnosis import cause_finder, metrics_summary, queue_rules
+from raftq.api.diagnosis.cause_types import Finding
 from raftq.api.monitoring import diagnosis_routes, metrics
-from raftq.api.monitoring.causes import cause_finder, metrics_summary, queue_rules
-from raftq.api.monitoring.causes.cause_types import Finding
 from raftq.api.state import consumer_records
 from raftq.api.state.consumer_records import ConsumerTracker, usual_wait
 from raftq.queues.commands import DefineQueueWithOptions, QueueSettings

@@ -21,7 +21,7 @@ from raftq.api.interfaces import Limits
 from raftq.api.request import connection, listener
 from raftq.api.request.connection import Connection
 from raftq.api.request.listener import HEALTH_CHECK_CONNECTIONS
-from raftq.node.certificate_authority import CertificateAuthority
+from raftq.node.credentials.certificate_authority import CertificateAuthority
 from tests.api.conftest import Client, Connect, Serve
 from tests.api.fake_node import LocalNode
 from tests.api.raw_http_client import GET, Raw

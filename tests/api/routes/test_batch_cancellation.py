@@ -10,7 +10,7 @@ from raftq.api.route_table import ROUTES
 from raftq.api.routes import batch_cancellation
 from raftq.queues.commands import CancelBatch
 from tests.api.conftest import Client, Serve
-from tests.api.monitoring.causes.test_batch_rules import causes
+from tests.api.diagnosis.test_batch_rules import causes
 from tests.api.routes.test_quarantines import LIFT, quarantine
 from tests.api.token_helpers import ALL, bearer, guarded
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from tests.api.sqs.conftest import Served
 from tests.api.sqs.test_sending_and_receiving import bodies, receive
 from tests.cluster.client import ask

@@ -9,7 +9,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from raftq.api.request import leader_retries
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from raftq.queues import commands
 from tests.api.sqs.conftest import Served
 

@@ -17,7 +17,7 @@ from raftq.chaos.plan import Plan
 from raftq.chaos.run import run
 from raftq.client.client import AsyncClient
 from raftq.free_ports import free_port_range
-from raftq.node.local_cluster import PEER_PORT_OFFSET
+from raftq.node.local.local_cluster import PEER_PORT_OFFSET
 from raftq.node_process import RAFTQ
 from tests.cluster.up import READY, Up
 
@@ -107,7 +107,9 @@ async def test_a_running_cluster_is_killed_and_paused_by_commands(tmp_path: Path
     try:
         await asyncio.to_thread(up.wait_for, READY)
         raftq = " ".join(RAFTQ)
-        process = f"$({sys.executable} -c 'from pathlib import Path; from raftq.node.cluster_file import ClusterFile; "
+        process = (
+            f"$({sys.executable} -c 'from pathlib import Path; from raftq.node.local.cluster_file import ClusterFile; "
+        )
         process += f'print(*[n.pid for n in ClusterFile(Path("{data}")).read().nodes if n.id == "{{node}}"])\')'
         commands = {
             "kill": f"{raftq} kill {{node}} --data {data}",

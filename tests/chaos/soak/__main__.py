@@ -27,7 +27,7 @@ import aiohttp
 
 from raftq import AsyncClient, defects
 from raftq.free_ports import free_port
-from raftq.node.local_credentials import LocalCredentials, ca_file_path
+from raftq.node.local.local_credentials import LocalCredentials, ca_file_path
 from raftq.node_process import last_line
 from raftq.storage import digest, snapshot
 from tests.chaos.soak import caps, probe

@@ -47,8 +47,8 @@ _CACHES = {
     "_QueueConsumers.consumers": _CONSUMERS,
     "_QueueConsumers.periods": _CONSUMERS._replace(items=_SMALL + 8),
     "ProducerTracker._sent": Cache("raftq.api.state.producer_records._TRACKED_MAX", items=61 * _SMALL),
-    "StatsHistory._series": Cache("raftq.api.monitoring.stats_history._QUEUES_MAX"),
-    "CircuitBreaker._first_failures": Cache("raftq.client.worker.circuit_breaker.RELEASED_MAX"),
+    "StatsHistory._series": Cache("raftq.api.history.stats_history._QUEUES_MAX"),
+    "CircuitBreaker._first_failures": Cache("raftq.client.worker.failures.circuit_breaker.RELEASED_MAX"),
 }
 #: Celery remembers revoked and successful tasks.
 CELERY_CAPS = {"CELERY_WORKER_REVOKES_MAX": str(_SMALL), "CELERY_WORKER_SUCCESSFUL_MAX": str(_SMALL)}

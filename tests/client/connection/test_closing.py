@@ -13,7 +13,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost
-from raftq.node.certificate_authority import CertificateAuthority
+from raftq.node.credentials.certificate_authority import CertificateAuthority
 from tests.api.routes.messages.test_leases import until
 
 

@@ -10,14 +10,14 @@ from unittest.mock import ANY
 import pytest
 
 from raftq import AsyncClient, Delivery, NewMessage, NextMessage, Refused, SyncDelivery, Worker
-from raftq.api.monitoring import pending_batch_parts
+from raftq.api.inspection import pending_batch_parts
 from raftq.client.encoding import tracing
 from raftq.client.models import Parts
-from raftq.client.worker import queue_setup
+from raftq.client.worker.failures import queue_setup
 from raftq.queues.commands import AckWithResults
 from raftq.replication.replica import DiskReserve
 from tests.client.fake_nodes import Node
-from tests.client.worker.test_json_round_trip import Salted
+from tests.client.worker.arguments.test_json_round_trip import Salted
 
 worker = Worker()
 

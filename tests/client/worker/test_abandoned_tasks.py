@@ -15,8 +15,8 @@ from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import LeaseLost
 from raftq.client.sync import SyncDelivery
-from raftq.client.worker import thread_pool
 from raftq.client.worker.delivery import WorkerLoop
+from raftq.client.worker.threads import thread_pool
 from raftq.client.worker.worker import Worker
 from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node

@@ -24,7 +24,8 @@ from raftq.client.errors import LeaseLost
 from raftq.client.models import NewMessage
 from raftq.client.sync import SyncDelivery
 from raftq.client.transactions import Enqueue
-from raftq.client.worker import failure_log, unawaited_coroutines
+from raftq.client.worker import unawaited_coroutines
+from raftq.client.worker.failures import failure_log
 from raftq.client.worker.worker import Worker
 from tests.client.consuming.test_consumer import for_ever, until
 from tests.client.fake_nodes import Node

@@ -14,7 +14,7 @@ import pytest
 
 from raftq import AsyncClient, Delivery, PauseQueue, Release, Worker
 from raftq.client.transactions import fields_for_older_node
-from raftq.client.worker.circuit_breaker import FAILURES_TO_OPEN
+from raftq.client.worker.failures.circuit_breaker import FAILURES_TO_OPEN
 from raftq.queues.commands import ReleaseLater
 from raftq.queues.versions import VERSION_MAX
 from raftq.replication.commands import SetVersion

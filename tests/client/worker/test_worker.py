@@ -27,7 +27,7 @@ from raftq.client.errors import Rejected, Unauthorized
 from raftq.client.models import Attribute, NewMessage
 from raftq.client.transactions import Enqueue
 from raftq.client.worker import run_loop
-from raftq.client.worker.decision import Retries
+from raftq.client.worker.failures.decision import Retries
 from raftq.client.worker.worker import Worker
 from raftq.queues import versions
 from tests.client.consuming.test_consumer import for_ever, until

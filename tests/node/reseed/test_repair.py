@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from raftq.node import identity
-from raftq.node.config import Config
 from raftq.node.reseed import member_file, outdated, repair
 from raftq.node.reseed.member_file import Member
+from raftq.node.settings.config import Config
 from raftq.replication.reseed.damaged_node import ReseedRefused
 from raftq.storage import damaged_files, reseed_marker
 from raftq.storage.environment import Environment

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from raftq.api.http.response_schemas import Action
 from raftq.node import identity
-from raftq.node.config import Config
 from raftq.node.reseed import upkeep
+from raftq.node.settings.config import Config
 from raftq.storage import damaged_files, reseed_marker
 from raftq.storage.errors import TablesDiffer
-from tests.api.monitoring.causes.test_node_rules import peer, status
+from tests.api.diagnosis.test_node_rules import peer, status
 from tests.replication.reseed.test_conditions import halted_at_seven
 
 START = 1_800_000_000

@@ -8,7 +8,7 @@ import pytest
 
 from raftq.api.http import identifiers
 from raftq.api.sqs.aws_identifiers import sequence_number
-from raftq.node import restore
+from raftq.node.offline import restore
 from raftq.queues import commands
 from raftq.queues.commands import DefineQueue, DeleteQueue, Enqueue, EnqueuePart, PurgeQueue
 from raftq.queues.features.ids_after_restore import SKIPPED_QUEUE_NUMBER_MAX

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, closing, suppress
 
 import pytest
 
-from raftq.node import restore
+from raftq.node.offline import restore
 from raftq.replication.members import backup_identity
 from raftq.replication.network.wire import OTHER_BACKUP
 from raftq.replication.raft import metadata_keys

@@ -13,7 +13,7 @@ from raftq.replication.replica import Halt, HaltSummary, Status
 from raftq.replication.reseed import conditions
 from raftq.replication.reseed.conditions import Applicant, ClusterFacts
 from raftq.replication.verification_results import Verification, VerificationStatus
-from tests.api.monitoring.causes.test_node_rules import peer, status
+from tests.api.diagnosis.test_node_rules import peer, status
 
 MIB = 1 << 20
 THREE = Configuration({node: Member(f"{node}:8701", uuid=f"uuid-{node}") for node in ("n1", "n2", "n3")})

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from raftq.api.monitoring.causes import node_rules
+from raftq.api.diagnosis import node_rules
 from raftq.replication.raft.progress import Flow
 from raftq.replication.reseed import conditions
 from raftq.replication.verification_results import Report, Verification, disputed_copies, outcome_of

@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from tests.storage.formats.real_node import HALF_DAY, MONTH, Recorded, Request, answered, ask, running
 
 FLAGS = (f"--archive-seconds={MONTH}",)

@@ -26,7 +26,7 @@ from typing import Any
 import lmdb
 
 from raftq.node.exit_codes import Exit
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from raftq.node_process import spawn_node, wait_until_ready
 from tests.storage.formats import real_archive
 from tests.storage.formats.real_archive import do, enqueue, settle

@@ -26,7 +26,7 @@ from urllib.parse import urlsplit
 import lmdb
 import msgspec
 
-from raftq.node.polling import wait_until
+from raftq.node.local.polling import wait_until
 from raftq.node_process import spawn_node, wait_until_ready
 from tests.storage.formats import views
 

@@ -167,7 +167,7 @@ def deterministic(scheduler):
         "raftq.client.worker.processes.pool.WorkerLocation.of": lambda worker: worker,
         "secrets.token_bytes": random.randbytes,
         # An abandoned task is never freed, and would keep the whole run in memory.
-        "raftq.client.worker.thread_pool._abandon": lambda task, _name: task.cancel(),
+        "raftq.client.worker.threads.thread_pool._abandon": lambda task, _name: task.cancel(),
         "raftq.client.worker.bulk.queue_run.Random": lambda: random.Random(random.random()),
         "raftq.client.consuming.delivery.Delivery.__hash__": lambda self: hash(self.own_receipt),
         "raftq.client.consuming.consumer.Consumer.__hash__": hash_in_order,

@@ -1,0 +1,152 @@
+"""Diagnostic rules for failing jobs: report a queue in which all jobs fail, or else the workers that fail alone.
+
+The input is streaks: runs of consecutive jobs without an ack, for a queue and for each of its workers. A few bad
+messages that fail again and again must not be blamed on the queue or on a worker. So the rules count only messages that
+had never failed before, and compare a worker with the other workers of its queue.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from raftq.api.diagnosis.cause_types import (
+    INVALID_BODY_HELP,
+    CauseType,
+    Finding,
+    Level,
+    format_count,
+    format_time,
+    make_finding,
+    shorten,
+)
+from raftq.api.http import identifiers
+from raftq.queues.views.failure_streaks import (
+    QUEUE_IDLE_MS,
+    SPAN_MS_MIN,
+    WORKER_IDLE_MS,
+    WORKERS_MAX,
+    QueueStreaks,
+    Streak,
+)
+from raftq.requests import INVALID_BODY
+
+#: A streak (a run of consecutive jobs without an ack) is reported once it includes this many messages that had never
+#: failed before.
+_MESSAGES_MIN: Final = 5
+#: How many of those messages must really have failed, and not only been released. The number is low because a worker's
+#: circuit breaker lets only four jobs fail, and releases the rest.
+_FAILED_MIN: Final = 3
+#: If fewer than `_FAILED_MIN` messages failed, the worker may be releasing messages on purpose. Such a run of jobs
+#: without an ack is reported only once it has this many releases, and has lasted this long.
+_RELEASES_MIN: Final = 50
+_RELEASES_SPAN_MS_MIN: Final = 60_000
+#: After its last job, a run of failed jobs is still reported for twice the longest gap between its jobs, and at least
+#: for this time. The longer time applies to a queue that still has messages, which may be waiting for their retries.
+_LINGER_MS, _LINGER_LONG_MS = 60_000, 300_000
+#: A worker is blamed for a run of failed jobs only if the other workers have acked this many jobs meanwhile, and if the
+#: probability of such a run, at the failure rate of the others, is below `_CHANCE_MAX`.
+_OTHERS_ACKED_MIN: Final = 5
+_CHANCE_MAX: Final = 1e-4
+
+
+class FailureFacts(NamedTuple):
+    streaks: QueueStreaks
+    now_ms: int
+    #: Number of ready and delayed messages.
+    waiting: int
+    #: Returns the nack reason stored with a waiting message, or "". Called only if the failures may have begun before
+    #: this node started, so that the node has not seen their reason.
+    stored_reason: Callable[[], str]
+
+
+def find(facts: FailureFacts) -> list[Finding]:
+    streaks, streak = facts.streaks, facts.streaks.streak
+    linger_ms = _LINGER_LONG_MS if facts.waiting else _LINGER_MS
+    if streak is not None and _is_reportable(streak, facts.now_ms, linger_ms, QUEUE_IDLE_MS):
+        return [_failing_queue_cause(facts, streak)]
+    failing = {
+        worker: item
+        for worker, item in streaks.workers.items()
+        if _is_reportable(item, facts.now_ms, _LINGER_MS, WORKER_IDLE_MS) and _others_succeed(streaks, item)
+    }
+    return [
+        _make_finding(
+            "failing-worker",
+            facts,
+            item,
+            "look",
+            worker=worker,
+            who=f"Only `{worker}`" if len(failing) == 1 else f"`{worker}`, as one of {len(failing)} workers,",
+        )
+        for worker, item in failing.items()
+    ]
+
+
+def _has_failures(streak: Streak) -> bool:
+    return sum(streak.new_messages.values()) >= _FAILED_MIN
+
+
+def _is_reportable(streak: Streak, now_ms: int, linger_ms_min: int, linger_ms_max: int) -> bool:
+    if len(streak.new_messages) < _MESSAGES_MIN or streak.span_ms < SPAN_MS_MIN:
+        return False
+    if now_ms - streak.last_ms >= min(max(linger_ms_min, 2 * streak.longest_gap_ms), linger_ms_max):
+        return False
+    if _has_failures(streak):
+        return True
+    return streak.released >= _RELEASES_MIN and (streak.is_partial or streak.span_ms >= _RELEASES_SPAN_MS_MIN)
+
+
+def _others_succeed(queue: QueueStreaks, streak: Streak) -> bool:
+    """Return whether the other workers did so well during one worker's run of failed jobs (`streak`) that bad messages
+    cannot explain that run.
+    """
+    acked, failed = streak.acked_meanwhile, queue.failed_between_acks - streak.failed_before
+    failure_rate = (failed + 1) / (failed + acked + 2)
+    return acked >= max(_OTHERS_ACKED_MIN, failed) and failure_rate ** len(streak.new_messages) < _CHANCE_MAX
+
+
+def _failing_queue_cause(facts: FailureFacts, streak: Streak) -> Finding:
+    count = sum(item.last_ms >= streak.since_ms for item in facts.streaks.workers.values())
+    workers = f", on {'at least ' if count >= WORKERS_MAX else ''}{format_count(count, 'worker', 'workers')}"
+    # A worker whose circuit breaker is open only releases messages, without a reason. A node that started during that
+    # time has not seen the failures that opened the breaker, so read their reason from a stored message.
+    stored_reason = facts.stored_reason() if streak.is_partial and not streak.reason else ""
+    return _make_finding(
+        "failing-queue",
+        facts,
+        streak,
+        "stuck" if _has_failures(streak) or stored_reason else "look",
+        stored_reason,
+        workers=workers if count else "",
+        waiting=facts.waiting,
+    )
+
+
+def _make_finding(
+    kind: CauseType, facts: FailureFacts, streak: Streak, level: Level, stored_reason: str = "", **more: object
+) -> Finding:
+    reason, how = streak.reason or stored_reason, ""
+    if streak.released:
+        how += f" {format_count(streak.released, 'attempt was', 'attempts were')} released with a delay"
+        how += ", which uses no retry."
+    if streak.expired:
+        how += f" {format_count(streak.expired, 'attempt was', 'attempts were')} not acked before the lease expired."
+    failed = "failed or been released" if streak.released else "failed"
+    if streak.released == streak.jobs and not reason:
+        failed = "been released"
+    return make_finding(
+        kind,
+        facts.streaks.key,
+        streak.since_ms,
+        level=level,
+        help_template=INVALID_BODY_HELP[kind] if INVALID_BODY in reason else None,
+        queue=identifiers.queue_name(facts.streaks.key),
+        attempts=f"{streak.jobs:,}",
+        failed=failed,
+        since=f"{'at least ' if streak.is_partial else ''}since {format_time(streak.since_ms, facts.now_ms)}",
+        reason=reason or None,
+        last=f', last with "{shorten(reason)}"' if reason else "",
+        how=how,
+        **more,
+    )

@@ -1,0 +1,211 @@
+"""Diagnostic rules for workers: report workers that hold leases without a sign of life, or much longer than usual."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from typing import Final, Literal, NamedTuple
+
+from msgspec.structs import replace
+
+from raftq.api.diagnosis.cause_types import (
+    Finding,
+    Level,
+    format_count,
+    format_duration,
+    format_time,
+    make_finding,
+)
+from raftq.api.diagnosis.consumer_activity import ConsumerActivity
+from raftq.api.diagnosis.job_progress import Progress
+from raftq.api.http import identifiers
+from raftq.queues.active_leases import ActiveLease
+
+#: Minimum time without a sign of life before a worker is reported as silent, however short its lease is.
+SILENT_MS: Final = 300_000
+#: A lease is slow if it has lasted `_SLOW_FACTOR` times the queue's average, and at least `SLOW_MS_MIN`.
+_SLOW_FACTOR: Final = 10
+SLOW_MS_MIN: Final = 60_000
+#: Replaces `SLOW_MS_MIN` in metrics, so that an ordinary job of a few minutes raises no alert.
+_ALERT_MS_MIN: Final = 300_000
+#: The report about a silent worker names the start of its lease, and the time of its last sign of life. If they are
+#: closer than this, the report omits the second time.
+_SAME_TIME_MS: Final = 60_000
+_RESTART: Final = "Restart that worker."
+_MAY_HANG: Final = "The handler may be hanging. Check the log of that worker, and restart the worker."
+_CHECK_PROGRESS: Final = "The job reports its progress. Restart the worker only if that progress no longer changes."
+
+
+class LeaseFacts(NamedTuple):
+    """One lease of a worker, with the number of messages that wait behind it."""
+
+    lease: ActiveLease
+    #: Number of ready messages in the same group as the lease's first message.
+    waiting: int
+    #: None if the lease's first message has no progress.
+    progress: Progress | None = None
+
+
+class Workload(NamedTuple):
+    """The queue's backlog and usual processing time, against which leases are judged."""
+
+    #: Average lease duration of recently acked messages. None if there were no acks.
+    average_lease_ms: int | None
+    #: Number of ready messages whose groups have not reached their lease limit.
+    waiting: int
+    #: When the oldest ready message became ready.
+    oldest_ms: int | None
+
+
+def find(
+    queue: str,
+    leases: Sequence[LeaseFacts],
+    consumers: ConsumerActivity,
+    workload: Workload,
+    now_ms: int,
+    *,
+    detailed: bool,
+) -> Iterator[Finding]:
+    """Yield causes for blocked groups, for silent workers (one cause for all leases of a worker), and
+    for slow workers.
+
+    Invariant: `detailed` adds only causes of the level `look`, so the list of all queues omits nothing that is stuck.
+    """
+    evaluate = partial(_find, queue, leases, consumers, workload, now_ms, detailed=detailed)
+    if findings := list(evaluate(SLOW_MS_MIN)):
+        levels = {_subject(finding): finding.cause.level for finding in evaluate(_ALERT_MS_MIN)}
+        for finding in findings:
+            yield replace(finding, metric_level=levels.get(_subject(finding), "none"))
+
+
+def _subject(finding: Finding) -> tuple[str, str | None, str | None]:
+    cause = finding.cause
+    return cause.type, cause.worker, cause.message if cause.type == "blocked-group" else None
+
+
+def _find(
+    queue: str,
+    leases: Sequence[LeaseFacts],
+    consumers: ConsumerActivity,
+    workload: Workload,
+    now_ms: int,
+    slow_ms_min: int,
+    *,
+    detailed: bool,
+) -> Iterator[Finding]:
+    if consumers.workers is None:
+        return
+    silent: dict[str, list[ActiveLease]] = {}
+    slow: dict[str, tuple[ActiveLease, bool]] = {}
+    paces = [_pace(item, workload, now_ms, slow_ms_min, detailed=detailed) for item in leases]
+    has_average = workload.average_lease_ms is not None
+    for item, pace in zip(leases, paces, strict=True):
+        lease, may_progress = item.lease, pace == "may-progress"
+        if not is_silent(lease, consumers.workers.get(lease.worker, 0), now_ms):
+            if pace != "normal" and item.waiting:
+                level: Level = "stuck" if has_average and not may_progress else "look"
+                advice = _RESTART if has_average else _MAY_HANG
+                if may_progress:
+                    advice = _CHECK_PROGRESS
+                yield _blocked_group_cause(queue, item, now_ms, "and still extends its lease", level, advice)
+            elif pace != "normal" and (workload.waiting or has_average):
+                slow.setdefault(lease.worker, (lease, may_progress))
+        elif item.waiting:
+            until = f"until {format_time(lease.deadline_ms, now_ms)}"
+            yield _blocked_group_cause(queue, item, now_ms, until, "stuck", _RESTART)
+        else:
+            silent.setdefault(lease.worker, []).append(lease)
+    for worker, worker_leases in silent.items():
+        since_ms = min(item.since_ms for item in worker_leases)
+        seen_ms = max(_last_seen_ms(item, consumers.workers) for item in worker_leases)
+        seen = " then" if seen_ms - since_ms < _SAME_TIME_MS else f" {format_time(seen_ms, now_ms)}"
+        yield make_finding(
+            "silent-worker",
+            queue,
+            since_ms,
+            queue=identifiers.queue_name(queue),
+            worker=worker,
+            leased=format_count(sum(item.messages for item in worker_leases), "message", "messages"),
+            since=format_time(since_ms, now_ms),
+            seen=seen,
+        )
+    if slow:
+        waited_ms = now_ms - workload.oldest_ms if workload.waiting and workload.oldest_ms is not None else 0
+        is_stuck = has_average and all(pace == "slow" for pace in paces) and waited_ms >= SILENT_MS
+        for lease, may_progress in slow.values():
+            advice = _CHECK_PROGRESS if may_progress else _MAY_HANG
+            yield _long_lease_cause(queue, lease, workload, now_ms, "stuck" if is_stuck else "look", advice)
+
+
+def _pace(
+    item: LeaseFacts, workload: Workload, now_ms: int, slow_ms_min: int, *, detailed: bool
+) -> Literal["normal", "may-progress", "slow"]:
+    """Judge a job by the time since its start or its latest progress.
+
+    "may-progress" means that the job is long, and that the age of its progress is not known yet.
+    """
+    # Without an average lease duration to compare with, even hours per message may be normal. So report such a lease
+    # only if the client queries this one queue (`detailed`).
+    if workload.average_lease_ms is None and not detailed:
+        return "normal"
+    slow_before_ms = now_ms - max(slow_ms_min, _SLOW_FACTOR * (workload.average_lease_ms or 0))
+    progress = item.progress
+    if item.lease.since_ms > slow_before_ms:
+        return "normal"
+    if progress is None or progress.first_seen_ms <= slow_before_ms:
+        return "slow"
+    return "normal" if (progress.changed_after_ms or 0) > slow_before_ms else "may-progress"
+
+
+def _long_lease_cause(
+    queue: str, lease: ActiveLease, workload: Workload, now_ms: int, level: Level, advice: str
+) -> Finding:
+    usual = "No other job was acked lately"
+    if (average_ms := workload.average_lease_ms) is not None:
+        usual = f"Other jobs take {f'about {format_duration(average_ms)}' if average_ms >= 1000 else 'less than 1 s'}"
+    return make_finding(
+        "long-lease",
+        queue,
+        lease.since_ms,
+        level=level,
+        queue=identifiers.queue_name(queue),
+        worker=lease.worker,
+        message=identifiers.message_id(lease.queue_number, lease.priority, lease.number),
+        waiting=workload.waiting,
+        since=format_time(lease.since_ms, now_ms),
+        usual=usual,
+        advice=advice,
+        wait=format_count(workload.waiting, "message waits", "messages wait")
+        if workload.waiting
+        else "No message waits for a worker",
+    )
+
+
+def is_silent(lease: ActiveLease, last_request_ms: int, now_ms: int) -> bool:
+    """Return whether the lease's worker is overdue with a sign of life: an extend, or a request for messages."""
+    # Clients extend a lease when a third of its duration has passed, so an extend is overdue after half of it.
+    timeout_ms = max(SILENT_MS, (lease.deadline_ms - lease.seen_ms) // 2)
+    return now_ms - max(lease.seen_ms, last_request_ms) >= timeout_ms
+
+
+def _last_seen_ms(lease: ActiveLease, last_requests: Mapping[str, int]) -> int:
+    return max(lease.seen_ms, last_requests.get(lease.worker, 0))
+
+
+def _blocked_group_cause(queue: str, item: LeaseFacts, now_ms: int, until: str, level: Level, advice: str) -> Finding:
+    lease, waiting, _ = item
+    return make_finding(
+        "blocked-group",
+        queue,
+        lease.since_ms,
+        level=level,
+        advice=advice,
+        queue=identifiers.queue_name(queue),
+        message=identifiers.message_id(lease.queue_number, lease.priority, lease.number),
+        group=lease.group,
+        worker=lease.worker,
+        waiting=waiting,
+        since=format_time(lease.since_ms, now_ms),
+        until=until,
+        wait=format_count(waiting, "message waits", "messages wait"),
+    )

@@ -1,0 +1,133 @@
+"""The short description of a job that lists show, for a message in its queue and for one in the archive."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final, Literal
+
+import msgspec
+
+from raftq.api.http import identifiers
+from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
+from raftq.api.routes.messages.failure_reasons import failure_reason
+from raftq.queues import message_format
+from raftq.queues.archive import queries
+from raftq.queues.archive.records import Messages
+from raftq.queues.blocks import Block
+from raftq.queues.message_format import UnpackedMessage
+from raftq.queues.views.view import PeekedMessage
+from raftq.requests import ArchiveOutcome
+
+StateName = Literal["running", "ready", "retrying", "waiting", "scheduled", "dead", "finished"]
+
+_PREVIEW_BYTES: Final = 200
+HANDLER_CHARACTERS_MAX: Final = 200
+#: The attributes that name a handler: of raftq's workers, and of Celery.
+_HANDLER_ATTRIBUTES: Final = ("kind", "task")
+#: The beginning of the body of a Django task.
+_DJANGO_TASK: Final = re.compile(rb'\{"task": ?"([^"\\]{1,200})"')
+
+
+class ListedJob(ResponseStruct, kw_only=True, omit_defaults=True):
+    """A job in a list. Fields that do not apply to its state are omitted."""
+
+    #: The queue or partition that holds the message, or from which it was archived.
+    queue: str
+    id: str
+    state: StateName
+    #: The first 200 bytes of the body, as JSON text. Omitted for a binary body, and if the archive keeps no bodies.
+    preview: str | None = None
+    #: The message's attribute `kind`, or its Celery or Django task, or else the only handler of its queue.
+    handler: str | None = None
+    #: How often a worker got the message. For a dead letter, these are the attempts in its queue of origin.
+    attempts: Count
+    #: The reason of the last failure.
+    error: str | None = None
+    enqueued_at_ms: Milliseconds
+    #: The worker of a running or finished job, and when it leased the message.
+    worker: str | None = None
+    started_at_ms: Milliseconds | None = None
+    #: The name of the signal for which the job waits.
+    wait_for: str | None = None
+    #: When a retry or a scheduled job becomes ready, or a wait times out.
+    due_ms: Milliseconds | None = None
+    #: When the job finished, or became a dead letter.
+    ended_at_ms: Milliseconds | None = None
+    #: How a finished job left its queue.
+    outcome: ArchiveOutcome | None = None
+    #: The queue that a dead letter came from.
+    origin: str | None = None
+    #: The schedule that sent the message, and the time of its tick.
+    schedule: str | None = None
+    tick_at_ms: Milliseconds | None = None
+
+
+def live_job(key: str, queue_number: int, peeked: PeekedMessage, state: StateName) -> ListedJob:
+    message = message_format.unpack_message(peeked.data)
+    dead = message.extension.dead
+    ended = dead if state == "dead" else None
+    return ListedJob(
+        queue=identifiers.queue_name(key),
+        id=identifiers.message_id(queue_number, peeked.priority, peeked.number),
+        state=state,
+        attempts=(ended or peeked).deliveries,
+        error=failure_reason(peeked),
+        enqueued_at_ms=(ended or peeked).enqueued_at_ms,
+        worker=peeked.worker,
+        started_at_ms=peeked.leased_at_ms,
+        wait_for=message.extension.awaited_name,
+        due_ms=peeked.due_ms,
+        ended_at_ms=None if ended is None else ended.dead_at_ms,
+        origin=None if dead is None else identifiers.queue_name(dead.queue),
+        **_content_fields(message),
+    )
+
+
+def finished_job(key: str, record: Messages) -> ListedJob:
+    """Describe an archive record with exactly one message. `key` is the queue under which it is archived."""
+    block, name = Block(record.block), identifiers.queue_name(key)
+    [data] = block.messages(0, 1)
+    worker, started_at_ms = queries.last_lease_of(record, record.first)
+    errors = [attempt.error for attempt in queries.attempts_of(record, record.first) if attempt.error]
+    return ListedJob(
+        queue=name if record.partition is None else f"{name}.{record.partition}",
+        id=identifiers.message_id(record.queue_number, record.priority, record.first),
+        state="finished",
+        attempts=record.deliveries,
+        error=None if record.outcome == "acked" else _final_error(record.reason, errors),
+        enqueued_at_ms=block.enqueued_at_ms,
+        worker=worker or None,
+        started_at_ms=started_at_ms,
+        ended_at_ms=record.at_ms,
+        outcome=record.outcome,
+        **_content_fields(message_format.unpack_message(data), has_body=record.has_bodies),
+    )
+
+
+def _final_error(reason: str, attempt_errors: list[str]) -> str | None:
+    """Choose the same text as `failure_reason` does for the dead letter."""
+    if reason.startswith("rejected: "):
+        return reason.removeprefix("rejected: ")
+    return attempt_errors[-1] if attempt_errors else reason or None
+
+
+def _content_fields(message: UnpackedMessage, *, has_body: bool = True) -> dict[str, Any]:
+    fields: dict[str, Any] = {}
+    if has_body and message.kind == message_format.JSON:
+        fields["preview"] = message.body[:_PREVIEW_BYTES].decode(errors="ignore")
+        if task := _DJANGO_TASK.match(message.body):
+            fields["handler"] = task[1].decode(errors="replace")
+    attributes = _decode_attributes(message.attributes)
+    if names := [value for name in _HANDLER_ATTRIBUTES if isinstance(value := attributes.get(name), str)]:
+        fields["handler"] = names[0][:HANDLER_CHARACTERS_MAX]
+    schedule, tick_at_ms = attributes.get("schedule"), attributes.get("tick_at_ms")
+    if isinstance(schedule, str) and type(tick_at_ms) is int and 0 <= tick_at_ms < 10**13:
+        fields["schedule"], fields["tick_at_ms"] = schedule[:HANDLER_CHARACTERS_MAX], tick_at_ms
+    return fields
+
+
+def _decode_attributes(text: bytes) -> dict[str, Any]:
+    try:
+        return msgspec.json.decode(text, type=dict[str, Any]) if text else {}
+    except msgspec.DecodeError:  # a number is out of range
+        return {}

@@ -1,0 +1,299 @@
+"""Serves the history of one message: who enqueued it, each attempt, its moves as a dead letter or by a redrive, and its
+outcome.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Any, Final, Literal
+
+from msgspec import UNSET, UnsetType
+
+from raftq.api.diagnosis.cause_types import format_duration
+from raftq.api.http import identifiers, problems
+from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
+from raftq.api.http.responses import Response
+from raftq.api.inspection.message_holds import MessageHold, describe_holds
+from raftq.api.request import auth, grants
+from raftq.api.request.context import RequestContext
+from raftq.api.request.reads import requested_view
+from raftq.api.routes.messages import job_status
+from raftq.queues import message_format
+from raftq.queues.features.message_history import Attempt, Cancel, Entry, Move
+from raftq.queues.features.redrives import EDITED, REDRIVEN
+from raftq.queues.message_format import DeadLetter
+from raftq.queues.records import MessagePosition
+from raftq.queues.views.view import MessageOutcome, PeekedMessage
+from raftq.requests import When
+
+#: Maximum number of lookups for a message that keeps moving between queues during the request.
+_LOOKUPS_MAX: Final = 10
+_NEXT_STEPS_MAX: Final = 20
+_STEP_SUBJECTS: Final = {"message": "it", "batch": "its batch", "step": "that job"}
+_STEP_CONDITIONS: Final = {"succeeded": "if {} succeeds", "failed": "if {} fails", "always": "when {} finishes"}
+
+# fmt: off
+_EventType = Literal[
+    "enqueued", "failed", "expired", "released", "rejected", "acked", "dead-lettered", "redriven", "cancelled",
+    "leased", "expires", "delayed", "removed",
+]
+# fmt: on
+#: Reason for which a message was removed without success -> the text that describes it.
+_REMOVAL_TEXTS: Final = {
+    "cancelled": "cancelled",
+    "deleted": "deleted",
+    "replaced": "replaced by a newer message with its replace_key",
+    "retention": "given up: it was too old",
+    "max_failures": "given up: it failed too often",
+}
+
+
+class MessageEvent(ResponseStruct):
+    """One event in the history of a message."""
+
+    #: When the event happened. For `expires` and `delayed`, when the lease will expire or the message will become
+    #: ready.
+    at_ms: Milliseconds
+    did: _EventType
+    #: The event, described in words.
+    text: str
+    #: The queue that the message was in, and its id there.
+    queue: str
+    id: str
+    #: The worker of an attempt, or the token that enqueued or cancelled the message. null if unknown.
+    by: str | None = None
+    #: When the attempt began.
+    began_at_ms: Milliseconds | UnsetType = UNSET
+    #: Why the message failed, was given up or was rejected. At most 300 characters.
+    reason: str | UnsetType = UNSET
+
+
+class NextStep(ResponseStruct):
+    """A follow-up message (`then`) that has not been sent yet."""
+
+    #: null if the token has no scope on the queue.
+    queue: str | None
+    when: When
+    #: 0 if the step follows the message or its batch. Otherwise it follows the last listed step of a lower depth.
+    depth: Count
+    #: The step, described in words.
+    text: str
+
+
+class MessageHistory(ResponseStruct):
+    """The history of a message, oldest event first."""
+
+    id: str
+    state: Literal["ready", "delayed", "leased", "acked", "dead"]
+    #: The message's current state, in words.
+    text: str
+    #: The queue that the message is in, or was last in, and its id there.
+    queue: str
+    now_id: str
+    #: Number of attempts that are no longer listed: only the last ten are kept.
+    earlier_attempts: Count
+    events: list[MessageEvent]
+    #: What keeps a lease from delivering the message. Empty for a ready message that needs only a worker.
+    holds: list[MessageHold]
+    #: The first 20 follow-ups that wait for the message or for its batch.
+    next_steps: list[NextStep]
+
+
+async def read_story(ctx: RequestContext) -> Response:
+    """GET /v1/messages/{id}/story?consistency=: Read the history of a message. It shows which token sent the message,
+    each attempt with its worker and error, when it was dead-lettered or redriven, and who cancelled it. You can pass
+    any id that the message has had. After a message has finished, its queue keeps this history for `result_seconds`.
+    """
+    view, position = await requested_view(ctx), identifiers.parse_message_id(ctx.parameters[0])
+    key = None if position is None else view.key_of(position[0])
+    if position is None or key is None or not _may_read(ctx, key):
+        raise problems.unknown_message()
+    requested_id = identifiers.message_id(*position)
+    for _ in range(_LOOKUPS_MAX):
+        view = ctx.node.replica.stale()
+        if view.key_of(position[0]) != key:  # the queue was purged, or replaced by another with the same name
+            break
+        end, location = view.outcome(position), (key, position)
+        if (moved := view.moved_to(position)) is not None:
+            # The message has moved to another queue. If its old queue has kept no record of the outcome, the client
+            # needs the `read` permission on the new queue.
+            if end is None:
+                auth.require(ctx, "read", identifiers.queue_name(moved[0]))
+            location = moved
+        live = await job_status.find(ctx, *location)
+        if live is not None:
+            return ctx.respond(_live_history(ctx, requested_id, *location, live))
+        if moved is None and end is not None and end.state != "moved":
+            return ctx.respond(_completed_history(ctx, requested_id, key, position, end))
+    raise problems.unknown_message()
+
+
+def _may_read(ctx: RequestContext, key: str) -> bool:
+    """Return whether the client may read the queue. If it may not, the caller must not reveal that the queue exists."""
+    namespace, name = identifiers.split_key(key)
+    if namespace != identifiers.namespace():
+        return False
+    return ctx.token is None or grants.allows(ctx.node, ctx.token, "read", namespace, name)
+
+
+def _has_any_scope(ctx: RequestContext, key: str) -> bool:
+    return ctx.token is None or grants.allows(ctx.node, ctx.token, None, *identifiers.split_key(key))
+
+
+def _live_history(
+    ctx: RequestContext, requested_id: str, key: str, position: MessagePosition, live: PeekedMessage
+) -> MessageHistory:
+    view, extension = ctx.node.replica.stale(), message_format.extension_of(live.data)
+    record, dead = view.history(position), extension.dead
+    entries = record.entries
+    if dead is not None and not any(isinstance(entry, Move) for entry in entries):
+        # The message became a dead letter before the cluster recorded message histories, so add that move here.
+        entries = [Move(dead), *entries]
+    events = _to_events(entries, key, position, live.enqueued_at_ms, extension.sender)
+    queue, now_id = identifiers.queue_name(key), identifiers.message_id(*position)
+    if live.leased_at_ms is not None:
+        text = f"leased by {live.worker}"
+        events.append(MessageEvent(live.leased_at_ms, "leased", text, queue, now_id, live.worker))
+    if live.deadline_ms is not None:
+        text = "its lease expires, unless its worker extends it"
+        events.append(MessageEvent(live.deadline_ms, "expires", text, queue, now_id))
+    if live.due_ms is not None:
+        events.append(MessageEvent(live.due_ms, "delayed", "becomes ready", queue, now_id))
+    events.sort(key=lambda event: event.at_ms)  # puts a cancellation after the lease that it concerns
+    known = sum(isinstance(entry, Attempt) for entry in entries) + (live.state == "leased")
+    deliveries = live.deliveries + sum(entry.origin.deliveries for entry in entries if isinstance(entry, Move))
+    earlier = max(record.dropped_attempts, deliveries - known)
+    holds = describe_holds(ctx, key, live) if _has_any_scope(ctx, key) else None
+    text = _state_text(queue, live, dead, holds)
+    if (by := _cancelled_by(events)) is not None:
+        text = f"{text[:-1]}, and was cancelled{_by_text(by)}."
+    return MessageHistory(
+        requested_id, live.state, text, queue, now_id, earlier, events, holds or [], _next_steps(ctx, position)
+    )
+
+
+def _next_steps(ctx: RequestContext, position: MessagePosition) -> list[NextStep]:
+    steps = []
+    for step in islice(ctx.node.replica.stale().next_steps(position), _NEXT_STEPS_MAX):
+        queue = identifiers.queue_name(step.queue) if _has_any_scope(ctx, step.queue) else None
+        condition = _STEP_CONDITIONS[step.when].format(_STEP_SUBJECTS[step.after])
+        steps.append(NextStep(queue, step.when, step.depth, f"{condition}: a job in {queue or 'another queue'}"))
+    return steps
+
+
+def _state_text(queue: str, live: PeekedMessage, dead: DeadLetter | None, holds: list[MessageHold] | None) -> str:
+    """`holds` is None if the message has moved to a queue on which the token has no scope."""
+    if live.state == "leased":
+        return f"It is leased{_by_text(live.worker)}."
+    if dead is not None:
+        return f"It is a dead letter in {queue}: {_dead_letter_text(dead, live.nack_reason)}."
+    if holds is None:
+        return f"It waits in {queue}."
+    if holds:
+        return f"It waits in {queue}, because {', and '.join(hold.text for hold in holds)}."
+    return f"It waits in {queue} for a worker."
+
+
+def _dead_letter_text(dead: DeadLetter, nack_reason: str | None) -> str:
+    if dead.reason == "max_failures":
+        times = "once" if dead.failures == 1 else f"{dead.failures} times"
+        return f"it failed {times}" + (f", last with {nack_reason}" if nack_reason else "")
+    return "it was too old" if dead.reason == "retention" else dead.reason
+
+
+def _completed_history(
+    ctx: RequestContext, requested_id: str, key: str, position: MessagePosition, end: MessageOutcome
+) -> MessageHistory:
+    saved = ctx.node.replica.stale().finished_history(position)
+    events: list[MessageEvent] = []
+    earlier, entries = 0, list[Entry]()
+    if saved is not None:
+        key, position = saved.final_position or (key, position)
+        entries, earlier = saved.history.entries, saved.history.dropped_attempts
+        events = _to_events(entries, key, position, saved.enqueued_at_ms, saved.sender)
+    queue, now_id = identifiers.queue_name(key), identifiers.message_id(*position)
+    last = events[-1] if events else None
+    if end.state == "acked":
+        if last is None or last.did != "acked":
+            events.append(MessageEvent(end.ended_ms, "acked", "acked", queue, now_id))
+        attempts = earlier + sum(isinstance(entry, Attempt) for entry in entries)
+        text = f"Done{_by_text(events[-1].by)}{f', at attempt {attempts}' if attempts > 1 else ''}."
+    elif last is not None and last.did == "acked":
+        text = f"It did not succeed ({end.reason}), and its dead letter was acked{_by_text(last.by)}."
+    else:
+        why, by = _REMOVAL_TEXTS.get(end.reason, end.reason), _cancelled_by(events)
+        if last is None or last.did != "cancelled":
+            did = why if by is None else "removed"
+            events.append(MessageEvent(end.ended_ms, "removed", did, queue, now_id, reason=end.reason))
+        text = f"It was {why}{_by_text(by)}."
+    return MessageHistory(
+        requested_id, "acked" if end.state == "acked" else "dead", text, queue, now_id, earlier, events, [], []
+    )
+
+
+def _cancelled_by(events: list[MessageEvent]) -> str | None:
+    """Return the name of the token that cancelled the message: "" if no token was used, None if it was
+    not cancelled.
+    """
+    return next((event.by or "" for event in events if event.did == "cancelled"), None)
+
+
+def _by_text(name: str | None) -> str:
+    return f" by {name}" if name else ""
+
+
+def _to_events(
+    entries: list[Entry], key: str, position: MessagePosition, enqueued_at_ms: int, sender: str | None
+) -> list[MessageEvent]:
+    """Convert stored history entries to events, oldest first. `key` and `position` say where the message is now."""
+    location = identifiers.queue_name(key), identifiers.message_id(*position)
+    events: list[MessageEvent] = []
+    for entry in reversed(entries):
+        if isinstance(entry, Move):
+            destination, origin = location[0], entry.origin
+            location = (
+                identifiers.queue_name(origin.queue),
+                identifiers.message_id(origin.queue_number, origin.priority, origin.number),
+            )
+            enqueued_at_ms = origin.enqueued_at_ms
+            events.append(_move_event(origin, destination, *location))
+        else:
+            events.append(_entry_event(entry, *location))
+    events.append(MessageEvent(enqueued_at_ms, "enqueued", f"enqueued{_by_text(sender)}", *location, sender))
+    return events[::-1]
+
+
+def _move_event(origin: DeadLetter, destination: str, queue: str, message_id: str) -> MessageEvent:
+    """Return the event for a dead-lettering or a redrive.
+
+    destination: the next queue in the stored history. Moves in between may have been dropped from the history.
+    """
+    if origin.reason == EDITED:
+        text = f"edited, and sent {'again' if destination == queue else f'to {destination}'}"
+        return MessageEvent(origin.dead_at_ms, "redriven", text, queue, message_id)
+    if origin.reason == REDRIVEN:
+        text = "redriven" if destination == queue else f"redriven to {destination}"
+        return MessageEvent(origin.dead_at_ms, "redriven", text, queue, message_id)
+    text = (
+        f"became a dead letter{'' if destination == queue else f' in {destination}'}: {_dead_letter_text(origin, None)}"
+    )
+    return MessageEvent(origin.dead_at_ms, "dead-lettered", text, queue, message_id, reason=origin.reason)
+
+
+def _entry_event(entry: Attempt | Cancel, queue: str, message_id: str) -> MessageEvent:
+    if isinstance(entry, Cancel):
+        return MessageEvent(
+            entry.at_ms, "cancelled", f"cancelled{_by_text(entry.by)}", queue, message_id, entry.by or None
+        )
+    did: Any = entry.outcome
+    text = "its lease expired" if did == "expired" else did
+    if entry.worker:
+        text = f"the lease of {entry.worker} expired" if did == "expired" else f"{did}{_by_text(entry.worker)}"
+    if entry.began_ms is not None:
+        text += f" after {format_duration(entry.ended_ms - entry.began_ms)}"
+    event = MessageEvent(entry.ended_ms, did, text, queue, message_id, entry.worker)
+    if entry.began_ms is not None:
+        event.began_at_ms = entry.began_ms
+    if entry.error:
+        event.reason, event.text = entry.error, f"{text}: {entry.error}"
+    return event

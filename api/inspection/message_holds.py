@@ -1,0 +1,48 @@
+"""Puts the holds of a message (see `queues/views/holds.py`) into words, for every response that shows them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftq.api.diagnosis.cause_types import format_duration, format_time
+from raftq.api.http import identifiers
+from raftq.api.http.response_schemas import Milliseconds, ResponseStruct
+from raftq.api.request import grants
+from raftq.api.request.context import RequestContext
+from raftq.queues import message_format
+from raftq.queues.views.holds import HoldType
+from raftq.queues.views.view import PeekedMessage
+
+_TEXTS: Final[dict[HoldType, str]] = {
+    "quarantine": "the queue is quarantined",
+    "paused": "the queue is paused{until}",
+    "paused-group": "{group} is paused{until}",
+    "delay": "it is delayed{until}",
+    "group-rate-limit": "earlier messages of {group} use up the group_rate_limit of {limit:,} in {window}",
+    "group-limit": "earlier messages of {group} must finish first (max_leased_per_group is {limit:,})",
+    "rate-limit": "the queue has reached its rate_limit of {limit:,} in {window}",
+    "lease-limit": "the queue has reached its max_leased of {limit:,}",
+}
+
+
+class MessageHold(ResponseStruct):
+    """A reason why a lease would not deliver a message now."""
+
+    type: HoldType
+    #: The reason in words. It names the group only if the token has the scope `read`.
+    text: str
+    #: When a delay or a timed pause ends. Otherwise null.
+    until_ms: Milliseconds | None
+
+
+def describe_holds(ctx: RequestContext, key: str, message: PeekedMessage) -> list[MessageHold]:
+    """Return what holds back a message of the queue or partition `key`."""
+    replica, described = ctx.node.replica, []
+    may_read = ctx.token is None or grants.allows(ctx.node, ctx.token, "read", *identifiers.split_key(key))
+    group = f"its group {message_format.group_of(message.data).decode()}" if may_read else "its group"
+    for hold in replica.stale().holds(key, message):
+        until = "" if hold.until_ms is None else f" until {format_time(hold.until_ms, replica.wall_ms())}"
+        window = format_duration(hold.window_ms) if hold.window_ms >= 60_000 else f"{hold.window_ms / 1000:g} s"
+        text = _TEXTS[hold.type].format(group=group, until=until, limit=hold.limit, window=window)
+        described.append(MessageHold(hold.type, text, hold.until_ms))
+    return described

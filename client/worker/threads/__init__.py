@@ -1,0 +1,1 @@
+"""Runs handlers in threads that can be abandoned. Start with `thread_pool.py`."""

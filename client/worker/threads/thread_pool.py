@@ -1,0 +1,267 @@
+"""Runs the program's handlers and hooks in threads and tasks that can be abandoned if they hang.
+
+A thread cannot be cancelled. A thread that hangs is abandoned: the next call gets another thread, and Python does not
+wait for the old thread at exit. A task can be cancelled, but a bare `except:` around an `await` also catches the
+cancellation. Such a task keeps running until the program exits, and nothing waits for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import inspect
+import operator
+import sys
+import threading
+from collections import deque
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextlib import closing, suppress
+from contextvars import copy_context
+from functools import partial
+from queue import SimpleQueue
+from types import AsyncGeneratorType, GeneratorType
+from typing import Any, NamedTuple
+
+from raftq.client.log import Log
+from raftq.client.worker.threads.executor_threads import Leftovers, running_calls
+from raftq.client.worker.threads.forks import call_and_end_forks
+
+#: Name of all handler threads.
+NAME = "raftq-handler"
+#: Types of lazy return values, which do no work until something iterates over them.
+LAZY = (GeneratorType, AsyncGeneratorType, map, filter)
+#: How long a cancelled task may take to clean up before it is abandoned.
+CLEAN_UP_SECONDS = 5.0
+
+_log = Log("raftq.worker")
+
+_Job = Callable[[], None]
+Scope = Callable[[Callable[[], Any]], Any]
+
+
+class Outcome(NamedTuple):
+    """The return value or the exception of a call.
+
+    Exceptions are passed in this tuple because `Future.set_exception` refuses StopIteration.
+    """
+
+    value: Any = None
+    error: BaseException | None = None
+
+
+class Escaped(Exception):
+    """Wraps an exception, such as SystemExit or StopIteration, that would stop or hang the event loop if a task raised
+    it.
+    """
+
+
+class ThreadPool:
+    """An unbounded thread pool: one thread per running call, and idle threads are reused.
+
+    Use it from one event loop only.
+    """
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._free: list[SimpleQueue[_Job | None]] = []
+        self._is_closed = False
+        #: The calls that have ended. They share one wake-up of the event loop.
+        self._done: deque[tuple[SimpleQueue[_Job | None], asyncio.Future[Outcome], Outcome]] = deque()
+        self._is_loop_woken = False
+        #: Number of calls that are running in threads.
+        self.busy = 0
+        self.leftovers = Leftovers()
+
+    async def call(
+        self, function: Callable[..., Any], *args: Any, scope: Scope = operator.call, is_async: bool | None = None
+    ) -> Any:
+        """Call the function, in a thread unless it is async, and return its result. If it returns an awaitable or a
+        future, as an `async def` under a synchronous decorator does, wait for that too. Raises TypeError if it returns
+        a lazy iterator, whose work was not done.
+
+        scope: is called in the thread with the call of a synchronous function, and makes that call.
+        is_async: the result of `inspect.iscoroutinefunction`, which is slow, if the caller has cached it.
+        """
+        try:
+            if inspect.iscoroutinefunction(function) if is_async is None else is_async:
+                result = await function(*args)
+            else:
+                result, error = await self._run(partial(copy_context().run, scope, partial(function, *args)))
+                if error is not None:
+                    raise error
+            while result is not None and (has_type(result, Awaitable, Future) or _is_old_coroutine(result)):
+                result = await (asyncio.wrap_future(result) if has_type(result, Future) else result)
+        except asyncio.CancelledError:
+            self.leftovers.on_cancellation()
+            raise
+        except (StopIteration, SystemExit, KeyboardInterrupt) as error:
+            raise Escaped(f"{type(error).__name__}: {error}") from error
+        if result is not None:
+            refuse_lazy(name_of(function), result)
+        return result
+
+    def _run(self, call: Callable[[], Any]) -> asyncio.Future[Outcome]:
+        future: asyncio.Future[Outcome] = self._loop.create_future()
+        jobs = self._free.pop() if self._free else _new_thread()
+
+        def work() -> None:
+            self._done.append((jobs, future, outcome_of(call)))
+            if not self._is_loop_woken:
+                self._is_loop_woken = True
+                with suppress(RuntimeError):  # the event loop is already closed
+                    self._loop.call_soon_threadsafe(self._on_calls_done)
+
+        self.busy += 1
+        jobs.put(work)
+        return future
+
+    def close(self) -> None:
+        """Stop the idle threads now, and the busy threads after their calls."""
+        self._is_closed = True
+        while self._free:
+            self._free.pop().put(None)
+        if count := len(running_calls() if self.leftovers.has_interrupted_jobs else self.leftovers.threads):
+            _log.warning(
+                "jobs were cancelled, but %d calls in executors such as `asyncio.to_thread` are still running: threads "
+                "cannot be cancelled",
+                count,
+            )
+
+    def _on_calls_done(self) -> None:
+        self._is_loop_woken = False  # first, so that a call that ends from here on wakes the loop again
+        while self._done:
+            self._on_call_done(*self._done.popleft())
+
+    def _on_call_done(self, jobs: SimpleQueue[_Job | None], future: asyncio.Future[Outcome], outcome: Outcome) -> None:
+        self.busy -= 1
+        if not future.done():
+            future.set_result(outcome)
+        if self._is_closed:
+            jobs.put(None)
+        else:
+            self._free.append(jobs)
+
+
+async def call_in_own_thread(function: Callable[[], object]) -> None:
+    """Like `asyncio.to_thread`, but never wait for a thread of the default executor, which jobs may have used up."""
+    with closing(ThreadPool()) as threads:
+        await threads.call(function)
+
+
+def _new_thread() -> SimpleQueue[_Job | None]:
+    """Start a thread and return its job queue. Putting None into that queue stops the thread."""
+    jobs: SimpleQueue[_Job | None] = SimpleQueue()
+
+    def work() -> None:
+        while (job := jobs.get()) is not None:
+            job()
+
+    threading.Thread(target=work, name=NAME, daemon=True).start()
+    return jobs
+
+
+def outcome_of(call: Callable[[], Any]) -> Outcome:
+    try:
+        _refresh_django()
+        try:
+            return Outcome(call_and_end_forks(call))
+        finally:
+            _refresh_django()
+    except BaseException as error:
+        return Outcome(error=error)
+
+
+def has_type(result: Any, *types: type) -> bool:
+    """Like `isinstance`, but without reading `result.__class__`, which on a lazy proxy object may raise or query a
+    database.
+    """
+    return issubclass(type(result), types)
+
+
+def _is_old_coroutine(result: Any) -> bool:
+    return has_type(result, GeneratorType) and inspect.isawaitable(result)
+
+
+def refuse_lazy(name: str, result: Any) -> None:
+    """Raises TypeError if the function `name` returned a lazy iterator, since its work was then not done."""
+    if has_type(result, *LAZY):
+        kind = type(result).__name__
+        raise TypeError(f"{name} returned a {kind}, whose work was not done: iterate over it there")
+
+
+def _refresh_django() -> None:
+    """Close this thread's broken and expired database connections, as Django does before and after each request."""
+    database: Any = sys.modules.get("django.db")
+    if database is None:
+        return
+    conf: Any = sys.modules.get("django.conf")
+    if conf is not None and conf.settings.configured:
+        database.close_old_connections()
+
+
+def name_of(function: Callable[..., Any]) -> str:
+    """Return the name of a function for error messages."""
+    return str(getattr(function, "__name__", None) or repr(function))
+
+
+async def wait(task: asyncio.Task[Any], seconds: float) -> None:
+    """Wait up to `seconds` for the task to finish.
+
+    This replaces `asyncio.wait`, which has several times the overhead for a single task.
+    """
+    loop = asyncio.get_running_loop()
+    waiter = loop.create_future()
+
+    def wake(_: object = None) -> None:
+        if not waiter.done():
+            waiter.set_result(None)
+
+    task.add_done_callback(wake)
+    timer = loop.call_later(seconds, wake)
+    try:
+        await waiter
+    finally:
+        timer.cancel()
+        task.remove_done_callback(wake)
+
+
+async def cancel_and_wait(task: asyncio.Task[Any], name: str, *, always: bool = False) -> None:
+    """Cancel the task unless it is done, and wait until it finishes. Abandon it after CLEAN_UP_SECONDS, or at once if
+    this call is cancelled.
+
+    always: wait without a timeout.
+    """
+    if task.done():
+        return
+    task.cancel()
+    try:
+        await asyncio.wait({task}, timeout=None if always else CLEAN_UP_SECONDS)
+    finally:
+        if not task.done():
+            _abandon(task, name)
+
+
+async def cancel_other_tasks() -> None:
+    """Cancel all other tasks of the event loop, and abandon those that keep running, since `asyncio.run` would wait for
+    them forever.
+    """
+    others = asyncio.all_tasks() - {asyncio.current_task()}
+    await asyncio.gather(
+        *[cancel_and_wait(task, getattr(task.get_coro(), "__qualname__", task.get_name())) for task in others]
+    )
+
+
+def _abandon(task: asyncio.Task[Any], name: str) -> None:
+    _log.error(
+        "abandoned %s, which keeps running after its cancellation: write `except Exception:`, since `except:` also "
+        "catches asyncio.CancelledError",
+        name,
+    )
+    task.cancel()  # cancel again: the task may have caught only the first cancellation
+    asyncio._unregister_task(task)  # otherwise `asyncio.run` would wait for the task at shutdown
+    # Keep the task from being garbage collected, with an extra reference. Python closes an unreferenced coroutine by
+    # raising GeneratorExit in it. This coroutine has swallowed its cancellation, so it would swallow GeneratorExit too,
+    # and never return.
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(task))
+    task.add_done_callback(lambda done: ctypes.pythonapi.Py_DecRef(ctypes.py_object(done)))

@@ -1,0 +1,1 @@
+"""Operations on the data folders of stopped nodes: a restore, a forced recovery, and a backup."""

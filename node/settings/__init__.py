@@ -1,0 +1,1 @@
+"""A node's settings. `config.py` defines each one, and `config_sources.py` loads them."""

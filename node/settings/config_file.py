@@ -1,0 +1,133 @@
+"""Reads a node's settings from a TOML file, and updates that file after a recovery.
+
+Error messages name the faulty line and say how to fix it.
+"""
+
+from __future__ import annotations
+
+import difflib
+import json
+import re
+import tomllib
+from collections.abc import Collection, Mapping
+from pathlib import Path
+from typing import Any
+
+from raftq import text_files
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.settings import addresses
+
+#: If a key under [members] is at least this similar to a setting's name (difflib's ratio, 0 to 1), it is treated as a
+#: misplaced setting.
+_SIMILARITY_MIN = 0.85
+
+
+def read(file: Path, names: Collection[str]) -> dict[str, Any]:
+    """Return the settings in `file`. Only the keys in `names` are allowed. Raises Fatal(CONFIG)."""
+    try:
+        text = text_files.read(file).replace("\xa0", " ")  # text copied from a web page may contain no-break spaces
+        # Append a newline, because tomllib gives no line number for an error at the very end of the text.
+        values = tomllib.loads(f"{text}\n", parse_float=str)  # floats stay text: the `units` module parses them
+    except OSError as error:
+        raise Fatal(Exit.CONFIG, f"cannot read the configuration {file}: {error.strerror}") from error
+    except tomllib.TOMLDecodeError as error:
+        raise Fatal(
+            Exit.CONFIG, f"the configuration {file} is not TOML: {explain_toml_error(text, str(error))}"
+        ) from error
+    except ValueError as error:
+        raise Fatal(Exit.CONFIG, f"the configuration {file} is not TOML: {error}") from error
+    for name, value in values.items():
+        if name not in names:
+            raise Fatal(Exit.CONFIG, f"{file}: {_explain_unknown(name, value, names)}")
+    if isinstance(members := values.get("members"), dict):
+        for name, value in members.items():
+            if (setting := _misplaced_setting(name, value, names)) is not None:
+                line = f"{name} stands below [members], where each line is a node: move {setting} above [members]"
+                raise Fatal(Exit.CONFIG, f"{file}: {line}")
+    return values
+
+
+def with_single_member(text: str, cluster_id: str, node_id: str, peer_address: str) -> str | None:
+    """Return the settings file `text`, changed for a node that is now the only member of the cluster `cluster_id`.
+
+    All other settings and their comments are kept. Return None if the file has a layout that cannot be edited safely.
+    """
+    return with_cluster(text, cluster_id, peer_address, {node_id: peer_address}, join=False)
+
+
+def with_cluster(
+    text: str, cluster_id: str, peer_address: str, members: Mapping[str, str], *, join: bool
+) -> str | None:
+    """Return the settings file `text`, changed for another cluster, or None if it cannot be edited safely."""
+    top = re.split(r"^[ \t]*\[[ \t]*members[ \t]*\]", text, maxsplit=1, flags=re.MULTILINE)[0]
+    top = re.sub(r"^[ \t]*(cluster_id|peer_address|join|members)[ \t]*[=.].*\n?", "", top, flags=re.MULTILINE)
+    changed = {"cluster_id": cluster_id, "peer_address": peer_address} | ({"join": True} if join else {})
+    lines = [f"{name} = {json.dumps(value)}" for name, value in changed.items()]
+    table = [f'"{name}" = "{address}"' for name, address in members.items()]
+    edited = "\n".join([*lines, *top.strip().splitlines(), "", "[members]", *table, ""])
+    try:
+        expected = {name: value for name, value in tomllib.loads(text).items() if name != "join"}
+        expected |= changed | {"members": dict(members)}
+        return edited if tomllib.loads(edited) == expected else None
+    except tomllib.TOMLDecodeError:
+        return None
+
+
+def closest_name(name: str, names: Collection[str], similarity_min: float = 0.6) -> str | None:
+    """Return the entry of `names` that a misspelt `name` probably means, or None. Case and hyphens are ignored."""
+    plain = name.lower().replace("-", "_").removeprefix("raftq_")
+    return next(iter(difflib.get_close_matches(plain, names, n=1, cutoff=similarity_min)), None)
+
+
+def _explain_unknown(name: str, value: Any, names: Collection[str]) -> str:
+    if isinstance(value, dict):
+        return f"there is no table [{name}]: put its settings at the top of the file, above [members]"
+    close = closest_name(name, names)
+    return f"there is no setting {name!r}" + (
+        f"; did you mean {close}?" if close else "; docs/configuration.md lists them"
+    )
+
+
+def _misplaced_setting(name: str, value: Any, names: Collection[str]) -> str | None:
+    """Return the setting that a key under [members] probably means, or None.
+
+    A node may be named like a setting, such as `data`, if its value is an address.
+    """
+    close = closest_name(name, names, _SIMILARITY_MIN)
+    has_address = isinstance(value, str) and re.match(addresses.PATTERN, value)
+    return None if close is None or (has_address and "_" not in close) else close
+
+
+def explain_toml_error(text: str, message: str) -> str:
+    """Extend tomllib's error `message` with the faulty line, and with the fix for common mistakes."""
+    position = re.search(r"\(at line (\d+), column \d+\)", message)
+    if position is None:
+        return message
+    lines = text.splitlines()
+    number = min(int(position[1]), len(lines))  # an error at the end of the text may be reported one line past the end
+    line = lines[number - 1].strip()
+    if "\xa0" in lines[number - 1]:
+        return f"line {number}, {line!r}, has a no-break space, as text from a web page may: type a plain space instead"
+    if "overwrite" in message or "twice" in message:
+        return f"line {number}, {line!r}, repeats a line above: delete one of them"
+    return f"line {number} is {line!r}: {_syntax_hint(line, message) or message}"
+
+
+def _syntax_hint(line: str, message: str) -> str | None:
+    """Return the fix for a line with a syntax error, if the mistake is a common one."""
+    if line.startswith(("<<<<<<<", "=======", ">>>>>>>")):
+        return "resolve the merge conflict"
+    if re.match(r"[\w-]+:(\s|$)", line):
+        return "write key = value, since the file is TOML and not YAML"
+    name, _, value = (part.strip() for part in re.sub(r'\s+#[^"]*$', "", line).partition("="))
+    if value.startswith("{") and value.count("{") > value.count("}"):
+        return "a table in braces must end on the same line. Give a long table a [header] of its own"
+    if not value or value.startswith(("{", "[", '"', "'")):
+        return None
+    if value.lower() in ("true", "false"):
+        return f"use lower case, as {name} = {value.lower()}"
+    if value.lower() in ("null", "none", "nil"):
+        return "TOML has no null: give a value, or delete the line"
+    if message.startswith("Invalid value") or re.fullmatch(r"\d+(\.\d+)? ?[A-Za-z]\w*", value):
+        return f'put text into quotes, as {name} = "' + value.strip('“”"') + '"'
+    return None

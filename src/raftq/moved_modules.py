@@ -1,0 +1,88 @@
+"""Keeps released module paths, such as `raftq.client.delivery`, working for imports and for stored pickles."""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+from typing import TYPE_CHECKING, cast
+
+if TYPE_CHECKING:  # slow to import
+    from importlib.abc import Loader
+
+#: Folder -> its modules that a release had directly in the folder above.
+_MOVED = {
+    "client.blocking": ("background_loop", "sync_base"),
+    "client.connection": (
+        "discovery",
+        "environment",
+        "event_loop_binding",
+        "request_coalescing",
+        "request_retries",
+        "shared_probes",
+        "transport",
+    ),
+    "client.consuming": ("consumer", "current_delivery", "delivery", "leases", "progress_record", "settlements"),
+    "client.encoding": ("body_encoding", "codec", "recipients", "tracebacks", "tracing"),
+    "client.operations": ("archive", "backups", "replays", "stream"),
+    "client.producing": ("batches", "chunked_enqueue", "dropped_message_warnings", "job_poller", "producer", "watch"),
+    "client.testing": (
+        "recorded_message",
+        "recorder",
+        "simulated_checkpoints",
+        "simulated_cluster",
+        "simulated_pauses",
+        "simulated_routes",
+        "simulated_worker",
+    ),
+    "node.local": ("child_process", "cluster_file", "local_cluster", "local_credentials", "http_probe", "polling"),
+    "node.offline": ("restore", "recovery", "offline_backup", "offline_replay"),
+    "node.credentials": (
+        "certificate_authority",
+        "certificate_checks",
+        "certificates",
+        "cluster_secrets",
+        "first_token",
+        "secret_file",
+        "security",
+    ),
+    "node.settings": ("addresses", "config", "config_file", "config_sources", "config_table"),
+    "client.worker.arguments": ("parameters", "type_conversion", "dumped_fields", "pydantic_types", "json_round_trip"),
+    "client.worker.threads": ("thread_pool", "executor_threads", "forks", "thread_timeouts"),
+    "client.worker.failures": (
+        "decision",
+        "circuit_breaker",
+        "poison",
+        "queue_setup",
+        "settings_cache",
+        "failure_log",
+        "pause_log",
+    ),
+}
+_NEW_NAMES = {
+    f"raftq.{folder.rpartition('.')[0]}.{name}": f"raftq.{folder}.{name}"
+    for folder, names in _MOVED.items()
+    for name in names
+}
+
+
+class MovedModules:
+    """An import hook that makes an old name an alias of the module, so that `mock.patch` works with both names."""
+
+    def find_spec(self, fullname: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
+        return ModuleSpec(fullname, cast("Loader", self)) if fullname in _NEW_NAMES else None
+
+    def create_module(self, _spec: ModuleSpec) -> None:
+        """Let Python create the module."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        moved = import_module(_NEW_NAMES[module.__name__])
+        # An import returns the entry of `sys.modules`, but a thread that waits for this import already holds `module`.
+        vars(module)["__getattr__"] = moved.__getattribute__
+        sys.modules[module.__name__] = moved
+
+
+def install() -> None:
+    if not any(isinstance(finder, MovedModules) for finder in sys.meta_path):
+        sys.meta_path.append(MovedModules())
