@@ -50,6 +50,7 @@ LEFT_OUT: Final = {
     "gap": "messages in gaps of the archive",
     "duplicate": "messages whose dedup id another message of the queue has",
     "copy": "acked copies of the previous replay",
+    "wait": "messages that left the queue while they waited for a signal (the archive does not have their timeout)",
     "order": "the order of a group, at the end of a page (its messages finished in another order)",
     "identity": "ids and enqueue times of messages (they get new ones, and retention starts again)",
     "lease": "leases (their messages are ready)",
@@ -299,7 +300,10 @@ def message_fields(copy: MessageCopy, now_ms: float, *, keeps_dedup_id: bool) ->
     # The state machine takes the copy of a dead letter for a new step, whose ack would continue the chain.
     then = [] if is_dead_letter(copy) else copy.then
     progress = {"progress_json": copy.progress.decode()} if copy.progress else {}  # older nodes refuse the field
-    return content_fields(copy.message.data) | {
+    data = copy.message.data
+    if message_format.extension_of(data).awaited_name is not None and (due_ms or 0) <= now_ms:
+        data = message_format.with_signal(data, message_format.TIMED_OUT)  # or else a late signal would wake the copy
+    return content_fields(data) | {
         **progress,
         "priority": copy.message.priority,
         "delay_seconds": min(max((due_ms - now_ms) / 1000, 0.0), DELAY_SECONDS_MAX) if due_ms else 0.0,

@@ -711,8 +711,8 @@ class Managed(Model, kw_only=True):
 
     id: str
     #: `gone`: there is no such message. `leased`: the message is leased, and was not changed. `stays`: it has no queue
-    #: to be redriven to.
-    status: Literal["done", "gone", "leased", "stays"] | str
+    #: to be redriven to. `waiting`: it waits for a signal, and was not redriven.
+    status: Literal["done", "gone", "leased", "stays", "waiting"] | str
 
 
 class EditedMessage(Model, kw_only=True):

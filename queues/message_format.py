@@ -99,6 +99,11 @@ class Extension(msgspec.Struct, array_like=True, gc=False, frozen=True):
         """The name for which the message still waits. A message that has expired meanwhile never waits again."""
         return self.wait_for if self.signal is None and self.dead is None and not self.redriven else None
 
+    @property
+    def wait_text(self) -> bytes:
+        """The name and the value of the signal, for a text search."""
+        return b"%s\n%s" % ((self.wait_for or "").encode(), b"" if self.signal in (None, TIMED_OUT) else self.signal)
+
     def last_reason(self, failures: int, reason: str | None) -> str | None:
         """Return why the message failed last, or None.
 

@@ -12,7 +12,7 @@ from raftq.queues.features.archive_options import ArchiveChanged
 from raftq.queues.features.attempts import AttemptsInvalid, AttemptsValid
 from raftq.queues.features.backups import BackupsUpdated
 from raftq.queues.features.batches.batch_reads import BatchState
-from raftq.queues.features.bulk_actions import LEASED, NO_TARGET, Managed
+from raftq.queues.features.bulk_actions import LEASED, NO_TARGET, WAITS, Managed
 from raftq.queues.features.coalesced_enqueues import SinglesEnqueued
 from raftq.queues.features.coalesced_jobs import SinglesLeased
 from raftq.queues.features.control_commands import DigestTaken, Incarnated, VersionSet

@@ -132,6 +132,8 @@ class PurgedQueue:
         found = []
         for copy, place in zip(copies, places, strict=True):
             [data] = blocks[place.first].messages(copy.message.number - place.first[1], 1)
+            if (signal := message_format.extension_of(copy.message.data).signal) is not None:
+                data = message_format.with_signal(data, signal)
             found.append(copy._replace(message=copy.message._replace(data=data)))
         return found
 
@@ -163,6 +165,16 @@ class PurgeCache:
             self._timers.pop(purge_id).cancel()
 
 
+def _without_content(block: Block) -> bytes:
+    """Keep only what the rebuild needs: the group keys, and the name of a signal that may have reached the message."""
+    if block.count == 1 and (data := block.messages(0, 1)[0]):  # a waiting message has a block of its own
+        wait = message_format.Extension(wait_for=message_format.extension_of(data).awaited_name)
+        messages = [message_format.pack_message(b"", group=message_format.group_of(data), extension=wait)]
+    else:
+        messages = [message_format.pack_message(b"", group=group) for group in block.groups()]
+    return encode_block(block.enqueued_at_ms, message_format.pack(messages))
+
+
 async def _load(reader: ArchiveReader, purge: Purge, after: tuple[int, int]) -> PurgedQueue:
     remains: list[Messages | Leftover] = []
     places: list[_BlockPlace] = []
@@ -172,8 +184,7 @@ async def _load(reader: ArchiveReader, purge: Purge, after: tuple[int, int]) -> 
             if isinstance(record, Messages):
                 block, first = Block(record.block), (record.queue_number, record.first)
                 places.append(_BlockPlace(first, len(places), position, block.bytes // block.count))
-                groups = [message_format.pack_message(b"", group=group) for group in block.groups()]
-                record.block = encode_block(block.enqueued_at_ms, message_format.pack(groups))
+                record.block = _without_content(block)
                 if (unyielded := unyielded + block.count) > _STEP_MESSAGES:
                     unyielded = 0
                     await asyncio.sleep(0)

@@ -23,6 +23,7 @@ from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import PAGE_MAX, linearizable_view
 from raftq.api.request.search_text import search_forms
+from raftq.queues import message_format
 from raftq.queues.archive.queries import AFTER_ENTRY, Item, Query, Span
 from raftq.queues.archive.records import FINISHED, PURGE_OUTCOMES, PURGED, Messages
 from raftq.queues.views.view import View
@@ -351,7 +352,9 @@ def _skip_reason(run: ReplayRun, record: Messages) -> str | None:
     """Return the kind of `queue_copy.LEFT_OUT` for a message that the run does not enqueue."""
     if run.continues_ms is not None and record.outcome == "acked" and replay_pages.is_replayed(record):
         return "copy"
-    return None if record.has_bodies else "body"
+    if not record.has_bodies:
+        return "body"
+    return None if message_format.extension_of(replay_pages.message_of(record)).awaited_name is None else "wait"
 
 
 def _start_ms(run: ReplayRun) -> int:

@@ -34,6 +34,7 @@ _UNCHANGED_DESCRIPTIONS = {
     "leased": "leased",
     "gone": "gone from this queue",
     "stays": "without a queue to return to (name one with --to)",
+    "waiting": "waiting for a signal (raftq move keeps a wait)",
 }
 
 

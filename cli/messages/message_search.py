@@ -40,9 +40,9 @@ class SearchHit(NamedTuple):
 def find(text: str | None, group: str | None) -> None:
     """Search all queues for messages that contain a text.
 
-    TEXT can occur in the body, an attribute, the group key or a failure reason. It can also be a message id. Large
-    queues take a while to search: press Ctrl-C to stop. If the token has the scopes admin and read, the command
-    searches the archive too, after the queues.
+    TEXT can occur in the body, an attribute, the group key, a failure reason, or the name or value of the message's
+    signal. It can also be a message id. Large queues take a while to search: press Ctrl-C to stop. If the token has the
+    scopes admin and read, the command searches the archive too, after the queues.
     """
 
     if group == "" or (text is None and group is None):

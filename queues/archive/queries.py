@@ -161,4 +161,5 @@ def matching(query: Query, record: Messages, offsets: range) -> Iterator[tuple[i
 def _contains(texts: tuple[bytes, ...], record: Messages, number: int, data: bytes) -> bool:
     message = message_format.unpack_message(data)
     reasons = "\n".join([message.group, record.reason, *[attempt.error for attempt in attempts_of(record, number)]])
-    return search_for(texts).is_in(b"\n".join((message.body, message.attributes, reasons.encode())))
+    fields = message.body, message.attributes, reasons.encode(), message.extension.wait_text
+    return search_for(texts).is_in(b"\n".join(fields))

@@ -46,7 +46,7 @@ from raftq.queues.features.queue_export import CopyReads
 from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.features.replace_keys import REPLACE_KEY
 from raftq.queues.features.results import OUTCOME
-from raftq.queues.features.signals import SIGNAL, WAITER, WAKING
+from raftq.queues.features.signals import SIGNAL, WAITER
 from raftq.queues.hooks import Feature
 from raftq.queues.invariants import OBSERVER_BUGS, InvariantBroken
 from raftq.queues.records import MessageRange, QueueRecord
@@ -71,7 +71,6 @@ _UNNEEDED: Final = frozenset(
         FINISHED_HISTORY,
         SIGNAL,
         WAITER,
-        WAKING,
     )
 )
 #: These records outlive a purge, so they are leftovers only after a deletion.

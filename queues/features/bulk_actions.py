@@ -1,7 +1,7 @@
 """The `ManageMessages` command: deletes, makes ready or redrives selected messages that are ready or delayed.
 
 A redriven message becomes a new message at the end of its target queue, as in `redrives`. Invariant: a message that is
-leased, gone, or has no target queue is left unchanged, and does not prevent the action on the other messages.
+leased, gone, or cannot be redriven is left unchanged, and does not prevent the action on the other messages.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class ManageMessages(QueueCommand, tag=29):
 
 
 class Managed(Reply, tag=21):
-    """The reply to `ManageMessages`: one byte for each message, which is DONE, GONE, LEASED or NO_TARGET."""
+    """The reply to `ManageMessages`: one byte for each message, which is DONE, GONE, LEASED, NO_TARGET or WAITS."""
 
     results: bytes
 
@@ -56,6 +56,10 @@ LEASED = 2
 
 #: Result code: the message has no queue to be redriven to, and stays where it is.
 NO_TARGET = 3
+
+
+#: Result code: the message waits for a signal, and was not redriven, because that would end its wait.
+WAITS = 4
 
 
 def _weight(_state: State, command: ManageMessages) -> int:
@@ -117,8 +121,10 @@ class _BulkAction:
         return DONE
 
     def redrive(self, message: PeekedMessage) -> int:
-        """Redrive one message, and return the result code DONE or NO_TARGET."""
+        """Redrive one message, and return the result code DONE, NO_TARGET or WAITS."""
         extension = message_format.extension_of(message.data)
+        if extension.awaited_name is not None:
+            return WAITS
         target = redrives.target_of(self._state, self._queue, extension.dead, self._command.target)
         if target is None:
             return NO_TARGET

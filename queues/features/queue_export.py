@@ -254,7 +254,7 @@ class CopyReads(Reads):
     def _with_pending_signal(self, queue: QueueRecord, message: PeekedMessage) -> PeekedMessage:
         """Wake the copy of a message that a signal has reached, since the signal does not follow it."""
         name = message_format.extension_of(message.data).awaited_name
-        if name is None or (value := self._state.component(Signals).pending_value(queue, name)) is None:
+        if name is None or (value := self._state.component(Signals).pending_value(queue, name, message.number)) is None:
             return message
         return message._replace(data=message_format.with_signal(message.data, value), state="ready", due_ms=None)
 

@@ -7,7 +7,8 @@ and no attribute can forge one. A waiting message has a block of its own.
 A queue stores each signal for `keep_ms`, so a signal may arrive before its message. The first signal of a name wins.
 
 Owns the tables SIGNAL, SIGNAL_TOTALS, WAITER and WAKING. Invariants: each record in WAITER belongs to a waiting message
-in its initial delay. If a signal has reached that message, it is in WAKING, and any end of the delay applies it.
+in its initial delay. If a signal has reached that message, it is in WAKING, and any end of the delay applies it. That
+signal is the first in WAKING with the name and with an end above the message's sequence number.
 """
 
 from __future__ import annotations
@@ -46,7 +47,8 @@ from raftq.requests import ID_BYTES_MAX
 SIGNAL = table(b"\xe0", cleanup_order=224, survives_purge=True)
 #: Table: (queue, length of the name, name, priority, sequence number) -> empty, for each message that waits.
 WAITER = table(b"\xe1", cleanup_order=225)
-#: Table: (queue, name) -> SignalRecord of a signal that has more messages to wake, with a timer that is due.
+#: Table: (queue, length of the name, name, end) -> SignalRecord of a signal that has more messages to wake, with a
+#: timer that is due. The end is the queue's next sequence number when the signal arrived.
 WAKING = table(b"\xe2", cleanup_order=226)
 #: Table: namespace -> (number, bytes) of its records in SIGNAL.
 SIGNAL_TOTALS = table(b"\xe3")
@@ -61,6 +63,7 @@ WOKEN_BYTES_MAX = 1 << 20
 WAKE_COST: Final = 4
 
 _POSITION_BYTES: Final = keys.POSITION_KEY_BYTES - keys.QUEUE_PREFIX_BYTES
+_END_BYTES: Final = 8
 
 
 class SignalRecord(msgspec.Struct, array_like=True, gc=False):
@@ -122,16 +125,20 @@ class Waits(MessageOption, tag=20):
             state.component(Signals).add_waiter(position)
 
 
-def _key(prefix: bytes, queue: int, name: str) -> bytes:
-    return keys.queue_prefix(prefix, queue) + name.encode()
+def _name_prefix(prefix: bytes, queue: int, name: str) -> bytes:
+    return keys.queue_prefix(prefix, queue) + bytes([len(name.encode())]) + name.encode()
 
 
-def _waiters_prefix(queue: int, name: str) -> bytes:
-    return keys.queue_prefix(WAITER, queue) + bytes([len(name.encode())]) + name.encode()
+def _waking_key(queue: int, name: str, end: int) -> bytes:
+    return _name_prefix(WAKING, queue, name) + end.to_bytes(_END_BYTES, "big")
+
+
+def _end_of(waking_key: bytes) -> int:
+    return int.from_bytes(waking_key[-_END_BYTES:], "big")
 
 
 def waiter_key(name: str, position: MessagePosition) -> bytes:
-    return _waiters_prefix(position[0], name) + keys.position_key(WAITER, *position)[-_POSITION_BYTES:]
+    return _name_prefix(WAITER, position[0], name) + keys.position_key(WAITER, *position)[-_POSITION_BYTES:]
 
 
 def size_of(key: bytes, record: SignalRecord) -> int:
@@ -161,7 +168,7 @@ class Signals(Feature):
     def stored_key(self, queue: QueueRecord, name: str) -> bytes:
         parent = self._state.component(Partitions).parent_of(queue.key)
         first = queue if parent is None else self._state.queues.peek(parent.partitions[0])
-        return _key(SIGNAL, (first or queue).ids_number, name)
+        return keys.queue_prefix(SIGNAL, (first or queue).ids_number) + name.encode()
 
     def stored(self, queue: QueueRecord, name: str) -> SignalRecord | None:
         value = self._txn.get(self.stored_key(queue, name))
@@ -215,15 +222,25 @@ class Signals(Feature):
         [header] = self._state.blocks.block_of(queue.number, message_range).headers(0, 1)
         return message_format.extension_of(header).awaited_name
 
-    def pending_value(self, queue: QueueRecord, name: str) -> bytes | None:
-        """Return the value of a signal that has reached the messages that wait for `name`, and has yet to wake them."""
-        value = self._txn.get(_key(WAKING, queue.number, name))
-        return None if value is None else decode(value).value
+    def pending_value(self, queue: QueueRecord, name: str, number: int) -> bytes | None:
+        """Return the value of a signal that has reached the waiting message `number`, and has yet to wake it."""
+        bounds = _waking_key(queue.number, name, number + 1), _waking_key(queue.number, name, keys.NUMBER_MAX)
+        return next((decode(value).value for _, value in self._txn.scan(*bounds)), None)
 
-    def waiters(self, queue: QueueRecord, name: str) -> Iterator[MessagePosition]:
-        low = _waiters_prefix(queue.number, name)
-        for key in self._txn.keys(low, low + b"\xff"):
-            yield queue.number, *keys.position_of(keys.queue_prefix(WAITER, queue.number) + key[-_POSITION_BYTES:])
+    def _first_unreached(self, queue: QueueRecord, name: str) -> int:
+        """Return the sequence number from which no signal in WAKING has reached the waiters."""
+        bounds = _waking_key(queue.number, name, 0), _waking_key(queue.number, name, keys.NUMBER_MAX)
+        return next(map(_end_of, self._txn.keys(*bounds, reverse=True)), 0)
+
+    def _waiters(self, queue: QueueRecord, name: str, first: int, end: int) -> Iterator[MessagePosition]:
+        """Yield the messages that wait for `name`, and whose sequence number is at least `first` and below `end`."""
+        low = _name_prefix(WAITER, queue.number, name)
+        high, prefix = low + b"\xff", keys.queue_prefix(WAITER, queue.number)
+        while (found := next(iter(self._txn.keys(low, high)), None)) is not None:
+            priority, _ = keys.position_of(prefix + found[-_POSITION_BYTES:])
+            start, stop, low = (waiter_key(name, (queue.number, priority, n)) for n in (first, end, keys.NUMBER_MAX))
+            for key in self._txn.keys(start, stop):
+                yield queue.number, *keys.position_of(prefix + key[-_POSITION_BYTES:])
 
     @override
     def on_delay_change(self, queue: QueueRecord, message_range: MessageRange, change: int) -> None:
@@ -238,7 +255,16 @@ class Signals(Feature):
     def on_delay_end(self, queue: QueueRecord, message_range: MessageRange) -> None:
         position, name = self._forgotten
         if position == (queue.number, message_range.priority, message_range.first):
-            self._write_outcome(queue, message_range, self.pending_value(queue, name) or TIMED_OUT)
+            self._write_outcome(queue, message_range, self.pending_value(queue, name, message_range.first) or TIMED_OUT)
+
+    @override
+    def on_drop(
+        self, meta: Meta, queue: QueueRecord, message_range: MessageRange, reason: str, is_dead_letter: bool
+    ) -> None:
+        """Give a waiter that has expired the value of the signal that has reached it, for its dead letter."""
+        name = self._awaited_name(queue, message_range) if is_dead_letter else None
+        if name is not None and (value := self.pending_value(queue, name, message_range.first)) is not None:
+            self._write_outcome(queue, message_range, value)
 
     def _write_outcome(self, queue: QueueRecord, message_range: MessageRange, value: bytes) -> None:
         blocks = self._state.blocks
@@ -268,9 +294,9 @@ class Signals(Feature):
         """Wake the first messages that wait for the signal, and leave the others to `Expire`. Return if any waited."""
         count, size, now_ms = 0, 0, self._state.cluster.wall_ms
         for queue in queues:
-            for position in self.waiters(queue, name):
+            for position in self._waiters(queue, name, self._first_unreached(queue, name), queue.next_number):
                 if count >= WOKEN_MAX or size >= WOKEN_BYTES_MAX:
-                    key = _key(WAKING, queue.number, name)
+                    key = _waking_key(queue.number, name, queue.next_number)
                     self._txn.put(key, records.encode(msgspec.structs.replace(signal, due_ms=now_ms)))
                     self._state.wall_timers.add(now_ms, key)
                     break
@@ -278,12 +304,13 @@ class Signals(Feature):
         return count > 0
 
     def on_waking_due(self, step: ExpiryStep, queue: QueueRecord, key: bytes) -> None:
-        record = decode(self._txn.get(key) or b"")
+        record, name = decode(self._txn.get(key) or b""), key[keys.QUEUE_PREFIX_BYTES + 1 : -_END_BYTES].decode()
         step.before_change(queue)
-        for position in self.waiters(queue, key[keys.QUEUE_PREFIX_BYTES :].decode()):
+        for position in self._waiters(queue, name, 0, _end_of(key)):
             if step.is_exhausted:
                 return
-            step.read_budget -= self._wake(queue, position, record.value)
+            value = self.pending_value(queue, name, position[2])  # an earlier signal may have reached the message
+            step.read_budget -= self._wake(queue, position, value or record.value)
             step.budget -= WAKE_COST
         step.remove(self._state.wall_timers, record.due_ms, key)
 
@@ -302,7 +329,7 @@ def send(state: State, meta: Meta, command: SendSignal) -> tuple[SignalSent | Re
         return Refused("invalid", "a signal needs a name, a value and a lifetime"), []
     if (parent := state.component(Partitions).parent_of(command.queue)) is not None:
         queues = _queues_of(state, parent.key)
-    if queues and (signals.stored(queues[0], name) or any(signals.pending_value(queue, name) for queue in queues)):
+    if queues and signals.stored(queues[0], name):
         return SignalSent("duplicate"), []
     record = SignalRecord(command.value, command.queue.partition("/")[0], keys.after(meta.wall_ms, command.keep_ms))
     count, size = signals.totals(record.namespace)

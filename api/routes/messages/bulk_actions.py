@@ -28,11 +28,12 @@ from raftq.queues import commands, message_format, replies
 from raftq.queues.records import MessagePosition
 from raftq.queues.views.view import LeasedMessage, View
 
-_STATUS: dict[int, Literal["done", "gone", "leased", "stays"]] = {
+_STATUS: dict[int, Literal["done", "gone", "leased", "stays", "waiting"]] = {
     replies.DONE: "done",
     replies.GONE: "gone",
     replies.LEASED: "leased",
     replies.NO_TARGET: "stays",
+    replies.WAITS: "waiting",
 }
 #: Maximum number of message ids in the response of `leases/end`.
 IDS_MAX: Final = 1_000

@@ -368,7 +368,7 @@ class _Matcher:
             return True
         batch = self._batch_of(queue_number, peeked)
         other_fields = f"{message.group}\n{batch}\n{dead.reason if dead else ''}\n{peeked.nack_reason or ''}"
-        for haystack in (message.body, message.attributes, other_fields.encode()):
+        for haystack in (message.body, message.attributes, message.extension.wait_text + b"\n" + other_fields.encode()):
             for is_found, size in self._search.steps(haystack):
                 if is_found:
                     return True

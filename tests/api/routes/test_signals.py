@@ -137,3 +137,42 @@ async def test_both_calls_name_the_upgrade_while_a_node_is_older(client):
     for path, body in ("messages", WAITING), ("messages", chained), ("signals", {"name": "paid"}):
         reply = await client("POST", f"{JOBS}/{path}", body)
         assert (reply.status, "upgrade the older nodes" in reply.json["detail"]) == (409, True)
+
+
+async def test_a_signal_that_is_deleted_during_its_wake_keeps_its_messages_and_frees_its_name(client, monkeypatch):
+    monkeypatch.setattr(signals, "WOKEN_MAX", 1)
+    for value in "old", "new", None:
+        messages = [WAITING | {"body": value, "priority": priority} for priority in (0, 0, 5, 9)]
+        await client("POST", f"{JOBS}/messages", {"messages": messages})
+        if value is not None:
+            assert await send(client, value) == "delivered"
+            assert (await client("POST", f"{JOBS}/signals/delete", {"name": "paid"})).json == {"existed": True}
+    client.replica.later(0.1)
+    woken = (await client("POST", f"{JOBS}/lease", {"max": 100})).json["messages"]
+    assert sorted((item["body"], item["signal"]) for item in woken) == [("new", "new")] * 4 + [("old", "old")] * 4
+    assert (await client("GET", f"{JOBS}/stats")).json["delayed"] == 4
+
+
+async def test_a_message_that_expires_while_a_crowd_is_woken_keeps_the_value_as_a_dead_letter(client, monkeypatch):
+    monkeypatch.setattr(signals, "WOKEN_MAX", 1)
+    await client("PUT", JOBS, {"dead_letter_queue": "dead"})
+    await client("POST", f"{JOBS}/messages", {"messages": [WAITING | {"expires_seconds": 30}] * 3})
+    client.replica.later(31)
+    client.replica.clock_ms += 30_000  # the timeouts are due before the rest is woken
+    assert await send(client) == "delivered"
+    client.replica.later(0.1)
+    assert await outcomes(client, "/v1/queues/dead") == [True] * 3
+
+
+@pytest.mark.parametrize("is_reached", [False, True])
+async def test_a_redrive_leaves_a_waiting_message_alone(client, monkeypatch, is_reached):
+    monkeypatch.setattr(signals, "WOKEN_MAX", 1)
+    await client("PUT", "/v1/queues/other", {})
+    _, last = (await client("POST", f"{JOBS}/messages", {"messages": [WAITING] * 2})).json["messages"]
+    if is_reached:
+        await send(client)
+    redriven = await client("POST", f"{JOBS}/messages/redrive", {"ids": [last["id"]], "to": "other"})
+    assert redriven.json["results"] == [{"id": last["id"], "status": "waiting"}]
+    await send(client)
+    client.replica.later(0.1)
+    assert await outcomes(client) == [True] * 2

@@ -15,7 +15,7 @@ from tests.queues.model.batch_rules import raw
 from tests.queues.model.strategies import QUEUES, REQUESTS
 
 STEPS = st.lists(
-    st.sampled_from(["wait", "wait", "signal", "signal", "delete", "time", "lease"]), min_size=2, max_size=6
+    st.sampled_from(["wait", "wait", "signal", "signal", "delete", "redrive", "time", "lease"]), min_size=2, max_size=6
 )
 
 
@@ -37,6 +37,11 @@ class SignalRules(RuleBasedStateMachine):
                 self.do(c.SendSignal(queue, name, b"%d" % turn, ms, request))
             elif step == "delete":
                 self.do(c.DeleteSignal(queue, name))
+            elif step == "redrive" and (found := self.model.queues.get(queue)) is not None:
+                ids = [found.id_of(message) for message in found.messages if message.awaited_name]
+                self.do(
+                    c.ManageMessages(queue, "redrive", ids, next((k for k in self.model.queues if k != queue), None))
+                )
             elif step == "time":
                 self.time_passes(500, 600, 1_000)
             else:

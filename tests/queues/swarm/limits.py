@@ -118,6 +118,7 @@ FIXED: set[str] = {
     "groups.fair_subqueues._NUMBER_BYTES",
     "message_format._PLAIN_BYTES",
     "reply_cache.SHARED_MS_MAX",
+    "signals._END_BYTES",
     "signals._POSITION_BYTES",
     "tokens.DIGEST_BYTES",
     "topics.conditions._INT_MAX",

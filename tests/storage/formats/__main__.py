@@ -225,9 +225,10 @@ class Story:
         waiting = message_format.pack_message(b"1", extension=message_format.Extension(wait_for="paid"))
         parts = [EnqueuePart(0, 60 * MINUTE_MS, message_format.pack([waiting]))]
         for queue in "default/waiting", "default/signalled":
-            await self._do(
+            sent = await self._do(
                 EnqueueWithOptions(queue, parts, options=[AppliedOption(msgspec.Raw(commands.encode(Waits())))])
             )
+            await self._do(commands.ManageMessages(queue, "redrive", [(sent.queue_number, 0, 1)], "default/edited"))
         await self._do(
             SendSignal("default/signalled", "paid", b"false", 60 * MINUTE_MS, RequestKey("s-1", 60 * MINUTE_MS))
         )

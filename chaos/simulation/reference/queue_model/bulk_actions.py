@@ -69,6 +69,8 @@ def _manage_one(
             queue.end_delay(message, meta.wall_ms, model.version)
     elif command.action == "delete":
         queue.remove(message, "deleted")
+    elif message.awaited_name is not None:
+        return replies.WAITS
     elif not redrive_one(model, meta, queue, Redrive(queue.key, command.target), message):
         return replies.NO_TARGET
     return DONE
