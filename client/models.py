@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 import msgspec
 
 from raftq.client.validation import batch_name, check_eta, check_seconds, check_when
-from raftq.requests import MessageFields, When
+from raftq.requests import CODEC_MARK, MessageFields, When
 
 Attribute = str | int | float | bool
 #: Marks a progress value that contains job checkpoints. See `client/consuming/progress_record.py`.
@@ -163,6 +163,19 @@ class DeadLetter(Model, kw_only=True):
     traceback: str | None = None
 
 
+class EncodedSignal(str):
+    """The value of a signal that the client's codec has not decoded. As plain text, it would pass for an approval."""
+
+    __slots__ = ()
+
+    def __bool__(self) -> bool:
+        raise ValueError("the value of the signal is encoded: give this client the codec and the key of its sender")
+
+    @classmethod
+    def mark(cls, value: Any) -> Any:
+        return cls(value) if type(value) is str and value.startswith(CODEC_MARK) else value
+
+
 class Message(Model, kw_only=True):
     """A message that was read without a lease, as `peek` and `message` return it."""
 
@@ -199,12 +212,15 @@ class Message(Model, kw_only=True):
     #: The name of the signal for which the message waits, or has waited, and whether it still waits.
     wait_for: str | None = None
     waiting: bool = False
-    #: The value of that signal. None while the message waits, and after a timeout.
+    #: The value of that signal. None while the message waits, and after a timeout. A value that the codec cannot decode
+    #: stays encoded, and testing its truth raises ValueError.
     signal: Any = None
     #: "json" if the body is still JSON text, because it has a number that Python cannot parse. Otherwise None.
     encoding: str | None = None
 
     def __post_init__(self) -> None:
+        if self.signal is not None:
+            self.signal = EncodedSignal.mark(self.signal)
         # Nodes send a body as JSON text if it is large, or has an integer beyond msgpack's 64 bits.
         if self.encoding == "json":
             try:
@@ -246,6 +262,9 @@ class StoredSignal(Model, kw_only=True):
     value: Any
     #: When the queue deletes the signal, in milliseconds since the Unix epoch.
     expires_at_ms: int
+
+    def __post_init__(self) -> None:
+        self.value = EncodedSignal.mark(self.value)
 
 
 class Settled(Model, kw_only=True):
@@ -355,11 +374,11 @@ class StoryEvent(Model, kw_only=True):
 class MessageHold(Model, kw_only=True):
     """A reason why a lease would not deliver a message now."""
 
-    #: quarantine, paused, paused-group, delay, group-rate-limit, group-limit, rate-limit or lease-limit.
+    #: quarantine, paused, paused-group, delay, signal, group-rate-limit, group-limit, rate-limit or lease-limit.
     type: str
     #: The reason in words.
     text: str
-    #: When a delay or a timed pause ends.
+    #: When a delay, a wait or a timed pause ends.
     until_ms: int | None = None
 
 

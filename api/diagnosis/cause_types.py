@@ -149,7 +149,7 @@ class Finding(msgspec.Struct, array_like=True, omit_defaults=True, frozen=True, 
 
 
 #: Names of the template values that are shown only to tokens with the `read` permission.
-_SENSITIVE_FACTS: Final = ("message", "group", "reason")
+_SENSITIVE_FACTS: Final = ("message", "group", "reason", "signal")
 
 TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
     "no-consumer": CauseTemplate(

@@ -374,6 +374,12 @@ def _full_cause(facts: QueueFacts) -> Finding | None:
     )
 
 
+_SIGNAL_HELP = (
+    "A message waits for a signal, and making it ready would be a timeout. See all waits with "
+    "`raftq jobs waiting`, or send the signal: `raftq signal {whole_queue} {signal}`"
+)
+
+
 def _all_delayed_cause(facts: QueueFacts) -> Finding:
     queue = facts.queue
     count = "The only message is" if queue.delayed == 1 else f"All {queue.delayed:,} messages are"
@@ -385,6 +391,8 @@ def _all_delayed_cause(facts: QueueFacts) -> Finding:
         waiting=queue.delayed,
         all=count,
         next=_format_due("The next is due", queue.next_due_ms, facts.now_ms),
+        help_template=None if queue.awaited_name is None else _SIGNAL_HELP,
+        signal=queue.awaited_name,
     )
 
 

@@ -158,7 +158,8 @@ def _live_history(
         text = "its lease expires, unless its worker extends it"
         events.append(MessageEvent(live.deadline_ms, "expires", text, queue, now_id))
     if live.due_ms is not None:
-        events.append(MessageEvent(live.due_ms, "delayed", "becomes ready", queue, now_id))
+        text = "becomes ready" if extension.awaited_name is None else "times out, unless its signal arrives"
+        events.append(MessageEvent(live.due_ms, "delayed", text, queue, now_id))
     events.sort(key=lambda event: event.at_ms)  # puts a cancellation after the lease that it concerns
     known = sum(isinstance(entry, Attempt) for entry in entries) + (live.state == "leased")
     deliveries = live.deliveries + sum(entry.origin.deliveries for entry in entries if isinstance(entry, Move))

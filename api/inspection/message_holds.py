@@ -18,6 +18,7 @@ _TEXTS: Final[dict[HoldType, str]] = {
     "paused": "the queue is paused{until}",
     "paused-group": "{group} is paused{until}",
     "delay": "it is delayed{until}",
+    "signal": "it needs {signal}, or else waits{until}",
     "group-rate-limit": "earlier messages of {group} use up the group_rate_limit of {limit:,} in {window}",
     "group-limit": "earlier messages of {group} must finish first (max_leased_per_group is {limit:,})",
     "rate-limit": "the queue has reached its rate_limit of {limit:,} in {window}",
@@ -29,9 +30,9 @@ class MessageHold(ResponseStruct):
     """A reason why a lease would not deliver a message now."""
 
     type: HoldType
-    #: The reason in words. It names the group only if the token has the scope `read`.
+    #: The reason in words. It names the group and the signal only if the token has the scope `read`.
     text: str
-    #: When a delay or a timed pause ends. Otherwise null.
+    #: When a delay, a wait or a timed pause ends. Otherwise null.
     until_ms: Milliseconds | None
 
 
@@ -40,9 +41,10 @@ def describe_holds(ctx: RequestContext, key: str, message: PeekedMessage) -> lis
     replica, described = ctx.node.replica, []
     may_read = ctx.token is None or grants.allows(ctx.node, ctx.token, "read", *identifiers.split_key(key))
     group = f"its group {message_format.group_of(message.data).decode()}" if may_read else "its group"
+    signal = f"the signal {message_format.extension_of(message.data).wait_for}" if may_read else "a signal"
     for hold in replica.stale().holds(key, message):
         until = "" if hold.until_ms is None else f" until {format_time(hold.until_ms, replica.wall_ms())}"
         window = format_duration(hold.window_ms) if hold.window_ms >= 60_000 else f"{hold.window_ms / 1000:g} s"
-        text = _TEXTS[hold.type].format(group=group, until=until, limit=hold.limit, window=window)
+        text = _TEXTS[hold.type].format(group=group, signal=signal, until=until, limit=hold.limit, window=window)
         described.append(MessageHold(hold.type, text, hold.until_ms))
     return described

@@ -86,6 +86,7 @@ async def send(ctx: RequestContext) -> Response:
         value = value_conversion.convert_value(payload.value, ctx.content_type, "value", SIGNAL_BYTES_MAX)
     if not value:
         raise problems.invalid("value", "null stands for a timeout: give another value")
+    _check_numbers(value)
     request = request_key(payload.request_id, payload.request_seconds)
     command = commands.SendSignal(ctx.queue, name, value, milliseconds(payload.keep_seconds), request)
     reply, _ = await propose(ctx, command, replies.SignalSent, ctx.queue)
@@ -120,6 +121,14 @@ async def list_stored(ctx: RequestContext) -> Response:
     return ctx.respond(
         SignalPage(*await ctx.shared.scanner.page(ctx, limit, _name_parameter(ctx, "cursor"), read_page))
     )
+
+
+def _check_numbers(value: bytes) -> None:
+    """Refuse a number that msgpack cannot carry: the job would get the whole value as text. Raises Problem 422."""
+    try:
+        msgspec.msgpack.encode(msgspec.json.decode(value))
+    except (msgspec.DecodeError, OverflowError) as error:
+        raise problems.invalid("value", "a number does not fit in 64 bits: send it as text") from error
 
 
 def _name_parameter(ctx: RequestContext, name: str) -> str:

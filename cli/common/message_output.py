@@ -33,6 +33,11 @@ def state_text(message: Message) -> str:
     return "retry" if message.state == "delayed" and message.deliveries else message.state or "-"
 
 
+def signal_text(message: Message) -> str:
+    """Return how the message's wait for a signal has ended."""
+    return "timed out" if message.signal is None else encode_json(message.signal).decode()
+
+
 def attempts(message: Message) -> int:
     """Return how often a worker got the message. For a dead letter, these are the attempts in its queue of origin."""
     return (message.dead_letter or message).deliveries

@@ -34,7 +34,6 @@ from raftq.cli.messages.message_options import (
     request_id_kwargs,
 )
 from raftq.cli.messages.message_search import find
-from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.errors import NotFound
 from raftq.client.models import Cause, Job, LeasedMessage, Managed, Message, MessageStory, Settled
 from raftq.client.worker.idle_diagnostics import blocking_cause, known_causes
@@ -116,6 +115,8 @@ def lease(queue: str, most: int, lease: float | None, wait: float) -> None:
     if not print_if_json({"messages": [message_output.as_json(message) for message in leased]}):
         for message in leased:
             message_output.print_body(f"{message.receipt}  ", message.body)
+            if message.wait_for is not None:  # scripts read the receipt and the body from stdout
+                echo(escape_unprintable(f"signal {message.wait_for}: {message_output.signal_text(message)}"), err=True)
     if not leased:
         explanation = (
             "is ready: to wait for one, add --wait 10"
@@ -397,8 +398,7 @@ def _show_message(queue: str, message_id: str, wait: float) -> None:
     rows += [("enqueued", format_utc(message.enqueued_at_ms)), ("due", format_utc(message.due_ms))]
     rows += [("expires", format_utc(message.expires_at_ms))]
     if message.wait_for is not None and not message.waiting:
-        outcome = "timed out" if message.signal is None else encode_json(message.signal).decode()
-        rows += [("waited for", message.wait_for), ("signal", outcome)]
+        rows += [("waited for", message.wait_for), ("signal", message_output.signal_text(message))]
     rows += [("leased by", message.worker or "-"), ("leased", format_utc(message.leased_at_ms))]
     rows += [("progress", "-" if job.progress is None else message_output.one_line(job.progress))]
     rows += [_checkpoints_row(job)]
@@ -545,7 +545,7 @@ def _delete_matching(queue: str, search: dict[str, Any], yes: bool) -> None:
 @click.argument("message_id", metavar="ID...", nargs=-1, required=True)
 @queue_options
 def ready(queue: str, message_id: tuple[str, ...]) -> None:
-    """Make delayed messages ready now."""
+    """Make delayed messages ready now. A message that waits for a signal times out."""
     _print_bulk_results(call_cluster(lambda client: client.make_ready(queue, message_id)))
 
 

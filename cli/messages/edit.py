@@ -49,8 +49,8 @@ def edit(
 
     In one atomic step, the message is replaced by a copy with your changes. The copy of a dead letter goes to the queue
     that it came from. The copy keeps the job's checkpoints, its batch, and its next steps, unless an error callback has
-    ended the chain. The checkpoints were saved for the old body, so the command shows them first. If BODY is `-`, the
-    body is read from standard input.
+    ended the chain. The checkpoints were saved for the old body, so the command shows them first. It also shows the
+    value of a signal, such as an approval, which the copy keeps. If BODY is `-`, the body is read from standard input.
     """
 
     async def read(client: AsyncClient) -> tuple[Message, Job]:
@@ -65,6 +65,9 @@ def edit(
         changes["attributes"] = message.attributes | new_attributes
     if not options["drop_checkpoints"]:
         _confirm_checkpoints(job, yes)
+    if message.signal is not None:
+        echo(message_output.one_line(f"signal {message.wait_for}: {message_output.signal_text(message)}"), err=True)
+        confirm("The signal was sent for the old body, and the copy keeps its value. Send with it?", yes)
     copy = call_cluster(lambda client: client.edit_message(queue, message_id, **changes))
     print_result({"queue": copy.queue, "id": copy.id}, f"sent to {copy.queue} as {copy.id}")
 

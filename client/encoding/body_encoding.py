@@ -17,7 +17,7 @@ from msgspec import structs
 from raftq.client.encoding.recipients import addressed, recipient_of
 from raftq.client.encoding.tracing import outgoing_attributes
 from raftq.client.errors import one_line
-from raftq.client.models import NewMessage, NextMessage, following
+from raftq.client.models import EncodedSignal, NewMessage, NextMessage, following
 from raftq.requests import DELAY_SECONDS_MAX
 
 M = TypeVar("M", bound=NewMessage)
@@ -51,7 +51,7 @@ def encode_hook(value: Any) -> Any:
     Raises TypeError for an unsupported type. Any error in the program's own `model_dump` is converted to a ValueError,
     because it could be a SystemExit, which would stop the event loop.
     """
-    if isinstance(value, DecodedText | DecodedBytes):
+    if isinstance(value, DecodedText | DecodedBytes | EncodedSignal):
         return str(value) if isinstance(value, str) else bytes(value)
     if type(value).__module__ == "pydantic.networks":  # such as HttpUrl, outside a model
         return str(value)
@@ -216,7 +216,9 @@ def encode_json(value: Any) -> bytes:
     return msgspec.json.encode(value, enc_hook=_raw)
 
 
-def _raw(value: Any) -> msgspec.Raw:
+def _raw(value: Any) -> msgspec.Raw | str:
+    if isinstance(value, EncodedSignal):
+        return str(value)
     if isinstance(value, JsonText):
         return msgspec.Raw(value.text)
     raise TypeError(f"{type(value).__name__} cannot be encoded as JSON")

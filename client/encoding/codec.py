@@ -21,7 +21,7 @@ from msgspec import structs
 from raftq.client.encoding import body_encoding, tracebacks
 from raftq.client.encoding.recipients import Verbatim, addressed, needs_codec, recipient_of, recipients
 from raftq.client.errors import one_line
-from raftq.client.models import CHECKPOINTS_KEY
+from raftq.client.models import CHECKPOINTS_KEY, EncodedSignal
 from raftq.requests import CODEC_MARK, NEEDS_CODEC, REASON_BYTES_MAX, RESULT_BYTES_MAX, TRACEBACK_BYTES_MAX
 
 T = TypeVar("T")
@@ -138,7 +138,9 @@ class PayloadCodec:
 
     def encode_signal(self, value: Any, bytes_max: int) -> bytes:
         """Like `encode_limited`, for the value of a signal."""
-        if not self.is_used and isinstance(value, str) and is_encoded(value):
+        if isinstance(value, bytes | bytearray | memoryview):
+            raise TypeError("the value of a signal is JSON, and cannot be bytes: decode it to text")
+        if not self.is_used and isinstance(value, str) and value.startswith(MARK):
             raise ValueError(LOOKS_ENCODED)
         return self.encode_limited(value, bytes_max)
 
@@ -298,7 +300,7 @@ class PayloadCodec:
             names = response if isinstance(response, dict) else response.__struct_fields__
             for name in list(names):
                 field = response[name] if isinstance(response, dict) else getattr(response, name)
-                if not field or name in _PLAINTEXT_FIELDS:
+                if name in _PLAINTEXT_FIELDS or (type(field) is not EncodedSignal and not field):
                     continue
                 if (new := self._decode_field(name, field)) is field:
                     continue

@@ -122,10 +122,15 @@ def check_is_line(message: LeasedMessage, *, json_lines: bool) -> None:
 
 
 def to_json_line(message: LeasedMessage) -> OutputLine:
-    """Return the message as one line of JSON, as `POST /v1/queues/{queue}/messages` accepts it."""
+    """Return the message as one line of JSON, as `POST /v1/queues/{queue}/messages` accepts it.
+
+    A message that has waited for a signal also has the outcome of its wait. No enqueue accepts that.
+    """
     encoding = {"encoding": "base64"} if isinstance(message.body, bytes) else {}
     others = {"attributes": message.attributes, "group": message.group, "priority": message.priority}
     fields = {"body": message.body} | encoding | {name: value for name, value in others.items() if value}
+    if message.wait_for is not None:
+        fields |= {"wait_for": message.wait_for, "signal": message.signal}
     return OutputLine(encode_json(fields), open_end=False)
 
 

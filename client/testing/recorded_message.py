@@ -62,11 +62,14 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
             handler: The function to call.
             progress: The progress that an earlier attempt reported.
             results: The results of the parts of the batch that the message follows.
-            signal: The value of the signal for which the message has waited. None is a timeout.
+            signal: The value of the signal for which the message has waited. By default, it is the value that the
+                recorder has delivered to the message. Without one, the wait has timed out.
 
         Raises:
             Rejected: The body does not match the type of the handler's parameter.
         """
+        if signal is None and self.wait_for is not None and RecordedLease.find_signal is not None:
+            signal = RecordedLease.find_signal(self)
         ended: dict[str, Attribute] = {} if results is None else {"batch": "recorded", "batch_acked": len(results)}
         delivery = self.delivery(
             RecordedLease(results, self.namespace), attributes=self.attributes | ended, progress=progress, signal=signal
@@ -93,6 +96,8 @@ class RecordedLease:
 
     #: Callback that records the messages of a transaction. None while no recorder is active.
     record_transaction: ClassVar[Callable[[Sequence[dict[str, Any]], str | None], Transacted] | None] = None
+    #: Callback that returns the value of the signal that a message has got. None while no recorder is active.
+    find_signal: ClassVar[Callable[[RecordedMessage], Any] | None] = None
 
     def __init__(self, batch_results: Sequence[Any] | None, namespace: str | None) -> None:
         self._batch_results, self._namespace = batch_results, namespace

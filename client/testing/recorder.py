@@ -39,7 +39,7 @@ from raftq.client.testing.simulated_worker import SimulatedWorker
 from raftq.client.validation import check_seconds
 from raftq.client.worker.failures.circuit_breaker import CircuitBreakers
 from raftq.client.worker.worker import Worker
-from raftq.requests import SIGNAL_KEEP_SECONDS
+from raftq.requests import ID_BYTES_MAX, PERIOD_SECONDS_MAX, SIGNAL_KEEP_SECONDS
 
 _NEW_MESSAGES = re.compile(r"/v1/(queue|topic)s/([^/]+)/messages")
 _QUEUE = re.compile(r"/v1/queues/([^/?]+)(\?.*)?")
@@ -74,6 +74,8 @@ class Recorder:
         #: Maximum number of messages per request. Change it if your nodes have a different `limits.batch_messages`.
         self.batch_messages = 1000
         self._numbers = count(1)
+        #: (queue, request id) -> the first outcome of a signal.
+        self._signal_outcomes: dict[tuple[str, str | None], str] = {}
         self._jobs = SimulatedCluster(self._new_id)
         self._routes = SimulatedRoutes(self._jobs, lambda: self.messages)
         self._breakers = CircuitBreakers(lambda: self._jobs.now_seconds)
@@ -82,6 +84,7 @@ class Recorder:
             patch.object(AiohttpTransport, "_opened", _refuse_connection),
             patch.object(PayloadCodec, "is_suspended", True),
             patch.object(RecordedLease, "record_transaction", self.transacted),
+            patch.object(RecordedLease, "find_signal", self._signal_of),
         )
 
     def enqueued(self, queue: str) -> list[RecordedMessage]:
@@ -172,9 +175,7 @@ class Recorder:
             self._jobs.pauses.replace(found[1], body.get("group"), self._jobs.now_seconds + seconds)
             return self._jobs.settings.get(found[1], {})
         if method == "POST" and (found := _SIGNALS.fullmatch(path)):
-            self._routes.store_messages()
-            keep_seconds = body.get("keep_seconds", SIGNAL_KEEP_SECONDS)
-            return {"outcome": self._jobs.signal(found[1], body["name"], _json(body["value"]), keep_seconds)}
+            return {"outcome": self._signal(found[1], body)}
         if method == "PUT":
             return self._define(path, body, namespace)
         if (method, path) == ("GET", "/v1/cluster"):  # every client sends this to discover the nodes
@@ -195,6 +196,22 @@ class Recorder:
         if path == "/v1/transactions":
             return self.transacted(body["operations"], namespace)
         raise RuntimeError(f"a Recorder only takes new messages, not {method} {path}: {NEEDS_A_NODE}")
+
+    def _signal(self, queue: str, body: Mapping[str, Any]) -> str:
+        name, keep_seconds = body["name"], body.get("keep_seconds", SIGNAL_KEEP_SECONDS)
+        if not isinstance(name, str) or not 0 < len(name.encode()) <= ID_BYTES_MAX:
+            raise ValueError(f"name: give 1 to {ID_BYTES_MAX} bytes of text")
+        if not 1 <= keep_seconds <= PERIOD_SECONDS_MAX:
+            raise ValueError(f"keep_seconds: give 1 to {PERIOD_SECONDS_MAX:,}")
+        request = queue, body.get("request_id")
+        if request[1] is None or request not in self._signal_outcomes:
+            self._routes.store_messages()
+            self._signal_outcomes[request] = self._jobs.signal(queue, name, _json(body["value"]), keep_seconds)
+        return self._signal_outcomes[request]
+
+    def _signal_of(self, message: RecordedMessage) -> Any:
+        self._routes.store_messages()
+        return self._jobs.signal_of(message)
 
     def _define(self, path: str, body: Mapping[str, Any], namespace: str | None) -> Mapping[str, Any]:
         if found := _QUEUE.fullmatch(path):

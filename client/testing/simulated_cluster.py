@@ -195,6 +195,13 @@ class SimulatedCluster:
             self._wake_if_signalled(job)
         return "stored" if all(map(self._is_waiting, waiting)) else "delivered"
 
+    def signal_of(self, message: RecordedMessage) -> Any:
+        """Return the value that the message has got, or that a follow-up message would get now. Otherwise None."""
+        if message.id in self._jobs:
+            return self._jobs[message.id].signal
+        expires_seconds, value = self._signals.get((message.queue, message.wait_for), (0.0, None))
+        return value if expires_seconds > self.now_seconds else None
+
     def _is_waiting(self, job: Job) -> bool:
         is_new = not job.deliveries and job.dead_letter is None and job.message.id not in self._final_states
         return job.message.wait_for is not None and is_new and job.due_seconds > self.now_seconds

@@ -222,6 +222,11 @@ class Signals(Feature):
         [header] = self._state.blocks.block_of(queue.number, message_range).headers(0, 1)
         return message_format.extension_of(header).awaited_name
 
+    def any_awaited_name(self, queue: QueueRecord) -> str | None:
+        """Return the name for which one of the queue's messages waits, or None if none waits."""
+        found = self._txn.keys(keys.queue_prefix(WAITER, queue.number), keys.queue_prefix(WAITER, queue.number + 1))
+        return next((key[keys.QUEUE_PREFIX_BYTES + 1 : -_POSITION_BYTES].decode() for key in found), None)
+
     def pending_value(self, queue: QueueRecord, name: str, number: int) -> bytes | None:
         """Return the value of a signal that has reached the waiting message `number`, and has yet to wake it."""
         bounds = _waking_key(queue.number, name, number + 1), _waking_key(queue.number, name, keys.NUMBER_MAX)

@@ -18,6 +18,7 @@ from raftq.queues.features.groups.tables import MEMBER
 from raftq.queues.features.lease_limits import LeaseLimits
 from raftq.queues.features.pauses import Pause
 from raftq.queues.features.queue_options import QueueOptions
+from raftq.queues.features.signals import Signals
 from raftq.queues.records import DelayedRange, LeaseRecord, MessageRange, QueueRecord, QueueSettings
 from raftq.queues.state import State
 from raftq.queues.views.holds import Hold, find_holds
@@ -82,6 +83,8 @@ class QueueDiagnostics(NamedTuple):
     #: Names of the queue's settings that limit how many messages are leased, whether or not they are reached.
     limits: tuple[str, ...] = ()
     paused_groups: PausedGroups | None = None
+    #: The name of a signal for which a message waits, if no message is ready.
+    awaited_name: str | None = None
 
 
 def diagnose(
@@ -113,6 +116,7 @@ def diagnose(
         holds["paused"].pause if "paused" in holds else None,
         _limit_names(state, queue),
         _paused_groups(state, queue) if queue.blocked else None,
+        state.component(Signals).any_awaited_name(queue) if queue.delayed and not queue.ready else None,
     )
 
 

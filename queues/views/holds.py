@@ -29,7 +29,15 @@ from raftq.queues.state import State
 _GROUPS_MAX: Final = 500
 
 HoldType = Literal[
-    "quarantine", "paused", "paused-group", "delay", "group-rate-limit", "group-limit", "rate-limit", "lease-limit"
+    "quarantine",
+    "paused",
+    "paused-group",
+    "delay",
+    "signal",
+    "group-rate-limit",
+    "group-limit",
+    "rate-limit",
+    "lease-limit",
 ]
 
 
@@ -75,7 +83,8 @@ def find_holds(
         pause = decode_group_pause(group_pause).pause
         holds.append(Hold("paused-group", pause.until_ms, pause))
     if message is not None and message.state == "delayed":
-        holds.append(Hold("delay", message.due_ms))  # the limits may be free again by then
+        waits = message_format.extension_of(message.data).awaited_name is not None
+        holds.append(Hold("signal" if waits else "delay", message.due_ms))  # the limits may be free again by then
     else:
         if is_grouped and group_pause is None:
             holds += _group_limits(state, queue, group, message)

@@ -74,6 +74,7 @@ export const editMessage = async (queue, id) => {
     fields: [
       isEncrypted(message) ? h("p", { class: "level look" }, "The body is encrypted. To change it, call edit_message of a Python client that has the codec.") : bodyFields(message),
       savedWork(message),
+      message.wait_for && h("p", { class: "level look" }, `The copy keeps ${message.waiting ? "its wait" : "the outcome of its wait"} for the signal ${message.wait_for}. An approval of the old body also counts for the new one.`),
       headerFields(message),
       isOrdered && checkbox("reorder", `Let the later messages of the ordered group ${message.group} run first (required)`),
     ],

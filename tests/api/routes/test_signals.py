@@ -176,3 +176,18 @@ async def test_a_redrive_leaves_a_waiting_message_alone(client, monkeypatch, is_
     await send(client)
     client.replica.later(0.1)
     assert await outcomes(client) == [True] * 2
+
+
+@pytest.mark.parametrize("number", ["1e999", "1" * 40])
+async def test_a_value_with_a_number_that_a_worker_cannot_receive_is_refused(client, number):
+    body, headers = f'{{"name": "paid", "value": [{number}]}}', {"Content-Type": "application/json"}
+    async with client.session.post(f"{client.node.url}{JOBS}/signals", data=body, headers=headers) as reply:
+        assert (reply.status, (await reply.json(content_type=None))["field"]) == (422, "value")
+
+
+@pytest.mark.parametrize(("scope", "name"), [("read", "paid"), ("produce", "SIGNAL")])
+async def test_a_cause_names_the_signal_only_for_a_token_that_may_read(serve, scope, name):
+    client = await guarded(serve)
+    await client("POST", f"{JOBS}/messages", WAITING, headers=bearer(client, "produce:*"))
+    [cause] = (await client("GET", f"{JOBS}/causes", headers=bearer(client, f"{scope}:jobs"))).json["causes"]
+    assert cause["help"].endswith(f"`raftq signal jobs {name}`")

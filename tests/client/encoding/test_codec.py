@@ -293,3 +293,15 @@ async def test_a_filter_that_cannot_read_encoded_bodies_is_reported_once(
         for _ in range(2):
             await client.publish("orders", [NewMessage(body={"country": "de"})])
     assert caplog.text.count("the subscriptions of germany have such a filter") == has_body_filter
+
+
+@pytest.mark.parametrize("codec", [None, Encrypted(OLD)])
+async def test_a_signal_that_cannot_be_decoded_does_not_pass_for_an_approval(node: Node, codec: Any) -> None:
+    async with client_with(node) as sender, client_with(node, codec) as other:
+        await other.enqueue("refunds", [NewMessage(body=1, wait_for="approved", delay_seconds=60)])
+        await sender.signal("refunds", "approved", False)
+        assert (await sender.peek("refunds")).messages[0].signal is (await sender.signals("refunds"))[0].value is False
+        messages = [*(await other.peek("refunds")).messages, *await other.lease("refunds")]
+        for value in messages[0].signal, messages[1].signal, (await other.signals("refunds"))[0].value:
+            with pytest.raises(ValueError, match="the value of the signal is encoded"):
+                bool(value)
