@@ -144,8 +144,13 @@ class Finding(msgspec.Struct, array_like=True, omit_defaults=True, frozen=True, 
     key: str | None
     cause: Cause
     redacted: Cause
-    #: Replaces the cause's level in metrics, on which alerts depend. "none": the metrics do not count the cause.
-    metric_level: Level | Literal["none"] | None = None
+
+
+class EarlyFinding(Finding, frozen=True):
+    """A finding that `raftq why` reports earlier than the metrics do. Other nodes get it as a plain `Finding`."""
+
+    #: The level in metrics, on which alerts depend. None: the metrics do not count the cause yet.
+    metric_level: Level | None
 
 
 #: Names of the template values that are shown only to tokens with the `read` permission.

@@ -12,7 +12,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import NamedTuple
 
-from raftq.api.diagnosis.cause_types import CauseType, Finding, Level
+from raftq.api.diagnosis.cause_types import CauseType, EarlyFinding, Finding, Level
 from raftq.replication.replica import ReplicaError
 
 #: How long a summary is reused before it is refreshed.
@@ -34,7 +34,7 @@ def to_labels(findings: Iterable[Finding]) -> list[CauseLabels]:
     return [
         CauseLabels(None if finding.cause.queue is None else finding.key, finding.cause.type, level)
         for finding in findings
-        if (level := finding.metric_level or finding.cause.level) != "none"
+        if (level := finding.metric_level if isinstance(finding, EarlyFinding) else finding.cause.level) is not None
     ]
 
 

@@ -6,9 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final, Literal, NamedTuple
 
-from msgspec.structs import replace
-
 from raftq.api.diagnosis.cause_types import (
+    EarlyFinding,
     Finding,
     Level,
     format_count,
@@ -75,7 +74,7 @@ def find(
     if findings := list(evaluate(SLOW_MS_MIN)):
         levels = {_subject(finding): finding.cause.level for finding in evaluate(_ALERT_MS_MIN)}
         for finding in findings:
-            yield replace(finding, metric_level=levels.get(_subject(finding), "none"))
+            yield EarlyFinding(finding.key, finding.cause, finding.redacted, levels.get(_subject(finding)))
 
 
 def _subject(finding: Finding) -> tuple[str, str | None, str | None]:
