@@ -15,11 +15,11 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import one_line
 from raftq.client.models import Message
 from raftq.client.worker.arguments.parameters import interpretations, is_deterministic, may_pass_elsewhere
+from raftq.client.worker.bindings import QueueBinding
 from raftq.client.worker.bulk.handler import BulkHandler
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.kind_routing import KIND, select_handler
-from raftq.client.worker.run_loop import QueueBinding
 from raftq.client.worker.worker import Worker
 
 _CONTAINERS = (dict, Mapping, list, Sequence, tuple)

@@ -14,7 +14,7 @@ from raftq.cli.check.sample import Sample
 from raftq.cli.check.sources import Incomplete, Sources
 from raftq.client.errors import Forbidden, NotFound
 from raftq.client.models import Message
-from raftq.client.worker.run_loop import QueueBinding
+from raftq.client.worker.bindings import QueueBinding
 from raftq.client.worker.worker import Worker
 
 LIMIT = 100_000

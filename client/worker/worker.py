@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, nullcontext
 from functools import partial
-from typing import Any, ParamSpec, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast, overload
 
 from raftq.client.client import AsyncClient
 from raftq.client.connection import environment
@@ -35,6 +35,7 @@ from raftq.client.validation import (
 )
 from raftq.client.worker import metrics, unawaited_coroutines
 from raftq.client.worker.arguments.parameters import signature_of
+from raftq.client.worker.bindings import Limits, QueueBinding
 from raftq.client.worker.bulk.function_types import BulkDecorator
 from raftq.client.worker.bulk.handler import BulkHandler, check_bulk_options, refuse_middlewares
 from raftq.client.worker.failures.decision import Retries
@@ -46,10 +47,12 @@ from raftq.client.worker.metrics import DeliveryCounts
 from raftq.client.worker.processes import worker_import
 from raftq.client.worker.processes.messages import HandlerKey
 from raftq.client.worker.processes.worker_import import ChildProgram, WorkerLocation, refuse_in_child
-from raftq.client.worker.run_loop import Limits, QueueBinding, WorkerRun
 from raftq.client.worker.signals import stopped_by_signals
 from raftq.client.worker.threads.thread_pool import name_of
 from raftq.client.worker.worker_client import WorkerClient
+
+if TYPE_CHECKING:
+    from raftq.client.worker.run_loop import WorkerRun
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -553,6 +556,8 @@ class Worker:
 
             asyncio.run(worker.run())
         """
+        from raftq.client.worker.run_loop import WorkerRun  # a program that only enqueues does not need it
+
         refuse_in_child()
         running_loop()  # raises a clear error under trio
         bindings = self._select_bindings(queues)

@@ -44,7 +44,8 @@ run(["--help"])
 print(*sorted(name for name in sys.modules if name.startswith(("raftq.", "aiohttp", "lmdb", "msgspec", "structlog"))))
 """
     said = subprocess.run([sys.executable, "-P", "-c", code], capture_output=True, text=True, check=True)
-    ours = "raftq.cli raftq.cli.commands raftq.cli.main raftq.node raftq.node.exit_codes raftq.terminals"
+    ours = "raftq.cli raftq.cli.commands raftq.cli.main raftq.moved_modules raftq.node raftq.node.exit_codes"
+    ours += " raftq.terminals"
     assert said.stdout.splitlines()[-1] == ours
 
 

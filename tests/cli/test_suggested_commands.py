@@ -69,7 +69,9 @@ def _finding_of_each_cause(facts: dict[str, str]) -> list[Finding]:
     """Most causes take minutes or a fault to arise, so only their advice is real."""
     findings = []
     for kind, template in TEMPLATES.items():
-        names = set(re.findall(r"{(\w+)}", " ".join(template))) - {"whole_queue"}
+        names = set(re.findall(r"{(\w+)}", f"{template.text} {template.redacted_text} {template.help}")) - {
+            "whole_queue"
+        }
         filled: dict[str, Any] = dict.fromkeys(names, "x") | facts
         findings.append(make_finding(kind, "shop/jobs", 1, **filled))
     return findings

@@ -54,8 +54,8 @@ def test_raftq_does_not_import_the_client_nor_the_client_a_server(monkeypatch: p
     ours = {module.split(".")[1] for module in client if module.startswith("raftq.")}
     assert ours == {
         "client",
-        "cpu_cores",
         "encoding",
+        "moved_modules",
         "requests",
         "shielding",
         "text_files",
