@@ -217,17 +217,18 @@ def restore(
     values: dict[str, bytes],
     command: bytes | None = None,
     on_chunk: Callable[[], None] = lambda: None,
+    was_interrupted: bool = False,
 ) -> SnapshotHead:
     """Turn the new or empty `folder` into the data folder of a node that starts from the snapshot at `path`.
 
     The log starts at the snapshot's index, and gets the metadata `named`. `command` is appended as one more entry, with
     the next index and term. `values` override the snapshot's `meta` values. Raises the errors of `load`, in which case
-    nothing is restored.
+    nothing is restored. With `was_interrupted`, the folder may contain an earlier restore that got no metadata.
     """
     is_new = not (folder / "data.mdb").exists()
 
     def accept(found: dict[str, bytes]) -> None:
-        if found.keys() - {"term", "vote"}:  # a restore that was not given its metadata can be repeated
+        if found and not (was_interrupted and found.keys() <= {"term", "vote"}):
             raise EnvironmentUnusable(f"{folder}: contains the data of a node: restore into a new folder")
 
     environment = Environment(folder, accept=accept)

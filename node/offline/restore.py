@@ -86,9 +86,10 @@ def restore_node(
         clocks = clocks._replace(wall_ms=wall_ms)
         values["clocks"] = CLOCKS.pack(*clocks)
     command = incarnation_entry(clocks, wall_ms, restarts_retention)
-    with data_folders.keep_owner(folder), data_folders.errors_as_fatal(folder), _restore_marker(folder):
+    with data_folders.keep_owner(folder), data_folders.errors_as_fatal(folder), _restore_marker(folder) as was_marked:
         # The identity makes the folder usable for a node, so it is written with the last change.
-        head = snapshot.restore(file, folder, named={} if goes_back else named, values=values, command=command)
+        first = {} if goes_back else named
+        head = snapshot.restore(file, folder, named=first, values=values, command=command, was_interrupted=was_marked)
         return Restored(head, _reset_clock(folder, old_ms, wall_ms, named) if goes_back else backup)
 
 
@@ -116,11 +117,11 @@ def identify_backup(head: SnapshotHead, wall_ms: int, restarts_retention: bool =
 
 
 @contextmanager
-def _restore_marker(folder: Path) -> Iterator[None]:
+def _restore_marker(folder: Path) -> Iterator[bool]:
     """Keep a marker file in an empty data folder while the `with` block fills the folder. Raises StorageError.
 
     Without the marker, a node would mistake the remains of a killed restore for an empty folder, and start a cluster
-    without the data.
+    without the data. Yields whether an earlier restore has left its marker.
     """
     mark, data = folder / identity.RESTORE_MARKER, folder / "data.mdb"
     is_new, was_marked = not folder.exists(), mark.exists()
@@ -132,7 +133,7 @@ def _restore_marker(folder: Path) -> Iterator[None]:
         except OSError as error:
             raise open_failure(folder, error) from error
     try:
-        yield
+        yield was_marked
     except BaseException:
         if not was_marked and not data.exists():
             with suppress(OSError):  # rmdir fails if the folder contains other files

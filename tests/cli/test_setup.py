@@ -138,7 +138,8 @@ def test_create_writes_the_settings_and_prints_the_commands_of_the_manual(setup:
 
 def test_the_folder_is_private_and_a_node_gets_neither_the_key_of_the_ca_nor_the_token(setup: Setup) -> None:
     output = setup(CREATE)
-    assert [path for path in [Path("orders"), *Path("orders").rglob("*")] if path.stat().st_mode & 0o077] == []
+    readable = [path for path in [Path("orders"), *Path("orders").rglob("*")] if path.stat().st_mode & 0o077]
+    assert readable == [Path("orders/ca.crt")]  # workers of other users need this public file
     [token] = re.findall(r"rq_\S+", Path("orders/client.env").read_text())
     of_node = b"".join(contents(Path("orders/n1")).values()).decode()
     assert token not in of_node + output

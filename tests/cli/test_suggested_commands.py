@@ -112,7 +112,7 @@ async def test_the_commands_of_every_cause_change_only_the_users_namespace_and_c
         for command in sorted(printed, key=lambda line: line.startswith("move")):  # a move empties the queue
             words = [placeholders.get(word, word) for word in shlex.split(command)]
             assert "\n" not in command
-            if words[0] == "cluster":  # this node has no peers to change
+            if words[0] in ("cluster", "tokens"):  # they have no namespace, and this node has no peers or tokens
                 assert words[2:4] == ["--url", url]
             elif words[0] not in ("setup", "recover"):  # these take a folder
                 assert f"--namespace shop --url {url}" in command

@@ -183,7 +183,8 @@ def test_a_secure_cluster_restarts_without_the_token_and_stores_no_secret_in_pla
     assert (kept.status, kept.text) == (200, '"kept"')
     assert again.interrupt() == Exit.STOPPED
     files = [path for path in data.rglob("*") if path.is_file()]
-    assert {path.stat().st_mode & 0o777 for path in files} == {0o600}
+    modes = {(path.name == "ca.crt", path.stat().st_mode & 0o777) for path in files}
+    assert modes == {(False, 0o600), (True, 0o644)}
     secret = token.split("_", 2)[2].encode()  # it may contain more of them
     assert [path for path in files if secret in path.read_bytes()] == []
     logs = [path for path in files if path.suffix == ".log"]

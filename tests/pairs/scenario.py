@@ -209,17 +209,18 @@ class Scenario(Program):
         def is_as_sent(time_ms: int | None) -> bool:
             return time_ms is not None and self.began - 60 < time_ms / 1000 - NEVER_SECONDS < time.time() + 60
 
-        if self.rows["option"] in ("delay", "eta"):
+        if self.rows["option"] in ("delay", "eta", "signal"):
             partitions = self.root.queue_settings(self.queue)["partitions"]
             for queue in [f"{self.queue}.{index}" for index in range(partitions or 0)] or [self.queue]:
                 delayed = self.root.peek(queue, state="delayed").messages
-                if ids := [message.id for message in delayed if is_as_sent(message.due_ms)]:
+                ids = [message.id for message in delayed if is_as_sent(message.due_ms)]
+                self.delayed += len(ids)
+                if ids and self.rows["option"] != "signal":
                     self.root.make_ready(queue, ids)
-                    self.delayed += len(ids)
         if self.rows["option"] == "signal":
-            before = self.root.stats(self.queue)["delayed"]
             self._send_signals()
-            self.delayed += before - self.root.stats(self.queue)["delayed"]
+            for name in "s0", "s1":  # later messages must wait too
+                self.root.delete_signal(self.queue, name)
         if self.rows["option"] == "expiry" and self.depth(self.queue):
             self.back_up(file := self.folder / "inspected")  # no response has the expiry of a message
             with open_backup(file) as view:
