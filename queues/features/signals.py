@@ -60,7 +60,7 @@ STORED_BYTES_MAX: Final = 256 << 20
 WOKEN_MAX = 20
 WOKEN_BYTES_MAX = 1 << 20
 #: Cost of waking one message, in units of an `Expire` command's work budget.
-WAKE_COST: Final = 4
+WAKE_COST: Final = 25
 
 _POSITION_BYTES: Final = keys.POSITION_KEY_BYTES - keys.QUEUE_PREFIX_BYTES
 _END_BYTES: Final = 8
