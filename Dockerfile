@@ -1,6 +1,6 @@
 # raftq: the node, the client and the command line. `docker compose -f cluster.yml up` builds it.
 #
-# If ./wheels has wheels, only those are installed: `pip wheel --wheel-dir wheels '.[server]'` makes them.
+# If ./wheels has wheels, only those are installed: `pip wheel --use-pep517 --wheel-dir wheels '.[server]'` makes them.
 # Otherwise the packages of deploy/requirements.lock are downloaded, and their hashes checked.
 # Another base image (--build-arg BASE_IMAGE=...) needs Python 3.11 or newer with venv and pip, or apt-get. Debian's own
 # Python is a few percent faster here than those that use a shared library, such as the image `python`.

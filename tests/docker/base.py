@@ -35,7 +35,7 @@ def wheels(base: str, context: Path) -> None:
     found = subprocess.run(asked, capture_output=True, text=True, check=True).stdout.split()
     if found != [str(part) for part in sys.version_info[:2]]:
         raise Missing(f"{base} has Python {'.'.join(found)}: run the tests with the same version to build its wheels")
-    command = [sys.executable, "-m", "pip", "wheel", "--quiet", "--wheel-dir", "wheels", ".[server]"]
+    command = [sys.executable, "-m", "pip", "wheel", "--quiet", "--use-pep517", "--wheel-dir", "wheels", ".[server]"]
     subprocess.run(command, cwd=context, check=True)
     shutil.rmtree(context / "build", ignore_errors=True)
 
