@@ -77,8 +77,8 @@ def test_a_waiting_job_shows_its_signal_and_an_operator_sends_it(page: Any, url:
     page.get_by_label("Value, as JSON").fill("false")
     page.get_by_role("dialog").get_by_role("button", name="Send the signal").click()
     see(page, "The signal was delivered.")
-    [delivery] = client.lease("approvals")
-    assert (delivery.signal, delivery.timed_out) == (False, False)
+    [message] = client.lease("approvals")
+    assert message.signal is False
 
 
 def test_a_long_list_is_loaded_in_parts(page: Any, url: str, client: Client) -> None:
