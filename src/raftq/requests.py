@@ -86,8 +86,9 @@ Name = Annotated[str, Meta(extra_json_schema={"pattern": NAME_PATTERN})]
 Id = Annotated[str, Meta(extra_json_schema={"minLength": 1, "maxLength": ID_BYTES_MAX})]
 Reason = Annotated[str, Meta(extra_json_schema={"maxLength": REASON_BYTES_MAX})]
 Traceback = Annotated[str, Meta(extra_json_schema={"maxLength": TRACEBACK_BYTES_MAX})]
+Receipt = Annotated[str, Meta(extra_json_schema={"pattern": RECEIPT_PATTERN})]
 Receipts = Annotated[
-    Sequence[Annotated[str, Meta(extra_json_schema={"pattern": RECEIPT_PATTERN})]],
+    Sequence[Receipt],
     Meta(extra_json_schema={"minItems": 1, "maxItems": "limits.lease_messages"}),
 ]
 

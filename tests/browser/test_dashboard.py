@@ -641,7 +641,7 @@ def test_a_token_shows_only_what_it_may_do(page: Any, tmp_path: Path) -> None:
         see(page, "Send a token")
         sign_in(reader)
         page.get_by_role("link", name="Queues").click()
-        page.get_by_role("link", name="jobs").click()
+        page.get_by_role("link", name="jobs", exact=True).click()
         see(page, '"secret"')
         assert page.locator("main button:visible").all_inner_texts() == READER
         assert page.get_by_role("link", name="Tokens").count() == 0

@@ -42,6 +42,9 @@ BEYOND_SCHEMAS = (
     "time_zone: ",
     "dedup_id: leave it out",
     "dedup_until: ",  # it needs a dedup_id
+    "wait_for: needs delay_seconds",
+    "signal_json: ",  # it is JSON text, and needs wait_for
+    "value: null stands for a timeout",
     "takes_result: ",  # only one message can have a result
     "is only for messages that are enqueued",  # and not published, or of a schedule
     "body: is not a string that holds one JSON value",
