@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import get_args
 
+import msgspec
 import pytest
 
 from raftq.queues import commands as c
@@ -46,6 +47,16 @@ class Run:
         packed = [message_format.pack_message(body, group=group) for body, group in zip(bodies, groups, strict=True)]
         part = EnqueuePart(self.choice([0, 0, 5]), self.choice([0, 0, 500]), message_format.pack(packed))
         self.driver.do(c.Enqueue(QUEUE, [part]))
+
+    def enqueue_waiter(self):
+        extension, group = message_format.Extension(wait_for=self.choice("xy")), self.choice([b"", b"a", b"b"])
+        packed = message_format.pack_message(b"%d" % self.driver.index, group=group, extension=extension)
+        part = EnqueuePart(0, self.choice([500, 90_000]), message_format.pack([packed]))
+        waits = c.AppliedOption(msgspec.Raw(c.encode(c.Waits())))
+        assert not isinstance(self.driver.do(c.EnqueueWithOptions(QUEUE, [part], options=[waits])), Refused)
+
+    def signal(self):
+        assert not isinstance(self.driver.do(c.SendSignal(QUEUE, self.choice("xy"), b"true", 500)), Refused)
 
     def pause_group(self):
         choice = self.choice
@@ -93,8 +104,9 @@ def test_a_lease_delivers_exactly_the_messages_without_holds(seeds, monkeypatch)
     seen = set()
     for seed in seeds:
         run = Run(seed)
-        for _ in range(50):
-            run.choice([run.define, run.pause_group, run.wait, *[run.enqueue, run.settle, run.compare] * 2])()
+        rare_steps = [run.define, run.pause_group, run.wait, run.enqueue_waiter, run.signal]
+        for _ in range(60):
+            run.choice([*rare_steps, *[run.enqueue, run.settle, run.compare] * 2])()
         run.enqueue()
         run.driver.do(Void(run.driver.index, f"queue {QUEUE}", "KeyError", "leases.py:1"))
         run.compare()
