@@ -2,6 +2,9 @@
 
 Without this, the leader drops what a member lacks once the log exceeds `Flow.lag_bytes`. The other nodes compact only
 as far as the leader has, so a later leader has these entries too.
+
+The same limits apply to a member that needs a snapshot. It may be loading one that this node did not send, or has
+already deleted, and that copy is useless without the log after it.
 """
 
 from __future__ import annotations
@@ -34,22 +37,26 @@ class AbsentMembers:
         if raft.term != self._term:
             self._term, self._kept_until = raft.term, {}
         if not raft.is_leader or journal.log_bytes <= raft.flow.lag_bytes // 2:
-            self._kept_until = {node: until for node, until in self._kept_until.items() if not raft.match_index(node)}
+            self._kept_until = {node: until for node, until in self._kept_until.items() if not self._match_index(node)}
             return []
         pinned, kept_until, now = [], {}, raft.clock()
         for node in raft.others:
             # A new leader does not know what an absent member has. It has at least what the old leader compacted.
-            index = raft.match_index(node) or journal.first_index
+            index = self._match_index(node) or journal.first_index
             missing_bytes = journal.bytes_after(index)
-            if node in raft.standbys or node in raft.snapshot_candidates() or index + 1 < journal.first_index:
+            if node in raft.standbys or index + 1 < journal.first_index:
                 continue
-            if missing_bytes > raft.flow.lag_bytes // 4 or not raft.match_index(node):
+            if missing_bytes > raft.flow.lag_bytes // 4 or not self._match_index(node):
                 until = self._kept_until.get(node, now + SECONDS_MAX)
                 kept_until[node] = until if now < until and self._is_affordable(missing_bytes) else now
                 if now < kept_until[node]:
                     pinned.append(index)
         self._kept_until = kept_until
         return pinned
+
+    def _match_index(self, node: str) -> int | None:
+        """Return the index after which `node` needs the log, or None or 0 if that is unknown."""
+        return None if node in self._raft.snapshot_candidates() else self._raft.match_index(node)
 
     def _is_affordable(self, log_bytes: int) -> bool:
         """The log gives way when any disk approaches its reserve, which is well before that refuses writes."""

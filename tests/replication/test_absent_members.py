@@ -10,6 +10,7 @@ import pytest
 from raftq.replication import absent_members
 from raftq.replication.absent_members import BYTES_MAX, SECONDS_MAX, AbsentMembers
 from raftq.replication.raft.progress import Flow
+from raftq.replication.snapshots.snapshot_receiver import SnapshotReceiver
 from tests.replication.replicas import enqueue, replicas, until
 from tests.replication.snapshots.test_snapshots import same
 
@@ -96,3 +97,42 @@ async def test_a_member_catches_up_from_the_log_after_a_change_of_leader(
         returned = await cluster.start(name)
         await same(cluster, ["n1", "n2", "n3"])
         assert returned.snapshots_installed == 0
+
+
+def test_the_log_is_kept_only_once_for_a_member_whose_copy_never_ends() -> None:
+    leader = Leader(GIB, 200)
+    leader.first_index, leader.snapshot_candidates = 50, lambda: ["n3"]
+    assert leader.pinned() == [50]
+    leader.now = SECONDS_MAX
+    for leader.first_index, leader.last in ((50, 200), (190, 200), (190, 400)):
+        assert leader.pinned() == []
+
+
+@pytest.mark.long
+async def test_a_copy_is_not_repeated_if_the_leader_changes_while_the_member_loads_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_loading, ready = True, SnapshotReceiver.ready
+    monkeypatch.setattr(SnapshotReceiver, "ready", lambda self: None if is_loading else ready(self))
+    async with replicas(tmp_path, flow=Flow(lag_bytes=64 * 1024), checkpoint_pause=0.01) as cluster:
+        leader = await cluster.leader()
+
+        async def write(count: int, size: int) -> None:
+            for _ in range(count):
+                index = (await leader.propose(enqueue(bytes(size)))).index
+                await until(lambda index=index: leader._applier.checkpoints.index >= index)
+
+        await same(cluster, ["n1", "n2", "n3"])
+        name, successor = (node for node in cluster.running if node != leader.config.node_id)
+        await cluster.kill(name)
+        await write(10, 400_000)
+        monkeypatch.setattr(absent_members, "TABLES_BYTES_MIN", 0)
+        returned = await cluster.start(name)
+        await until(lambda: returned._snapshots._receiver._ready)
+        await write(5, 70_000)
+        await leader.transfer(successor)
+        leader = await cluster.leader()
+        await write(5, 70_000)
+        is_loading = False
+        await same(cluster, ["n1", "n2", "n3"])
+        assert returned.snapshots_installed == 1
