@@ -83,6 +83,10 @@ class DiskLatency:
                 slow[node] = good_us // 1000, faster
         return slow
 
+    def on_copy(self, now: float) -> None:
+        """Leader: called while a member copies the data. That slows this disk, and a new leader would start again."""
+        self._paused_until = max(self._paused_until, now + _SAMPLES)
+
     def transfer_if_slow(self, now: float, unfit: Collection[str | None]) -> None:
         """Leader: start a transfer if a majority can commit much faster without this node. `unfit` must not lead."""
         raft = self._raft

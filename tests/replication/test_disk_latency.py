@@ -87,6 +87,21 @@ def test_a_failed_transfer_is_repeated_but_never_to_an_unfit_node_or_without_a_f
     assert cluster.run(600, 0, 0, 0) == [], "old samples expire"
 
 
+async def test_a_leader_whose_disk_is_slow_during_a_copy_keeps_leading(tmp_path, monkeypatch):
+    async with replicas(tmp_path) as cluster:
+        leader, attempts = await cluster.leader(), []
+        await leader.propose(enqueue(b"1"))
+        raft = leader._raft
+        with monkeypatch.context() as patched:
+            patched.setattr(leader.disk_latency, "slow_voters", lambda: {raft.id: (90, list(raft.others))})
+            patched.setattr(leader._snapshots, "is_loaded_by", bool)
+            patched.setattr(type(raft), "transfer", lambda _raft, target: attempts.append(target))
+            leader._check_health()
+            assert attempts == []
+            leader.disk_latency.transfer_if_slow(raft.clock() + 60, ())
+            assert len(attempts) == 1
+
+
 @pytest.mark.long
 async def test_replicas_exchange_their_latencies_and_the_slow_leader_hands_over(tmp_path, monkeypatch):
     monkeypatch.setattr(DiskLatency, "update", lambda *_: None)
