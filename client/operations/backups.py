@@ -22,6 +22,8 @@ Download = Callable[[Callable[[bytes], Awaitable[None]]], Awaitable[tuple[str, R
 #: node ignores this header, writes the backup to its disk first, and sends a `Content-Length`.
 PREFER_STREAM: Final = {"Prefer": "raftq-stream"}
 _END_MARKER_BYTES: Final = 32
+#: A file is synced in steps of this size. One large sync would hold up the log of a node on the same disk.
+_SYNC_BYTES: Final = 8 * 1024 * 1024
 
 
 async def save_backup(target: Path | BinaryIO, download: Download) -> BackedUp:
@@ -33,7 +35,7 @@ async def save_backup(target: Path | BinaryIO, download: Download) -> BackedUp:
     try:
         with part.open("wb") as file:
             copy_mode(replaced, part)
-            saved = await _save(file, download)
+            saved = await _save(file, download, syncs=True)
             await asyncio.to_thread(_sync, file)
         part.replace(replaced)
     except BaseException as error:
@@ -74,7 +76,7 @@ def _resolve_target(target: Path) -> Path:
     return target.resolve()
 
 
-async def _save(file: BinaryIO, download: Download) -> BackedUp:
+async def _save(file: BinaryIO, download: Download, *, syncs: bool = False) -> BackedUp:
     size = 0
     tail = b""  # the last bytes are held back, because they may be the end marker
 
@@ -84,6 +86,8 @@ async def _save(file: BinaryIO, download: Download) -> BackedUp:
         data, tail = data[:-_END_MARKER_BYTES], data[-_END_MARKER_BYTES:]
         try:
             await asyncio.to_thread(file.write, data)
+            if syncs and size % _SYNC_BYTES + len(data) >= _SYNC_BYTES:
+                await asyncio.to_thread(_sync, file)
         except OSError as error:
             raise _WriteFailed(error) from error
         size += len(data)

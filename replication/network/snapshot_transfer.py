@@ -13,7 +13,10 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import os
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
 from xxhash import xxh3_64_intdigest
@@ -27,6 +30,8 @@ CHUNK_BYTES: Final = 256 * 1024
 WINDOW: Final = 4
 #: Backoff after a failure that would repeat immediately: a full disk, or a snapshot that no follower requested.
 PAUSE_SECONDS: Final = 1.0
+#: Size of one step of `delete_in_steps`.
+_DELETE_BYTES: Final = 16 * 1024 * 1024
 
 PeerMessage = dict[str, Any]
 _T = TypeVar("_T")
@@ -94,6 +99,14 @@ def check_room(environment: Environment, reserve_bytes: int) -> None:
     """Raise OSError (ENOSPC) if too little disk space is free to continue writing a snapshot."""
     if not has_room(environment, reserve_bytes):
         raise OSError(errno.ENOSPC, f"the disk of {environment.folder} is too full")
+
+
+def delete_in_steps(path: Path) -> None:
+    """Delete a file, if it exists. Freeing gigabytes at once would hold up the log's writes. Raises OSError."""
+    with suppress(OSError), path.open("r+b") as file:
+        for size in reversed(range(_DELETE_BYTES, path.stat().st_size, _DELETE_BYTES)):
+            os.ftruncate(file.fileno(), size)
+    path.unlink(missing_ok=True)
 
 
 def checksum(offset: int, data: bytes) -> int:

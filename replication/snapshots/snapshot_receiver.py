@@ -28,10 +28,12 @@ from raftq.replication.network.snapshot_transfer import (
     ThreadTasks,
     check_room,
     checksum,
+    delete_in_steps,
 )
 from raftq.storage import hole_punching, snapshot
 from raftq.storage.environment import Environment, discard
 from raftq.storage.errors import StorageError
+from raftq.storage.fsync import sync_data
 from raftq.storage.snapshot import PART, SnapshotDamaged, SnapshotError, SnapshotHead
 
 #: Bounds of the timeout after which a missing chunk is requested again. The timeout grows with the time that chunks
@@ -44,6 +46,8 @@ GIVE_UP_SECONDS: Final = 60.0
 FAILED_SECONDS: Final = 10.0
 #: The partial file of an abandoned download is kept this long, in case the same snapshot is offered again.
 PART_SECONDS: Final = 600.0
+#: A download is synced in steps of this size. The kernel would write gigabytes at once, and hold up other writes.
+_SYNC_BYTES: Final = 8 * 1024 * 1024
 
 _ID = re.compile(r"[0-9a-f]{32}")
 
@@ -353,6 +357,9 @@ class SnapshotReceiver:
         check_room(self._environment, self._reserve_bytes)
         with part.open("ab") as file:
             file.write(data)
+            if file.tell() % _SYNC_BYTES < len(data):
+                file.flush()
+                sync_data(file.fileno())
 
     def _load(self, download: _Download) -> SnapshotHead:
         def on_chunk() -> None:
@@ -391,7 +398,7 @@ class SnapshotReceiver:
     def _delete_parts(self, keep: Path | None = None) -> None:
         for part in self._parts():
             if part != keep:
-                part.unlink(missing_ok=True)
+                delete_in_steps(part)
 
 
 def _clamp_retry_seconds(seconds: float) -> float:

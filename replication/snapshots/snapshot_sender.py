@@ -25,6 +25,7 @@ from raftq.replication.network.snapshot_transfer import (
     ThreadTasks,
     check_room,
     checksum,
+    delete_in_steps,
     has_room,
 )
 from raftq.replication.replica import CopyStage
@@ -251,7 +252,7 @@ class SnapshotSender:
     def _create_file(self) -> _Snapshot:
         self._file.parent.mkdir(mode=0o700, exist_ok=True)
         head = self._write(self._file, self._on_prepared)
-        return _Snapshot(self._read, self._file.unlink, head, head.id, self._file.stat().st_size)
+        return _Snapshot(self._read, lambda: delete_in_steps(self._file), head, head.id, self._file.stat().st_size)
 
     def _create_live(self) -> _Snapshot:
         live = LiveSnapshot(

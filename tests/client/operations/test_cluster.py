@@ -101,6 +101,16 @@ async def test_a_backup_onto_a_full_disk_names_the_file(
     assert contents(tmp_path) == {}
 
 
+async def test_a_backup_is_synced_in_steps(
+    node: Node, client: AsyncClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sizes: list[int] = []
+    node.backup_body = bytes(12 << 20)
+    monkeypatch.setattr("raftq.client.operations.backups._sync", lambda file: sizes.append(file.tell()))
+    await client.backup(tmp_path / "b")
+    assert len(sizes) == 2
+
+
 async def test_a_backup_into_a_file(node: Node, client: AsyncClient, tmp_path: Path) -> None:
     node.backup_body = os.urandom(1_234_567)
     await client.add_node("n4", "h:1")

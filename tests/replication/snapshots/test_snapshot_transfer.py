@@ -6,6 +6,7 @@ The test controls network and clock. Work for threads runs at once, unless a tes
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 import threading
 from collections.abc import AsyncIterator, Callable
@@ -18,7 +19,7 @@ import pytest
 from raftq.replication.network import snapshot_transfer
 from raftq.replication.network.snapshot_transfer import WINDOW
 from raftq.replication.raft.journal import NO_OP
-from raftq.replication.snapshots import snapshot_sender
+from raftq.replication.snapshots import snapshot_receiver, snapshot_sender
 from raftq.replication.snapshots.snapshot_receiver import GIVE_UP_SECONDS, PART_SECONDS, SnapshotReceiver
 from raftq.replication.snapshots.snapshot_sender import RETENTION_SECONDS, SnapshotSender
 from raftq.storage import hole_punching, snapshot
@@ -790,3 +791,21 @@ async def test_a_cancelled_backup_is_still_waited_for(pair: Pair, tmp_path: Path
     go_on.set()
     await ending
     assert not pair.leader._has_open_reader()
+
+
+async def test_a_download_is_synced_in_steps(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes: list[int] = []
+    monkeypatch.setattr(snapshot_receiver, "_SYNC_BYTES", 10_000)
+    monkeypatch.setattr(snapshot_receiver, "sync_data", lambda file: sizes.append(os.fstat(file).st_size))
+    await pair.until(pair.receiver.ready)
+    assert [size // 10_000 for size in sizes] == [1, 2, 3, 4]
+
+
+async def test_both_nodes_free_the_file_of_a_snapshot_in_steps(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes: list[int] = []
+    await pair.until(pair.receiver.ready)
+    monkeypatch.setattr(snapshot_transfer, "_DELETE_BYTES", 20_000)
+    monkeypatch.setattr(os, "ftruncate", lambda _file, size: sizes.append(size))
+    await pair.install()
+    await pair.sender.interrupt()
+    assert sizes[-4:] == [40_000, 20_000] * 2
