@@ -368,6 +368,8 @@ def _end_delay(step: ExpiryStep, queue: QueueRecord, key: bytes) -> None:
         step.budget -= OVERDUE_COST
         return
     count_max = step.budget if overdue is None else min(step.budget, overdue.start - due.message_range.first)
+    for feature in step.state.hooks.by_queue[queue.number]:
+        step.budget -= feature.delay_end_cost(queue, due.message_range)
     count = waiting.end_delay(queue, key, due, count_max)
     step.budget -= count
     step.read_budget -= due.message_range.bytes * count // due.message_range.count

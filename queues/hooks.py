@@ -171,6 +171,10 @@ class Feature:
     def on_delay_change(self, queue: QueueRecord, message_range: MessageRange, change: int) -> None:
         """Called when messages become delayed (`change` is 1), or stop being delayed (`change` is -1)."""
 
+    def delay_end_cost(self, queue: QueueRecord, message_range: MessageRange) -> int:
+        """Return the work of `on_delay_end` for these delayed messages, in units of an `Expire` command's budget."""
+        return 0
+
     def on_delay_end(self, queue: QueueRecord, message_range: MessageRange) -> None:
         """Called before delayed messages become ready, because their delay is over or an operator has ended it."""
 

@@ -99,9 +99,20 @@ def decode(option: msgspec.Raw) -> MessageOption:
     return _decoder().decode(option)
 
 
+#: An encoded option -> the weight that it adds for each of its messages, if the option is expensive.
+OPTION_WEIGHTS: dict[bytes, int] = {}
+
+
 def weight(state: State, command: Enqueue) -> int:
     options = command.options if isinstance(command, EnqueueWithOptions) else ()
-    return enqueue.weight(state, command) + sum([1 + len(applied.request_indexes or ()) for applied in options])
+    return enqueue.weight(state, command) + sum([_option_weight(command, applied) for applied in options])
+
+
+def _option_weight(command: Enqueue, applied: AppliedOption) -> int:
+    listed = len(applied.request_indexes or ())
+    if (per_message := OPTION_WEIGHTS.get(bytes(applied.option))) is None:
+        return 1 + listed
+    return 1 + per_message * (listed or sum(map(count_packed, command.parts)))
 
 
 def validate_command(state: State, command: Enqueue) -> Refused | None:

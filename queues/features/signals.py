@@ -30,7 +30,7 @@ from raftq.queues.command_base import (
     too_many_queues,
 )
 from raftq.queues.expiry import CLEANUP_HANDLERS, GLOBAL_TIMER_HANDLERS, QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
-from raftq.queues.features.message_options import MessageOption
+from raftq.queues.features.message_options import OPTION_WEIGHTS, MessageOption
 from raftq.queues.features.partitions import Partitions
 from raftq.queues.features.results import queues_in
 from raftq.queues.hooks import Feature
@@ -59,7 +59,7 @@ STORED_BYTES_MAX: Final = 256 << 20
 #: A signal itself wakes at most this many messages, and no further message after this many bytes. `Expire` continues.
 WOKEN_MAX = 20
 WOKEN_BYTES_MAX = 1 << 20
-#: Cost of waking one message, in units of an `Expire` command's work budget.
+#: Cost of waking one message or of recording its timeout, in units of an `Expire` command's work budget.
 WAKE_COST: Final = 25
 
 _POSITION_BYTES: Final = keys.POSITION_KEY_BYTES - keys.QUEUE_PREFIX_BYTES
@@ -257,6 +257,10 @@ class Signals(Feature):
             self._forgotten = position, name
 
     @override
+    def delay_end_cost(self, queue: QueueRecord, message_range: MessageRange) -> int:
+        return 0 if self._awaited_name(queue, message_range) is None else WAKE_COST
+
+    @override
     def on_delay_end(self, queue: QueueRecord, message_range: MessageRange) -> None:
         position, name = self._forgotten
         if position == (queue.number, message_range.priority, message_range.first):
@@ -364,6 +368,7 @@ def _on_expired(step: ExpiryStep, key: bytes) -> None:
     step.result.records_removed += 1
 
 
+OPTION_WEIGHTS[records.encode(Waits())] = 2
 GLOBAL_TIMER_HANDLERS[SIGNAL] = _on_expired
 QUEUE_TIMER_HANDLERS[WAKING] = lambda step, queue, key: step.state.component(Signals).on_waking_due(step, queue, key)
 TIMER_LOOKUPS[SIGNAL] = TIMER_LOOKUPS[WAKING] = lambda state, value: (decode(value).due_ms, state.wall_timers)

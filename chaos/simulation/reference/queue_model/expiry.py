@@ -29,6 +29,7 @@ from raftq.queues.features import tokens
 from raftq.queues.features.batches.follow_up_backlog import FOLLOW_UP_COST
 from raftq.queues.features.message_ttl import RECORD_COST
 from raftq.queues.features.pauses import RESUME_COST, Pause
+from raftq.queues.features.signals import WAKE_COST
 from raftq.queues.replies import Reply
 from raftq.queues.timer_turns import TURNS_MAX
 from raftq.replication.state_machine import Meta
@@ -143,6 +144,7 @@ def _run_timers(model: ModelState, meta: Meta, step: _Step, turn: int | None) ->
             step.bytes_left -= size_of([record])
             dead_letter(model, meta, owner, [record], "retention")
         elif isinstance(record, Message):
+            step.budget -= 0 if record.awaited_name is None else WAKE_COST
             owner.end_delay(record, record.due_ms, model.version)
             done.delays += 1
             step.reads_left -= size_of([record])

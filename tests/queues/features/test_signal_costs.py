@@ -1,0 +1,36 @@
+"""Messages that wait for a signal count with their real work, so that they delay no other queue."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftq.queues import message_format
+from raftq.queues.commands import AppliedOption, EnqueuePart, EnqueueWithOptions, Expire, SendSignal, Waits
+from raftq.queues.features.signals import WAKE_COST
+from tests.queues.conftest import QUEUE, Driver
+from tests.queues.model.batch_rules import raw
+from tests.queues.test_command_weights import PLAIN, enqueue, work
+
+
+def waiting(count: int) -> EnqueueWithOptions:
+    data = message_format.pack_message(b"1", extension=message_format.Extension(wait_for="paid"))
+    parts = [EnqueuePart(0, 1000, message_format.pack([data])) for _ in range(count)]
+    return EnqueueWithOptions(QUEUE, parts, options=[AppliedOption(raw(Waits()))])
+
+
+def test_a_step_times_out_no_more_messages_than_it_would_wake(driver: Driver) -> None:
+    driver.do(waiting(3))
+    driver.enqueue(*[b"1"] * 10, delay_ms=1000)
+    driver.wall_ms += 1000
+    assert [driver.do(Expire(2 * WAKE_COST)).delays for _ in range(2)] == [2, 11]
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_the_weight_of_waiting_messages_is_near_their_work(driver: Driver, is_stored: bool) -> None:
+    driver.do(PLAIN)
+    unit = work(driver, enqueue(1))
+    if is_stored:
+        driver.do(SendSignal(QUEUE, "paid", b"true", 1000))
+    weight = driver.machine.weight_of(waiting(50))
+    units = work(driver, waiting(50)) / unit
+    assert units / 2 <= weight <= 4 * units
