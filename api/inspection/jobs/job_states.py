@@ -42,7 +42,7 @@ STATES: Final[Mapping[StateName, JobState]] = {
         lambda message: message.state == "ready" and not is_dead_letter(message),
     ),
     "retrying": JobState(
-        lambda counters: counters["delayed"] and counters["delivered"],
+        lambda counters: counters["delayed"],
         lambda view, key, limit, cursor: view.peek_delayed(key, limit, cursor, retries=True),
         lambda message: message.state == "delayed" and message.deliveries > 0,
     ),

@@ -155,6 +155,14 @@ async def test_the_work_of_a_page_is_bounded(cluster: Cluster, monkeypatch: pyte
     assert [job["queue"] for page in found for job in page["jobs"]] == ["a", "b", "c"]
 
 
+async def test_a_retry_is_listed_after_its_move_to_a_new_queue(cluster: Cluster) -> None:
+    client = await cluster.start()
+    await client.enqueue("retry")
+    await cluster.settle("nack", await client.lease(), delay_seconds=60)
+    assert (await client("POST", "/v1/queues/jobs/move", {"to": "other"})).json["moved"] == 1
+    assert await bodies(client, "retrying") == ["retry"]
+
+
 async def test_dead_letters_behind_another_message_are_found(cluster: Cluster) -> None:
     client = await cluster.start()
     await client.enqueue("by hand", queue="dead")
