@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 _AGAIN = "run the same command again, which moves no message twice"
 _LEFT_OUT = (
     "Left out: ids and enqueue times (retention starts again), leases (their messages are ready), dedup ids, pauses of "
-    "groups, and the failure counts of messages that did not wait for a retry. A quarantined queue also loses the "
-    "results of its finished messages."
+    "groups, stored signals, and the failure counts of messages that did not wait for a retry. A quarantined queue "
+    "also loses the results of its finished messages."
 )
 
 

@@ -71,3 +71,9 @@ async def test_a_json_value_arrives_as_that_value(raftq: Raftq, value: str) -> N
     await wait(raftq)
     assert (await raftq("signal", "jobs", "paid", value, "--value-json")).out.startswith("delivered")
     assert (await raftq("lease", "jobs")).error == f"signal paid: {value}\n"
+
+
+async def test_a_move_says_that_it_leaves_out_the_stored_signals(raftq: Raftq) -> None:
+    await wait(raftq)
+    await raftq("signal", "jobs", "early")
+    assert "stored signals" in (await raftq("move", "jobs", "--to", "other")).out
