@@ -132,3 +132,14 @@ def test_the_button_of_a_cause_follows_its_advice(page: Any, url: str, advice: s
         assert page.get_by_label("Resume after (minutes)").input_value() == "30"
     else:
         page.wait_for_url(re.compile("queues/mail/workers$"))
+
+
+def test_a_large_number_in_a_signal_keeps_its_digits(page: Any, url: str, client: Client) -> None:
+    client.enqueue("payments", [NewMessage(body=7, wait_for="paid", delay_seconds=7500)])
+    page.goto(f"{url}/#/jobs?state=waiting&queue=payments")
+    page.get_by_role("button", name="Send the signal").click()
+    page.get_by_label("Value, as JSON").fill('{"payment": 9007199254740993}')
+    page.get_by_role("dialog").get_by_role("button", name="Send the signal").click()
+    see(page, "The signal was delivered.")
+    [message] = client.lease("payments")
+    assert message.signal == {"payment": 9007199254740993}

@@ -3,6 +3,7 @@
 import { field, notice, requestDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import { path } from "./http.js";
+import { parseJsonField } from "./message_form.js";
 import { may } from "./permissions.js";
 
 const OUTCOMES = {
@@ -11,13 +12,7 @@ const OUTCOMES = {
   duplicate: "An earlier signal has this name, so this one was ignored.",
 };
 
-const valueOf = (text) => {
-  try {
-    return JSON.parse(text);
-  } catch {
-    throw new Error('The value must be JSON, such as true, 7 or "approved" with its quotes.');
-  }
-};
+const valueOf = (text) => parseJsonField("The value", text, ' Write true, 7, or "approved" with its quotes.');
 
 /** Return the button, if the token may send the signal `name` to the queue. `changed` is called after it was sent. */
 export const signalButton = (queue, name, changed) => {
