@@ -54,13 +54,17 @@ _STATUS_PHRASES: Final = "|".join(re.escape(status.phrase) for status in HTTPSta
 _CODE_FORMS: Final = (
     # HTTP 410, status_code=503, [Errno 111], SQLSTATE 40P01
     r"""(?: (?<![a-z]) (?: https?(?:/[0-9.]+)? | smtp | grpc | errno | sqlstate | signal | exit | (?:win)?error(?!:) )
-        | status | (?<!zip.)(?<!zip)(?<!postal.)(?<!post) code )
-        [\s:=_'"(\[]{1,4} ( -?[a-z]{0,2}[0-9][0-9a-z]{0,4} | 0x[0-9a-f]{1,8} )""",
+        | status | exited\ with | (?<!zip.)(?<!zip)(?<!postal.)(?<!post) code )
+        [\s:=_'"(\[]{1,4} ( -?[a-z]{0,2}[0-9][0-9a-z]{0,4} | -?[0-9]{6,9} | 0x[0-9a-f]{1,8} )""",
     # 503 from the partner, ClientResponseError: 503, returned 503, An error occurred (403)
     r"""(?: ^ | (?<!key)(?:error|exception): | occurred | returned | responded | response | replied | answered | said
         | \b(?:got|received|with) ) [\s:'"(\[]{0,3} ([45][0-9][0-9])""",
     # OperationalError: (2006, ...
     r"(?:error|exception): \ \( ([0-9]{1,5}) (?=,)",
+    # 1062 (23000): ...
+    r"\b ([0-9]{4}) (?= \ \( [0-9a-z]{5} \): )",
+    # 550 5.1.1, (550, b'5.7.1 ...
+    r"""(?: (?<=[45][0-9][0-9][\ -]) | (?<=[45][0-9][0-9],\ b['"]) ) ( [45] \.[0-9]{1,3} \.[0-9]{1,3} )""",
     # 410 Gone
     rf"\b ([345][0-9][0-9]) (?= :?\ (?: {_STATUS_PHRASES} | client\ error | server\ error ) )",
     # ORA-00060, E11000
