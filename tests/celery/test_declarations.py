@@ -44,6 +44,15 @@ def test_any_number_of_queues_share_the_default_key(site):
         site.app("produce:q*", "produce:celery").send_task("job", exchange="celery", routing_key="celery", declare=[])
 
 
+def test_an_unbind_leaves_the_other_queues_of_the_key_bound(site):
+    first, second = Queue("first", SHOP, "order.*"), Queue("second", SHOP, "order.*")
+    with site.app().connection() as connection:
+        first(connection).declare()
+        second(connection).declare()
+        first(connection).unbind_from(SHOP(connection), "order.*")
+        assert run(connection, routing.route, "shop", "order.new") == ["second"]
+
+
 def test_a_queue_has_any_number_of_keys(site):
     queue = Queue("many", [binding(SHOP, f"key.{number}.*") for number in range(66)])
     declare(site.app(task_queues=[queue]))

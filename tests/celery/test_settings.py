@@ -59,6 +59,11 @@ def test_a_harmless_option_of_another_broker_causes_one_warning(caplog):
     assert [text.split()[4] for text in caplog.messages] == list(options)
 
 
+def test_broker_use_ssl_is_refused_if_one_node_lacks_tls():
+    with pytest.raises(ImproperlyConfigured, match="raftqs://"):
+        read_settings(Connection("raftqs://a;raftq://b", ssl=True))
+
+
 def test_a_ca_in_broker_use_ssl_is_refused_even_with_tls():
     with pytest.raises(ImproperlyConfigured, match="ca_file"):
         read_settings(Connection("raftqs://a", ssl={"ca_certs": "ca.crt"}))
