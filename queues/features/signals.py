@@ -19,7 +19,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from raftq.queues import enqueue, keys, message_format, records, versions
+from raftq.queues import enqueue, keys, leases, message_format, records, versions
 from raftq.queues.command_base import (
     Effect,
     QueueCommand,
@@ -297,7 +297,7 @@ class Signals(Feature):
     @override
     def after_command(self, meta: Meta) -> Iterator[QueueRecord]:
         woken, self._woken = self._woken, {}
-        return (queue for queue in woken.values() if queue.leasable)
+        return (queue for queue in woken.values() if leases.leasable(self._state, queue, whole_groups=True))
 
     def deliver(self, queues: Sequence[QueueRecord], name: str, signal: SignalRecord) -> bool:
         """Wake the first messages that wait for the signal, and leave the others to `Expire`. Return if any waited."""

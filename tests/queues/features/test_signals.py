@@ -1,19 +1,29 @@
-"""Messages that wait for a signal count with their real work, so that they delay no other queue."""
+"""The costs and the effects of messages that wait for a signal."""
 
 from __future__ import annotations
 
 import pytest
 
 from raftq.queues import message_format
-from raftq.queues.commands import AppliedOption, EnqueuePart, EnqueueWithOptions, Expire, SendSignal, Waits
+from raftq.queues.commands import (
+    AppliedOption,
+    Enqueue,
+    EnqueuePart,
+    EnqueueWithOptions,
+    Expire,
+    LeaseGroups,
+    Release,
+    SendSignal,
+    Waits,
+)
 from raftq.queues.features.signals import WAKE_COST
 from tests.queues.conftest import QUEUE, Driver
 from tests.queues.model.batch_rules import raw
-from tests.queues.test_command_weights import PLAIN, enqueue, work
+from tests.queues.test_command_weights import GROUPED, PLAIN, enqueue, work
 
 
 def waiting(count: int) -> EnqueueWithOptions:
-    data = message_format.pack_message(b"1", extension=message_format.Extension(wait_for="paid"))
+    data = message_format.pack_message(b"1", group=b"a", extension=message_format.Extension(wait_for="paid"))
     parts = [EnqueuePart(0, 1000, message_format.pack([data])) for _ in range(count)]
     return EnqueueWithOptions(QUEUE, parts, options=[AppliedOption(raw(Waits()))])
 
@@ -34,3 +44,13 @@ def test_the_weight_of_waiting_messages_is_near_their_work(driver: Driver, is_st
     weight = driver.machine.weight_of(waiting(50))
     units = work(driver, waiting(50)) / unit
     assert units / 2 <= weight <= 4 * units
+
+
+def test_a_woken_message_is_announced_if_only_a_lease_of_whole_groups_finds_work(driver: Driver) -> None:
+    driver.do(GROUPED)
+    blob = message_format.pack([message_format.pack_message(b"1", group=b"a")] * 2)
+    driver.do(Enqueue(QUEUE, [EnqueuePart(0, None, blob)]))
+    driver.settle(driver.do(LeaseGroups(QUEUE, 2)), 0, kind=Release)
+    driver.do(waiting(1))
+    driver.do(SendSignal(QUEUE, "paid", b"true", 1000))
+    assert [effect.queue for effect in driver.effects] == [QUEUE]
