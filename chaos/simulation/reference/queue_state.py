@@ -461,7 +461,7 @@ class Queue:
             left[message.group] -= 1
             if message.group and not left[message.group]:
                 selected += [m for m in blocked if m.group == message.group]
-        return self.within_rates(selected)
+        return selected if self.settings.max_leased_per_group is None else self.within_rates(selected)
 
     @property
     def is_fair(self) -> bool:
