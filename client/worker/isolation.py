@@ -157,6 +157,12 @@ class Isolation:
         while self.blocks(client):
             await self._changed.wait()
 
+    def resume_early(self) -> None:
+        """Let all queues lease again, although the lone attempt is still running."""
+        assert self._turn is not None
+        self._turn.delivery = None
+        self._end(self._turn)
+
     async def handle(self, job: Work, lease_again: Callable[[], Awaitable[None]] | None) -> DeliveryOutcome:
         """Like `Handler.handle`, for a message with earlier failures.
 

@@ -56,6 +56,18 @@ def test_only_the_task_that_crashes_its_worker_alone_becomes_a_dead_letter(site,
     assert (dead.attributes["task"], DIED_ALONE in str(dead)) == ("poison", True)
 
 
+def test_a_suspect_that_waits_for_a_subtask_does_not_block_it_forever(site, app, monkeypatch):
+    held = []
+    with app.connection() as connection, connection.Consumer([Queue("celery")], on_message=held.append):
+        first = take(connection, held)
+        monkeypatch.setattr("raftq.celery.suspects.ALONE_SECONDS", 0.0)
+        first.ack()
+        take(connection, held)
+        app.send_task("subtask")
+        assert take(connection, held).headers["task"] == "subtask"
+        assert sorted(site.tasks(state="leased")) == ["good", "subtask"]
+
+
 def test_no_task_starts_while_a_suspect_waits_behind_it_in_the_same_lease(site, app):
     app.send_task("urgent", priority=9)
     held = []

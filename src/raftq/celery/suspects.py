@@ -27,6 +27,8 @@ from raftq.client.worker.isolation import Isolation
 
 #: How long to wait for a suspect that was released while the other tasks finished.
 _LEASE_AGAIN_SECONDS: Final = 2.0
+#: How long a suspect has the worker to itself. It may be waiting for a subtask that only this worker can run.
+ALONE_SECONDS = 300.0
 
 _log = Log("raftq.celery")
 
@@ -137,11 +139,21 @@ class Suspects:
     def on_settled(self) -> None:
         self._has_settled.set()
 
-    async def until_settled(self, delivery: Delivery) -> None:
-        while delivery.own_receipt in self._held:
-            self._wake()
-            self._has_settled.clear()
-            await self._has_settled.wait()
+    async def until_lone_attempt_ends(self, delivery: Delivery) -> None:
+        try:
+            async with asyncio.timeout(ALONE_SECONDS):
+                while delivery.own_receipt in self._held:
+                    self._wake()
+                    self._has_settled.clear()
+                    await self._has_settled.wait()
+        except TimeoutError:
+            _log.warning(
+                "task %s of %s has run alone for %g s: other tasks start again, since it may be waiting for one",
+                delivery.id,
+                delivery.queue,
+                ALONE_SECONDS,
+            )
+            self._isolation.resume_early()
 
 
 class _Task:
@@ -163,7 +175,7 @@ class _Task:
             await self._start(self.delivery)
         else:
             await self._start(self.delivery, is_alone=True)
-            await self._suspects.until_settled(self.delivery)
+            await self._suspects.until_lone_attempt_ends(self.delivery)
             after_lone_job()
         return "settled"
 
