@@ -134,7 +134,6 @@ class Consumer:
         busy. This consumer then releases all prefetched messages that would have to wait.
         """
         self._prefetcher.work, self._prefetcher.is_shared = work, is_shared
-        self._prefetcher.leases_with_ack = False  # a worker asks for its next message without waiting for the ack
 
     def next_prefetched(self) -> Delivery | None:
         """Called by a worker to take the next message, if that needs no waiting."""
@@ -258,12 +257,6 @@ class _Prefetcher:
         #: The durations of the last two lease requests. A request that got fewer messages than it asked for counts as
         #: 0, since it may have waited for them. Only the shorter duration is used, so a single delay has no effect.
         self._request_seconds = 0.0, 0.0
-        #: Whether a task's ack may lease the next message before the task asks for it.
-        self.leases_with_ack = prefetch is None
-        #: The event loop time of the last ack, until a task asks for a message; whether the task then came within
-        #: PREFETCH_SECONDS; and whether `_run` should therefore expect the task that is sending an ack now.
-        self._acked_at: float | None = None
-        self._returns_soon = self._expects_task = False
         #: True while a call of `_release_idle` is scheduled.
         self._idle_timer_set = False
         #: Buffer of prefetched messages. After the iteration has ended, it holds an end marker: None after a normal
@@ -283,9 +276,6 @@ class _Prefetcher:
 
         Return None once the consumer is closed. Raises the error that ended the iteration.
         """
-        if self._acked_at is not None:
-            self._returns_soon = asyncio.get_running_loop().time() - self._acked_at < PREFETCH_SECONDS
-            self._acked_at = None
         while True:
             self._waiting += 1
             try:
@@ -298,8 +288,6 @@ class _Prefetcher:
             if isinstance(item, Delivery):
                 if item.take(self.work):
                     self._taken += 1
-                    if self.leases_with_ack:
-                        item._before_ack = self._before_ack
                     return item
                 continue
             self._ready.put_nowait(item)  # put the end marker back for the next caller
@@ -320,16 +308,6 @@ class _Prefetcher:
                 self._taken += 1
                 return item
         return None
-
-    def _before_ack(self) -> None:
-        """A task waits for its ack before it asks for the next message. If it asked at once after its previous ack,
-        prefetch that message with this ack.
-        """
-        self._acked_at = asyncio.get_running_loop().time()
-        if self._returns_soon and self._request is None and self._prefetch_target <= CARRY_MESSAGES_MAX:
-            self._expects_task = not self._is_rate_limited
-            self._needs_messages.set()
-        self._returns_soon = False
 
     async def drop_obsolete(self, deliveries: Sequence[Delivery]) -> None:
         leases, now = self._client.leases, asyncio.get_running_loop().time
@@ -423,10 +401,8 @@ class _Prefetcher:
                 self._needs_messages.clear()
                 if self._prefetch is None and not (self._is_rate_limited or self.is_suspended):
                     self._adapt_prefetch()
-                free, expected, self._expects_task = self._free_capacity(), int(self._expects_task), False
-                if (acks := self._take_acks(free + expected)) is not None:
-                    free += expected
-                if free > 0:
+                if (free := self._free_capacity()) > 0:
+                    acks = self._take_acks(free)
                     await self._fetch(min(max(free, self.request_size_min), MESSAGES_MAX), acks)
                     self._fetch_if_needed()
         except Exception as error:
@@ -436,7 +412,7 @@ class _Prefetcher:
         """Return the acks that a lease request for `count` messages should carry, if any."""
         if self.max_leased is not None:  # the request would take the freed lease from the long poll whose turn it is
             return None
-        is_small = count > 0 and max(count, self.request_size_min, self._prefetch_target) <= CARRY_MESSAGES_MAX
+        is_small = max(count, self.request_size_min, self._prefetch_target) <= CARRY_MESSAGES_MAX
         return self._client.leases.take_acks(self._queue) if is_small and self._client._ack_field.is_likely else None
 
     async def _fetch(self, count: int, acks: CarriedAcks | None) -> None:

@@ -97,9 +97,6 @@ class Delivery:
     _is_open = False
     #: Hook that a worker sets to turn a nack into a reject when the message has no retries left.
     _nack_interceptor: Callable[[str | None, str | None], Awaitable[bool]] | None = None
-    #: Hook that a consumer sets, so that it can lease the next message with the ack. Called before an ack that has no
-    #: result and waits for no others.
-    _before_ack: Callable[[], None] | None = None
     #: The reason of a nack for which the program gives none.
     _default_nack_reason: str | None = None
     #: The reported progress and the job checkpoints. None while the message has neither.
@@ -242,8 +239,6 @@ class Delivery:
 
     async def _ack(self, result: Any, linger_seconds: float = 0.0) -> None:
         options = {} if result is None else {"result": self._encode_result(result)}
-        if self._before_ack is not None and not options and not linger_seconds:
-            self._before_ack()
         await self._settle("ack", options, linger_seconds)
         self.acked = True
 

@@ -256,41 +256,16 @@ async def test_workers_take_turns_under_max_leased(client, network, queues) -> N
     assert turns[:JOBS].count(0) == JOBS // 2, turns
 
 
-async def consume(client: AsyncClient, count: int = JOBS, pause_seconds: float = 0, **options: Any) -> None:
-    async with client.queue("jobs").consume(**options) as consumer:
-        for _ in range(count):
+@with_jobs
+async def test_a_loop_over_long_jobs_holds_no_message_that_it_has_not_asked_for(client, network) -> None:
+    async with client.queue("jobs").consume() as consumer:
+        for _ in range(JOBS):
             async with await anext(consumer):
                 await asyncio.sleep(1)
-            await asyncio.sleep(pause_seconds)
-
-
-@with_jobs
-async def test_a_loop_leases_with_its_acks_which_do_not_wait_for_an_empty_queue(client, network) -> None:
-    await consume(client)
-    assert network.verbs == ["lease", "ack", "lease", *["both"] * (JOBS - 1)]
-    assert now() < JOBS + 0.5
-    assert await counts(client) == (0, 0, JOBS)
-
-
-@with_jobs
-async def test_a_loop_that_ends_releases_the_message_that_its_last_ack_has_leased(client, network) -> None:
-    await consume(client, 3)
-    assert network.verbs[-1] == "both"
-    assert await counts(client) == (JOBS - 3, 0, 3)
-
-
-@pytest.mark.parametrize(
-    ("options", "settings"), [({"prefetch": 0}, {}), ({"pause_seconds": 1}, {}), ({}, {"max_leased": 3})]
-)
-@with_jobs
-async def test_a_loop_that_must_not_prefetch_leases_nothing_with_its_acks(client, network, options, settings) -> None:
-    await client.queue("jobs").define(**settings)
-    await consume(client, **options)
     assert network.verbs == ["lease", "ack"] * JOBS
 
 
 async def second_delivery(client: AsyncClient) -> tuple[Any, Any]:
-    """Return a consumer, and a delivery whose ack it will send with a lease."""
     consumer = client.queue("jobs").consume(lease_seconds=600)
     async with await anext(consumer):
         await asyncio.sleep(1)
@@ -299,11 +274,20 @@ async def second_delivery(client: AsyncClient) -> tuple[Any, Any]:
     return consumer, delivery
 
 
+async def ask_for_next(consumer: Any) -> asyncio.Future[Any]:
+    """Let another task ask for a message. Its lease request carries an ack that follows at once."""
+    following = asyncio.ensure_future(anext(consumer, None))
+    await asyncio.sleep(0)
+    return following
+
+
 @with_jobs
 async def test_an_ack_returns_while_its_lease_is_still_being_retried(client, network) -> None:
-    _consumer, delivery = await second_delivery(client)
+    consumer, delivery = await second_delivery(client)
     began, network.faults = now(), [only_acked(429)] * 1000
+    following = await ask_for_next(consumer)
     await delivery.ack()
+    following.cancel()
     assert now() - began < 0.01
     assert network.verbs[-1] == "both"
 
@@ -312,9 +296,10 @@ async def test_an_ack_returns_while_its_lease_is_still_being_retried(client, net
 async def test_a_carried_ack_that_is_too_late_raises_lease_lost(client, network) -> None:
     consumer, delivery = await second_delivery(client)
     await client.end_leases("jobs", ids=[delivery.id])
+    following = await ask_for_next(consumer)
     with pytest.raises(LeaseLost):
         await delivery.ack()
-    assert (await anext(consumer)).id == delivery.id
+    assert (await following).id == delivery.id
     assert network.verbs[-1] == "both"
 
 
@@ -323,11 +308,12 @@ async def test_a_carried_ack_that_is_too_late_raises_lease_lost(client, network)
 async def test_a_carried_ack_fails_in_an_outage_and_the_iteration_continues(client, network, faults, kind) -> None:
     consumer, delivery = await second_delivery(client)
     began, network.faults, network.is_down = now(), list(faults), not faults
+    following = await ask_for_next(consumer)
     with pytest.raises(kind):
         await delivery.ack()
     assert now() - began < 31
     network.is_down = False
-    assert (await anext(consumer)).body == 2
+    assert (await following).body == 2
     assert (await counts(client))[0] == JOBS - 3  # the message of the lost response is not left behind
 
 
@@ -335,12 +321,14 @@ async def test_a_carried_ack_fails_in_an_outage_and_the_iteration_continues(clie
 async def test_an_ack_that_a_closing_consumer_cannot_repeat_has_an_unknown_outcome(client, network) -> None:
     consumer, delivery = await second_delivery(client)
     network.faults = [unanswered]
+    following = asyncio.ensure_future(anext(consumer, None))
     acking = asyncio.create_task(delivery.ack())
     await until(lambda: "both" in network.verbs)
     network.is_down = True
     await consumer.close()
     with pytest.raises(OutcomeUnknown):
         await acking
+    assert await following is None
     network.is_down = False
 
 
@@ -351,6 +339,8 @@ async def test_a_refused_request_fails_neither_the_ack_nor_the_iteration(client,
 
     consumer, delivery = await second_delivery(client)
     network.faults = [too_many_receipts]
+    following = await ask_for_next(consumer)
     await delivery.ack()
-    assert (await anext(consumer)).body == 2
+    assert "both" in network.verbs
+    assert (await following).body == 2
     assert await counts(client) == (JOBS - 3, 1, 2)
