@@ -328,7 +328,13 @@ ROUTES: tuple[Route, ...] = (
     ),
     get("archive", ARCHIVE + "/purges", archive.list_purges, ADMIN, archived.ArchivedPurges, query="consistency limit"),
     post(
-        "archive", ARCHIVE + "/forget", archive.forget, ADMIN, req.EMPTY, archived.ArchiveForgotten, "archive forgotten"
+        "archive",
+        ARCHIVE + "/forget",
+        archive.forget,
+        ADMIN,
+        archived.FORGET,
+        archived.ArchiveForgotten,
+        "archive forgotten",
     ),
     post(
         "archive", ARCHIVE + "/replay", replay.replay, ADMIN, run_schemas.REPLAY, run_schemas.ReplayProgress, "replayed"

@@ -1486,7 +1486,11 @@ class Client(SyncClient[AsyncClient]):
         return self._loop.run(self._wrapped.set_archive_mode(queue, mode))
 
     def forget_archive(self, queue: str) -> ArchiveForgotten:
-        """Erase everything that is archived of a queue, on every node. The queue need not exist any more."""
+        """Erase everything that is archived of a queue, on every node. The queue need not exist any more.
+
+        This returns when no new backup can contain a message that has left the queue, which can take minutes with a
+        large backlog.
+        """
         return self._loop.run(self._wrapped.forget_archive(queue))
 
 

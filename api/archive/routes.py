@@ -12,7 +12,7 @@ from raftq.api.archive import schemas
 from raftq.api.archive.reader import ArchiveReader, Purge, decode_messages
 from raftq.api.archive.recovery_gaps import recovery_gaps
 from raftq.api.archive.schemas import ArchivedAttempt, ArchivedMessage, ArchivedPurge, ArchivedQueue, ArchiveGap
-from raftq.api.http import identifiers, problems, request_schemas
+from raftq.api.http import identifiers, problems
 from raftq.api.http.responses import Response
 from raftq.api.interfaces import ArchiveUsage
 from raftq.api.request import auth, grants
@@ -46,6 +46,8 @@ _PARAMETER_MAX: Final = {"since_ms": 10**13, "until_ms": 10**13, "until_index": 
 _OVERVIEW_QUEUES_MAX: Final = 10_000
 #: How long `forget` waits for its sweep. That is less than the usual timeouts of clients and proxies.
 _SWEEP_SECONDS_MAX: Final = 20.0
+#: The same without `wait`. Most sweeps end within it, and the client then need not poll.
+_SHORT_SWEEP_SECONDS: Final = 1.0
 
 
 async def list_messages(ctx: RequestContext) -> Response:
@@ -221,6 +223,7 @@ def describe_purge(purge: Purge) -> ArchivedPurge:
 async def overview(ctx: RequestContext) -> Response:
     """GET /v1/archive: Show how large the archive is, how far back it is complete, and which queues take most of it."""
     view, archive = await requested_view(ctx), ctx.shared.archive
+    is_erasing = _is_erasing(view)
     usage, gaps = ArchiveUsage(0, 0, 0, 0, {}), [Span(0, 0, view.index, view.wall_ms)]
     if archive is not None and archive.enabled:
         reader = ArchiveReader(ctx.node, archive, view, "")
@@ -240,6 +243,7 @@ async def overview(ctx: RequestContext) -> Response:
         purge_bytes=usage.purge_bytes,
         purge_bytes_max=usage.purge_bytes_max,
         queues=sorted(queues, key=lambda queue: (-queue.bytes, queue.name))[:_OVERVIEW_QUEUES_MAX],
+        erasing=is_erasing,
         **_completeness(ctx, gaps, ModeRecord()),
     )
     return ctx.respond(response)
@@ -285,24 +289,33 @@ def _settings_response(ctx: RequestContext, mode: ArchiveMode) -> Response:
 async def forget(ctx: RequestContext) -> Response:
     """POST /v1/queues/{queue}/archive/forget: Erase everything that is archived of a queue, which need not exist any
     more. No request returns those messages afterwards. A node that is down erases its files when it is back.
-    The response waits until no new backup can contain a message that has left the queue.
+    The response waits until no new backup can contain a message that has left the queue. That can take minutes
+    with a large backlog: then set `wait` to false, and poll `erasing` of `GET /v1/archive`.
     """
-    await ctx.decode(request_schemas.EMPTY)
+    waits = (await ctx.decode(schemas.FORGET)).wait
     _, committed = await propose(ctx, commands.ForgetArchive(ctx.queue), replies.ArchiveChanged, ctx.queue)
     if ctx.shared.archive is not None:
         await try_to_catch_up(ctx)
         await ctx.shared.archive.coverage()  # waits for this node's writer, which erases the files
-    await _finish_sweep(ctx)
-    return ctx.respond(schemas.ArchiveForgotten(committed.wall_ms))
+    is_done = await _finish_sweep(ctx, _SWEEP_SECONDS_MAX if waits else _SHORT_SWEEP_SECONDS)
+    if waits and not is_done:
+        detail = (
+            "The archive is erased, but the tables still contain removed messages: "
+            "wait until `erasing` of GET /v1/archive is false."
+        )
+        raise problems.Problem("outcome-unknown", detail, applied="unknown", retry_after=1)
+    return ctx.respond(schemas.ArchiveForgotten(committed.wall_ms, erasing=not is_done))
 
 
-async def _finish_sweep(ctx: RequestContext) -> None:
-    """Raises ReplicaError, and Problem 503 if the sweep takes too long. A repetition skips what was swept meanwhile."""
-    deadline = time.monotonic() + _SWEEP_SECONDS_MAX
-    while time.monotonic() < deadline and not ctx.disconnected:
-        view = await linearizable_view(ctx)
-        if view.version < versions.SWEEPS or not view.is_erasing():
-            return
+async def _finish_sweep(ctx: RequestContext, seconds: float) -> bool:
+    """Return whether the sweep has ended in time. If not, the leader continues it. Raises ReplicaError."""
+    deadline = time.monotonic() + seconds
+    while _is_erasing(await linearizable_view(ctx)):
+        if time.monotonic() >= deadline or ctx.disconnected:
+            return False
         await propose(ctx, commands.Expire(), replies.Expired, ctx.queue)
-    detail = "The archive is erased, but the tables still contain removed messages: repeat the request."
-    raise problems.Problem("outcome-unknown", detail, applied="unknown", retry_after=1)
+    return True
+
+
+def _is_erasing(view: View) -> bool:
+    return view.version >= versions.SWEEPS and view.is_erasing()

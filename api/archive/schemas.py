@@ -17,7 +17,15 @@ class ArchiveRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     mode: ArchiveMode
 
 
+class ForgetRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """Whether to wait until the removed messages are erased from the tables too."""
+
+    #: If false, the response comes within about a second, and may have `erasing`.
+    wait: bool = True
+
+
 ARCHIVE = Schema(ArchiveRequest)
+FORGET = Schema(ForgetRequest)
 
 
 class ArchiveSettings(ResponseStruct):
@@ -135,9 +143,13 @@ class ArchiveOverview(_Completeness, kw_only=True):
     purge_bytes_max: Count
     #: The queues whose archive the token may read, the largest first. Deleted queues are included.
     queues: list[ArchivedQueue]
+    #: Whether the cluster is erasing removed messages from its tables, as after `forget`.
+    erasing: bool
 
 
 class ArchiveForgotten(ResponseStruct):
     """The archive of the queue is erased."""
 
     forgotten_at_ms: Milliseconds
+    #: If true, a new backup can still contain removed messages, until `erasing` of `GET /v1/archive` is false.
+    erasing: bool

@@ -146,8 +146,9 @@ archive.add_command(replay)
 def forget(queue: str, yes: bool) -> None:
     """Erase all archived messages of a queue, on every node.
 
-    The command ends when no new backup can contain a message that has left the queue. A node that is down erases its
-    files when it is back. To stop archiving the queue, run raftq queues set --archive off.
+    The command ends when no new backup can contain a message that has left the queue, which can take minutes with a
+    large backlog. A node that is down erases its files when it is back. To stop archiving the queue, run raftq queues
+    set --archive off.
     """
     confirm(f"Permanently erase the archive of {queue}, including its purged messages?", yes)
     result = call_cluster(lambda client: client.forget_archive(queue), hints=ErrorHints(unknown="run it again"))

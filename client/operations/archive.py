@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Literal
 
+from raftq.client.errors import OutcomeUnknown, RaftqError, Refused, unknown_field
 from raftq.client.models import Message, Model
 from raftq.client.operations.base import BaseOperations, Consistency
 from raftq.client.validation import queue_name
 from raftq.requests import ArchiveMode, ArchiveOutcome
+
+_ERASURE_POLL_SECONDS = 1.0
 
 
 class ArchiveGap(Model, kw_only=True):
@@ -127,6 +131,11 @@ class ArchiveForgotten(Model, kw_only=True):
     forgotten_at_ms: int
 
 
+class _Erasure(Model, kw_only=True):
+    forgotten_at_ms: int = 0
+    erasing: bool = False
+
+
 class ArchiveOperations(BaseOperations):
     async def archived(
         self,
@@ -203,8 +212,24 @@ class ArchiveOperations(BaseOperations):
         return await self._put(archive_path(queue), {"mode": mode}, ArchiveSettings)
 
     async def forget_archive(self, queue: str) -> ArchiveForgotten:
-        """Erase everything that is archived of a queue, on every node. The queue need not exist any more."""
-        return await self._post(archive_path(queue, "/forget"), {}, ArchiveForgotten)
+        """Erase everything that is archived of a queue, on every node. The queue need not exist any more.
+
+        This returns when no new backup can contain a message that has left the queue, which can take minutes with a
+        large backlog.
+        """
+        path = archive_path(queue, "/forget")
+        try:
+            erasure = await self._post(path, {"wait": False}, _Erasure)
+        except Refused as error:
+            if unknown_field(error) is None:
+                raise
+            return await self._post(path, {}, ArchiveForgotten)  # nodes up to 0.7.0
+        try:
+            while erasure.erasing and (await self._get("/v1/archive", _Erasure)).erasing:
+                await asyncio.sleep(_ERASURE_POLL_SECONDS)
+        except RaftqError as error:
+            raise OutcomeUnknown(f"the archive is erased, but the tables may not be yet: {error}") from error
+        return ArchiveForgotten(forgotten_at_ms=erasure.forgotten_at_ms)
 
 
 def archive_path(queue: str, rest: str = "") -> str:

@@ -9,6 +9,8 @@ from typing import Any, cast
 import pytest
 
 from raftq import AsyncClient, NewMessage
+from raftq.api.archive import routes, schemas
+from raftq.api.http import request_schemas
 from raftq.queues.commands import VERSION_MAX, Expire
 from raftq.replication.commands import SetVersion
 from tests.api.archive.conftest import BUDGET, Cluster, Member
@@ -164,3 +166,29 @@ async def test_a_replay_says_that_a_purge_was_too_large_for_the_archive(raftq: R
     ended = await raftq("archive", "replay", "mails", "--outcome", "purged", "--yes")
     assert ("would enqueue 0" in ended.out, "too large for the archive" in ended.error) == (True, True), ended
     assert "ready at once" not in ended.error
+
+
+@pytest.mark.usefixtures("archived")
+async def test_forget_waits_for_a_sweep_that_outlasts_a_request(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
+    def take_a_step(view, real=routes._is_erasing):
+        states.append(real(view))
+        raftq.node.replica.apply(Expire(1))
+        return states[-1]
+
+    states = []
+    async with AsyncClient(raftq.node.url) as client:
+        await client.enqueue("mails", [NewMessage(body="secret"), NewMessage(body="kept")])
+        await client.ack("mails", [message.receipt for message in await client.lease("mails", max=1)])
+    monkeypatch.setattr(routes, "_SHORT_SWEEP_SECONDS", 0)
+    monkeypatch.setattr(routes, "_SWEEP_SECONDS_MAX", 0)
+    monkeypatch.setattr(routes, "_is_erasing", take_a_step)
+    monkeypatch.setattr("raftq.client.operations.archive._ERASURE_POLL_SECONDS", 0)
+    assert (await raftq("archive", "forget", "mails", "--yes")).code == 0
+    assert (states[:2], states[-1]) == ([True, True], False)
+
+
+@pytest.mark.usefixtures("archived")
+async def test_forget_works_with_a_node_that_does_not_know_wait(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(schemas, "FORGET", request_schemas.EMPTY)
+    monkeypatch.setattr(request_schemas.EmptyRequest, "wait", True, raising=False)
+    assert (await raftq("archive", "forget", "mails", "--yes")).code == 0
