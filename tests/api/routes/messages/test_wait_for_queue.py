@@ -64,3 +64,16 @@ async def test_the_wait_has_the_limits_of_other_long_polls(serve: Serve) -> None
     await raw.vanish()
     await until(lambda: not client.node.api.shared.counters.in_flight)
     assert (await client("POST", "/q/jobs/take?wait=0.01&wait_for_queue=true")).status == 204
+
+
+async def test_the_ack_for_a_deleted_queue_does_not_end_the_wait(client: Client) -> None:
+    await client.enqueue("old")
+    [message] = (await client("POST", LEASE, {})).json["messages"]
+    await client("DELETE", "/v1/queues/jobs")
+    request = {"ack": [message["receipt"]], "wait_seconds": 60}
+    assert (await client("POST", LEASE, request)).status == 404
+    leased = asyncio.ensure_future(client("POST", LEASE, request | {"wait_for_queue": True}))
+    await until(client.node.api.shared.waiters.waiting)
+    await client.enqueue("new")
+    response = (await leased).json
+    assert (response["acked"][0]["status"], response["messages"][0]["body"]) == ("gone", "new")
