@@ -31,6 +31,8 @@ DELAY_SECONDS = 20.0
 ROUNDS_MAX = 3
 #: A job may be waiting for the suspect itself. After this long, the suspect runs beside it, and not as a lone attempt.
 LAST_ROUND_SECONDS = 4 * 3600.0
+#: The suspect may itself be waiting for a job that only this worker can run. After this long, other jobs start again.
+ALONE_SECONDS = 4 * 3600.0
 #: The rounds are forgotten if no suspect comes for this long after the delay. Another worker has taken it.
 FORGET_SECONDS = 600.0
 #: How long a suspect waits for calls that the worker has cancelled or abandoned. They may never return.
@@ -273,7 +275,21 @@ class Isolation:
         if verdict == "release" or delivery._expires_at <= self._loop.time():
             await delivery.release()
             return "released"
-        return await job.run(partial(self._after_lone_job, job, turn))
+        time_limit = asyncio.create_task(self._limit_lone_attempt(job, turn))
+        try:
+            return await job.run(partial(self._after_lone_job, job, turn))
+        finally:
+            time_limit.cancel()
+
+    async def _limit_lone_attempt(self, job: Work, turn: _Turn) -> None:
+        await asyncio.sleep(ALONE_SECONDS)
+        delivery, reason = job.delivery, f"it ran for over {ALONE_SECONDS / 3600:g} hours, and then beside other jobs"
+        options = {"lease_seconds": delivery.lease_seconds, "expiry_reason": reason}
+        with suppress(RaftqError):  # replace the record of the lone attempt, so that no other job's crash counts as its
+            await job.client.leases.settle(delivery, "extend", options)
+        if turn.ended_at == math.inf:
+            _log.warning("%s is no longer handled alone, since it may be waiting for another job", label(delivery))
+            self.resume_early()
 
     def _after_lone_job(self, job: Work, turn: _Turn) -> None:
         # If the attempt counts no failure, as behind an open circuit breaker, the next ones run normally.

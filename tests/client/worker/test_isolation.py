@@ -177,3 +177,37 @@ async def test_a_job_that_waits_for_the_suspect_does_not_stop_the_worker_forever
     await client.queue("parents").enqueue(1)
     async with at_work(worker), asyncio.timeout(1000):
         await has_child_run.wait()
+
+
+@pytest.mark.parametrize("queue", [QUEUE, "children"])
+@pytest.mark.parametrize("max_failures", [2, 20], ids=["released for the wait", "held"])
+@with_memory_node
+async def test_a_suspect_that_waits_for_a_job_does_not_stop_the_worker_forever(
+    client, monkeypatch, max_failures, queue
+):
+    monkeypatch.setattr(isolation, "ALONE_SECONDS", 100)
+    worker, began, suspects = Worker(client, retries=0), {}, []
+
+    async def job(delivery: Delivery) -> None:
+        began[delivery.body] = now()
+        if delivery.body == "earlier":
+            await client.resume(QUEUE)
+            await asyncio.sleep(10)
+        elif delivery.body == "suspect":
+            suspects.append(delivery)
+            await client.queue(queue).enqueue("child")
+            await asyncio.Event().wait()
+
+    worker.handler(QUEUE)(job)
+    worker.handler("children")(job)
+    await add_suspect(client, max_failures)
+    await client.pause(QUEUE)
+    await client.queue("children").enqueue("earlier")
+    async with at_work(worker), asyncio.timeout(1000):
+        await until(lambda: "child" in began)
+        assert began["child"] >= began["suspect"] + 100
+        await client.pause(QUEUE)
+        await client.extend(QUEUE, [suspects[0].receipt], lease_seconds=0.001)  # as if the child had crashed
+        await asyncio.sleep(1)
+        [suspect] = (await client.peek("dead" if max_failures == 2 else QUEUE)).messages
+        assert "beside other jobs" in str(suspect)
