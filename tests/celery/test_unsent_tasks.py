@@ -6,10 +6,11 @@ These tests run Celery's own request, tracer and pool `solo` in this process.
 import pickle
 
 import pytest
-from celery import _state, chord
+from celery import _state, chord, group
 from celery.app import trace
 from celery.concurrency.solo import TaskPool
 from celery.exceptions import ChordError
+from celery.worker import state
 from celery.worker.request import Request
 from kombu.exceptions import OperationalError
 
@@ -94,7 +95,8 @@ def make_shop(site, monkeypatch):
         monkeypatch.setattr(_state._tls, "current_app", shop.app)
         return shop
 
-    return make
+    yield make
+    state.reset_state()  # a suspect in a later test would wait for a task that still counts as running
 
 
 @pytest.mark.parametrize("acks", ["late", "early"])
@@ -200,3 +202,16 @@ def test_a_rejection_fits_into_one_write_so_that_a_shutdown_cannot_split_it(make
     (shop.job.s() | shop.job.s()).delay()
     shop.run_next_task("no route")
     assert len(pickle.dumps(outcomes)) < 4096
+
+
+@pytest.mark.parametrize("unsent", ["retry", "group"])
+@pytest.mark.parametrize("has_body", [False, True])
+def test_a_group_after_a_failed_step_fails_too(make_shop, unsent, has_body):
+    shop = make_shop(task_acks_late=False)
+    job = shop.job
+    members = group(job.s().set(**NO_ROUTE), job.s().set(**NO_ROUTE) | job.s())
+    workflow = job.s(retry="no route" if unsent == "retry" else None) | members
+    result = (workflow | job.s() if has_body else workflow).delay()
+    shop.run_next_task()
+    results = [result, *result.parent.results] if has_body else result.results
+    assert {each.state for each in results} == {"FAILURE"}

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import logging
 import traceback
+from collections.abc import Iterator
 from typing import Any, Final
 
 from billiard.einfo import ExceptionWithTraceback
@@ -58,6 +59,7 @@ def _hook_tracer() -> None:
             info.state = states.REJECTED
         else:
             celery_handle(info, task, request, *args, **options)
+            _fail_pending(task.backend, request.chain, error)
         # Celery 5.7 takes the task's outcome from this function. 5.6 has taken it from `report_internal_error`.
         outcome = getattr(error, "raftq_outcome", None) or _rejection(error)
         _unwrap(outcome).requeue = requeue
@@ -81,6 +83,7 @@ def _hook_tracer() -> None:
             return
         info.state, info.retval = states.FAILURE, error
         celery_handle(info, task, request)
+        _fail_pending(task.backend, request.chain, error)
         if task.name == "celery.chord_unlock":  # it polls by retrying, and nobody reads its own result
             task.backend.chord_error_from_stack(task.app.signature(request.args[1]), ChordError(str(error)))
 
@@ -115,11 +118,27 @@ def _hook_error_callbacks() -> None:
             if not _is_from_raftq(error):
                 raise
             _logger.error("Cannot send the error callbacks of the task %s: %s", request.id, error)
-            for task_id in filter(None, (backend.app.signature(each).id for each in request.errbacks)):
-                if backend.persistent and _is_pending(backend, task_id):
-                    backend.mark_as_failure(task_id, Unsent(str(error)))
+            _fail_pending(backend, request.errbacks, error)
 
     Backend._call_task_errbacks = call_task_errbacks
+
+
+def _fail_pending(backend: Any, signatures: Any, error: Exception) -> None:
+    """Celery fails the later steps of a failed chain, but not the tasks inside a group or a chord."""
+    for task_id in _task_ids(signatures):
+        if backend.persistent and _is_pending(backend, task_id):
+            backend.mark_as_failure(task_id, Unsent(str(error)))
+
+
+def _task_ids(canvas: Any) -> Iterator[str]:
+    """canvas: a serialized signature, a list of them, or None."""
+    if not isinstance(canvas, dict):
+        for signature in canvas or ():
+            yield from _task_ids(signature)
+    elif canvas.get("subtask_type") in ("chain", "group", "chord"):
+        yield from _task_ids([canvas["kwargs"].get(part) for part in ("tasks", "header", "body")])
+    elif task_id := canvas.get("options", {}).get("task_id"):
+        yield task_id
 
 
 def _is_pending(backend: Any, task_id: str) -> bool:
