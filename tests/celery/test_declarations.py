@@ -208,6 +208,26 @@ def test_a_sweep_removes_only_the_queues_whose_consumers_have_expired(site, monk
         assert "killed" not in names(site)
 
 
+def test_a_sweep_removes_an_exclusive_queue_whose_owner_died_before_it_consumed(site, monkeypatch):
+    monkeypatch.setattr(temporary_queues.TemporaryQueue, "_renew_forever", lambda queue: queue.client.queues())
+    with site.app().connection() as connection:
+        for name, seconds in (("alive", 3600), ("killed", 0.001)):
+            monkeypatch.setattr(temporary_queues, "ABSENCE_SECONDS", seconds)
+            Queue(name, SHOP, "order.*", exclusive=True)(connection).declare()
+        wait_until(lambda: site.tasks(temporary_queues.register_of("killed"), "ready"), "the token expires")
+        run(connection, temporary_queues.sweep)
+        assert run(connection, routing.route, "shop", "order.new") == ["alive"]
+    assert names(site) == []
+
+
+def test_code_for_redis_can_read_the_length_of_a_queue(site):
+    app = site.app()
+    app.send_task("job")
+    app.send_task("urgent", priority=9)
+    with app.connection() as connection:
+        assert list(map(connection.default_channel.client.llen, ("celery", "missing"))) == [2, 0]
+
+
 def test_a_consumer_holds_exactly_one_token_after_a_renewal(site):
     with site.app().connection() as connection:
         connection.Consumer([temporary()], callbacks=[print]).consume()

@@ -49,10 +49,23 @@ class Declarations:
 
     def close(self, settings: Settings) -> None:
         while self.unconsumed and self._pid == os.getpid():
-            if (queue := self.removable.pop(self.unconsumed.pop(), None)) and queue.client is broker_for(
-                settings
-            ).client:
+            queue = self.removable.pop(self.unconsumed.pop(), None)
+            if queue and queue.client is broker_for(settings).client:
                 broker_for(settings).run(queue.remove_if_unused())
+
+
+class QueueLengths:
+    """Applications that were written for Redis call `channel.client.llen`, and some do not start if that fails."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._channel = channel
+
+    def llen(self, name: str) -> int:
+        """Return the number of ready tasks. As in Redis, a missing queue is empty."""
+        try:
+            return int(self._channel.queue_declare(name, passive=True).message_count)
+        except ChannelError:
+            return 0
 
 
 class Channel(base.StdChannel):
@@ -74,6 +87,10 @@ class Channel(base.StdChannel):
     def _is_usable(self) -> bool:
         """False in a forked child, which must leave its parent's tasks alone."""
         return self._pid == os.getpid() and not self.receiver.broker.is_closed
+
+    @property
+    def client(self) -> QueueLengths:
+        return QueueLengths(self)
 
     # Declarations
 
@@ -146,6 +163,8 @@ class Channel(base.StdChannel):
             broker.run(
                 routing.bind(broker.client, valid_name(exchange), kind, target, key, is_temporary=bool(removable))
             )
+        if queue in declared.unconsumed and queue in declared.removable:
+            broker.run(declared.removable[queue].hold())
 
     def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
         if listener := self._declared.listeners.get(queue):

@@ -71,17 +71,24 @@ class TemporaryQueue:
         self._consumers += 1
         if self._consumers == 1:
             await self.renew()
+            self._renewals = self._renewals or asyncio.create_task(self._renew_forever())
+
+    async def hold(self) -> None:
+        """Take the token before the first consumer starts, so that a sweep finds the queue if this process dies."""
+        if self._renewals is None:
+            await self.renew()
             self._renewals = asyncio.create_task(self._renew_forever())
 
     async def leave(self) -> None:
         self._consumers -= 1
         if not self._consumers:
-            if self._renewals is not None:
-                self._renewals.cancel()
-                await asyncio.wait([self._renewals])
             await self.remove_if_unused()
 
     async def remove_if_unused(self) -> None:
+        renewals, self._renewals = self._renewals, None
+        if renewals is not None:
+            renewals.cancel()
+            await asyncio.wait([renewals])
         with _tolerating_errors(self.name), suppress(NotFound):
             receipt, self._receipt = self._receipt, None
             if receipt is not None:
