@@ -72,7 +72,8 @@ def up(tmp_path: Path) -> Iterator[Callable[..., Up]]:
     def start(
         *flags: str, data: Path = tmp_path / "data", new: bool = True, environ: Mapping[str, str] | None = None
     ) -> Up:
-        port = (f"--port={free_port_range(3, PEER_PORT_OFFSET)}",) if new else ()
+        # Nodes that a test adds take the next ports, which no other test process may have.
+        port = (f"--port={free_port_range(7, PEER_PORT_OFFSET)}",) if new else ()
         started.append(Up(data, *port, *flags, environ=environ))
         return started[-1]
 
