@@ -255,7 +255,7 @@ def file_system(folder: Path, mounts: str) -> str:
 def current_commit(checkout: Path) -> str:
     """Return the git commit of the code under test, with a + if there are uncommitted changes.
 
-    Markdown files do not count, because each benchmark of a series changes a page.
+    Markdown files and pictures do not count, because each benchmark of a series changes a page.
     """
     git = shutil.which("git")
     if git is None:
@@ -265,5 +265,5 @@ def current_commit(checkout: Path) -> str:
         return subprocess.run([git, "-C", checkout, *arguments], capture_output=True, text=True, check=False).stdout
 
     commit = output("describe", "--always", "--exclude=*").strip() or "unknown"
-    changes = output("status", "--porcelain", "--untracked-files=no", "--", ":/", ":/!*.md")
+    changes = output("status", "--porcelain", "--untracked-files=no", "--", ":/", ":/!*.md", ":/!docs/pictures")
     return f"{commit}+" if changes else commit
