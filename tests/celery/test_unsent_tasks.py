@@ -215,3 +215,10 @@ def test_a_group_after_a_failed_step_fails_too(make_shop, unsent, has_body):
     shop.run_next_task()
     results = [result, *result.parent.results] if has_body else result.results
     assert {each.state for each in results} == {"FAILURE"}
+
+
+def test_an_unsent_error_callback_that_is_given_by_name_leaves_the_error_of_its_task(site, make_shop):
+    shop = make_shop(task_routes={"report": NO_ROUTE})
+    result = shop.job.apply_async(kwargs={"fails": True}, link_error="report")
+    shop.run_next_task()
+    assert (type(result.result), site.tasks()) == (ZeroDivisionError, [])

@@ -131,7 +131,9 @@ def _fail_pending(backend: Any, signatures: Any, error: Exception) -> None:
 
 
 def _task_ids(canvas: Any) -> Iterator[str]:
-    """canvas: a serialized signature, a list of them, or None."""
+    """canvas: a serialized signature, a list of them, or None. An error callback may be only a task's name."""
+    if isinstance(canvas, str):
+        return
     if not isinstance(canvas, dict):
         for signature in canvas or ():
             yield from _task_ids(signature)
