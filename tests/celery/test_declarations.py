@@ -270,3 +270,11 @@ def test_each_queue_behind_an_exchange_has_its_own_range_of_priorities(site, mon
     monkeypatch.setattr("raftq.celery.priorities.current_app", app)
     app.send_task("job", priority=8, exchange="shop", routing_key="a")
     assert [site.client.peek(queue.name).messages[0].priority for queue in queues] == [1, 8]
+
+
+def test_a_deleted_exclusive_queue_that_had_no_consumer_is_not_restored(site):
+    with site.app().connection() as connection:
+        (queue := Queue("replies", SHOP, "order.*", exclusive=True)(connection)).declare()
+        renewals = queue.channel._declared.removable["replies"]._renewals
+        queue.delete()
+        assert (renewals.done(), names(site)) == (True, [])

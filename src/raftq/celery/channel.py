@@ -182,9 +182,13 @@ class Channel(base.StdChannel):
         if if_unused or if_empty:
             raise NotImplementedError("raftq cannot delete a queue with if_unused or if_empty")
         if self._declared.listeners.pop(queue, None) is None:
-            if removable := self._declared.removable.get(queue):
+            removable, is_unconsumed = self._declared.removable.get(queue), queue in self._declared.unconsumed
+            if removable and not is_unconsumed:
                 removable.bindings = frozenset()
             self._on_queue(partial(routing.delete_queue, self._broker.client), queue)
+            if removable and is_unconsumed:  # its renewals would create the queue again
+                self._broker.run(removable.remove_if_unused())
+                removable.bindings = frozenset()
 
     def after_reply_message_received(self, queue: str) -> None:
         self._declared.listeners.pop(queue, None)
