@@ -51,8 +51,11 @@ if TYPE_CHECKING:
     from raftq.storage.snapshot import SnapshotHead
 
 
-#: A cluster whose time was reset to much earlier than its clocks would end all its delays at once.
+#: A cluster whose time was reset to much earlier than its clocks would end all its delays at once, and a
+#: retention that restarted much earlier would keep no messages.
 _RESET_TOLERANCE_SECONDS = 86_400
+#: The year 2286. A larger --at-ms is in microseconds or nanoseconds, and would end every delay, retention and token.
+_AT_MS_MAX = 10**13
 _STREAM = Path("-")
 _HINTS = ErrorHints(unavailable="check with raftq cluster which nodes run, and name one of them in --url")
 
@@ -280,8 +283,8 @@ def _staging_file(file: Path) -> Iterator[Path]:
     "--add",
     "adds",
     is_flag=True,
-    help="With --queue: add the messages to an existing queue. If you repeat this with the same backup within an "
-    "hour, no message is added twice.",
+    help="With --queue: add the messages to an existing queue. If you repeat this with the same backup within 7 "
+    "days, no message is added twice.",
 )
 @click.option(
     "--stranded",
@@ -350,7 +353,8 @@ def restore(
         if (restarts_retention or resets_clock) and at_ms is None:
             flag, now_ms = "--reset-clock" if resets_clock else "--restart-retention", time.time_ns() // 1_000_000
             raise click.UsageError(f"{flag} needs the same time on every node: add --at-ms {now_ms}")
-        if resets_clock and abs((at_ms or 0) / 1000 - time.time()) > _RESET_TOLERANCE_SECONDS:
+        is_far_off = abs((at_ms or 0) / 1000 - time.time()) > _RESET_TOLERANCE_SECONDS
+        if is_far_off and (restarts_retention or resets_clock or (at_ms or 0) > _AT_MS_MAX):
             line = "--at-ms is more than a day from this machine's clock: give the present time, in milliseconds"
             raise click.UsageError(line)
         node_config = load_config(config_file, flags)
@@ -407,17 +411,24 @@ def _rereadable_file(file: Path) -> Iterator[Path]:
             raise Fatal(error.code, str(error).replace(copy.name, name)) from error
 
 
-def _verify(file: Path, restarts_retention: bool, resets_clock: bool, *, is_single_node: bool) -> SnapshotHead:
-    """Verify the backup, and print what its time means for the new cluster. Raises Fatal."""
+def _verify(file: Path, restarts_retention: bool, resets_clock: bool, *, at_ms: int | None) -> SnapshotHead:
+    """Verify the backup, and print what its time means for the new cluster. Raises Fatal.
+
+    `at_ms` is None for a local cluster, which is restored at the present time.
+    """
     from raftq.cli.backups.expiring_queues import ExpiringQueues
     from raftq.node.offline import restore
 
     queues, now_ms = ExpiringQueues(), time.time_ns() // 1_000_000
     head = restore.verify_backup(file, queues.on_chunk)
+    is_single_node = at_ms is not None
     if warning := future_backup_warning(head, resets_clock=resets_clock, is_single_node=is_single_node):
         echo(warning)
-    if not (restarts_retention or resets_clock) and (lines := queues.lines(backup_time_ms(head), now_ms)):
-        flags = f"--restart-retention --at-ms {now_ms} on every node" if is_single_node else "--restart-retention"
+    restarted_ms = (at_ms or now_ms) if restarts_retention or resets_clock else None
+    backup_ms = min(backup_time_ms(head), at_ms or now_ms) if resets_clock else backup_time_ms(head)
+    if lines := queues.lines(backup_ms, max(now_ms, at_ms or 0), restarted_ms):
+        flag = "--reset-clock" if resets_clock else "--restart-retention"
+        flags = f"{flag} --at-ms {now_ms} on every node" if is_single_node else flag
         echo("Warning: these messages are past their retention when the new cluster starts, or within an hour:")
         echo("\n".join(lines))
         echo(f"To keep them, do not start this cluster. Restore into empty folders again, with {flags}.")
@@ -438,7 +449,7 @@ def _restore_node(file: Path, at_ms: int, restarts_retention: bool, resets_clock
         wall_ms=at_ms,
         restarts_retention=restarts_retention,
         resets_clock=resets_clock,
-        head=_verify(file, restarts_retention, resets_clock, is_single_node=True),
+        head=_verify(file, restarts_retention, resets_clock, at_ms=at_ms),
     )
     echo(backup_warning(head))
     echo(
@@ -452,7 +463,7 @@ def _restore_node(file: Path, at_ms: int, restarts_retention: bool, resets_clock
 def _restore_local(file: Path, data: Path, nodes: int, port: int, restarts_retention: bool, resets_clock: bool) -> None:
     from raftq.node.offline import restore
 
-    head = _verify(file, restarts_retention, resets_clock, is_single_node=False)
+    head = _verify(file, restarts_retention, resets_clock, at_ms=None)
     state, _ = restore.restore_local_cluster(
         file, data, nodes, port, restarts_retention=restarts_retention, resets_clock=resets_clock, head=head
     )

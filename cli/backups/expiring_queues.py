@@ -31,9 +31,15 @@ class ExpiringQueues:
             queues = (records.decode_queue(value) for key, value in digest.unpack_chunk(chunk) if key[:1] == keys.QUEUE)
             self._queues += [queue for queue in queues if queue.settings.retention_ms is not None]
 
-    def lines(self, backup_ms: int, now_ms: int) -> list[str]:
-        """Return a line for each affected queue. Call it once, after the last chunk."""
+    def lines(self, backup_ms: int, now_ms: int, restarted_ms: int | None = None) -> list[str]:
+        """Return a line for each affected queue. Call it once, after the last chunk.
+
+        If the retention restarts at `restarted_ms`, only queues whose new period has already ended are affected.
+        """
         self._read(self._previous)
+        if restarted_ms is not None:
+            elapsed_ms = now_ms - restarted_ms
+            self._queues = [queue for queue in self._queues if (queue.settings.retention_ms or 0) <= elapsed_ms]
         found = list(self._describe(backup_ms, now_ms + _SOON_MS))
         more = len(found) - _LISTED_MAX
         return found if more <= 0 else [*found[:_LISTED_MAX], f"  and {more:,} more queues"]

@@ -318,6 +318,8 @@ async def test_a_backup_to_a_symbolic_link_is_saved_where_the_link_points(raftq:
         ("restore none --data new", Exit.FILE_REFUSED, "cannot read none: No such file or directory"),
         ("restore none --peer-listen h:1", Exit.USAGE, "--peer-listen is a setting of a single node"),
         ("restore none --at-ms 1", Exit.USAGE, "--at-ms is for a single node"),
+        ("restore none --node-id n1 --restart-retention --at-ms 1800000000", Exit.USAGE, "in milliseconds"),
+        ("restore none --node-id n1 --at-ms 1800000000000000", Exit.USAGE, "in milliseconds"),
         ("restore none --node-id n1 --nodes 3", Exit.USAGE, "--nodes and --port are for raftq up"),
         ("restore none --node-id n1", Exit.CONFIG, "cluster_id is not set"),
         ("restore none --node-id n1 --cluster-id c --data d --members n2=h:1 --join", Exit.CONFIG, "leave out join"),
