@@ -19,7 +19,7 @@ from raftq.api.http.headers import END_MARKER, PREFER, PREFER_STREAM
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import ChunkedResponse, Response, StreamedResponse
 from raftq.api.interfaces import Backup, BackupRefused
-from raftq.api.request import advertised_urls, attempts, leader_retries, reads
+from raftq.api.request import advertised_urls, attempts, auth, leader_retries, reads
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
 from raftq.api.routes import stats
@@ -275,6 +275,7 @@ async def _send_with_end_marker(ctx: RequestContext, backup: Backup, headers: li
 
 async def _send_chunks(ctx: RequestContext, backup: Backup, send: Callable[[bytes], Awaitable[None]]) -> None:
     while chunk := await backup.read():
+        auth.check_token_still_valid(ctx)  # a large backup takes hours
         async with asyncio.timeout(ctx.node.limits.read_seconds):
             await send(chunk)
 

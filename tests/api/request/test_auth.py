@@ -15,6 +15,7 @@ from raftq.api.request.routing import Permission, Route
 from raftq.api.route_table import ROUTES
 from raftq.queues import commands
 from tests.api.conftest import Client, Reply, Serve
+from tests.api.fake_node import LocalBackup
 from tests.api.routes.messages.test_leases import until
 from tests.api.streams.test_stream_handler import Sent, put, settle, take
 from tests.api.token_helpers import ALL, bearer, guarded, header, made
@@ -499,6 +500,24 @@ async def test_each_operation_of_a_stream_needs_its_own_grant(client: Client) ->
     scrape = (await client("GET", "/metrics", headers=bearer(client, "produce:x"))).data
     assert b"raftq_stream_forbidden_total 7.0" in scrape
     await stream.socket.close()
+
+
+@pytest.mark.parametrize("prefer", [{}, {"Prefer": "raftq-stream"}])
+async def test_a_backup_ends_when_its_token_is_revoked(
+    client: Client, monkeypatch: pytest.MonkeyPatch, prefer: dict[str, str]
+) -> None:
+    mine, read = made(client, "admin:*", namespace="*"), LocalBackup.read
+    client.node.backup_body = bytes(100_000) + b"last"
+
+    async def revoke_before_last_chunk(backup: LocalBackup) -> bytes:
+        if (chunk := await read(backup)) == b"last":
+            client.replica.apply(commands.RevokeToken(mine.id))
+        return chunk
+
+    bearer(client, *ALL, namespace="*")  # the last cluster token cannot be revoked
+    monkeypatch.setattr(LocalBackup, "read", revoke_before_last_chunk)
+    with pytest.raises(aiohttp.ClientPayloadError):
+        await client("GET", "/v1/cluster/snapshot", headers=header(mine) | prefer)
 
 
 async def test_a_stream_ends_when_its_token_is_revoked_or_expires(client: Client) -> None:
