@@ -376,8 +376,10 @@ def _end_delay(step: ExpiryStep, queue: QueueRecord, key: bytes) -> None:
     step.result.delays += count
 
 
-def discard_old(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
+def discard_old(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> int | None:
     """Dead-letter or discard the queue's messages that are past retention.
+
+    Return the wall time from which the age of the first such message counts, or None if there is none.
 
     The search may find nothing, because the message that set the timer may be leased or removed by now. It then still
     uses 1 unit of the work budget.
@@ -390,10 +392,12 @@ def discard_old(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
     state.waiting.ready.take(queue, selection)
     count = sum(message_range.count for message_range in selection.ranges)
     queue.ready -= count
+    start_ms = state.waiting.ages.start_ms(queue.number, selection.ranges[0]) if count else None
     if count:
         step.dead_letter(queue, selection.ranges, RETENTION)
     step.budget -= max(count, 1)
     state.waiting.reschedule_retention(queue)
+    return start_ms
 
 
 QUEUE_TIMER_HANDLERS[keys.DELAYED] = _end_delay

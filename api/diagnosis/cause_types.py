@@ -574,7 +574,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "{advice}",
         "In the last 24 hours, messages were removed more than 10 minutes after their retention had ended. A shorter "
-        "`retention_seconds` can cause that too. A node forgets this cause when it restarts.",
+        "`retention_seconds`, a long retry delay or a long lease can cause that too. A node forgets this cause when it "
+        "restarts.",
         harm=Harm.ENDANGERS_WORK,
         added=Added("0.8", "clock"),
     ),

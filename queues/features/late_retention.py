@@ -18,7 +18,7 @@ from raftq.replication.state_machine import Meta
 
 #: Table with a single record: the wall time of the latest `RestartRetention`.
 RETENTION_RESTART: Final = keys.table(b"\xdb")
-#: A discard is late if its timer was overdue by this long. A running cluster discards messages at once.
+#: A discard is late if the retention ended this long ago. A running cluster discards ready messages at once.
 LATE_MS: Final = 600_000
 _QUEUES_MAX: Final = 1000
 
@@ -49,7 +49,7 @@ class LateRetention(Feature):
         self.discards: dict[str, LateDiscard] = {}
 
     def record(self, queue: QueueRecord, count: int, due_ms: int, now_ms: int) -> None:
-        """Record that a step has discarded `count` messages, for a timer that was due at `due_ms`."""
+        """Record that a step has discarded `count` messages, the first of which passed retention at `due_ms`."""
         earlier = self.discards.get(queue.key)
         if earlier is not None and now_ms - earlier.at_ms < LATE_MS:
             self.discards[queue.key] = earlier._replace(messages=earlier.messages + count)
@@ -83,9 +83,11 @@ def _on_retention_timer(step: expiry.ExpiryStep, queue: QueueRecord, key: bytes)
             step.state.waiting.schedule_retention(queue, earliest_ms)
             step.budget -= 1
             return
-    due_ms, ready = queue.retention_due_ms or now_ms, queue.ready
-    expiry.discard_old(step, queue, key)
-    if queue.ready < ready:
+    # The timer does not show how late a discard is: the end of a delay or a lease never sets a timer in the past.
+    ready = queue.ready
+    start_ms = expiry.discard_old(step, queue, key)
+    if start_ms is not None and queue.ready < ready:
+        due_ms = max(start_ms, feature.restarted_ms or 0) + (queue.settings.retention_ms or 0)
         feature.record(queue, ready - queue.ready, due_ms, now_ms)
 
 

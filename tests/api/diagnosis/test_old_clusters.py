@@ -55,6 +55,17 @@ async def test_messages_that_a_shutdown_made_too_old_are_reported_for_a_day(clie
     assert await causes(client, "discarded-messages") == []
 
 
+async def test_delayed_messages_that_a_shutdown_made_too_old_are_reported(client):
+    await client("PUT", "/v1/queues/jobs", {"retention_seconds": DAY})
+    await client("POST", "/v1/queues/jobs/messages", {"body": 1, "delay_seconds": 60})
+    client.replica.clock_ms += 2 * DAY * 1000
+    assert client.replica.apply(Expire()).reply.delays == 1
+    client.replica.clock_ms += 1
+    assert client.replica.apply(Expire()).reply.dead == 1
+    [cause] = await causes(client, "discarded-messages")
+    assert "1 message" in cause["text"]
+
+
 async def test_a_restarted_retention_keeps_old_messages_for_one_more_period_and_a_timely_discard_is_no_cause(client):
     await client("PUT", "/v1/queues/jobs", {"retention_seconds": DAY})
     await client.enqueue(1)
