@@ -87,7 +87,10 @@ class _Steps:
         """Start a node with this command, and wait until it votes and has caught up."""
 
         def has_caught_up() -> bool:
-            members = {member["id"]: member for member in self._nodes.view(self.leader)["nodes"]}
+            view = self._nodes.view(self.leader)
+            if view["leader"] != self.leader.id:
+                raise BenchmarkError(f"the leader has changed while {node_id} was catching up")
+            members = {member["id"]: member for member in view["nodes"]}
             behind = members[self.leader.id]["applied_index"] - (members[node_id]["applied_index"] or 0)
             return bool(members[node_id]["voter"] and members[node_id]["reachable"] and behind <= _CAUGHT_UP_ENTRIES)
 

@@ -461,6 +461,25 @@ def test_no_empty_append_follows_an_answer_while_the_window_is_full(network: Net
     assert network[follower].journal.last_index == raft.journal.last_index
 
 
+def test_a_follower_that_lacks_many_small_entries_gets_a_bounded_number_in_each_step(network: Network) -> None:
+    network.settle()
+    leader = network.leader
+    raft = network[leader].raft
+    follower = next(name for name in network.names if name != leader)
+    raft.flow = Flow(entries=10, window_entries=20)
+    network.unlink(leader, follower)
+    for _ in range(100):
+        network.propose(leader, b"small")
+    network.link(leader, follower)
+    network.tick(names=[leader])
+    in_flight = []
+    while network.wire:
+        network.deliver()
+        in_flight.append(sum(len(item[2].get("entries", ())) for item in network.wire if item[1] == follower))
+    assert max(in_flight) == 30
+    assert network[follower].journal.last_index == raft.journal.last_index
+
+
 def test_a_former_leader_can_get_votes_from_its_followers(network: Network) -> None:
     """Its vote request must not count as a sign that the leader is alive."""
     network.settle()
