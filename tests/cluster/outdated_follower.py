@@ -28,7 +28,7 @@ def main(folder: Path) -> None:
     try:
         cluster.start_all()
         leader = cluster.wait_ready()
-        away = next(node for node in cluster.nodes if node.id != leader)
+        away, other = (node for node in cluster.nodes if node.id != leader)
         url = cluster.url(leader)
 
         def enqueue(queue: str) -> None:
@@ -44,7 +44,13 @@ def main(folder: Path) -> None:
         for _ in range(32):
             enqueue("passing")
             assert ask("POST", f"{url}/v1/queues/passing/purge", {}).status == 200
+        # A new leader that has only the outdated follower commits nothing, but says what that one waits for.
+        cluster.kill(other.id)
+        wait_until(lambda: ask("GET", f"{url}/v1/cluster").json()["leader"] is None, SECONDS, "the leader steps down")
         cluster.start(away.id)
+        reason = f"there is no response from {other.id}"
+        wait_until(lambda: any(reason in text for text in state()), 2 * SECONDS, "the reason of the wait")
+        cluster.start(other.id)
         done = "had outdated data that leaves no room for a new copy. It has copied the data again, and votes."
         wait_until(lambda: any(done in text for text in state()), 2 * SECONDS, "the end of the re-seed")
         wait_until(lambda: has_equal_tables(cluster, leader), SECONDS, "equal tables on all nodes")
