@@ -112,6 +112,8 @@ class ArchiveOverview(ArchiveCompleteness, kw_only=True):
     purge_bytes_max: int
     #: The largest first.
     queues: list[ArchivedQueue]
+    #: Whether the cluster is erasing removed messages from its tables, as after `forget_archive`.
+    erasing: bool = False
 
 
 class ArchiveSettings(Model, kw_only=True):
@@ -129,10 +131,7 @@ class ArchiveForgotten(Model, kw_only=True):
     """The result of `forget_archive`."""
 
     forgotten_at_ms: int
-
-
-class _Erasure(Model, kw_only=True):
-    forgotten_at_ms: int = 0
+    #: Always false in the result, because `forget_archive` waits for the end.
     erasing: bool = False
 
 
@@ -219,13 +218,13 @@ class ArchiveOperations(BaseOperations):
         """
         path = archive_path(queue, "/forget")
         try:
-            erasure = await self._post(path, {"wait": False}, _Erasure)
+            erasure = await self._post(path, {"wait": False}, ArchiveForgotten)
         except Refused as error:
             if unknown_field(error) is None:
                 raise
             return await self._post(path, {}, ArchiveForgotten)  # nodes up to 0.7.0
         try:
-            while erasure.erasing and (await self._get("/v1/archive", _Erasure)).erasing:
+            while erasure.erasing and (await self._get("/v1/archive", ArchiveOverview)).erasing:
                 await asyncio.sleep(_ERASURE_POLL_SECONDS)
         except RaftqError as error:
             raise OutcomeUnknown(f"the archive is erased, but the tables may not be yet: {error}") from error
