@@ -135,11 +135,11 @@ def test_the_button_of_a_cause_follows_its_advice(page: Any, url: str, advice: s
 
 
 def test_a_large_number_in_a_signal_keeps_its_digits(page: Any, url: str, client: Client) -> None:
-    client.enqueue("payments", [NewMessage(body=7, wait_for="paid", delay_seconds=7500)])
-    page.goto(f"{url}/#/jobs?state=waiting&queue=payments")
+    client.enqueue("wire-transfers", [NewMessage(body=7, wait_for="paid", delay_seconds=7500)])
+    page.goto(f"{url}/#/jobs?state=waiting&queue=wire-transfers")
     page.get_by_role("button", name="Send the signal").click()
     page.get_by_label("Value, as JSON").fill('{"payment": 9007199254740993}')
     page.get_by_role("dialog").get_by_role("button", name="Send the signal").click()
     see(page, "The signal was delivered.")
-    [message] = client.lease("payments")
+    [message] = client.lease("wire-transfers")
     assert message.signal == {"payment": 9007199254740993}
