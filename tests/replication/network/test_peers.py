@@ -7,6 +7,7 @@ import contextlib
 import gc
 import random
 import socket
+import threading
 from collections.abc import AsyncIterator
 from itertools import pairwise
 from typing import Any
@@ -63,8 +64,15 @@ async def test_part_of_a_frame_counts_as_contact(cluster: Cluster) -> None:
     await b.saw("disconnected", "a")
 
 
-async def test_a_cancelled_name_lookup_reports_no_error() -> None:
+async def test_a_cancelled_name_lookup_reports_no_error(monkeypatch: pytest.MonkeyPatch) -> None:
     """An unplugged node would log each attempt to dial as a defect."""
+    cancelled = threading.Event()
+
+    def fail_after_the_cancellation(*_args, **_kwargs):
+        cancelled.wait()
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", fail_after_the_cancellation)
     loop = asyncio.get_running_loop()
     told: list[Any] = []
     loop.set_exception_handler(lambda _loop, context: told.append(context))
@@ -73,6 +81,7 @@ async def test_a_cancelled_name_lookup_reports_no_error() -> None:
     dialing.cancel()
     with pytest.raises(asyncio.CancelledError):
         await dialing
+    cancelled.set()
     with pytest.raises(socket.gaierror):
         await addresses.connect(asyncio.Protocol(), "nowhere.invalid:1")
     gc.collect()
