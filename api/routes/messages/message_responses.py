@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET, Raw
+from msgspec.structs import replace
 
 from raftq.api.http import identifiers
 from raftq.api.http.response_schemas import LeasedMessage, PeekedMessage, ScheduledMessage
@@ -29,8 +30,6 @@ _EXTRA_FIELDS: Final = [
 ]
 _extra_values = attrgetter(*(field.name for field in _EXTRA_FIELDS))
 _NO_EXTRA_VALUES: Final = tuple(field.default for field in _EXTRA_FIELDS)
-#: Returns the values that most messages of a lease have in common.
-_shared_values = attrgetter(*(name for name in Delivery.__struct_fields__ if name not in ("number", "data")))
 
 
 def _has_extra_fields(message: Delivery) -> bool:
@@ -141,7 +140,8 @@ def leased_json(reply: Leased, receipt_prefix: bytes, messages: Iterable[Deliver
     for slot, message in enumerate(messages):
         if message is None:
             continue
-        if (shared := _shared_values(message)) != last:
+        shared = replace(message, number=0, data=b"")
+        if shared != last:
             last, has_extra_fields = shared, _has_extra_fields(message)
             ids = reply.queue_number, message.priority, receipt_prefix, reply.lease_id
             counts = message.priority, message.deliveries, message.failures, message.enqueued_at_ms
