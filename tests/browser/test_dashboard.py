@@ -38,7 +38,7 @@ def test_a_new_user_creates_a_queue_and_sends_a_message(page: Any, url: str, cli
     press(page, "Create")
     page.get_by_role("heading", name="first").wait_for()
     press(page, "Enqueue a message")
-    page.get_by_label("Body").fill('{"hello": "world"}')
+    page.get_by_role("textbox", name="Body").fill('{"hello": "world"}')
     press(page, "Enqueue")
     see(page, '{"hello":"world"}')
     assert client.peek("first").messages[0].body == {"hello": "world"}
@@ -67,7 +67,7 @@ def test_a_dead_letter_is_edited_and_sent_again(page: Any, url: str, client: Cli
     open_message(page)
     see(page, re.compile("became a dead letter"))
     press(page, "Edit and send again")
-    page.get_by_label("Body").last.fill('{"amount": 10}')
+    page.get_by_role("textbox", name="Body").fill('{"amount": 10}')
     press(page, "Send")
     see(page, "None found")
     assert client.lease("orders")[0].body == {"amount": 10}
@@ -84,7 +84,7 @@ def test_mistyped_json_is_never_sent_as_text(page: Any, url: str, client: Client
         ('{"amount": 10,}', "Body is not JSON: .*column 15"),
         ("{“amount”: 10}", "typographic quotes"),
     ):
-        page.get_by_label("Body").last.fill(mistyped)
+        page.get_by_role("textbox", name="Body").fill(mistyped)
         press(page, "Send")
         page.get_by_role("alert").get_by_text(re.compile(why)).wait_for()
     assert [message.body for message in client.peek("typed").messages] == [{"amount": 1}]
@@ -95,7 +95,7 @@ def test_mistyped_json_is_never_sent_as_text(page: Any, url: str, client: Client
     for path, button in (("queues/typed", "Enqueue"), ("topics/typed", "Publish")):
         page.goto(f"{url}/#/{path}")
         press(page, f"{button} a message")
-        page.get_by_label("Body").fill("{,}")
+        page.get_by_role("textbox", name="Body").fill("{,}")
         press(page, button)
         page.get_by_role("alert").get_by_text("Body is not JSON").wait_for()
     page.goto(f"{url}/#/schedules")

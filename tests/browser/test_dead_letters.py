@@ -72,7 +72,7 @@ def test_a_dead_letter_is_corrected_in_three_clicks(page: Any, url: str, client:
     page.get_by_role("row").filter(has_text="ada").get_by_role("button", name="Edit").click()
     see(page, "has passed the checkpoints charge")
     page.get_by_label("Drop them").set_checked(drops)
-    page.get_by_label("Body").fill('{"guest": "Ada"}')
+    page.get_by_role("textbox", name="Body").fill('{"guest": "Ada"}')
     press(page, "Send")
     see(page, "Sent to bookings")
     [job] = client.lease("bookings")
