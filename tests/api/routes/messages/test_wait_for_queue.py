@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from raftq.api.interfaces import Limits
+from raftq.queues import commands
 from tests.api.conftest import Client, Serve
 from tests.api.routes.messages.test_leases import Raw, until
 
@@ -77,3 +78,23 @@ async def test_the_ack_for_a_deleted_queue_does_not_end_the_wait(client: Client)
     await client.enqueue("new")
     response = (await leased).json
     assert (response["acked"][0]["status"], response["messages"][0]["body"]) == ("gone", "new")
+
+
+@pytest.mark.parametrize("moment", ["at once", "with an ack", "after waiting"])
+async def test_a_deletion_that_overtakes_the_lease_does_not_end_the_wait(client: Client, moment: str) -> None:
+    replica, waiters = client.replica, client.node.api.shared.waiters
+    await client.enqueue(*range(1 if moment == "after waiting" else 2))
+    [message] = (await client("POST", LEASE, {"lease_seconds": 1})).json["messages"]
+    ack = {"ack": [message["receipt"]]} if moment == "with an ack" else {}
+    replica.gate = asyncio.Event()
+    leased = asyncio.ensure_future(client("POST", LEASE, {"wait_seconds": 60, "wait_for_queue": True} | ack))
+    if moment == "after waiting":
+        await until(waiters.waiting)
+        replica.later(2)
+    await until(lambda: any(isinstance(command, commands.Lease) for command in replica.withheld))
+    replica.apply(commands.DeleteQueue("default/jobs"))
+    replica.gate.set()
+    await until(lambda: leased.done() or waiters.waiting())
+    await client.enqueue("new")
+    assert (await leased).status == 200
+    assert [message["body"] for message in leased.result().json["messages"]] == ["new"]
