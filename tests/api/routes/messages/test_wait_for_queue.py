@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from raftq.api.http import token_format
 from raftq.api.interfaces import Limits
 from raftq.queues import commands
 from tests.api.conftest import Client, Serve
@@ -98,3 +99,22 @@ async def test_a_deletion_that_overtakes_the_lease_does_not_end_the_wait(client:
     await client.enqueue("new")
     assert (await leased).status == 200
     assert [message["body"] for message in leased.result().json["messages"]] == ["new"]
+
+
+@pytest.mark.parametrize("fields", [{}, {"request_id": "is woken early"}])
+async def test_a_poll_of_a_deleted_partition_has_no_right_to_a_new_queue_of_that_name(
+    client: Client, fields: dict[str, str]
+) -> None:
+    await client("PUT", "/v1/queues/jobs", {"partitions": 2})
+    token = token_format.new()
+    grants = [commands.Grant("consume", "jobs"), commands.Grant("produce", "*"), commands.Grant("admin", "jobs")]
+    client.replica.apply(commands.CreateToken(token.id, token_format.digest(token.secret), "worker", "*", grants))
+    client.node.tokens_required = True
+    headers = {"Authorization": f"Bearer {token_format.text(token)}"}
+    request = {"wait_seconds": 60, "wait_for_queue": True} | fields
+    leased = asyncio.ensure_future(client("POST", "/v1/queues/jobs.0/lease", request, headers=headers))
+    await until(client.node.api.shared.waiters.waiting)
+    await client("DELETE", "/v1/queues/jobs", headers=headers)
+    for delay in (60, 0):  # only an enqueue to an existing queue wakes a poll early
+        await client("POST", "/v1/queues/jobs.0/messages", {"body": 1, "delay_seconds": delay}, headers=headers)
+    assert (await leased).status == 403
