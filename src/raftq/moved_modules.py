@@ -65,19 +65,39 @@ _NEW_NAMES = {
     for folder, names in _MOVED.items()
     for name in names
 }
+#: Folder in `api/` -> its modules that a release had in `api/monitoring/`.
+_FROM_MONITORING = {
+    "history": ("action_aggregation", "activity_log", "stats_history", "time_series"),
+    "inspection": ("group_stats", "message_history", "message_holds", "pending_batch_parts"),
+    "request": ("peer_client",),
+    "routes.messages": ("failure_reasons", "message_search"),
+}
+_NEW_NAMES |= {
+    f"raftq.api.monitoring.{name}": f"raftq.api.{folder}.{name}"
+    for folder, names in _FROM_MONITORING.items()
+    for name in names
+}
+_NEW_NAMES["raftq.api.monitoring.causes"] = "raftq.api.diagnosis"
+
+
+def _new_name(old: str) -> str | None:
+    """Return the current name of a module that has moved, alone or with its package."""
+    package, _, name = old.rpartition(".")
+    return f"{_NEW_NAMES[package]}.{name}" if package in _NEW_NAMES else _NEW_NAMES.get(old)
 
 
 class MovedModules:
     """An import hook that makes an old name an alias of the module, so that `mock.patch` works with both names."""
 
     def find_spec(self, fullname: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
-        return ModuleSpec(fullname, cast("Loader", self)) if fullname in _NEW_NAMES else None
+        new_name = _new_name(fullname)
+        return ModuleSpec(fullname, cast("Loader", self), loader_state=new_name) if new_name else None
 
     def create_module(self, _spec: ModuleSpec) -> None:
         """Let Python create the module."""
 
     def exec_module(self, module: ModuleType) -> None:
-        moved = import_module(_NEW_NAMES[module.__name__])
+        moved = import_module(cast("ModuleSpec", module.__spec__).loader_state)
         # An import returns the entry of `sys.modules`, but a thread that waits for this import already holds `module`.
         vars(module)["__getattr__"] = moved.__getattribute__
         sys.modules[module.__name__] = moved
@@ -85,4 +105,5 @@ class MovedModules:
 
 def install() -> None:
     if not any(isinstance(finder, MovedModules) for finder in sys.meta_path):
-        sys.meta_path.append(MovedModules())
+        # Python's own finder would load the modules of a moved package a second time.
+        sys.meta_path.insert(0, MovedModules())

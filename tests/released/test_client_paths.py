@@ -32,6 +32,19 @@ def test_modules_of_the_worker_and_the_node_can_be_imported_by_their_released_na
         assert import_module(f"raftq.{old}").__name__.count(".") == old.count(".") + 2
 
 
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("causes", "diagnosis"),
+        ("causes.cause_types", "diagnosis.cause_types"),
+        ("time_series", "history.time_series"),
+        ("message_search", "routes.messages.message_search"),
+    ],
+)
+def test_a_released_name_in_monitoring_is_an_alias_of_the_moved_module(old: str, new: str) -> None:
+    assert import_module(f"raftq.api.monitoring.{old}") is import_module(f"raftq.api.{new}")
+
+
 def test_public_names_are_still_in_their_released_modules() -> None:
     for name, module in RELEASED["exports"].items():
         assert getattr(import_module(module), name) is getattr(testing if name in testing.__all__ else raftq, name)
