@@ -160,6 +160,15 @@ def lacks_partition(ctx: RequestContext, scope: Scope, queues: Iterable[str]) ->
     )
 
 
+def check_partition_grant(ctx: RequestContext, queue: str) -> None:
+    """Raises Problem 403 if a consumer's token covered a partition, whose name another queue has taken since."""
+    if ctx.token is None:
+        return
+    name = identifiers.queue_name(queue)
+    if lacks_partition(ctx, "consume", [name]) and ctx.node.replica.stale().queue(queue) is not None:
+        require(ctx, "consume", name)
+
+
 def check_token_still_valid(ctx: RequestContext) -> None:
     """Raises Problem 401 if the token was revoked or has expired while the request was waiting."""
     if ctx.token is not None and not grants.is_valid(ctx.node, ctx.token):

@@ -15,6 +15,7 @@ from contextlib import suppress
 from raftq.api.http import identifiers, problems
 from raftq.api.http.problems import Problem
 from raftq.api.http.request_schemas import milliseconds
+from raftq.api.request import auth
 from raftq.api.request.reads import linearizable_view, require_queue
 from raftq.api.routes.messages import leases
 from raftq.api.state.loop_throttle import wake
@@ -175,6 +176,7 @@ class Subscriptions:
         Raises Problem, ReplicaError, or ConnectionError if the subscription has ended.
         """
         ctx = subscription.ctx
+        auth.check_partition_grant(ctx, ctx.queue)
         count = min(subscription.credit, ctx.node.limits.lease_messages)
         lease_ms = None if ctx.operation.lease_seconds is None else milliseconds(ctx.operation.lease_seconds)
         command = commands.LeaseBy(ctx.queue, count, lease_ms, max_bytes=PUSH_BYTES_MAX, worker=ctx.worker)

@@ -14,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from raftq.api.http import token_format
 from raftq.api.http.problems import Problem
 from raftq.api.interfaces import Limits
 from raftq.api.state.loop_throttle import run_at_once
@@ -491,6 +492,28 @@ async def test_a_deleted_queue_ends_its_subscription(client: Client, connect: Op
     assert stream.ended["s"]["type"].endswith("unknown-queue")
     [again] = await stream.ask({"op": "unsubscribe", "subscription": "s"})
     assert again["field"] == "subscription"
+
+
+@pytest.mark.parametrize(("is_replaced", "status"), [(True, 403), (False, 404)])
+async def test_a_subscription_to_a_deleted_partition_has_no_right_to_a_new_queue_of_that_name(
+    client: Client, connect: Open, is_replaced: bool, status: int
+) -> None:
+    await client("PUT", "/v1/queues/jobs", {"partitions": 2})
+    token = token_format.new()
+    grants = [commands.Grant("consume", "jobs"), commands.Grant("produce", "*"), commands.Grant("admin", "jobs")]
+    client.replica.apply(commands.CreateToken(token.id, token_format.digest(token.secret), "worker", "*", grants))
+    client.node.tokens_required = True
+    headers = {"Authorization": f"Bearer {token_format.text(token)}"}
+    stream = await connect(client, headers=headers)
+    await stream.ask(put("uses the credit", "jobs.0"), {"id": "s", "op": "subscribe", "queue": "jobs.0", "credit": 1})
+    await until(lambda: stream.pushed)
+    await client("DELETE", "/v1/queues/jobs", headers=headers)
+    if is_replaced:
+        await stream.ask(put("secret", "jobs.0"))
+    await stream.ask({"op": "credit", "subscription": "s", "credit": 1})
+    await until(lambda: stream.ended or len(stream.pushed) > 1)
+    assert [message["body"] for message in stream.pushed] == ["uses the credit"]
+    assert stream.ended["s"]["status"] == status
 
 
 def leasing(client: Client, error: ReplicaError | None) -> list[float]:
