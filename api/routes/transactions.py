@@ -214,7 +214,11 @@ def _refuse(plans: list[_PlannedOperation], reply: replies.Transacted) -> NoRetu
         else:
             operation.update(detail=obstacle.detail, **problems.refusal_fields(obstacle.reason, obstacle.detail))
     which = ", ".join(map(str, refused))
-    detail = f"Nothing was done: operations {which} (counted from 0) cannot be done. Leave them out, or lease again."
+    position, command = proposed[reply.failures[0].operation]
+    detail = (
+        f"Nothing was done: operations {which} (counted from 0) cannot be done. Leave them out, or lease again. "
+        f"Operation {position}, on the queue {identifiers.queue_name(command.queue)}: {refused[position]['detail']}"
+    )
     raise Problem("transaction-refused", detail, operations=list(refused.values()))
 
 

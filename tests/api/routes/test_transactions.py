@@ -93,6 +93,13 @@ async def test_a_full_queue_is_named(client: Client) -> None:
     assert (await client("GET", "/v1/queues/jobs")).status == 404
 
 
+async def test_the_text_of_a_refusal_names_the_queue_and_the_cause(client: Client) -> None:
+    await client("PUT", "/v1/queues/next", {"max_messages": 1})
+    problem = (await transact(client, put("jobs", 1), put("next", 1, 2))).json
+    assert problem["detail"].endswith(f"Operation 1, on the queue next: {problem['operations'][0]['detail']}")
+    assert "max_messages" in problem["detail"]
+
+
 async def test_a_transaction_in_msgpack(client: Client) -> None:
     operations = [{"enqueue": {"queue": "jobs", "messages": [{"body": b"\0\xff", "attributes": {"a": 1}}]}}]
     data = msgspec.msgpack.encode({"operations": operations})
