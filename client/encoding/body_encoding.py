@@ -17,6 +17,7 @@ from msgspec import structs
 from raftq.client.encoding.recipients import addressed, recipient_of
 from raftq.client.encoding.tracing import outgoing_attributes
 from raftq.client.errors import one_line
+from raftq.client.log import Log
 from raftq.client.models import EncodedSignal, NewMessage, NextMessage, following
 from raftq.requests import DELAY_SECONDS_MAX
 
@@ -28,6 +29,10 @@ DEPTH_MAX = 64
 ATTRIBUTES_MAX, ATTRIBUTES_BYTES_MAX = 64, 8192
 #: Maximum number of follow-up messages in one `then` list that nodes accept.
 THEN_MAX = 10
+#: What pydantic writes instead of a secret.
+_MASK = "**********"
+
+_log = Log("raftq.client")
 
 
 class DecodedText(str):
@@ -58,10 +63,24 @@ def encode_hook(value: Any) -> Any:
     try:
         dump = None if isinstance(value, type) else getattr(value, "model_dump", None)
         if dump is not None:
-            return dump(mode="json")
+            dumped = dump(mode="json")
+            if _has_mask(dumped):
+                _log.warning_once(
+                    f"a value of {type(value).__name__} is serialized as {_MASK!r}. If it is a SecretStr, its receiver "
+                    "cannot get the secret: declare it as `str`, and protect it with a codec"
+                )
+            return dumped
     except BaseException as error:
         raise ValueError(f"{type(value).__name__} cannot be converted: {one_line(error)}") from error
     raise TypeError(f"a body cannot contain {type(value).__name__}: use bytes or a JSON value")
+
+
+def _has_mask(dumped: Any) -> bool:
+    """Search the JSON text, which is much faster than a traversal in Python."""
+    try:
+        return f'"{_MASK}"'.encode() in msgspec.json.encode(dumped)
+    except (TypeError, ValueError):  # the caller's encoder converts or refuses such a value
+        return False
 
 
 _encode = msgspec.msgpack.Encoder(enc_hook=encode_hook).encode

@@ -7,8 +7,10 @@ import json
 import math
 
 import aiohttp
+import pydantic
 import pytest
 
+from raftq.client.encoding import body_encoding
 from raftq.client.models import NewMessage
 from raftq.client.settings import Schedule
 from raftq.client.transactions import Enqueue
@@ -92,3 +94,15 @@ async def test_a_body_that_is_not_json_is_refused_before_it_is_sent(client, body
     with pytest.raises((TypeError, ValueError)):
         await client.queue("jobs").enqueue(body)
     assert await client.queues() == []
+
+
+def test_a_masked_secret_is_warned_of_once(caplog: pytest.LogCaptureFixture) -> None:
+    class Invitation(pydantic.BaseModel):
+        text: str = "*" * 20
+        passwords: list[pydantic.SecretStr]
+
+    body_encoding.encode(Invitation(passwords=[]))
+    assert caplog.messages == []
+    body_encoding.encode([Invitation(passwords=["hunter2"])] * 2)
+    [warning] = caplog.messages
+    assert "a value of Invitation is serialized as '**********'" in warning
