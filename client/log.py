@@ -55,12 +55,13 @@ class RateLimitedLog:
         #: Text of each warning of the last minute -> monotonic time at which it was logged.
         self._logged_at: dict[str, float] = {}
 
-    def warning(self, text: str) -> None:
+    def warning(self, text: str, example: str = "") -> None:
+        """`example` is appended to the text. Warnings that differ only in it count as repeated."""
         now, earlier = time.monotonic(), self._logged_at.copy()  # another thread may add a warning meanwhile
         self._logged_at = {logged: at for logged, at in earlier.items() if now - at < REPEAT_SECONDS}
         if text not in self._logged_at:
             self._logged_at[text] = now
-            self._log.warning("%s", text)
+            self._log.warning("%s", text + example)
 
 
 class LogForwarder:

@@ -516,9 +516,12 @@ class _Prefetcher:
 
         No failure is counted.
         """
+        blocking = "" if delivery.group is None else ", which can block its group"
         _log.warning(
             f"cannot decode messages of {self._queue}: {decode_error}. They stay in the queue, and are tried again "
-            f"every {UNDECODABLE_DELAY_SECONDS:g} s: give this program the codec and the key with which they were sent"
+            f"every {UNDECODABLE_DELAY_SECONDS:g} s: give this program the codec and the key with which they were "
+            "sent. If their data is lost for good, remove them with `raftq messages delete`.",
+            example=f" One of them is {delivery.id}{blocking}.",
         )
         self._client.leases.release([delivery], UNDECODABLE_DELAY_SECONDS)
 

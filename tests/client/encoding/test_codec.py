@@ -214,7 +214,7 @@ async def test_a_worker_without_the_key_leaves_messages_in_the_queue(
         raise Rejected("it must not come here")
 
     async with client_with(node) as client:
-        await client.enqueue("letters", [NewMessage(body={"text": SECRET})] * 3)
+        await client.enqueue("letters", [NewMessage(body={"text": SECRET}, group="ada")] * 3)
         running = asyncio.create_task(worker.run(signals=False))
         await until(lambda: any("cannot decode" in text for text in caplog.messages))
         while (await client.stats("letters"))["delayed"] < 3:
@@ -227,6 +227,7 @@ async def test_a_worker_without_the_key_leaves_messages_in_the_queue(
     assert line.levelno == logging.WARNING
     assert "cannot decode messages of letters: " in line.message
     assert why in line.message
+    assert any(f"is {message.id}, which can block its group" in line.message for message in messages)
 
 
 async def test_a_failed_job_says_why(node: Node) -> None:
