@@ -34,6 +34,14 @@ def test_a_program_prints_what_is_shown(program: Program, raftq_server: Server, 
     assert (ended.returncode, errors, ended.stdout) == (0, "", program.output or "")
 
 
+def test_a_retry_of_a_debounced_job_does_not_overwrite_newer_text(raftq_server: Server, tmp_path: Path) -> None:
+    [program] = [each for each in PROGRAMS if each.heading == "Debounce events"]
+    text = program.text.replace("    print(", "    if errors:\n        raise errors.pop()\n    print(")
+    ended = run(tmp_path, "-c", f"errors = [OSError('the index is down')]\n{text}")
+    assert "the index is down" in ended.stderr
+    assert ended.stdout == program.output
+
+
 @pytest.mark.parametrize(("heading", "passed"), TEST_FILES.items())
 def test_the_tests_pass(heading: str, passed: int, tmp_path: Path) -> None:
     [program] = [each for each in PROGRAMS if each.heading == heading]
