@@ -67,6 +67,18 @@ async def test_a_dead_letter_keeps_its_mode_in_a_second_dead_letter_queue(cluste
     assert await cluster.bodies("outcome=acked,purged") == ["public", None]
 
 
+@pytest.mark.parametrize("is_purged", [False, True])
+async def test_a_dead_letter_keeps_its_mode_after_a_move(cluster, is_purged):
+    client = await cluster.start()
+    await reject(cluster, "cards", "secret", dead_letter_queue="dead")
+    await reject(cluster, "mails", "public", dead_letter_queue="dead")
+    await client("PUT", f"{CARDS}/archive", {"mode": "no-bodies"})
+    assert (await client("POST", "/v1/queues/dead/move", {"to": "jobs"})).json["moved"] == 2
+    await (client("POST", f"{PATH}/purge") if is_purged else cluster.settle("ack", await client.lease(max=2)))
+    cluster.expire()
+    assert await cluster.bodies("outcome=acked,purged") == ["public", None]
+
+
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize(
     "settings", [{}, {"max_leased_per_group": 1}, {"fair": True}, {"fair": True, "max_leased_per_group": 1}], ids=str
