@@ -29,7 +29,7 @@ DEPTH_MAX = 64
 ATTRIBUTES_MAX, ATTRIBUTES_BYTES_MAX = 64, 8192
 #: Maximum number of follow-up messages in one `then` list that nodes accept.
 THEN_MAX = 10
-#: What pydantic writes instead of a secret.
+#: The placeholder that pydantic writes for the value of a `SecretStr`.
 _MASK = "**********"
 
 _log = Log("raftq.client")
