@@ -24,6 +24,8 @@ providers.is_local_module_file = lambda _path: False
 
 # Without the system's CA certificates, which no test needs, aiohttp is imported faster.
 os.environ["SSL_CERT_FILE"] = os.devnull
+# Without a buffer, `print` writes each argument separately, so the lines of a program's threads or processes can mix.
+os.environ.pop("PYTHONUNBUFFERED", None)
 
 #: These files take minutes. They start first, so that no process of a parallel run is left alone with one at the end.
 _SLOWEST = (

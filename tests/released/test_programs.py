@@ -8,6 +8,8 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from fnmatch import fnmatchcase
 from pathlib import Path
 
@@ -65,9 +67,15 @@ PRINTED = {
 }
 
 
-def start(program: str, server: Server, folder: Path) -> subprocess.Popen[str]:
+@contextmanager
+def start(program: str, server: Server, folder: Path) -> Iterator[subprocess.Popen[str]]:
+    """Kill the program at the end of the block: after a failed assertion, `Popen` would wait forever for a worker."""
     text = (PROGRAMS / f"{program}.py").read_text().replace("http://127.0.0.1:7701", server.url)
-    return subprocess.Popen([sys.executable, "-P", "-c", text], cwd=folder, stdout=subprocess.PIPE, text=True)
+    with subprocess.Popen([sys.executable, "-P", "-c", text], cwd=folder, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
 
 
 @pytest.mark.parametrize("program", PRINTED)
@@ -83,17 +91,18 @@ def test_a_program_of_the_documents_prints_what_it_printed(program: str, raftq_s
 
 
 def test_the_worker_of_the_documents_works_until_it_is_stopped(raftq_server: Server, tmp_path: Path) -> None:
-    with Client(raftq_server.url) as client:
+    with Client(raftq_server.url) as client, start("client_a_worker", raftq_server, tmp_path) as process:
+        assert process.stdout is not None
+        # The two handlers print from different threads, so their words could mix if they ran at the same time.
         client.queue("reports").enqueue(1)
+        assert process.stdout.readline() == "report 1\n"
         for address in ("ada@example.org", "ada"):
             client.queue("mails").enqueue({"to": address})
-        with start("client_a_worker", raftq_server, tmp_path) as process:
-            assert process.stdout is not None
-            assert {process.stdout.readline() for _ in range(2)} == {"report 1\n", "sent to ada@example.org\n"}
-            rejected = lambda: client.queue("mails").stats()["totals"]["dead_lettered"] == 1  # noqa: E731
-            wait_until(rejected, 60, "the mail without an address to be rejected")
-            process.send_signal(signal.SIGTERM)
-    assert process.returncode == 0
+        assert process.stdout.readline() == "sent to ada@example.org\n"
+        rejected = lambda: client.queue("mails").stats()["totals"]["dead_lettered"] == 1  # noqa: E731
+        wait_until(rejected, 60, "the mail without an address to be rejected")
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(60) == 0
 
 
 @pytest.mark.parametrize(
