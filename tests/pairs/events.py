@@ -11,6 +11,7 @@ import tomli_w
 from raftq import DeadLetter, Grant, NewMessage, Refused
 from raftq.cli.check.scan import check_workers
 from raftq.client.worker.isolation import record_lone_attempt
+from tests.pairs import waiting_poll
 from tests.pairs.program import NEVER_SECONDS
 from tests.pairs.services import wait_until
 
@@ -291,6 +292,7 @@ MEANWHILE = {
     "later producer": Steps(second=send_late),
     "cancelled batch": Steps(second=cancel_batch),
     "cancelled job": Steps(second=watch_and_cancel),
+    "waiting poll": Steps(waiting_poll.start, waiting_poll.finish),
     "check": Steps(check, check),
     "export + apply": Steps(second=export_and_apply),
 }

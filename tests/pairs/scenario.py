@@ -13,6 +13,7 @@ import uuid
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import cached_property
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -61,6 +62,9 @@ class Scenario(Program):
     """Clients: `producer` and `receiver` are those of the two programs, and `admin` is the receiver without a codec.
     `root` has all rights, and serves the checks.
     """
+
+    #: The connection of the row `waiting poll`.
+    poll: HTTPConnection
 
     def __init__(self, shared: Services, root: Client, stack: ExitStack, arguments: list[Any]) -> None:
         super().__init__(*arguments)

@@ -16,6 +16,7 @@ from raftq import Client, Unauthorized, outbox
 from raftq.bench import temporary_postgres
 from raftq.node.credentials import first_token
 from raftq.testing import Server
+from tests.pairs.program import NEVER_SECONDS
 
 #: The deadline of each wait. Only a failing scenario reaches it.
 WAIT_SECONDS = float(os.environ.get("PAIRS_WAIT_SECONDS", "120"))
@@ -46,7 +47,7 @@ def running(*, with_postgres: bool) -> Iterator[Services]:
         (secret := folder / "secret").touch(0o600)  # the node derives AWS keys from it
         secret.write_text(secrets.token_hex(32))
         flags = "--tokens", f"--first-token-file={file}", f"--peer-secret-file={secret}", "--archive-seconds=1d"
-        server = stack.enter_context(Server(*flags))
+        server = stack.enter_context(Server(*flags, f"--wait-seconds-max={NEVER_SECONDS}"))
         with Client(server.url, token=token) as client:
             wait_until("the node accepts its first token", lambda: _is_authorized(client))
         postgres_url = stack.enter_context(temporary_postgres.running()).url if with_postgres else None
