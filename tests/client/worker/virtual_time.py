@@ -38,6 +38,14 @@ class _VirtualLoop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return self._jumping.now
 
+    def call_at(self, when: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
+        return super().call_at(when, self._run_timer, when, callback, *args, context=context)
+
+    def _run_timer(self, when: float, callback: Callable[..., object], *args: Any) -> None:
+        """asyncio runs a timer up to a nanosecond early. Unlike a real clock, this one stands still in a busy loop."""
+        self._jumping.now = max(self._jumping.now, when)
+        callback(*args)
+
 
 def run(test: Coroutine[Any, Any, None]) -> None:
     with asyncio.Runner(loop_factory=_VirtualLoop, debug=False) as runner:
