@@ -24,9 +24,11 @@ as leases are free, and serves their wait queues round robin. The invariant then
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left, insort
 from collections import Counter, OrderedDict, deque
 from collections.abc import Iterable
-from itertools import count, takewhile
+from itertools import count
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from raftq.api.interfaces import Node
@@ -37,6 +39,7 @@ from raftq.queues.replies import Effect
 from raftq.replication.replica import NotLeader, Stopping
 
 _tickets = count()
+_ticket_of = attrgetter("ticket")
 #: Long polls that lease several messages of a group at once (`LeaseGroups`, used for SQS FIFO queues) wait separately
 #: from the other long polls of a queue, under the queue key plus this suffix. No real key ends like this.
 _WHOLE_GROUPS = "/whole groups"
@@ -84,7 +87,8 @@ class _LocalWaiters:
     __slots__ = ("_waiters", "awake")
 
     def __init__(self) -> None:
-        self._waiters: OrderedDict[Waiter, None] = OrderedDict()
+        #: Sorted by ticket.
+        self._waiters: list[Waiter] = []
         self.awake = 0
 
     @property
@@ -93,24 +97,20 @@ class _LocalWaiters:
 
     @property
     def first(self) -> Waiter:
-        return next(iter(self._waiters))
+        return self._waiters[0]
 
     def add(self, waiter: Waiter) -> None:
-        """Add a waiter at the tail, or at its old position if it was woken and found no message."""
-        self._waiters[waiter] = None
+        """Add a waiter. If it was woken and found no message, it gets its old position back."""
+        insort(self._waiters, waiter, key=_ticket_of)
         if waiter.awake:
             self.end_turn(waiter)
-            # Move this waiter back to the front. Older waiters that were also woken in vain may already be there, so
-            # keep them ahead of it.
-            older = list(takewhile(lambda other: other.ticket < waiter.ticket, self._waiters))
-            for moved in (waiter, *reversed(older)):
-                self._waiters.move_to_end(moved, last=False)
 
     def remove(self, waiter: Waiter) -> None:
-        del self._waiters[waiter]
+        removed = self._waiters.pop(bisect_left(self._waiters, waiter.ticket, key=_ticket_of))
+        assert removed is waiter
 
     def wake_next(self) -> None:
-        waiter, _ = self._waiters.popitem(last=False)
+        waiter = self._waiters.pop(0)
         waiter.awake = True
         self.awake += 1
         wake(waiter.future)
@@ -404,9 +404,12 @@ class Waiters:
         """Return how many messages the waiters of this wait queue can lease now, in total or with these group keys."""
         queue = name.removesuffix(_WHOLE_GROUPS)
         try:
-            return self._node.replica.stale().ready(queue, groups, whole_groups=queue != name)
+            view = self._node.replica.stale()
         except NotLeader:  # a snapshot is replacing the tables, after which all waiters are woken
             return 0
+        if groups is None and queue == name:  # cached: under a shared limit, each poll asks about every partition
+            return view.lookahead(queue).leasable
+        return view.ready(queue, groups, whole_groups=queue != name)
 
     def _wake(self, name: str, ready: int | None = None) -> None:
         if self._node.leads():

@@ -257,9 +257,9 @@ def lease(state: State, meta: Meta, command: Lease) -> tuple[Reply, list[Effect]
     """Lease from the next partition, round robin, that has ready messages."""
     table = state.component(Partitions)
     record = table.require(command.queue)
-    apply = HANDLERS[type(command)]
+    apply, keys = HANDLERS[type(command)], record.partitions
     for offset in range(record.next_lease_partition, record.next_lease_partition + record.count):
-        reply, effects = apply(state, meta, replace(command, queue=record.partitions[offset % record.count]))
+        reply, effects = apply(state, meta, replace(command, queue=keys[offset % record.count]))
         if not isinstance(reply, Leased):
             return reply, effects
         if reply.ranges or state.component(SkipBudget).has_stopped(meta):

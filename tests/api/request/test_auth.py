@@ -448,6 +448,27 @@ async def test_a_long_poll_that_an_enqueue_wakes_early_needs_a_valid_token(clien
     assert [message["body"] for message in (await polls[1]).json["messages"]] == [1]
 
 
+async def test_a_token_that_is_revoked_while_its_poll_waits_for_a_turn_gets_no_message(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client.replica.apply(commands.DefineQueue("default/jobs", commands.QueueSettings()))
+    mine, every, shared = made(client, "consume:jobs"), bearer(client, *ALL), client.node.api.shared
+    poll = asyncio.ensure_future(client("POST", "/v1/queues/jobs/lease", {"wait_seconds": 30}, headers=header(mine)))
+    await until(shared.waiters.waiting)
+    read = client.replica.read
+
+    async def revoke_during_turn() -> None:
+        client.replica.apply(commands.RevokeToken(mine.id))
+
+    def read_before_turn() -> asyncio.Future[Any]:
+        monkeypatch.setattr(shared.throttle, "wait_turn", revoke_during_turn)
+        return read()
+
+    monkeypatch.setattr(client.replica, "read", read_before_turn)
+    await client("POST", "/v1/queues/jobs/messages", {"body": 1}, headers=every)
+    assert (await poll).status == 401
+
+
 async def test_a_token_that_expires_during_a_long_poll_is_called_expired(client: Client) -> None:
     client.replica.apply(commands.DefineQueue("default/jobs", commands.QueueSettings()))
     headers = bearer(client, "consume:jobs", expires_ms=client.replica.clock_ms + 1000)
