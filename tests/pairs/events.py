@@ -64,7 +64,10 @@ def edit_all(scenario: Scenario, queue: str) -> None:
     client, count = scenario.receiver, scenario.root.queue_settings(queue)["partitions"]
     for name in [f"{queue}.{index}" for index in range(count or 0)] or [queue]:
         for message in client.peek(name, state="any").messages:
-            client.edit_message(name, message.id, body=message.body, reorder=True)
+            # The largest body of SQS is too large as JSON, with its quotes. It can stay while something else is edited.
+            is_too_large = isinstance(message.body, str) and len(message.body) == 2**20
+            edit = {"priority": message.priority} if is_too_large else {"body": message.body}
+            client.edit_message(name, message.id, reorder=True, **edit)
 
 
 def reject_and_edit(scenario: Scenario, queue: str) -> None:
