@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from itertools import count
 from pathlib import Path
 
@@ -58,7 +59,8 @@ def main(folder: Path) -> None:
                 cluster.wait_ready()
             found = [str(body).rstrip("x") for body in drain(cluster, leader)]
             assert sorted(found) == sorted(stored), f"found {len(found)} messages"
-        wait_until(lambda: has_equal_tables(cluster, leader), SECONDS, "equal tables on all nodes")
+            # Until the node that was away has caught up, it may close its port to replace its outdated data.
+            wait_until(partial(has_equal_tables, cluster, leader), SECONDS, "equal tables on all nodes")
         assert cluster.reap_exited() == []
     finally:
         cluster.close()
