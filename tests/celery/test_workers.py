@@ -62,9 +62,14 @@ def test_a_pool_runs_tasks_obeys_commands_and_sends_events(site, start, tmp_path
 
 
 def test_a_restart_hides_no_task_and_repeats_none(site, start, tmp_path):
-    app, worker = site.app("produce:celery"), start("--without-mingle")
+    def is_active():
+        return any((app.control.inspect(limit=1, timeout=5).active() or {}).values())
+
+    app, worker = site.app("produce:celery", *CONTROL), start("--without-mingle")
     app.send_task("job", ["slow", "go"])
     wait_until(lambda: runs(tmp_path), "the task runs")
+    # At shutdown, Celery's pool forgets a task whose start it has not noticed yet, and never acks it.
+    wait_until(is_active, "Celery's main process knows that the task runs")
     worker.terminate()
     wait_until(lambda: "Warm shutdown" in (tmp_path / LOG_FILE).read_text(), "the worker stops")
     for number in range(3):
