@@ -38,6 +38,7 @@ RELEASES = {
     "0.5.0": "47d5a581",
     "0.6.0": "61d5ba06",
     "0.7.0": "f6dcb25c",
+    "0.8.0": "92a8715e",
 }
 TESTED = list(RELEASES) if os.environ.get("UPGRADE_TESTS") == "all" else ["0.3.0", max(RELEASES)]
 NODES = ("n1", "n2", "n3")

@@ -41,6 +41,7 @@ from tests.replication.frames import (
     wire_5a19e73e,
     wire_47d5a581,
     wire_61d5ba06,
+    wire_92a8715e,
     wire_5049dd95,
     wire_5886490,
     wire_cd1f3f7,
@@ -50,8 +51,17 @@ from tests.storage.formats import views
 
 FRAMES = Path(__file__).parent / "frames"
 #: The folder of each released version below `frames/`, and how its nodes decode frames.
-FOLDERS = ["", "cd1f3f7", "5a19e73e", "5049dd95", "47d5a581", "61d5ba06", "f6dcb25c"]
-WIRES = [wire_5886490, wire_cd1f3f7, wire_5a19e73e, wire_5049dd95, wire_47d5a581, wire_61d5ba06, wire_f6dcb25c]
+FOLDERS = ["", "cd1f3f7", "5a19e73e", "5049dd95", "47d5a581", "61d5ba06", "f6dcb25c", "92a8715e"]
+WIRES = [
+    wire_5886490,
+    wire_cd1f3f7,
+    wire_5a19e73e,
+    wire_5049dd95,
+    wire_47d5a581,
+    wire_61d5ba06,
+    wire_f6dcb25c,
+    wire_92a8715e,
+]
 OPENINGS = ["hello", "hello-answer", "hello-bulk", "refusal", *(f"{folder}/hello-work" for folder in FOLDERS[1:])]
 OPENINGS += [file.relative_to(FRAMES).as_posix() for file in sorted(FRAMES.glob("*/*-reseed*"))]
 #: Frames without a suffix, except for the proofs and seals.
@@ -159,6 +169,14 @@ ANSWERS = {
     "f6dcb25c/result-member-report": MemberReport,
     "f6dcb25c/halt": Halt,
     "f6dcb25c/verified": Verification,
+    "92a8715e/call-archive-query": Query,
+    "92a8715e/result-archive-query": Result,
+    "92a8715e/result-cause-places-0_8": list[CauseLabels],
+    "92a8715e/result-causes-0_8": list[Finding],
+    "92a8715e/result-current-causes-0_8": list[PastCause],
+    "92a8715e/result-member-report": MemberReport,
+    "92a8715e/halt": Halt,
+    "92a8715e/verified": Verification,
 }
 #: Frames whose encoded value is not in the field `data`.
 FIELDS = {"halt": "halt", "verified": "result"}

@@ -146,6 +146,8 @@ def use_every_feature(cluster: Cluster) -> None:
     story._revoked_attempt()
     story._suspects()
     story._backups()
+    story._signals()
+    story._edits()
     real_archive.finish_messages(N2)
     real_archive.remove_queues(N2)
     do(N2, "POST", "/v1/queues/purged/archive/undo", {})

@@ -115,6 +115,8 @@ class Story:
         self._revoked_attempt()
         self._suspects()
         self._backups()
+        self._signals()
+        self._edits()
         self._topics()
         self._schedules()
         self._tokens()
@@ -337,6 +339,32 @@ class Story:
         self._do("PUT", "/v1/cluster/backups", {"nightly": True})
         self._do("POST", "/v1/cluster/backups", {"nightly_node": "n1"})
         self._ask_later("GET", "/v1/cluster/backups")
+
+    def _signals(self) -> None:
+        """A message that waits, one that has got its signal, and a signal that waits for its message."""
+        orders = "/v1/queues/NAME.signalled"
+        for name in ("waiting", "paid"):
+            self._do("POST", f"{orders}/messages", {"body": name, "wait_for": name, "delay_seconds": HALF_DAY})
+        paid = {"name": "paid", "value": {"cents": 5}, "request_id": "NAME-paid", "request_seconds": MONTH}
+        self._do("POST", f"{orders}/signals", paid)
+        self._do("POST", f"{orders}/signals", {"name": "early", "value": True})
+        self._ask_later("GET", f"{orders}/signals")
+        self._ask_later("POST", f"{orders}/signals", paid)
+        self._ask_later("POST", f"{orders}/signals", {"name": "waiting", "value": 1})
+        self._ask_later("POST", f"{orders}/lease", {"max": 3})
+
+    def _edits(self) -> None:
+        """An edited message, and an acked lease of one message, of which only a bit remains."""
+        edited = "/v1/queues/NAME.edited"
+        self._do("PUT", edited, {"lease_seconds": HALF_DAY})
+        self._do("POST", f"{edited}/messages", {"body": "single"})
+        [single] = self._do("POST", f"{edited}/lease", {"max": 1})["messages"]
+        self._do("POST", f"{edited}/ack", {"receipts": [single["receipt"]]})
+        self._do("POST", f"{edited}/messages", {"body": "wrong"})
+        [wrong] = self._do("GET", f"{edited}/messages")["messages"]
+        self._do("POST", f"{edited}/messages/{wrong['id']}/edit", {"body": "corrected"})
+        self._ask_later("POST", f"{edited}/ack", {"receipts": [single["receipt"]]})
+        self._ask_later("POST", f"{edited}/lease", {"max": 2})
 
     def _topics(self) -> None:
         self._do("PUT", "/v1/topics/NAME.events")
