@@ -9,6 +9,7 @@ import socket
 
 import msgspec
 
+from raftq import dual_stack
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.settings import addresses
 from raftq.node.settings.config import Config
@@ -27,6 +28,8 @@ def bind(address: str, setting: str) -> socket.socket:
     """
     host, port = addresses.split(address)
     try:
+        if host == dual_stack.HOST:
+            return dual_stack.bind(port)
         candidates = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         if addresses.is_loopback(address):
             # On most machines localhost resolves to both ::1 and 127.0.0.1. Prefer IPv4: clients expect raftq at

@@ -18,6 +18,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 import structlog
 from aiohttp import hdrs
 
+from raftq import dual_stack
 from raftq.api.http import headers, identifiers, token_format
 from raftq.api.http.fast_parser import Request
 from raftq.api.http.response_schemas import Action
@@ -221,7 +222,8 @@ def operator_name(ctx: AuditedRequest) -> str:
 
 
 def _remote(ctx: AuditedRequest) -> str:
-    return ctx.request.remote or ctx.connection.address  # `remote` is None once the client has disconnected
+    # `remote` is None once the client has disconnected.
+    return dual_stack.unmapped(ctx.request.remote or ctx.connection.address)
 
 
 def _truncate(value: Any) -> Any:

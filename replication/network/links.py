@@ -21,6 +21,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
+from raftq import dual_stack
 from raftq.replication.network import addresses, wire
 from raftq.replication.network.reachability import Reachability
 from raftq.replication.network.secure_channel import Channel, Transport
@@ -351,7 +352,7 @@ class Link(asyncio.Protocol):
     def host(self) -> str:
         """Return the address of the other end, without its port."""
         address = self._transport.get_extra_info("peername")
-        return str(address[0]) if address else "unknown"
+        return dual_stack.unmapped(str(address[0])) if address else "unknown"
 
     def mark_admitted(self) -> None:
         self.admitted = True

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import structlog
 
+from raftq import dual_stack
 from raftq.replication.network import addresses, links, reachability, wire
 from raftq.replication.network.links import AcceptedLink, DialedLink, Links, Peer, SideLink
 from raftq.replication.network.security import mac_input
@@ -89,7 +90,11 @@ class Peers(Links):
         """Start listening and dialing. Raises OSError if the listen address cannot be used."""
         host, port = addresses.parse(self._listen)
         loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(lambda: AcceptedLink(self), host, port, backlog=BACKLOG)
+        if host == dual_stack.HOST:  # the event loop would bind only IPv6
+            bound = dual_stack.bind(port)
+            self._server = await loop.create_server(lambda: AcceptedLink(self), sock=bound, backlog=BACKLOG)
+        else:
+            self._server = await loop.create_server(lambda: AcceptedLink(self), host, port, backlog=BACKLOG)
         for peer in self._peers.values():
             if peer.dialing is None:
                 self.dial(peer)
