@@ -11,7 +11,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
@@ -21,6 +21,7 @@ from click.core import ParameterSource
 from raftq import disk_errors, text_files
 from raftq.cli.backups.backup_age import backup_time_ms, backup_warning, future_backup_warning
 from raftq.cli.backups.completion_report import report_completion
+from raftq.cli.backups.piped_backup import STREAM, rereadable_file
 from raftq.cli.cluster.node import load_config, setting_flags
 from raftq.cli.common.connection import (
     ErrorHints,
@@ -56,7 +57,6 @@ if TYPE_CHECKING:
 _RESET_TOLERANCE_SECONDS = 86_400
 #: The year 2286. A larger --at-ms is in microseconds or nanoseconds, and would end every delay, retention and token.
 _AT_MS_MAX = 10**13
-_STREAM = Path("-")
 _HINTS = ErrorHints(unavailable="check with raftq cluster which nodes run, and name one of them in --url")
 
 
@@ -95,7 +95,7 @@ def backup(file: Path, folders: tuple[Path, ...], stop_at_memory_error: bool) ->
 
 def backup_online(file: Path, nightly_node: str | None = None) -> None:
     """Back up the running cluster, in the context of the command `backup`. Raises Fatal."""
-    is_stream = file == _STREAM
+    is_stream = file == STREAM
     cluster_id, saved = (None, _backup_to_stdout()) if is_stream else _backup_to_file(file)
     state = http_probe.cluster_status(saved.url, credentials=resolve_credentials())
     if state is not None and state["leader"] is None:
@@ -150,7 +150,7 @@ def _backup_offline(file: Path, given: Sequence[Path], stop_at_memory_error: boo
 
     if click.get_current_context().get_parameter_source("url") is ParameterSource.COMMANDLINE:
         raise click.UsageError("--data reads stopped nodes, and --url a running cluster: leave one of them out")
-    folders, is_stream = offline_backup.node_folders(given), file == _STREAM
+    folders, is_stream = offline_backup.node_folders(given), file == STREAM
     for folder in () if is_stream else folders:
         if file.resolve().is_relative_to(folder.resolve()):
             raise Fatal(Exit.FILE_REFUSED, f"{file} is inside the data folder {folder}: name a file outside of it")
@@ -327,7 +327,7 @@ def restore(
     if stranded:
         if wrong := [*settings, *["--as"] * (target is not None), *["--config"] * (config_file is not None)]:
             raise click.UsageError(f"--stranded adds to the queues of a running cluster: leave out {wrong[0]}")
-        with _rereadable_file(file) as backup_file:
+        with rereadable_file(file) as backup_file:
             from raftq.cli.backups.stranded_messages import restore_stranded  # imported lazily, like `restore_queue`
 
             restore_stranded(backup_file, queue)
@@ -337,7 +337,7 @@ def restore(
     if queue is not None:
         if settings:
             raise click.UsageError(f"--queue restores into a running cluster: leave out {settings[0]}")
-        with _rereadable_file(file) as backup_file:
+        with rereadable_file(file) as backup_file:
             # imported lazily: it loads the storage layer and the state machine
             from raftq.cli.backups.restore_queue import restore_queue
 
@@ -358,7 +358,7 @@ def restore(
             line = "--at-ms is more than a day from this machine's clock: give the present time, in milliseconds"
             raise click.UsageError(line)
         node_config = load_config(config_file, flags)
-        with _rereadable_file(file) as backup_file:
+        with rereadable_file(file, node_config.data) as backup_file:
             _restore_node(backup_file, at_ms or 0, restarts_retention, resets_clock, node_config)
         return
     if node_flags := [
@@ -367,48 +367,16 @@ def restore(
         raise click.UsageError(f"{node_flags[0]} is a setting of a single node: add --node-id, or leave it out")
     if at_ms is not None:
         raise click.UsageError("--at-ms is for a single node: add --node-id, or leave it out")
-    with _rereadable_file(file) as backup_file:
+    data = text_files.expand_path(flags["data"] or "data")
+    with rereadable_file(file, data) as backup_file:
         _restore_local(
             backup_file,
-            text_files.expand_path(flags["data"] or "data"),
+            data,
             nodes or 3,
             FIRST_PORT if port is None else port,
             restarts_retention,
             resets_clock,
         )
-
-
-@contextmanager
-def _rereadable_file(file: Path) -> Iterator[Path]:
-    """Yield a path that can be read more than once.
-
-    Standard input or a pipe is first copied to a temporary file. Raises Fatal.
-    """
-    try:
-        is_stream = file == _STREAM or file.is_fifo()
-    except OSError as error:
-        advice = "pipe it in instead, as in cat FILE | sudo -u raftq raftq restore -"
-        raise Fatal(Exit.FILE_REFUSED, f"cannot read {file}: {error.strerror}: {advice}") from error
-    if not is_stream:
-        yield file
-        return
-    if file == _STREAM and sys.stdin.isatty():
-        raise Fatal(Exit.USAGE, "standard input is a terminal: add < FILE, or name the file instead of -")
-    with tempfile.NamedTemporaryFile(prefix="raftq-restore-") as copy:
-        try:
-            with nullcontext(sys.stdin.buffer) if file == _STREAM else file.open("rb") as source:
-                shutil.copyfileobj(source, copy)
-            copy.flush()
-        except OSError as error:
-            line = (
-                f"{disk_errors.format_write_error(Path(copy.name), error)}. TMPDIR names another folder for this copy"
-            )
-            raise Fatal(Exit.FILE_REFUSED, line) from error
-        try:
-            yield Path(copy.name)
-        except Fatal as error:
-            name = "standard input" if file == _STREAM else str(file)
-            raise Fatal(error.code, str(error).replace(copy.name, name)) from error
 
 
 def _verify(file: Path, restarts_retention: bool, resets_clock: bool, *, at_ms: int | None) -> SnapshotHead:

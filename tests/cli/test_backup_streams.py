@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.cli.backups.commands import _rereadable_file
+from raftq.cli.backups.piped_backup import rereadable_file
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node_process import RAFTQ
 from tests.cli.conftest import Raftq
@@ -107,6 +107,6 @@ def test_a_file_in_a_closed_folder_is_refused_in_one_line(monkeypatch: pytest.Mo
     monkeypatch.setattr(Path, "is_fifo", refuse)
     with (
         pytest.raises(Fatal, match="cannot read backup: Permission denied: pipe it in"),
-        _rereadable_file(Path("backup")),
+        rereadable_file(Path("backup")),
     ):
         pass
