@@ -40,7 +40,7 @@ IN_PYTHON = (
     (r"GET /v1/(cluster|tokens)", r"client.\1()"),
     (
         r"^Send a token, as Authorization: Bearer rq_\.\.\.",
-        "Give a token, as AsyncClient(url, token=...) or in RAFTQ_TOKEN.",
+        "Give a token. A client with a URL argument needs token=..., and ignores RAFTQ_TOKEN. Otherwise, set that.",
     ),
     (r"^query\.", ""),
 )

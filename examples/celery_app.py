@@ -16,9 +16,7 @@ from urllib.parse import quote, urlsplit
 
 from celery import Celery
 
-from examples.queues import URLS
-
-_node = urlsplit(URLS[0])
+_node = urlsplit((os.environ.get("RAFTQ_URL") or "http://127.0.0.1:7701").split(",")[0])
 _keys = [quote(os.environ.get(name, "any"), safe="") for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")]
 
 app = Celery(broker=f"sqs://{':'.join(_keys)}@{_node.netloc}")

@@ -15,7 +15,7 @@ import signal
 import time
 from collections.abc import Awaitable, Callable, Sequence
 
-from examples.queues import URLS, define
+from examples.queues import define
 from raftq.client.client import AsyncClient
 from raftq.client.errors import OutcomeUnknown, Unavailable
 from raftq.client.models import LeasedMessage, Settled
@@ -116,7 +116,7 @@ async def consume(kind: str, *, workers: int, seconds: float, until_empty: bool)
         await asyncio.sleep(seconds)
         await WORK[kind](message)
 
-    async with AsyncClient(URLS) as client:
+    async with AsyncClient() as client:
         await define(client)
         consumer = Consumer(client, kind, work)
         for number in (signal.SIGTERM, signal.SIGINT):

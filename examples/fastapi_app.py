@@ -18,11 +18,10 @@ from fastapi import FastAPI, HTTPException, Request
 from fastapi.concurrency import run_in_threadpool
 from pydantic import BaseModel
 
-from examples.queues import URLS
 from raftq import AsyncClient, NotApplied, OutcomeUnknown, Patience, Worker
 
 DATABASE = os.environ.get("ORDERS", "orders.db")
-worker = Worker(URLS)
+worker = Worker()
 
 
 class Order(BaseModel):
@@ -39,7 +38,7 @@ def execute(statement: str, *values: object) -> list[tuple[str, int]]:
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     """Create one client for all requests. Its timeout is short, since a person waits for the response."""
-    async with AsyncClient(URLS, patience=Patience(timeout_seconds=3, attempt_seconds=1)) as client:
+    async with AsyncClient(patience=Patience(timeout_seconds=3, attempt_seconds=1)) as client:
         app.state.confirmations = client.queue("confirmations")
         yield
 

@@ -15,7 +15,7 @@ from typing import Any, Literal
 import msgspec
 from aiohttp import web
 
-from examples.queues import QUEUES, URLS, define
+from examples.queues import QUEUES, define
 from raftq.client.client import AsyncClient
 from raftq.client.errors import OutcomeUnknown, RaftqError, Refused, Unavailable
 from raftq.client.models import NewMessage
@@ -63,7 +63,7 @@ def failed(error: RaftqError) -> web.Response:
 
 
 async def connected(app: web.Application) -> AsyncIterator[None]:
-    async with AsyncClient(URLS) as app[CLIENT]:
+    async with AsyncClient() as app[CLIENT]:
         await define(app[CLIENT])
         yield
 

@@ -16,7 +16,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from examples.queues import URLS
 from raftq import Ack, AsyncClient, Enqueue, NewMessage, Refused
 
 #: A pipeline stage: converts the bodies of the leased messages into the bodies for the next queue.
@@ -47,19 +46,19 @@ async def stage(client: AsyncClient, source: str, work: Work, target: str) -> No
 
 
 async def run() -> None:
-    async with AsyncClient(URLS) as client:
+    async with AsyncClient() as client:
         await asyncio.gather(stage(client, "texts", words, "words"), stage(client, "words", count, "counts"))
 
 
 async def put(text: str) -> None:
-    async with AsyncClient(URLS) as client:
+    async with AsyncClient() as client:
         await client.queue("texts").enqueue(text)
 
 
 async def show() -> None:
     """Print the sum of all counts. The counts stay in their queue."""
     total: Counter[str] = Counter()
-    async with AsyncClient(URLS) as client:
+    async with AsyncClient() as client:
         cursor = None
         while True:
             page = await client.queue("counts").peek(cursor=cursor)

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import os
 from typing import Any
 
 from raftq.client.client import AsyncClient
-
-#: URLs of one or more nodes, separated by commas. The client discovers the other nodes.
-URLS = os.environ.get("RAFTQ_URL", "http://127.0.0.1:7701").split(",")
 
 DEAD = "dead"
 QUEUES: dict[str, dict[str, Any]] = {

@@ -8,7 +8,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 
-from examples.queues import URLS
 from raftq.client.client import AsyncClient
 
 #: Prefetch limit: the maximum number of pushed messages that are not acked yet.
@@ -17,7 +16,7 @@ CREDIT = 100
 
 async def tail(queue: str, count: int | None) -> None:
     """Print `count` messages, or fewer if the connection breaks. Messages that were not acked are redelivered."""
-    async with AsyncClient(URLS) as client, client.stream() as stream:
+    async with AsyncClient() as client, client.stream() as stream:
         printed = 0
         async for message in await stream.subscribe(queue, credit=min(CREDIT, count or CREDIT)):
             body = message.body
