@@ -24,9 +24,7 @@ _STOP_SECONDS = 5.0
 
 @click.command()
 @click.option("--port", type=Number(1, 65_535), default=_PORT, show_default=True, help="Port for all clients.")
-@click.option(
-    "--host", default="127.0.0.1", show_default=True, help="Address to listen on. Use 0.0.0.0 for all addresses."
-)
+@click.option("--host", default="127.0.0.1", show_default=True, help="Address to listen on. Use :: for all addresses.")
 @click.option("--data", type=FOLDER, help="Store the data in this folder. Without it, the node starts empty each time.")
 def trial(port: int, host: str, data: Path | None) -> None:
     """Run a single node, for tests and for trying raftq.
@@ -39,7 +37,7 @@ def trial(port: int, host: str, data: Path | None) -> None:
     server = Server(f"--api-listen={listen}", "--insecure", *_data_flags(data))
     try:
         with server:
-            _print_banner(host, port, data)
+            _print_banner(listen, port, data)
             try:
                 reason = server.wait()
             except KeyboardInterrupt:
@@ -47,6 +45,8 @@ def trial(port: int, host: str, data: Path | None) -> None:
                 return
     except KeyboardInterrupt:
         return
+    except FileNotFoundError as error:  # `tempfile` has found no writable folder
+        raise Fatal(Exit.CONFIG, f"{error.strerror}: set TMPDIR to a writable folder") from error
     except RuntimeError as error:
         raise _startup_error(error, port) from error
     raise Fatal(Exit.UNEXPECTED, f"the node has ended. The last line of its log: {reason}")
@@ -56,9 +56,9 @@ def _data_flags(data: Path | None) -> list[str]:
     return [] if data is None else [f"--data={data}", "--cluster-id=trial"]
 
 
-def _print_banner(host: str, port: int, data: Path | None) -> None:
+def _print_banner(listen: str, port: int, data: Path | None) -> None:
     url = f"http://127.0.0.1:{port}"
-    where = f"port {port} of every address" if addresses.is_wildcard(host) else url
+    where = f"port {port} of every address" if addresses.is_wildcard(listen) else url
     data_text = "is deleted on exit: --data FOLDER keeps it" if data is None else f"stays in {data}"
     echo(f"""\
 raftq runs a single node for trials, at {where}.
