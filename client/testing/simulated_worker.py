@@ -11,7 +11,7 @@ import asyncio
 import math
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from contextvars import copy_context
 from copy import deepcopy
 from functools import partial
@@ -34,6 +34,7 @@ from raftq.client.worker.arguments.parameters import check_intact
 from raftq.client.worker.bulk.call import await_entries
 from raftq.client.worker.bulk.handler import BulkHandler, call_context, record_outcomes
 from raftq.client.worker.bulk.splitting import OUTAGE_RELEASE_SECONDS, RetrySize, Splitter, is_last_attempt
+from raftq.client.worker.bulk.unfinished import PauseHistory, Unfinished
 from raftq.client.worker.delivery import CompletedAwaitable, HandlerDelivery, Rejected
 from raftq.client.worker.failures import queue_setup
 from raftq.client.worker.failures.circuit_breaker import CircuitBreaker, CircuitBreakers
@@ -134,6 +135,7 @@ class SimulatedWorker:
         #: Queue -> the settings that the worker gives it, unless the test has defined a dead-letter queue.
         self._wanted: dict[str, dict[str, Any]] = {}
         self._retry_sizes: defaultdict[Handler, RetrySize] = defaultdict(RetrySize)
+        self._pause_histories = defaultdict[Handler, PauseHistory](PauseHistory)
         self._random = Random(0)  # noqa: S311 - seeded, so that each run of a test splits its lists in the same way
 
     def run(self, seconds: float | None) -> Awaitable[None]:
@@ -302,6 +304,7 @@ class SimulatedWorker:
             self._random,
             self._retry_sizes[handler],
             lambda each: is_last_attempt(each, handler.retries, {"max_failures": None, **self._settings(each.job)}),
+            self._pause_histories[handler],
         )
         while call := splitter.next_call():
             yield from self._call_with_list(handler, call, splitter, breaker)
@@ -325,12 +328,13 @@ class SimulatedWorker:
             delivery.body = deepcopy(job.message.body)  # an earlier call may have changed it
             if breaker is not None:
                 breaker.before_job(delivery)
-        bulk_call = handler.prepare_call(deliveries)
-        value, error = yield from self._call(handler, bulk_call.run, call_context(deliveries))
-        if error is None and bulk_call.has_awaitables(value):
-            value, error = yield self._await_entries(value)
+        with closing(handler.prepare_call(deliveries)) as bulk_call:
+            value, error = yield from self._call(handler, bulk_call.run, call_context(deliveries))
+            if error is None and bulk_call.has_awaitables(value):
+                value, error = yield self._await_entries(value)
         if error is None:
             outcomes = bulk_call.outcomes(value)
+            self._pause_histories[handler].after_call(handler.name, deliveries, outcomes)
             splitter.on_return(call, has_success=any(outcome.error is None for outcome in outcomes))
         elif splitter.split_by_group(call, error):
             return
@@ -373,7 +377,9 @@ class SimulatedWorker:
                 except Rejected as error:
                     failure = error
             decision = decide(failure, delivery, handler.retries, self._settings(job), is_outage=is_outage)
-            if failure is not None and not decision.pause_seconds:
+            if isinstance(failure, Unfinished):
+                decision = Decision("release")
+            elif failure is not None and not decision.pause_seconds:
                 failures.append(failure)
             if decision.action == "release":
                 options = pause_fields(

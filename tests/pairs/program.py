@@ -258,12 +258,14 @@ class Program:
 
             if (self.folder / "mode").read_text() == "reject":
                 raise Rejected(SECRET)  # so the list is split
-            entries = list(map(entry, bodies, deliveries))
+            entries = map(entry, bodies, deliveries)
             if lifespan is None:  # an unrelated row chooses the form, so that the second form needs no more scenarios
-                return entries
+                return list(entries)
             result = BulkResult()
             for delivery, each in zip(deliveries, entries, strict=True):
                 (result.fail if isinstance(each, Exception) else result.succeed)(delivery, each)
+                if isinstance(each, PauseQueue):
+                    break
             return result
 
         def other(body: Visit) -> None:

@@ -10,6 +10,7 @@ import concurrent.futures
 import operator
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Hashable, Iterator, MappingView, Sequence
+from functools import cached_property
 from types import CoroutineType
 from typing import Any
 
@@ -18,7 +19,10 @@ import msgspec
 from raftq.client.encoding.body_encoding import encode_hook
 from raftq.client.errors import Rejected
 from raftq.client.log import Log
-from raftq.client.worker.bulk.result import BulkResult, created
+from raftq.client.pauses import requested_pause_seconds
+from raftq.client.worker.bulk.named_failures import NamedFailures
+from raftq.client.worker.bulk.result import BulkResult
+from raftq.client.worker.bulk.unfinished import Unfinished
 from raftq.client.worker.delivery import CompletedAwaitable
 from raftq.client.worker.threads.thread_pool import LAZY, Outcome, has_type
 
@@ -44,8 +48,11 @@ class BulkCall:
         self._name, self._function, self._wants_result = name, function, wants_result
         self.arguments, self._originals = arguments, [list(items) for items in arguments]
         self._contents = list(map(_content_of, arguments[0])) if arguments else []
-        self._created: list[BulkResult[Any]] = []
-        created.set(self._created)
+        self._failures = NamedFailures(self._closeness)
+
+    def close(self) -> None:
+        """Must be called when the function has returned or raised."""
+        self._failures.close()
 
     def run(self) -> Any:
         """Call the function in the current thread."""
@@ -53,18 +60,48 @@ class BulkCall:
 
     @property
     def has_named_failures(self) -> bool:
-        return any(result._failures for result in self._created)
+        return bool(self._failures.certain or self._failures.possible)
 
     def has_awaitables(self, value: Any) -> bool:
         """Return whether the returned value must go through `await_entries`."""
         return self._has_entries(value) and any(map(_is_awaitable, value))
 
     def outcomes(self, value: Any) -> list[Outcome]:
+        """Return the outcome of each message, given the returned value."""
+        outcomes = self._outcomes_of(value)
+        for item, error in self._failures.possible:
+            indexes = self._by_identity.get(id(item)) or self._by_content.get(_content_of(item), [])
+            if all(outcomes[index].error is not error for index in indexes):
+                for index in range(len(outcomes)) if requested_pause_seconds(error) else indexes:
+                    if outcomes[index].error is None:
+                        outcomes[index] = Outcome(error=Unfinished())
+        return outcomes
+
+    @cached_property
+    def _by_identity(self) -> dict[int, list[int]]:
+        """The `id` of a body or a delivery -> the indexes of its messages."""
+        indexes: dict[int, list[int]] = {}
+        for items in self._originals:
+            for index, item in enumerate(items):
+                indexes.setdefault(id(item), []).append(index)
+        return indexes
+
+    @cached_property
+    def _by_content(self) -> dict[Hashable, list[int]]:
+        indexes: dict[Hashable, list[int]] = {}
+        for index, content in enumerate(self._contents):
+            indexes.setdefault(content, []).append(index)
+        return indexes
+
+    def _closeness(self, item: object) -> int:
+        return 2 if id(item) in self._by_identity else int(_content_of(item) in self._by_content)
+
+    def _outcomes_of(self, value: Any) -> list[Outcome]:
         """A value without an entry for each message rejects the messages, since a retry would repeat finished work."""
         count = len(self._wants_result)
         if has_type(value, BulkResult):
             return self._match_named(value)
-        if self.has_named_failures:
+        if self._failures.certain:
             reason = (
                 f"{self._name} named failures in a BulkResult, but did not return it: return one for the whole list"
             )
@@ -91,15 +128,12 @@ class BulkCall:
 
         Bodies are compared as the handler got them. It may have changed them since, so that they look alike.
         """
-        bodies, indexes, by_content = self._originals[0], defaultdict[int, list[int]](list), defaultdict(list)
-        for items in self._originals:
-            for index, item in enumerate(items):
-                indexes[id(item)].append(index)
-        for index, content in enumerate(self._contents):
-            by_content[content].append(index)
-        named = [*result._results, *result._failures]
+        bodies, indexes, by_content = self._originals[0], self._by_identity, self._by_content
+        named = [*result._results, *result._failures, *self._failures.certain]
+        has_pause = any(has_type(entry, BaseException) and requested_pause_seconds(entry) for _, entry in named)
+        unnamed = Outcome()
         named_indexes = {index for item, _ in named for index in indexes.get(id(item), ())}
-        outcomes = [Outcome()] * len(bodies)
+        outcomes = [unnamed] * len(bodies)
         for item, entry in named:
             same, equal = indexes.get(id(item), []), []
             if not same:
@@ -112,10 +146,13 @@ class BulkCall:
                     "message is unknown: pass a body or a Delivery as the handler got it"
                 )
                 return [Outcome(error=Rejected(reason))] * len(bodies)
-            for index in (*same, *equal):
+            matches = [*same, *equal]
+            if has_pause and not has_type(entry, BaseException):  # the handler may have stopped before an equal body
+                matches = [index for index in same or equal if outcomes[index] is unnamed][:1] or matches[:1]
+            for index in matches:
                 if outcomes[index].error is None:
                     outcomes[index] = self._outcome_of(entry, self._wants_result[index])
-        return outcomes
+        return [Outcome(error=Unfinished()) if has_pause and each is unnamed else each for each in outcomes]
 
     def _match(self, entries: Sequence[Any]) -> list[Outcome]:
         """After `rows.sort()`, the entries may be in the old order or in the new one. So a message is rejected unless

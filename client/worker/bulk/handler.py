@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import Any, NamedTuple
 
 from raftq.client.consuming.current_delivery import bulk_call
@@ -20,6 +20,7 @@ from raftq.client.validation import check_count, check_seconds
 from raftq.client.worker import per_job_context, unawaited_coroutines
 from raftq.client.worker.bulk.call import BulkCall, await_entries, wait_for_futures
 from raftq.client.worker.bulk.signature import MARK, BulkParameters, entry_converter
+from raftq.client.worker.bulk.unfinished import Unfinished
 from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.failures.circuit_breaker import CircuitBreaker
 from raftq.client.worker.failures.decision import Retries
@@ -75,10 +76,10 @@ class BulkHandler(Handler):
 
         finish: waits for the returned value if it is a future, and refuses other unfinished work.
         """
-        call = self.prepare_call(deliveries)
-        if (value := finish(call.run())) is None and not call.has_named_failures:
-            return None
-        wait_for_futures(value)
+        with closing(self.prepare_call(deliveries)) as call:
+            if (value := finish(call.run())) is None and not call.has_named_failures:
+                return None
+            wait_for_futures(value)
         return [
             JobResult(safe_pickle(result)) if error is None else JobResult(failure=RemoteError.of(error))
             for result, error in call.outcomes(value)
@@ -151,9 +152,9 @@ class BulkHandler(Handler):
 
         with call_context(deliveries), per_job_context.app_context() if self.is_async else NO_CONTEXT:
             if context.processes is None or not context.processes.has(self):
-                call = self.prepare_call(deliveries)
-                value = await context.threads.call(self._function, *call.arguments, scope=in_thread)
-                return call.outcomes(await await_entries(value) if call.has_awaitables(value) else value)
+                with closing(self.prepare_call(deliveries)) as call:
+                    value = await context.threads.call(self._function, *call.arguments, scope=in_thread)
+                    return call.outcomes(await await_entries(value) if call.has_awaitables(value) else value)
             if (pickled := await context.processes.call(self, deliveries, self.work)) is None:
                 return [Outcome()] * len(deliveries)
             return [
@@ -204,9 +205,12 @@ def record_outcomes(
     has_success = any(outcome.error is None for outcome in outcomes)
     if breaker is not None and has_success:
         for delivery, outcome in zip(deliveries, outcomes, strict=True):
-            if outcome.error is not None:
+            if outcome.error is not None and not isinstance(outcome.error, Unfinished):
                 breaker.note_failure(delivery, has_success_since=True)
     return [
-        breaker is not None and (error is None or not has_success) and breaker.after_job(delivery, error)
+        breaker is not None
+        and not isinstance(error, Unfinished)
+        and (error is None or not has_success)
+        and breaker.after_job(delivery, error)
         for delivery, (_, error) in zip(deliveries, outcomes, strict=True)
     ]

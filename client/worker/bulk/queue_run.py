@@ -27,6 +27,7 @@ from raftq.client.worker.bulk.splitting import (
     is_last_attempt,
     may_have_crashed,
 )
+from raftq.client.worker.bulk.unfinished import PauseHistory, Unfinished, pause_for
 from raftq.client.worker.concurrency_limit import ConcurrencyLimit
 from raftq.client.worker.failures import circuit_breaker
 from raftq.client.worker.failures.circuit_breaker import START_INTERVAL_SECONDS, CircuitBreaker
@@ -75,7 +76,7 @@ class BulkQueueRun:
         #: One task for each list, and one for each message.
         self._lists: set[asyncio.Task[None]] = set()
         self._messages: set[asyncio.Task[None]] = set()
-        self._recovery, self._retry_size = CrashRecovery(), RetrySize()
+        self._recovery, self._retry_size, self._pauses = CrashRecovery(), RetrySize(), PauseHistory()
         #: The queue's settings, as of the last message with failures.
         self._settings: Mapping[str, Any] = {}
         #: Number of lists that have ended in an assumed outage.
@@ -253,7 +254,7 @@ class BulkQueueRun:
 
         Return how long after these settlements the next list may be collected, or None if it need not wait for them.
         """
-        splitter = Splitter(messages, HeldMessage.is_open, self._random, self._retry_size, self._is_last)
+        splitter = Splitter(messages, HeldMessage.is_open, self._random, self._retry_size, self._is_last, self._pauses)
         is_paused, idle_seconds = False, None
         while self._may_call() and (call := splitter.next_call()):
             now = asyncio.get_running_loop().time()
@@ -269,7 +270,7 @@ class BulkQueueRun:
             await self._wait_for_process()
             if is_paused := not all(asks_for_group_pause(error) for _, error in pauses):
                 break
-            if groups := {message.group for message, _ in pauses}:
+            if groups := {group for group, _ in pauses}:
                 self._release([message for message in splitter.remaining() if message.group in groups])
                 idle_seconds = 0.0
             if self._open_breaker() is not None:
@@ -291,8 +292,8 @@ class BulkQueueRun:
 
     async def _call(
         self, call: list[HeldMessage], splitter: Splitter[HeldMessage]
-    ) -> list[tuple[HeldMessage, BaseException]]:
-        """Make one call, and settle the messages that need no other. Return the pauses that the call asks for."""
+    ) -> list[tuple[str | None, BaseException]]:
+        """Make one call, and settle the messages that need no other. Return its pauses, each with its group."""
         handler, context, breaker = self._handler, self._context, self._breaker()
         deliveries = [message.delivery for message in call]
         for message in call:
@@ -305,6 +306,7 @@ class BulkQueueRun:
             return []
         if error is None:
             splitter.on_return(call, has_success=any(outcome.error is None for outcome in outcomes))
+            self._pauses.after_call(handler.name, deliveries, outcomes)
         elif splitter.split_by_group(call, error):
             return []
         elif requested_pause_seconds(error) or splitter.on_raise(call) or is_abandoned:
@@ -316,17 +318,28 @@ class BulkQueueRun:
                     "%s failed with %d messages, which are split: %s", handler.name, len(call), one_line(error)
                 )
             return []
-        for message, outcome, is_outage in zip(
-            call, outcomes, record_outcomes(breaker, deliveries, outcomes), strict=True
-        ):
-            retries = handler.retries_in_call(len(call), message.delivery)
-            settle = partial(handler.settler.settle, message.delivery, outcome, retries, context)
-            message.settle(partial(settle, _do_nothing, is_outage))
-        return [
-            (message, error)
+        return self._settle(call, outcomes, record_outcomes(breaker, deliveries, outcomes))
+
+    def _settle(
+        self, call: list[HeldMessage], outcomes: Sequence[Outcome], are_outages: list[bool]
+    ) -> list[tuple[str | None, BaseException]]:
+        handler = self._handler
+        pauses = [
+            (message.group, error)
             for message, (_, error) in zip(call, outcomes, strict=True)
             if error is not None and requested_pause_seconds(error)
         ]
+        for message, own, is_outage in zip(call, outcomes, are_outages, strict=True):
+            outcome = own
+            if isinstance(own.error, Unfinished):
+                outcome = Outcome(error=pause_for(message.group, pauses))
+                if outcome.error is None or not message.is_open():
+                    self._release([message])
+                    continue
+            retries = handler.retries_in_call(len(call), message.delivery)
+            settle = partial(handler.settler.settle, message.delivery, outcome, retries, self._context)
+            message.settle(partial(settle, _do_nothing, is_outage))
+        return pauses
 
     def _may_call(self) -> bool:
         processes = self._context.processes

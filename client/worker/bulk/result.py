@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from contextvars import ContextVar
 from typing import Any, Generic, TypeVar
 
-R = TypeVar("R")
+from raftq.client.worker.bulk import named_failures
 
-#: The results that the running call of a bulk handler has created. The call must not drop one that has a failure.
-created: ContextVar[list[BulkResult[Any]]] = ContextVar("raftq_bulk_results")
+R = TypeVar("R")
 
 
 class BulkResult(Generic[R]):
     """The outcomes of one call of a bulk handler. Each outcome names its message, so their order does not matter.
 
     A message is named by its body, as the handler got it, or by its `Delivery`. A body also stands for the other
-    messages with an equal body, unless they are named themselves. Messages that are not named are acked.
+    messages with an equal body, unless they are named themselves. Messages that are not named are acked. If the result
+    contains a `PauseQueue`, they are released instead, so name each finished message with `succeed`.
 
     Example::
 
@@ -31,7 +30,13 @@ class BulkResult(Generic[R]):
     def __init__(self) -> None:
         self._failures: list[tuple[object, BaseException]] = []
         self._results: list[tuple[object, R]] = []
-        created.get([]).append(self)
+        named_failures.on_new_result(self)
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """A result from a process pool brings failures that the call has not seen."""
+        vars(self).update(state)
+        for message, error in self._failures:
+            named_failures.on_failure(self, message, error)
 
     def fail(self, message: object, error: BaseException) -> None:
         """Fail one message, as if its job had raised `error`. This overrides `succeed`.
@@ -46,13 +51,14 @@ class BulkResult(Generic[R]):
         if not isinstance(error, BaseException):
             raise TypeError(f"error must be an exception, as in ValueError('why'), not {error!r}")
         self._failures.append((message, error))
+        named_failures.on_failure(self, message, error)
 
     def succeed(self, message: object, result: R) -> None:
-        """Give one message its result.
+        """Mark one message as finished, and give it its result.
 
         Args:
             message: The body or the `Delivery`.
-            result: The job's result.
+            result: The job's result, or None.
         """
         self._results.append((message, result))
 

@@ -13,7 +13,9 @@ from itertools import chain
 from random import Random
 from typing import Any, Generic, Protocol, TypeVar
 
+from raftq.client.consuming.delivery import Delivery
 from raftq.client.pauses import asks_for_group_pause
+from raftq.client.worker.bulk.unfinished import PauseHistory
 from raftq.client.worker.failures.decision import Retries
 from raftq.client.worker.failures.poison import failure_limit
 from raftq.requests import DIED_ALONE
@@ -27,6 +29,9 @@ OUTAGE_RELEASE_SECONDS = 1.0
 
 
 class Attempted(Protocol):
+    @property
+    def delivery(self) -> Delivery: ...
+
     @property
     def failures(self) -> int: ...
 
@@ -81,11 +86,21 @@ class Splitter(Generic[M]):
         random: Random,
         retry_size: RetrySize,
         runs_alone: Callable[[M], bool],
+        pauses: PauseHistory,
     ) -> None:
         self._is_open, self._random, self._retry_size, self._runs_alone = is_open, random, retry_size, runs_alone
-        self._calls = deque([[message for message in messages if not message.failures]])
+        self._pauses = pauses
+        pausing = [message for message in messages if pauses.rank(message.delivery)]
+        messages = [message for message in messages if not pauses.rank(message.delivery)]
+        size = len(messages)
+        if pauses.begin_list([message.delivery for message in messages]):
+            # Sooner or later, a random part lacks the message that pauses.
+            messages, size = random.sample(messages, size), random.randint(1, size)
+        new = [message for message in messages if not message.failures]
+        self._calls = deque([new[:size], new[size:]])
         # Messages with earlier failures run last, so that an outage is found before it can use up another retry.
         self._retries = deque(sorted((message for message in messages if message.failures), key=runs_alone))
+        self._retries += sorted(pausing, key=lambda message: pauses.rank(message.delivery))
         self._failures_in_a_row = 0
 
     def next_call(self) -> list[M]:
@@ -96,7 +111,9 @@ class Splitter(Generic[M]):
             return self._probe()
         while self._calls or self._retries:
             if call := self._open(self._calls.popleft() if self._calls else self._next_retries()):
-                return call
+                size = self._pauses.call_size([message.delivery for message in call])
+                self._calls.appendleft(call[size:])
+                return call[:size]
         return []
 
     def on_return(self, call: Sequence[M], *, has_success: bool) -> None:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from random import Random
+from types import SimpleNamespace
 
 from hypothesis import given
 from hypothesis import strategies as st
 
 from raftq.client.worker.bulk.splitting import FAILURES_FOR_OUTAGE, RetrySize, Splitter
+from raftq.client.worker.bulk.unfinished import PauseHistory
 
 
 @dataclass(eq=False)
@@ -19,6 +21,7 @@ class Message:
     #: How often the message was settled in the current list.
     settlements: int = 0
     is_acked: bool = False
+    delivery = SimpleNamespace(id="", deliveries=1, failures=0)
 
 
 def work(messages: list[Message], random: Random, *, acks_early: bool = False) -> list[list[Message]]:
@@ -26,7 +29,7 @@ def work(messages: list[Message], random: Random, *, acks_early: bool = False) -
     for message in messages:
         message.settlements = 0
     splitter = Splitter(
-        messages, lambda each: not each.settlements, random, RetrySize(), lambda each: each.failures > 2
+        messages, lambda each: not each.settlements, random, RetrySize(), lambda each: each.failures > 2, PauseHistory()
     )
     calls = []
     while call := splitter.next_call():

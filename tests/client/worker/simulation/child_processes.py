@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
 from contextvars import ContextVar
 
 from raftq.client.worker.processes.messages import (
@@ -85,10 +86,11 @@ class SimulatedChild:
         async with asyncio.timeout(work.timeout_seconds):
             if not isinstance(delivery, list):
                 return await handler.call(delivery)
-            call = handler.prepare_call(delivery)
+            with closing(handler.prepare_call(delivery)) as call:
+                value = await call.run()
             return [
                 JobResult(safe_pickle(result)) if error is None else JobResult(failure=RemoteError.of(error))
-                for result, error in call.outcomes(await call.run())
+                for result, error in call.outcomes(value)
             ]
 
     async def _until_death(self, work):

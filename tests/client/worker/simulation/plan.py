@@ -42,6 +42,8 @@ SHAPES = {
     "bulk": "the handlers take lists",
     "returns": "bulk handlers return their exceptions",
     "named": "with `returns`, bulk handlers return a BulkResult",
+    "stops": "with `returns` and `named`, bulk handlers stop at a pause, and do not name the other messages",
+    "chunks": "with `returns` and `named`, bulk handlers name some failures in a result that they drop",
     "two-queues": "each worker serves two queues",
     "two-clusters": "each worker serves two queues, in different clusters",
     "long": "a few jobs take minutes or hours",
@@ -88,7 +90,15 @@ FEATURES = {*SHAPES, *KINDS, *FAULTS} | {name for name, _ in (HANDLER_OPTIONS | 
 def features_of(seed):
     """Each feature has its own random number, so that a new row changes few seeds."""
     share = Random(seed).choice([0.1, 0.2, 0.35])
-    shares = {"bulk": 0.5, "returns": 0.5, "named": 0.5, "long": share / 3, "two-clusters": share / 2}
+    shares = {
+        "bulk": 0.5,
+        "returns": 0.5,
+        "named": 0.5,
+        "stops": 0.5,
+        "chunks": 0.5,
+        "long": share / 3,
+        "two-clusters": share / 2,
+    }
     shares |= dict.fromkeys(("slow-start", "recycle", "child-dies", "failed-start"), 0.5)  # they need `processes`
     return {name for name in FEATURES if Random(f"{seed}/{name}").random() < shares.get(name, share)}
 

@@ -16,6 +16,7 @@ import pytest
         "0 65",
         "0 15 --features bulk,kill",
         "0 10 --features bulk,flaky,returns,named,results",
+        "0 10 --features bulk,returns,named,stops,chunks,pauses,pauses-group,flaky",
         "25 40 --features poison,two-clusters,outage",
         "0 15 --features breaker,dependency,ordered",
         "0 15 --features bulk,cancel-batch",

@@ -1,0 +1,47 @@
+"""`NamedFailures`: collects what a call passes to `BulkResult.fail`, even in results that the call does not return."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import ContextVar
+
+_current: ContextVar[NamedFailures] = ContextVar("raftq_named_failures")
+_running: set[NamedFailures] = set()
+
+
+class NamedFailures:
+    """Collects from its creation until `close`.
+
+    closeness: returns 2 for a body or a delivery of the call, 1 for an equal body, and otherwise 0.
+    """
+
+    def __init__(self, closeness: Callable[[object], int]) -> None:
+        self._closeness = closeness
+        #: The results that were created in the context of the call, by their `id`.
+        self._results: dict[int, object] = {}
+        self.certain: list[tuple[object, BaseException]] = []
+        #: Failures that may belong to a concurrent call with an equal body instead.
+        self.possible: list[tuple[object, BaseException]] = []
+        _current.set(self)
+        _running.add(self)
+
+    def close(self) -> None:
+        _running.discard(self)
+
+
+def on_new_result(result: object) -> None:
+    if (call := _current.get(None)) is not None and call in _running:
+        call._results[id(result)] = result
+
+
+def on_failure(result: object, message: object, error: BaseException) -> None:
+    """Pass a failure to its call. The threads of a pool lack the call's context, so there the message decides."""
+    calls = _running.copy()
+    if owners := [call for call in calls if id(result) in call._results]:
+        owners[0].certain.append((message, error))
+        return
+    closeness = {call: call._closeness(message) for call in calls}
+    best = max([1, *closeness.values()])
+    owners = [call for call in calls if closeness[call] == best]
+    for call in owners:
+        (call.certain if len(owners) == 1 else call.possible).append((message, error))
