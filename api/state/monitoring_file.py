@@ -7,6 +7,7 @@ damaged file ever fails a request or the start of the node.
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 from threading import Lock
 from typing import Generic, TypeVar
@@ -18,6 +19,7 @@ from xxhash import xxh3_64_digest
 #: The file's first bytes. Increase the number when the format changes so that old versions cannot read new files, or
 #: new versions cannot read old files.
 _MAGIC = b"raftq history 1\n"
+_MAGIC_OF_ANY_VERSION = re.compile(rb"raftq history \d+\n")
 _CHECKSUM_BYTES = 8
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -44,7 +46,8 @@ class MonitoringFile(Generic[T]):
             self._ignore(str(error.strerror))
             return None
         if not data.startswith(_MAGIC):
-            self._ignore("another version of raftq has written it")
+            is_foreign = _MAGIC_OF_ANY_VERSION.match(data)
+            self._ignore("another version of raftq has written it" if is_foreign else "it is damaged")
             return None
         body = memoryview(data)[len(_MAGIC) : -_CHECKSUM_BYTES]
         if xxh3_64_digest(body) != data[-_CHECKSUM_BYTES:]:

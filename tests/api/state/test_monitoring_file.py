@@ -6,6 +6,7 @@ from pathlib import Path
 from threading import Event, Thread
 
 import pytest
+from structlog.testing import capture_logs
 
 from raftq.api.state import monitoring_file
 from raftq.api.state.consumer_records import SavedConsumers
@@ -35,3 +36,17 @@ def test_a_node_that_stops_during_a_write_keeps_the_newer_data(tmp_path: Path, m
     kept = file.read()
     assert kept is not None
     assert kept.since == 2.0
+
+
+@pytest.mark.parametrize(
+    ("content", "reason"),
+    [
+        *[(torn, "it is damaged") for torn in (b"", b"raftq his", b"raftq history 1", bytes(20))],
+        (b"raftq history 2\n", "another version of raftq has written it"),
+    ],
+)
+def test_only_a_complete_header_is_blamed_on_another_version(tmp_path: Path, content: bytes, reason: str) -> None:
+    (tmp_path / "kept").write_bytes(content)
+    with capture_logs() as logs:
+        assert MonitoringFile(tmp_path / "kept", SavedConsumers).read() is None
+    assert [line["reason"] for line in logs] == [reason]
