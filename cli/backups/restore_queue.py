@@ -25,7 +25,7 @@ from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.offline import restore
 from raftq.queues.machine import Machine
 from raftq.queues.views.view import View
-from raftq.storage import snapshot
+from raftq.storage import load_room, snapshot
 from raftq.storage.database import Database
 from raftq.storage.write_overlay import Overlay
 
@@ -61,6 +61,7 @@ def restore_queue(file: Path, queue: str, target: str, *, adds: bool) -> None:
 def open_backup(file: Path) -> Iterator[View]:
     """Load a backup into a temporary folder, and yield a read-only view of its tables."""
     with tempfile.TemporaryDirectory(prefix="raftq-restore-") as folder, data_folders.errors_as_fatal(Path(folder)):
+        load_room.check(file, Path(folder))
         snapshot.load(file, Path(folder) / "tables")
         database = Database(Path(folder) / "tables")
         overlay = Overlay(database)

@@ -30,7 +30,7 @@ from raftq.replication.raft import membership
 from raftq.replication.raft.journal import REGULAR
 from raftq.replication.raft.membership import Memberships
 from raftq.replication.raft.metadata_keys import BACKUP, CLOCKS, MEMBERSHIP, decode_clocks
-from raftq.storage import snapshot
+from raftq.storage import load_room, snapshot
 from raftq.storage.environment import Environment
 from raftq.storage.errors import open_failure
 from raftq.storage.fsync import create_folder, sync_folder
@@ -87,6 +87,8 @@ def restore_node(
         values["clocks"] = CLOCKS.pack(*clocks)
     command = incarnation_entry(clocks, wall_ms, restarts_retention)
     with data_folders.keep_owner(folder), data_folders.errors_as_fatal(folder), _restore_marker(folder) as was_marked:
+        if not (folder / "data.mdb").exists():  # otherwise the restore is refused, or replaces an interrupted one
+            load_room.check(file, folder)
         # The identity makes the folder usable for a node, so it is written with the last change.
         first = {} if goes_back else named
         head = snapshot.restore(file, folder, named=first, values=values, command=command, was_interrupted=was_marked)
@@ -209,6 +211,8 @@ def _create_local_cluster(
     existing = [path for path in (cluster_file.path, *(Path(member.data) for member in state.nodes)) if path.exists()]
     if existing:
         raise Fatal(Exit.CONFIG, f"{existing[0]} already exists: restore into a new folder, with another --data")
+    with data_folders.errors_as_fatal(folder):
+        load_room.check(file, folder, copies=size)
     members = {member.id: member.peer_address for member in state.nodes}
     now_ms = time.time_ns() // 1_000_000
     try:
