@@ -36,6 +36,11 @@ def min_free_bytes(reserve_bytes: int) -> int:
     return max(reserve_bytes // 2, 3 * SEGMENT_BYTES) if reserve_bytes else 0
 
 
+def kept_free_bytes(reserve_bytes: int) -> int:
+    """Return the free disk space that a node with newly loaded tables needs to accept enqueues."""
+    return max(reserve_bytes, min_free_bytes(reserve_bytes))
+
+
 class Disk(NamedTuple):
     """The space on one node's disk, in bytes."""
 

@@ -68,6 +68,7 @@ class RaftReplica(Cycle[View]):
             connected=self._members.failure_detector.connected_members(),
             write_seconds=self.writer.last_seconds,
             reseed_obstacles=self._verifier.corruption.obstacles(),
+            copy_problems=self._snapshots.problems(),
         )
 
     def _peer_status(self, node: str) -> PeerStatus:
@@ -187,7 +188,7 @@ class RaftReplica(Cycle[View]):
         return OutdatedNode(self.config, self._raft, self._members, self.reseeds.decide)
 
     def refused_snapshot_bytes(self) -> int | None:
-        """Return the size of the snapshot that this node needs and has no room for, or None."""
+        """Return the size of the tables that this node needs and has no room for, or None."""
         return self._snapshots.refused_bytes() if self._applier.has_tables else None
 
     def _decide_reseed(self, hello: Hello, request: ReseedRequest) -> ReseedDecision:

@@ -262,6 +262,15 @@ class Reseed(msgspec.Struct, frozen=True):
     is_blocked: bool = False
 
 
+class CopyProblem(msgspec.Struct, frozen=True):
+    """Why a member cannot load the snapshot that it needs."""
+
+    #: The room that its disk lacks.
+    missing_bytes: int = 0
+    #: The error of its last attempt, unless that was a lack of room.
+    error: str = ""
+
+
 class Status(msgspec.Struct):
     node_id: str
     cluster_id: str
@@ -298,6 +307,8 @@ class Status(msgspec.Struct):
     write_seconds: float = 0.0
     #: Corrupt voter -> why its own machine rules out a re-seed.
     reseed_obstacles: dict[str, str] = {}
+    #: The members that cannot load a snapshot. A follower knows only of itself.
+    copy_problems: dict[str, CopyProblem] = {}
 
 
 def entries_behind(last: int, committed: int, match: int | None, applied: int | None) -> int:

@@ -215,6 +215,11 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "state": "lacks the changes of the last 5 min",
         "advice": "Check its link, its disk and its process. See [monitor a standby](standby.md#monitor-the-lag).",
     },
+    "failed-copy": {
+        "state": "its disk needs at least 300 MiB more",
+        "advice": "Enlarge its disk, delete other files there, or reduce the backlog. The copy then starts by itself. "
+        "After another failure, search the node's log for `snapshot not loaded`.",
+    },
     "outdated-standby": {"node": "dr1"},
     "reseed": {
         "state": "has damaged data, and waits to copy the data again: n4 is a learner, and does not vote yet",

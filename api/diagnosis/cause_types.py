@@ -58,6 +58,7 @@ CauseType = Literal[
     "lagging-standby",
     "outdated-standby",
     "reseed",
+    "failed-copy",
     "clock",
     "certificate",
     "expiring-token",
@@ -497,6 +498,16 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "Check the load, the disk and the network of its machine. If they are healthy, restart the node.",
         "A node responds, but lags behind the leader. Either its lag has not shrunk for a minute, or it is still "
         "behind after 5 minutes.",
+    ),
+    "failed-copy": CauseTemplate(
+        "stuck",
+        "`{node}` needs a copy of the data, and cannot load it: {state}.",
+        "",
+        "{advice}",
+        "A new node, or one that has missed more than the log holds, has no room for the tables, or has failed to "
+        "load them. For a standby, the level is `look`.",
+        harm=Harm.ENDANGERS_WORK,
+        added=Added("0.9", "lagging-node"),
     ),
     "lagging-standby": CauseTemplate(
         "look",

@@ -16,6 +16,7 @@ from raftq.api.diagnosis import reseed_rules, standby_rules, verification_rules
 from raftq.api.diagnosis.cause_types import (
     HANDSHAKE_ADVICE,
     Finding,
+    Level,
     describe_handshake_failure,
     format_count,
     format_duration,
@@ -23,7 +24,7 @@ from raftq.api.diagnosis.cause_types import (
     make_finding,
 )
 from raftq.replication.network.wire import OTHER_BACKUP, Recovery
-from raftq.replication.replica import HaltSummary, MemberProblem, PeerStatus, Status
+from raftq.replication.replica import CopyProblem, HaltSummary, MemberProblem, PeerStatus, Status
 
 #: Report an unreachable node after this long, so that a crash with an immediate restart is not reported.
 SILENT_SECONDS: Final = 10.0
@@ -92,8 +93,12 @@ def find(
         if not peer.standby and peer.silent_seconds is not None and peer.silent_seconds > grace_seconds:
             yield _silent_node_cause(peer, peer.silent_seconds, now_ms, failures.get(peer.id))
     yield from standby_rules.find(status, now_ms, failures)
+    for node, problem in sorted(status.copy_problems.items()):
+        if node not in asking:
+            yield _failed_copy_cause(node, problem, is_standby=node in standbys)
     for issue in status.troubles:
-        if issue.seconds >= _GRACE_SECONDS[issue.kind]:
+        is_explained = issue.kind in ("lag", "behind") and issue.node in status.copy_problems
+        if issue.seconds >= _GRACE_SECONDS[issue.kind] and not is_explained:
             yield _health_cause(status, issue, now_ms)
 
 
@@ -101,6 +106,20 @@ def find_dropped_log_lines(counts: Mapping[str, int]) -> Iterator[Finding]:
     for node, count in sorted(counts.items()):
         if count:
             yield make_finding("dropped-log-lines", None, None, node=node, lines=format_count(count, "line", "lines"))
+
+
+def _failed_copy_cause(node: str, problem: CopyProblem, *, is_standby: bool) -> Finding:
+    # The error may contain a key, so it is left to the node's log.
+    state = "its last attempt has failed"
+    advice = (
+        "Search its log for `snapshot not loaded`, and check its disk. The node tries again after a pause that grows "
+        "to an hour, or when you restart it."
+    )
+    if problem.missing_bytes:
+        state = f"its disk needs at least {(problem.missing_bytes >> 20) + 1:,} MiB more"
+        advice = "Enlarge its disk, delete other files there, or reduce the backlog. The copy then starts by itself."
+    level: Level = "look" if is_standby else "stuck"
+    return make_finding("failed-copy", None, None, level=level, node=node, state=state, advice=advice)
 
 
 def _no_majority_cause(status: Status, now_ms: int, failures: Mapping[str, str]) -> Finding:

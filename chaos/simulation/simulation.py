@@ -60,7 +60,7 @@ from raftq.replication.raft import membership
 from raftq.replication.raft.membership import Configuration
 from raftq.replication.raft.progress import Flow, Timing
 from raftq.replication.replica import Committed, Excluded
-from raftq.replication.snapshots.snapshot_receiver import FAILED_SECONDS
+from raftq.replication.snapshots.load_failures import FAILED_SECONDS_MIN
 from raftq.storage.errors import StorageFailed
 
 ELECTION_SECONDS: Final = 0.6
@@ -319,7 +319,7 @@ class Simulation:
         if self.checkers.damaged or self._is_ageing:
             liveness.extend(self.scheduler.now, _REPAIR_SECONDS)
         if self._has_standbys and self.nemesis.fault_counts["full_disk"]:
-            liveness.extend(self.scheduler.now, FAILED_SECONDS)  # the pause after a snapshot that did not fit
+            liveness.extend(self.scheduler.now, FAILED_SECONDS_MIN)  # the pause after a snapshot that did not fit
         self.clients.call_soon(self.workload.probe, probed_queue)
         reached = False
         while not reached and not self.scheduler.stopped:

@@ -14,11 +14,14 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftq.node.settings.config import Config
+from raftq.replication.disk_space import kept_free_bytes
 from raftq.replication.network.wire import ReseedRequest
+from raftq.replication.raft.journal import FIRST_INDEX
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.reseed.conditions import OUTDATED
 from raftq.storage import damaged_files, hole_punching, reseed_marker
 from raftq.storage.fsync import replace_file
+from raftq.storage.log import SEGMENT_BYTES
 
 #: A request stays recorded for this many steps of a second after the last one, while the node follows a leader. By
 #: then, the node would have learned of a change that the request has caused.
@@ -34,7 +37,8 @@ def asked_for_bytes(folder: Path) -> int | None:
 
 def spare_bytes(config: Config) -> int:
     """Return the size of the largest copy that fits once the node's data is deleted. Raises OSError."""
-    room = shutil.disk_usage(config.data).free + damaged_files.data_bytes(config.data) - config.disk_reserve_bytes
+    room = shutil.disk_usage(config.data).free + damaged_files.data_bytes(config.data)
+    room -= kept_free_bytes(config.disk_reserve_bytes) + SEGMENT_BYTES  # the empty folder gets a new log
     return room if hole_punching.can_punch(config.data) else room // 2
 
 
@@ -47,7 +51,8 @@ class OutdatedRequests:
     async def step(self) -> None:
         """Ask the leader while a snapshot does not fit. Call this each second. Raises OSError."""
         config, replica = self._config, self._replica
-        if (size := replica.refused_snapshot_bytes()) is None:
+        # A node without entries has nothing to delete.
+        if (size := replica.refused_snapshot_bytes()) is None or replica.status().last_index == FIRST_INDEX:
             if self._recorded_bytes is not None:
                 self._forget_request()
             return
@@ -57,12 +62,15 @@ class OutdatedRequests:
                 await asyncio.to_thread(replace_file, config.data / damaged_files.OUTDATED_FILE, b"%d\n" % size)
                 self._recorded_bytes = size
         marker = reseed_marker.read(config.data)
+        spare = await asyncio.to_thread(spare_bytes, config)
+        # The leader judges by the present size. An excluded node would wait forever if the recorded one did not fit.
+        fits = self._recorded_bytes is not None and self._recorded_bytes <= spare
         request = ReseedRequest(
             OUTDATED,
-            spare_bytes=await asyncio.to_thread(spare_bytes, config),
+            spare_bytes=spare,
             reseeded_seconds_ago=time.time() - marker.started_ms / 1000 if marker and marker.started_ms else None,
             # A standby's data may be the only copy outside a site, so an operator decides when to do without it.
-            automatic=config.reseed_damaged == "auto" and self._recorded_bytes is not None and not replica.is_standby,
+            automatic=config.reseed_damaged == "auto" and fits and not replica.is_standby,
         )
         replica.outdated.ask(request)
 

@@ -4,9 +4,11 @@ The follower pulls the chunks, so it alone sets the pace: at most `WINDOW` chunk
 duplicated, delayed or reordered. So each message names its snapshot, each chunk has a checksum, the whole file has a
 digest, and the follower requests missing chunks again.
 
-    snapshot_offer {type, term, id, index, snapshot_term, bytes}     leader to follower
-    snapshot_ask   {type, term, id, offset, loaded}                  follower to leader; offset = bytes: it is loading
-    snapshot_chunk {type, term, id, offset, data, checksum}          leader to follower, on the bulk connection
+    snapshot_offer   {term, id, index, snapshot_term, bytes, tables_bytes}  leader to follower
+    snapshot_ask     {term, id, offset, loaded}           follower to leader; offset = bytes: it is loading
+    snapshot_chunk   {term, id, offset, data, checksum}   leader to follower, on the bulk connection
+    snapshot_refused {missing_bytes, error, waits}        follower to leader, each second after a refusal or failure
+    snapshot_size    {tables_bytes}                       leader to a follower that lacks room
 """
 
 from __future__ import annotations

@@ -272,11 +272,16 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
         "index": Number,
         "snapshot_term": Number,
         "bytes": Number,
+        # The room that the loaded tables need. Older versions do not send it.
+        "tables_bytes": NotRequired[Number],
         "id": str,
         **_SOURCES,
     },
     # "loaded": how many bytes of the complete download are loaded. Older versions do not send it.
     "snapshot_ask": {"term": Number, "id": str, "offset": Number, "loaded": NotRequired[Number]},
+    # The fields of a `replica.CopyProblem`, and whether the sender would refuse another offer.
+    "snapshot_refused": {"missing_bytes": Number, "error": str, "waits": bool},
+    "snapshot_size": {"tables_bytes": Number},
     "snapshot_chunk": {"term": Number, "id": str, "offset": Number, "data": bytes, "checksum": int},
 }
 

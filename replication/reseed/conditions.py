@@ -103,7 +103,8 @@ def _cause_obstacle(applicant: Applicant, facts: ClusterFacts) -> str:
         if applicant.peer_address != member.peer_address:
             return f"its peer address is {applicant.peer_address}, but that of the member is {member.peer_address}"
     elif request.cause == OUTDATED and not request.automatic:
-        return "an operator decides for a standby, for a full disk, and if reseed_damaged is off"
+        reason = "an operator decides for a standby, for a full disk, and if reseed_damaged is off"
+        return machine_obstacle(request.spare_bytes, facts.tables_bytes, copies=1) or reason
     elif request.cause not in ("checksum", "digest", OUTDATED):
         return "the cause of the damage is unknown"
     elif not request.uuid or member.uuid is None:

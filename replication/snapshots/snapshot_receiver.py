@@ -13,11 +13,11 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import structlog
 
-from raftq.replication.disk_space import min_free_bytes
+from raftq.replication.disk_space import kept_free_bytes, min_free_bytes
 from raftq.replication.network.snapshot_transfer import (
     CHUNK_BYTES,
     PAUSE_SECONDS,
@@ -30,6 +30,8 @@ from raftq.replication.network.snapshot_transfer import (
     checksum,
     delete_in_steps,
 )
+from raftq.replication.replica import CopyProblem
+from raftq.replication.snapshots.load_failures import CopySize, LoadFailures
 from raftq.storage import hole_punching, snapshot
 from raftq.storage.environment import Environment, discard
 from raftq.storage.errors import StorageError
@@ -42,8 +44,6 @@ RETRY_SECONDS_MIN: Final = 0.2
 RETRY_SECONDS_MAX: Final = 1.0
 #: A download that receives nothing for this long is abandoned.
 GIVE_UP_SECONDS: Final = 60.0
-#: Backoff after a snapshot could not be written or loaded. The next download starts from the beginning.
-FAILED_SECONDS: Final = 10.0
 #: The partial file of an abandoned download is kept this long, in case the same snapshot is offered again.
 PART_SECONDS: Final = 600.0
 #: A download is synced in steps of this size. The kernel would write gigabytes at once, and hold up other writes.
@@ -52,6 +52,11 @@ _SYNC_BYTES: Final = 8 * 1024 * 1024
 _ID = re.compile(r"[0-9a-f]{32}")
 
 _log = structlog.get_logger(__name__)
+
+
+class _Offer(NamedTuple):
+    log_position: tuple[int, int]
+    size: CopySize
 
 
 class _Download:
@@ -65,6 +70,8 @@ class _Download:
         #: (index, term) of the last log entry that the snapshot includes.
         self.log_position: tuple[int, int] = (message["index"], message["snapshot_term"])
         self.bytes: int = message["bytes"]
+        self.size = CopySize(self.bytes, max(self.bytes, message.get("tables_bytes", 0), 1))
+        self.is_size_stated = "tables_bytes" in message
         #: Bytes written to the file so far. None until the file has been checked for an earlier partial download.
         self.written_bytes: int | None = None
         #: Bytes of the complete file that are loaded into the new tables. The loading thread updates this.
@@ -121,6 +128,7 @@ class SnapshotReceiver:
         is_obsolete: Callable[[int, int], bool],
         on_ready: Callable[[], None],
         on_failure: Callable[[BaseException], None],
+        leader: Callable[[], str | None] = lambda: None,
         reserve_bytes: int = 0,
         chunk_bytes: int = CHUNK_BYTES,
     ) -> None:
@@ -139,8 +147,12 @@ class SnapshotReceiver:
         self._download: _Download | None = None
         self._ready: SnapshotHead | None = None
         self._paused_until = float("-inf")
-        #: (index, term, bytes) of the last offer, if the disk had no room for it.
-        self._refused: tuple[int, int, int] | None = None
+        #: The last offer that was refused or failed, until a snapshot is loaded or no longer needed.
+        self._refused: _Offer | None = None
+        self._failures, self._leader = LoadFailures(), leader
+        self._report_at = float("-inf")
+        #: Why this node cannot load the snapshot that it needs, as last reported to the leader.
+        self.problem: CopyProblem | None = None
         #: Since when the partial files of earlier downloads have been unused. None if there are no such files.
         self._unused_since: float | None = float("inf")
 
@@ -169,6 +181,8 @@ class SnapshotReceiver:
 
     def tick(self, now: float) -> None:
         self._now = now
+        if self._refused is not None and now >= self._report_at:
+            self._report_refusal(self._refused)
         download = self._download
         if download is None:
             self._delete_unused(now)
@@ -206,10 +220,34 @@ class SnapshotReceiver:
         return None if self._download is None else (self._download.written_bytes or 0, self._download.bytes)
 
     def refused_bytes(self) -> int | None:
-        """Return the size of the snapshot that this node needs and has no room for, or None."""
-        if self._refused is not None and (self._is_obsolete(*self._refused[:2]) or self._has_room(self._refused[2])):
-            self._refused = None
-        return None if self._refused is None else self._refused[2]
+        """Return the size of the tables that this node needs and has no room for, or None."""
+        refused = self._refused
+        if refused is None or self._download is not None or self._is_obsolete(*refused.log_position):
+            return None
+        return None if self._has_room(refused.size) else refused.size.tables_bytes
+
+    def on_size(self, _node: str, message: PeerMessage) -> None:
+        """Handle the leader's response to a refusal. The data may have shrunk or grown since the offer."""
+        if (refused := self._refused) is not None:
+            tables_bytes = max(message["tables_bytes"], 1)
+            if tables_bytes != refused.size.tables_bytes:
+                file_bytes = -(-refused.size.file_bytes * tables_bytes // refused.size.tables_bytes)
+                self._refused = refused._replace(size=CopySize(file_bytes, tables_bytes))
+
+    def _report_refusal(self, refused: _Offer) -> None:
+        """Tell the leader why the snapshot is not loaded, and whether another offer would be refused."""
+        if self._is_obsolete(*refused.log_position):
+            self._forget_refusal()
+            return
+        self._report_at = self._now + PAUSE_SECONDS
+        missing = 0 if self.refused_bytes() is None else max(self._missing_bytes(refused.size), 1)
+        error, waits = self._failures.error, bool(missing) or self._now < self._failures.retry_at
+        self.problem = CopyProblem(missing, error) if missing or error else None
+        if (leader := self._leader()) is not None:
+            self._send([leader], {"type": "snapshot_refused", "missing_bytes": missing, "error": error, "waits": waits})
+
+    def _forget_refusal(self) -> None:
+        self._refused, self.problem, self._failures = None, None, LoadFailures()
 
     async def interrupt(self) -> None:
         """Stop, and wait until no thread writes.
@@ -232,35 +270,42 @@ class SnapshotReceiver:
         )
 
     def _begin(self, node: str, message: PeerMessage) -> None:
-        if self._now < self._paused_until or not _ID.fullmatch(message["id"]):
+        if self._now < max(self._paused_until, self._failures.retry_at) or not _ID.fullmatch(message["id"]):
             return
-        if not self._has_room(message["bytes"]):
-            reason = f"the disk of {self._environment.folder} is too full for a copy of {message['bytes']:,} bytes"
-            self._pause("snapshot refused", f"{reason}: see raftq why")
-            self._refused = message["index"], message["snapshot_term"], message["bytes"]
+        download = _Download(node, message, self._now, self._chunk_bytes)
+        if not self._has_room(size := download.size):
+            reason = f"the disk of {self._environment.folder} is too full for a copy of {size.tables_bytes:,} bytes"
+            _log.warning("snapshot refused", reason=f"{reason}: see raftq why")
+            self._paused_until, self._refused = self._now + PAUSE_SECONDS, _Offer(download.log_position, size)
             return
-        self._refused = None
         if self._download is not None:
             self._drop(self._download)
-        self._download = _Download(node, message, self._now, self._chunk_bytes)
-        self._run_in_order(partial(self._fetch, self._download))
+        self._download = download
+        self._run_in_order(partial(self._fetch, download))
 
-    def _has_room(self, size: int) -> bool:
-        """Return whether the disk has room for a snapshot file of `size` bytes and for the tables loaded from it.
+    def _has_room(self, size: CopySize) -> bool:
+        return self._missing_bytes(size) <= 0
 
-        That takes twice the size. Once is enough if the file system can punch holes, because the file's space is then
-        freed while it is being loaded.
+    def _missing_bytes(self, size: CopySize) -> int:
+        """Return how much room the disk lacks for a snapshot's file and for the tables loaded from it.
+
+        The file does not count if the file system can punch holes, because it is then freed while it is being loaded.
         """
-        environment = self._environment
-        room = environment.free_bytes() + self._parts_bytes() - min_free_bytes(self._reserve_bytes)
-        return room >= 2 * size or (room >= size and hole_punching.can_punch(environment.folder))
+        room, needed = self._room_bytes(), size.file_bytes + size.tables_bytes
+        if room < needed and hole_punching.can_punch(self._environment.folder):
+            needed = size.tables_bytes
+        return max(needed, self._failures.room_bytes_min(size, self._now)) - room
+
+    def _room_bytes(self) -> int:
+        return self._environment.free_bytes() + self._parts_bytes() - min_free_bytes(self._reserve_bytes)
 
     def _parts_bytes(self) -> int:
         """Return the size of the partial files of earlier downloads, which `_prepare` resumes or deletes."""
         total = 0
         for part in self._parts():
             with suppress(FileNotFoundError):  # a thread has deleted the file meanwhile
-                total += part.stat().st_size
+                stat = part.stat()
+                total += min(stat.st_size, stat.st_blocks * 512)  # an interrupted load leaves holes
         return total
 
     def _drop(self, download: _Download) -> None:
@@ -304,14 +349,14 @@ class SnapshotReceiver:
             head = await run(None, self._load, download)
         except Interrupted:
             return
-        except SnapshotError as exc:  # the file is invalid: start again from scratch
+        except (SnapshotError, OSError, StorageError) as exc:  # the next download starts from the beginning
             _log.warning("snapshot not loaded", reason=str(exc))
-            await self._clean()
-        except (OSError, StorageError) as exc:
-            self._pause("snapshot not loaded", str(exc), FAILED_SECONDS)
             with suppress(OSError):
                 await self._clean()
+            self._failures.record(exc, self._now, self._room_bytes() / download.size.tables_bytes)
+            self._refused = _Offer(download.log_position, download.size)
         else:
+            self._forget_refusal()
             if not download.dropped:
                 self._ready = head
                 self._on_ready()
@@ -333,10 +378,6 @@ class SnapshotReceiver:
         if download.written_bytes == download.bytes:
             self._send([download.node], message | {"offset": download.bytes, "loaded": download.loaded_bytes})
         download.last_request = self._now
-
-    def _pause(self, event: str, reason: str, seconds: float = PAUSE_SECONDS) -> None:
-        self._paused_until = self._now + seconds
-        _log.warning(event, reason=reason)
 
     def _parts(self) -> Iterator[Path]:
         return self._environment.folder.glob(f"incoming.*{PART}")
@@ -372,7 +413,8 @@ class SnapshotReceiver:
             download.loaded_bytes = size
 
         incoming, part = self._environment.incoming, self._part(download)
-        consume = self._environment.free_bytes() < download.bytes + self._reserve_bytes
+        spare = self._environment.free_bytes() - kept_free_bytes(self._reserve_bytes)
+        consume = not download.is_size_stated or spare < download.size.tables_bytes
         try:
             head = snapshot.load(part, incoming, on_chunk=on_chunk, on_progress=on_progress, consume=consume)
         finally:

@@ -28,7 +28,7 @@ from raftq.replication.network.snapshot_transfer import (
     delete_in_steps,
     has_room,
 )
-from raftq.replication.replica import CopyStage
+from raftq.replication.replica import CopyProblem, CopyStage
 from raftq.replication.snapshots.backup_stream import STOPPING, BackupStream
 from raftq.replication.snapshots.snapshot_receiver import PART_SECONDS
 from raftq.shielding import shield
@@ -48,6 +48,8 @@ _RETENTION_BYTES_PER_SECOND: Final = 20_000_000
 RETENTION_SECONDS_MIN: Final = 5.0
 #: Time that a follower may take to load a snapshot after its last request.
 LOAD_SECONDS: Final = 600.0
+#: A follower repeats its refusal each second. A refusal that is not repeated for this long has ended.
+_REFUSAL_SECONDS: Final = 5.0
 
 _log = structlog.get_logger(__name__)
 
@@ -68,6 +70,14 @@ class _Snapshot(NamedTuple):
     head: SnapshotHead
     id: str
     bytes: int
+    tables_bytes: int
+
+
+class _Refusal(NamedTuple):
+    received_at: float
+    problem: CopyProblem
+    #: Whether the follower would refuse another offer.
+    waits: bool
 
 
 class SnapshotSender:
@@ -123,6 +133,7 @@ class SnapshotSender:
         self._prepared_bytes: int | None = None
         #: Follower -> how far it has got with the current snapshot.
         self._progress: dict[str, CopyProgress] = {}
+        self._refusals: dict[str, _Refusal] = {}
         #: (follower, offset) of the chunks that are being read from disk.
         self._reading: set[tuple[str, int]] = set()
         #: Total snapshot bytes sent, including retransmitted chunks.
@@ -134,10 +145,14 @@ class SnapshotSender:
 
     def serves(self, node: str) -> bool:
         """Return whether a snapshot is being created, or `node` has recently requested a chunk."""
+        if self._refuses(node):
+            return False
         return self._busy or self._now - self._requested_at.get(node, float("-inf")) < LOAD_SECONDS
 
     def progress(self, node: str) -> CopyProgress:
         """Return how far the copy for `node`, which needs a snapshot, has got."""
+        if self._refuses(node):
+            return CopyProgress()
         if self._snapshot is not None:
             return self._progress.get(node, CopyProgress("sending", 0, self._snapshot.bytes))
         return CopyProgress() if self._prepared_bytes is None else CopyProgress("preparing", self._prepared_bytes)
@@ -153,6 +168,10 @@ class SnapshotSender:
         self._streams = [stream for stream in self._streams if not stream.is_closed]
         for stream in self._streams:
             stream.tick(now)
+        if self._refusals:
+            since = now - _REFUSAL_SECONDS
+            self._refusals = {node: each for node, each in self._refusals.items() if each.received_at > since}
+            followers = [node for node in followers if not self._refuses(node)]
         if self._busy:
             return
         if self._snapshot is None:
@@ -194,6 +213,22 @@ class SnapshotSender:
         if self._queued_bytes(node) <= WINDOW * self._chunk_bytes:
             self._reading.add(chunk)
             self._threads.start(self._send_chunk(current, *chunk))
+
+    def on_refused(self, node: str, message: PeerMessage) -> None:
+        """Make no snapshot for a follower that would refuse it. Send only the size, so that it notices a change."""
+        problem = CopyProblem(message["missing_bytes"], message["error"])
+        self._refusals[node] = _Refusal(self._now, problem, message["waits"])
+        if problem.missing_bytes:
+            current = self._snapshot
+            size = self._environment.tables_bytes() if current is None else current.tables_bytes
+            self._send([node], {"type": "snapshot_size", "tables_bytes": size})
+
+    def problems(self) -> dict[str, CopyProblem]:
+        """Return follower -> why it cannot load a snapshot."""
+        return {node: each.problem for node, each in self._refusals.items() if each.problem != CopyProblem()}
+
+    def _refuses(self, node: str) -> bool:
+        return node in self._refusals and self._refusals[node].waits
 
     def disconnected(self, node: str) -> None:
         self._contacted_at.pop(node, None)
@@ -251,14 +286,17 @@ class SnapshotSender:
 
     def _create_file(self) -> _Snapshot:
         self._file.parent.mkdir(mode=0o700, exist_ok=True)
+        tables_bytes = self._environment.tables_bytes()
         head = self._write(self._file, self._on_prepared)
-        return _Snapshot(self._read, lambda: delete_in_steps(self._file), head, head.id, self._file.stat().st_size)
+        size = self._file.stat().st_size
+        return _Snapshot(self._read, lambda: delete_in_steps(self._file), head, head.id, size, max(size, tables_bytes))
 
     def _create_live(self) -> _Snapshot:
+        tables_bytes = self._environment.tables_bytes()
         live = LiveSnapshot(
             self._environment, self._cluster_id, on_chunk=self._check_between_chunks, on_progress=self._on_prepared
         )
-        return _Snapshot(live.read, live.close, live.head, live.head.id, live.bytes)
+        return _Snapshot(live.read, live.close, live.head, live.head.id, live.bytes, max(live.bytes, tables_bytes))
 
     def _on_prepared(self, size: int) -> None:
         self._prepared_bytes = size
@@ -289,6 +327,7 @@ class SnapshotSender:
             self._contacted_at |= dict.fromkeys(nodes, self._now)
             message = {"type": "snapshot_offer", "term": self._term(), "id": current.id, "bytes": current.bytes}
             message |= {"index": current.head.index, "snapshot_term": current.head.term}
+            message["tables_bytes"] = current.tables_bytes
             self._send(nodes, message | self._offer_fields())
 
     async def _send_chunk(self, current: _Snapshot, node: str, offset: int) -> None:

@@ -18,6 +18,8 @@ from tests.cluster.small_disks import SECONDS, has_equal_tables
 FLAGS = ("--disk-reserve-bytes=16MiB", "--election-ms-min=3000", "--election-ms-max=4000")
 #: A request has 5 MB.
 BATCH = {"messages": [{"body": "x" * 1_000_000}] * 5}
+#: Jobs of 2 KiB, which take twice their size in the tables. Each delay gets a block, like a single enqueue.
+JOBS = {"messages": [{"body": "x" * 2048, "delay_seconds": 86_400 + at} for at in range(500)]}
 
 
 def main(folder: Path) -> None:
@@ -31,14 +33,16 @@ def main(folder: Path) -> None:
         away, other = (node for node in cluster.nodes if node.id != leader)
         url = cluster.url(leader)
 
-        def enqueue(queue: str) -> None:
-            wait_until(lambda: ask("POST", f"{url}/v1/queues/{queue}/messages", BATCH).status == 201, SECONDS, "room")
+        def enqueue(queue: str, batch: object = BATCH) -> None:
+            wait_until(lambda: ask("POST", f"{url}/v1/queues/{queue}/messages", batch).status == 201, SECONDS, "room")
 
         def state() -> list[str]:
             return [cause["text"] for cause in ask("GET", f"{url}/v1/causes").json()["causes"]]
 
-        for _ in range(40):
+        for _ in range(4):
             enqueue("backlog")
+        for _ in range(85):
+            enqueue("backlog", JOBS)
         wait_until(lambda: has_equal_tables(cluster, leader), SECONDS, "equal tables on all nodes")
         cluster.kill(away.id)
         for _ in range(32):

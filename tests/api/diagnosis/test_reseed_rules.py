@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from raftq.api.diagnosis import node_rules
 from raftq.api.diagnosis.cause_types import Cause
-from raftq.replication.replica import COMPARING, Reseed
+from raftq.replication.replica import COMPARING, CopyProblem, Reseed
 from raftq.replication.verification_results import VerificationStatus
 from tests.api.diagnosis.test_node_rules import NOW_MS, peer, status
 from tests.node.test_old_site import RECOVERY
@@ -76,3 +76,14 @@ def test_an_outdated_node_says_what_it_waits_for_and_is_not_called_damaged() -> 
         [cause] = causes(None, cause="outdated", automatic=automatic)
         assert cause.text.endswith("no room for a new copy, and waits to copy the data again: n4 is a learner.")
         assert (COMMAND in cause.help, "damage" in cause.help) == (True, False)
+
+
+def test_a_copy_that_cannot_be_loaded_is_reported_unless_the_node_asks_for_a_reseed() -> None:
+    problems = {"n2": CopyProblem(error="at key secret"), "n3": CopyProblem(missing_bytes=5_000_000)}
+    seen = status(peer("n2"), peer("n3"), copy_problems=problems)
+    assert [found.cause.text for found in node_rules.find(seen, NOW_MS)] == [
+        "`n2` needs a copy of the data, and cannot load it: its last attempt has failed.",
+        "`n3` needs a copy of the data, and cannot load it: its disk needs at least 5 MiB more.",
+    ]
+    seen.reseeds = [replace(WAITING, cause="outdated")]
+    assert [found.cause.type for found in node_rules.find(seen, NOW_MS) if found.cause.node == "n3"] == ["reseed"]

@@ -6,6 +6,7 @@ The test controls network and clock. Work for threads runs at once, unless a tes
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import random
 import threading
@@ -13,6 +14,7 @@ from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -27,7 +29,7 @@ from raftq.storage.checksums import add_checksum
 from raftq.storage.database import u64
 from raftq.storage.digest import digest
 from raftq.storage.environment import BOUNDARY, Environment
-from raftq.storage.errors import EnvironmentDamaged
+from raftq.storage.errors import EnvironmentDamaged, StorageFull
 from raftq.storage.snapshot import SnapshotError, SnapshotHead
 from tests.storage.data_folders import append, save
 
@@ -79,6 +81,7 @@ class Pair:
         self.sent: list[tuple[str, dict[str, Any], bool]] = []
         self.given: list[bool] = []
         self.queued = 0
+        self.is_leader_older = False
         self.sender = self.new_sender()
         self.receiver = self.new_receiver()
 
@@ -102,6 +105,7 @@ class Pair:
             term=lambda: self.term,
             is_obsolete=lambda index, term: index <= self.commit_index or (index, term) == self.place,
             on_ready=self.noticed,
+            leader=lambda: "n1",
             on_failure=self.failures.append,
             reserve_bytes=RESERVE,
             chunk_bytes=CHUNK,
@@ -137,7 +141,14 @@ class Pair:
             data = bytearray(message["data"])
             data[self.chance.randrange(len(data))] ^= 1
             message["data"] = bytes(data)
-        if node == "n1":
+        if self.is_leader_older:
+            message.pop("tables_bytes", None)
+        if message["type"] == "snapshot_refused":
+            if not self.is_leader_older:
+                self.sender.on_refused(sender, message)
+        elif message["type"] == "snapshot_size":
+            self.receiver.on_size(sender, message)
+        elif node == "n1":
             self.sender.on_request(sender, message)
         elif message["type"] == "snapshot_offer":
             self.given.append(self.receiver.on_offer(sender, message))
@@ -149,6 +160,10 @@ class Pair:
         while not condition():
             assert self.now < end, f"not within {seconds} simulated seconds"
             await self.step()
+
+    async def wait(self, seconds: int) -> None:
+        for _ in range(seconds):
+            await self.step(1.0)
 
     def kinds(self, kind: str, of: str = "type") -> list[dict[str, Any]]:
         return [message for _, message, _ in self.sent if message[of] == kind]
@@ -291,7 +306,7 @@ async def test_a_download_continues_although_its_beginning_has_filled_the_disk(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await pair.until(lambda: pair.here() >= 9 * CHUNK)
-    had, size = pair.here(), pair.kinds("snapshot_offer")[0]["bytes"]
+    had, size = pair.here(), pair.kinds("snapshot_offer")[0]["tables_bytes"]
     await pair.receiver.interrupt()
     pair.receiver = pair.new_receiver()
     pair.flying.clear()
@@ -470,9 +485,9 @@ async def test_a_follower_with_a_full_disk_does_not_start_a_transfer(
 ) -> None:
     looks: list[float] = []
     monkeypatch.setattr(pair.follower, "free_bytes", lambda: looks.append(pair.now) or RESERVE // 2)
-    await pair.until(lambda: len(pair.given) > 8)
+    await pair.until(lambda: len(pair.kinds("snapshot_refused")) == 4)
     assert pair.asked() == []
-    assert 1 < len(looks) <= len(pair.given) / 2 + 1
+    assert 1 < len(looks) < 10
     monkeypatch.undo()
     await pair.until(pair.receiver.ready)
 
@@ -483,13 +498,81 @@ async def test_a_follower_without_room_for_file_and_tables_loads_them_in_the_pla
     monkeypatch.setattr(pair.follower, "free_bytes", lambda: RESERVE // 2 + 60_000)
     with monkeypatch.context() as without_holes:
         without_holes.setattr(hole_punching, "can_punch", lambda _folder: False)
-        await pair.until(lambda: len(pair.given) > 8)
+        await pair.until(pair.sender.problems)
         assert pair.asked() == []
     await pair.until(pair.receiver.ready)
     assert pair.kinds("snapshot_offer")[0]["bytes"] > 30_000
     assert list(pair.follower.folder.glob("incoming.*.part")) == []
     await pair.install()
     assert digest(pair.follower) == digest(pair.leader)
+
+
+def add_jobs(pair: Pair, monkeypatch: pytest.MonkeyPatch, room_factor: float) -> None:
+    """Add records as for singly enqueued jobs of 2 KiB. The follower has room for that multiple of the tables."""
+    save(pair.leader, [(b"job%03d" % at, bytes(2_100)) for at in range(60)])
+    room = round(room_factor * pair.leader.tables_bytes())
+    monkeypatch.setattr(pair.follower, "free_bytes", lambda: RESERVE // 2 + room)
+
+
+def fail_loads(monkeypatch: pytest.MonkeyPatch, error: Exception) -> Mock:
+    monkeypatch.setattr(snapshot, "load", load := Mock(side_effect=error))
+    return load
+
+
+@pytest.mark.parametrize("cure", ["more room", "less data"])
+async def test_no_snapshot_is_made_for_a_follower_until_its_tables_fit(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch, cure: str
+) -> None:
+    add_jobs(pair, monkeypatch, 0.8)
+    monkeypatch.setattr(snapshot, "write", write := Mock(wraps=snapshot.write))
+    await pair.wait(200)
+    size = pair.leader.tables_bytes()
+    assert pair.kinds("snapshot_offer")[0]["bytes"] < 0.8 * size
+    assert (pair.asked(), write.call_count, pair.sender.pinned_index) == ([], 1, None)
+    assert (pair.receiver.refused_bytes(), pair.sender.problems()["n2"].missing_bytes) == (size, round(size / 5))
+    if cure == "more room":
+        monkeypatch.undo()
+    else:
+        save(pair.leader, [(b"job%03d" % at, None) for at in range(30)])
+    await pair.until(pair.receiver.ready, 10)
+    assert (pair.receiver.refused_bytes(), pair.receiver.problem, pair.sender.problems()) == (None, None, {})
+
+
+async def test_the_file_is_freed_during_the_load_if_the_leader_states_no_size(pair: Pair) -> None:
+    pair.is_leader_older = True
+    await pair.until(pair.receiver.ready)
+    assert list(pair.follower.folder.glob("incoming.*.part")) == []
+
+
+@pytest.mark.parametrize("is_leader_older", [False, True])
+@pytest.mark.parametrize("error", [OSError(errno.ENOSPC, "full"), StorageFull("full")])
+async def test_a_load_that_runs_out_of_room_is_a_refusal_until_there_is_more(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch, error: Exception, is_leader_older: bool
+) -> None:
+    pair.is_leader_older = is_leader_older
+    add_jobs(pair, monkeypatch, 1.2)
+    load = fail_loads(monkeypatch, error)
+    await pair.until(pair.receiver.refused_bytes)
+    await pair.wait(200)
+    assert (load.call_count, bool(pair.receiver.refused_bytes())) == (1, True)
+    monkeypatch.undo()
+    await pair.until(pair.receiver.ready, 10)
+
+
+@pytest.mark.parametrize(
+    "error", [OSError(errno.EIO, "broken"), snapshot.SnapshotDamaged("broken"), StorageFull("with ample room")]
+)
+async def test_other_failures_are_reported_and_retried_ever_more_rarely_without_a_reseed(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    load = fail_loads(monkeypatch, error)
+    await pair.wait(600)
+    assert 3 < load.call_count < 8
+    assert (pair.receiver.refused_bytes(), pair.sender.problems()["n2"].error) == (None, str(error))
+    monkeypatch.undo()
+    await pair.wait(400)
+    assert pair.receiver.ready()
+    assert pair.sender.problems() == {}
 
 
 # The leader
