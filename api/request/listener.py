@@ -9,6 +9,7 @@ import ssl
 
 import structlog
 
+from raftq import tcp_keepalive
 from raftq.api.http.framing_checks import encode_problem
 from raftq.api.http.problems import Problem
 from raftq.api.request.connection import Connection
@@ -45,7 +46,7 @@ class Listener:
         """Listen on a bound socket. Raises OSError."""
         bound.setblocking(False)
         # Accepted sockets inherit these options.
-        bound.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        tcp_keepalive.enable(bound)
         if hasattr(socket, "TCP_USER_TIMEOUT"):
             bound.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(self.limits.write_seconds * 1000))
         bound.listen(_BACKLOG)

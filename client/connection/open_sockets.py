@@ -13,6 +13,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 from weakref import WeakSet
 
+from raftq import tcp_keepalive
+
 if TYPE_CHECKING:
     from aiohttp import AddrInfoType
 
@@ -28,6 +30,7 @@ class OpenSockets:
     def create(self, address: AddrInfoType) -> socket.socket:
         """The `socket_factory` for aiohttp."""
         self._sockets.add(created := socket.socket(*address[:3]))
+        tcp_keepalive.enable(created)
         return created
 
     async def close(self) -> None:

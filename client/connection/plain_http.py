@@ -12,6 +12,8 @@ from http.client import HTTPException, parse_headers
 from typing import Final, NamedTuple
 from urllib.parse import SplitResult, quote
 
+from raftq import tcp_keepalive
+
 #: Nodes and proxies close idle connections. A request that crosses the close has an unknown outcome.
 _IDLE_SECONDS_MAX: Final = 15.0
 _HAPPY_EYEBALLS_SECONDS: Final = 0.25
@@ -44,6 +46,8 @@ class PlainHttp:
         streams = await asyncio.open_connection(
             url.hostname, port, ssl=context, happy_eyeballs_delay=_HAPPY_EYEBALLS_SECONDS
         )
+        if (created := streams[1].get_extra_info("socket")) is not None:
+            tcp_keepalive.enable(created)
         return Connection(*streams, (url.netloc, context))
 
     def _take_idle(self, origin: tuple[str, ssl.SSLContext | None]) -> Connection | None:

@@ -8,6 +8,7 @@ import socket
 import threading
 from concurrent.futures import Future
 from contextlib import suppress
+from typing import Any
 
 #: The DNS lookups that are running, by host name.
 _lookups: dict[str, Future[list[str]]] = {}
@@ -35,6 +36,23 @@ def origin(host: str) -> str:
     if ":" not in host or host.startswith("::ffff:"):
         return host
     return str(ipaddress.IPv6Network((host.partition("%")[0], 64), strict=False))
+
+
+def with_ip(address: str, peername: tuple[Any, ...] | None) -> str:
+    """Return `address` with the IP address to which a socket is connected in place of its host."""
+    if not peername:  # the connection is already lost
+        return address
+    ip, port = peername[0], parse(address)[1]
+    if ":" not in ip:
+        return f"{ip}:{port}"
+    return f"[{ip}%{peername[3]}]:{port}" if peername[3] and "%" not in ip else f"[{ip}]:{port}"
+
+
+def is_dns_failure(address: str, error: Exception) -> bool:
+    """Return whether `connect` failed or timed out because DNS is down. An unknown name is a valid response."""
+    if isinstance(error, socket.gaierror):
+        return error.errno in (socket.EAI_AGAIN, socket.EAI_FAIL)
+    return isinstance(error, TimeoutError) and parse(address)[0] in _lookups
 
 
 async def connect(protocol: asyncio.Protocol, address: str) -> None:

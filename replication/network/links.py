@@ -21,7 +21,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from raftq import dual_stack
+from raftq import dual_stack, tcp_keepalive
 from raftq.replication.network import addresses, wire
 from raftq.replication.network.reachability import Reachability
 from raftq.replication.network.secure_channel import Channel, Transport
@@ -178,6 +178,7 @@ class Peer:
         "dialing",
         "dials_at",
         "hello",
+        "last_ip_address",
         "node",
         "opening",
         "reachability",
@@ -191,6 +192,8 @@ class Peer:
         self.address = address
         #: Address that the peer advertised in its last handshake. It is dialed first, in case the peer has moved.
         self.announced_address: str | None = None
+        #: The address of the last successful dial -> its `DialedLink.ip_address`. Dialed only while DNS is down.
+        self.last_ip_address: dict[str, str] = {}
         self.dialing: asyncio.Task[None] | None = None
         #: When the current dial started, or when the next one will start.
         self.dials_at = 0.0
@@ -393,6 +396,10 @@ class DialedLink(Link):
     def __init__(self, links: Links, peer: Peer, address: str) -> None:
         super().__init__(links)
         self.address = address
+        #: `address` with the IP address in place of a host name, once the connection is admitted.
+        self.ip_address = address
+        #: True if the attempt failed because DNS did not respond, or reported a failure of its own.
+        self.dns_failed = False
         #: Why the connection attempt failed, for the log. The initial text describes a handshake timeout.
         self.reason = f"it accepts the connection, and does not answer within {HANDSHAKE_SECONDS:g} s"
         #: True if the other end has failed or closed the handshake, which shows that a process runs there.
@@ -427,6 +434,8 @@ class DialedLink(Link):
     def on_admitted(self, hello: Hello) -> None:
         self._peer.opening = None
         self._peer.dialed = self
+        self.ip_address = addresses.with_ip(self.address, self._transport.get_extra_info("peername"))
+        self._peer.last_ip_address = {self.address: self.ip_address}
         self._peer.reachability.succeeded(self.address)
         self._peer.on_hello(hello)
         self._links.on_connected(self._peer.node, hello)
@@ -659,7 +668,11 @@ class AcceptedLink(Link):
 
 
 def _set_socket_options(connection: socket.socket) -> None:
-    """Disable Nagle's algorithm, and set a TCP timeout to detect a peer whose machine has vanished."""
+    """Disable Nagle's algorithm, and set a TCP timeout to detect a peer whose machine has vanished.
+
+    Followers send each other nothing, but need their connections for the next election. Keepalive preserves those.
+    """
+    tcp_keepalive.enable(connection, idle_seconds=5, interval_seconds=1, probes=5)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if hasattr(socket, "TCP_USER_TIMEOUT"):  # Linux
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_SECONDS * 1000)

@@ -239,7 +239,7 @@ class Peers(Links):
         side = peer.sides.get(lane)
         if side is None:
             side = peer.sides[lane] = SideLink(self, peer, main.address, lane)
-            side.task = self._run(self._dial_side(peer, side))
+            side.task = self._run(self._dial_side(peer, side, main.ip_address))
         return side
 
     def _run(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -254,9 +254,9 @@ class Peers(Links):
             candidates = peer.addresses(self._fallback_addresses.get(peer.node))
             link = DialedLink(self, peer, candidates[attempt % len(candidates)])
             peer.dials_at = asyncio.get_running_loop().time()
-            await self._connect(link)
+            await self._connect(link, link.address)
             attempt += 1
-            if link.admitted:
+            if link.admitted or (link.dns_failed and await self._dial_last_ip(peer, link.address)):
                 pause, attempt = REDIAL_SECONDS_MIN, 0
             else:
                 peer.reachability.failed(link.address, link.reason, responded=link.responded)
@@ -265,12 +265,23 @@ class Peers(Links):
             await asyncio.sleep(delay)
             pause = min(pause * 2, REDIAL_SECONDS_MAX)
 
-    async def _dial_side(self, peer: Peer, link: SideLink) -> None:
+    async def _dial_last_ip(self, peer: Peer, address: str) -> bool:
+        """Run a connection to the IP address that `address` had last. Return whether the connection was admitted."""
+        if (ip_address := peer.last_ip_address.get(address)) is None:
+            return False
+        link = DialedLink(self, peer, address)
+        await self._connect(link, ip_address)
+        if link.refused:  # the IP address may belong to another node by now
+            peer.last_ip_address.clear()
+        return link.admitted
+
+    async def _dial_side(self, peer: Peer, link: SideLink, ip_address: str) -> None:
         """Run a connection for snapshots or forwarded commands until it closes.
 
+        It must reach the same process as the main connection, so it uses that connection's `ip_address`, and no DNS.
         If its handshake failed, it is not redialed for a while, and messages for it are dropped meanwhile.
         """
-        await self._connect(link)
+        await self._connect(link, ip_address)
         if peer.sides.get(link.lane) is link:
             self.report_side_loss(peer, link.lane)
         if not link.admitted:
@@ -279,13 +290,14 @@ class Peers(Links):
             del peer.sides[link.lane]
 
     @staticmethod
-    async def _connect(link: DialedLink) -> None:
+    async def _connect(link: DialedLink, address: str) -> None:
         """Dial one connection, and return when it is lost or could not be made."""
         try:
             async with asyncio.timeout(links.HANDSHAKE_SECONDS):
-                await addresses.connect(link, link.address)
+                await addresses.connect(link, address)
         except (OSError, ValueError) as error:
             link.reason = reachability.reason(error)
+            link.dns_failed = addresses.is_dns_failure(address, error)
             link.on_dial_aborted()
             return
         except BaseException:

@@ -59,6 +59,7 @@ def test_raftq_does_not_import_the_client_nor_the_client_a_server(monkeypatch: p
         "requests",
         "shielding",
         "text_files",
+        "tcp_keepalive",
         "tls_trust",
         "units",
         "urls",
