@@ -4,7 +4,7 @@
 # Otherwise the packages of deploy/requirements.lock are downloaded, and their hashes checked.
 # Another base image (--build-arg BASE_IMAGE=...) needs Python 3.11 or newer with venv and pip, or apt-get. Debian's own
 # Python is a few percent faster here than those that use a shared library, such as the image `python`.
-ARG BASE_IMAGE=debian:bookworm-slim
+ARG BASE_IMAGE=debian:trixie-slim
 
 FROM ${BASE_IMAGE} AS python
 RUN command -v python3 >/dev/null || { \
@@ -28,15 +28,18 @@ RUN python3 -m venv /opt/raftq \
 FROM python
 COPY --from=build /opt/raftq /opt/raftq
 COPY deploy/entrypoint.sh /usr/local/bin/raftq-entrypoint
+COPY deploy/healthcheck.py /opt/raftq/healthcheck.py
+# A user that `docker run --user N` chooses is in the group 0.
 RUN useradd --system --uid 7700 --home-dir /data --shell /usr/sbin/nologin raftq \
- && install -d -o raftq -g raftq -m 0700 /data /cluster
+ && install -d -o raftq -g 0 -m 0770 /data \
+ && install -d -o raftq -g 0 -m 0750 /cluster \
+ && chmod a+rx /usr/local/bin/raftq-entrypoint /opt/raftq/healthcheck.py
 # Other containers can reach the node, so it only starts with a peer secret and tokens (docs/security.md).
-ENV PATH=/opt/raftq/bin:$PATH RAFTQ_DATA=/data RAFTQ_API_LISTEN=0.0.0.0:7701 RAFTQ_PEER_LISTEN=0.0.0.0:8701
-USER raftq
+ENV PATH=/opt/raftq/bin:$PATH RAFTQ_DATA=/data RAFTQ_API_LISTEN=[::]:7701 RAFTQ_PEER_LISTEN=[::]:8701
+# Kubernetes can verify `runAsNonRoot` only for a number.
+USER 7700
 VOLUME /data
 EXPOSE 7701 8701
-# Checks that the node answers; /readyz also checks for a leader. If the API uses HTTPS, set a health check of your own.
-HEALTHCHECK --interval=5s --timeout=3s --start-period=10s \
-  CMD ["bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/${RAFTQ_API_LISTEN##*:} && printf 'GET /healthz HTTP/1.0\\r\\n\\r\\n' >&3 && grep -q '^HTTP/1.. 200' <&3"]
+HEALTHCHECK --interval=5s --timeout=5s --start-period=10s CMD ["/opt/raftq/bin/python", "-IS", "/opt/raftq/healthcheck.py"]
 ENTRYPOINT ["raftq-entrypoint"]
 CMD ["node"]

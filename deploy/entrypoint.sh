@@ -6,8 +6,12 @@
 # Docker restarts a container that ends. With STAY_DOWN=true, a node whose fault only a person can fix is not restarted:
 # this process waits until the container is stopped, and `docker ps` shows the container as unhealthy.
 
-# Other containers, and ports that Docker publishes, reach only a node that does not listen on loopback.
-[[ ${1:-} != trial ]] || set -- trial --host 0.0.0.0 "${@:2}"
+if [[ ${1:-} == trial ]]; then
+  # Other containers, and ports that Docker publishes, reach only a node that does not listen on loopback.
+  set -- trial --host :: "${@:2}"
+  # In a read-only container, only the volume can take the trial's temporary folder.
+  [[ -w ${TMPDIR:-/tmp} ]] || export TMPDIR=/data
+fi
 
 # The first-time set-up of a cluster writes this file, so that the archive stays off in clusters that existed before it.
 if [[ ${1:-} == node && -r /cluster/archive-seconds ]]; then

@@ -1,66 +1,77 @@
-"""The base image: debian:bookworm-slim if a registry can be reached, otherwise Debian made with debootstrap."""
+"""The base image: Debian's own if a registry can be reached, otherwise Debian made with debootstrap."""
 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
+from packaging.requirements import Requirement
+
 from tests.docker.engine import Missing
 
-#: Default of the Dockerfile.
-USUAL = "debian:bookworm-slim"
-#: Built once and kept.
-_DEBIAN = "raftq-base:bookworm"
 _PACKAGES = "python3,python3-venv,python3-pip"
 _PULL_SECONDS = 120
 
 
-def ensure(folder: Path) -> tuple[str, bool]:
-    """Return the name of the base image, and whether builds can download packages. Raises Missing."""
-    if given := os.environ.get("BASE_IMAGE"):
-        return given, False
-    if _has(USUAL) or _pulls():
-        return USUAL, True
-    if not _has(_DEBIAN):
-        _make(folder / "base")
-    return _DEBIAN, False
+def prepare(context: Path) -> str:
+    """Make the sources in `context` ready for a build, and return the name of their base image. Raises Missing."""
+    image = os.environ.get("BASE_IMAGE")
+    if not image:
+        [(usual, release)] = re.findall(r"ARG BASE_IMAGE=(debian:(\w+)-slim)", (context / "Dockerfile").read_text())
+        image = f"raftq-base:{release}"  # built once and kept
+        if has_image(usual) or (not has_image(image) and _pulls(usual)):
+            return usual
+        if not has_image(image):
+            _make(context.with_name("base"), release, image)
+    _build_wheels(image, context)  # without a registry, a build probably cannot download packages either
+    return image
 
 
-def wheels(base: str, context: Path) -> None:
-    """Build the wheels that the image installs, next to the Dockerfile. Raises Missing."""
-    asked = ["docker", "run", "--rm", "--entrypoint", "python3", base, "-c", "import sys; print(*sys.version_info[:2])"]
-    found = subprocess.run(asked, capture_output=True, text=True, check=True).stdout.split()
-    if found != [str(part) for part in sys.version_info[:2]]:
-        raise Missing(f"{base} has Python {'.'.join(found)}: run the tests with the same version to build its wheels")
-    command = [sys.executable, "-m", "pip", "wheel", "--quiet", "--use-pep517", "--wheel-dir", "wheels", ".[server]"]
-    subprocess.run(command, cwd=context, check=True)
+def _build_wheels(base: str, context: Path) -> None:
+    """Put raftq and its locked dependencies into `wheels/`, for the Python of `base`, which may not be this one."""
+    asked = ["docker", "run", "--rm", "--network=none", "--entrypoint", "python3", base, "--version"]
+    version = subprocess.run(asked, capture_output=True, text=True, check=True).stdout.split()[1]
+    target = {"python_full_version": version, "python_version": version.rpartition(".")[0]}
+    lines = re.findall(r"(?m)^(\w.*) \\$", (context / "deploy" / "requirements.lock").read_text())
+    needed = [each for each in map(Requirement, lines) if each.marker is None or each.marker.evaluate(target)]
+
+    def pip(*arguments: str) -> None:
+        subprocess.run([sys.executable, "-m", "pip", *arguments, "--quiet", "--no-deps"], cwd=context, check=True)
+
+    pip("wheel", "--use-pep517", "--wheel-dir=wheels", ".", *(f"{each.name}{each.specifier}" for each in needed))
+    compiled = [wheel for wheel in (context / "wheels").iterdir() if not wheel.name.endswith("-none-any.whl")]
+    for wheel in compiled:
+        wheel.unlink()
+    pins = ["==".join(wheel.name.split("-")[:2]) for wheel in compiled]
+    pip("download", "--dest=wheels", "--only-binary=:all:", f"--python-version={version}", *pins)
     shutil.rmtree(context / "build", ignore_errors=True)
 
 
-def _has(image: str) -> bool:
+def has_image(image: str) -> bool:
     return subprocess.run(["docker", "image", "inspect", image], capture_output=True, check=False).returncode == 0
 
 
-def _pulls() -> bool:
+def _pulls(image: str) -> bool:
     try:
-        command = ["docker", "pull", "--quiet", USUAL]
+        command = ["docker", "pull", "--quiet", image]
         return subprocess.run(command, capture_output=True, check=False, timeout=_PULL_SECONDS).returncode == 0
     except subprocess.TimeoutExpired:
         return False
 
 
-def _make(root: Path) -> None:
+def _make(root: Path, release: str, image: str) -> None:
     """Raises Missing."""
     if os.geteuid() != 0 or shutil.which("debootstrap") is None:
-        raise Missing(f"{USUAL} cannot be pulled: set BASE_IMAGE, or run as root with debootstrap installed")
-    command = ["debootstrap", "--variant=minbase", f"--include={_PACKAGES}", "bookworm", str(root)]
+        raise Missing(f"Debian {release} cannot be pulled: set BASE_IMAGE, or run as root with debootstrap installed")
+    command = ["debootstrap", "--variant=minbase", f"--include={_PACKAGES}", release, str(root)]
     made = subprocess.run(command, capture_output=True, text=True, check=False)
     if made.returncode != 0:
         raise Missing(f"debootstrap failed: {made.stdout[-500:]}")
     with subprocess.Popen(["tar", "-C", str(root), "-c", "."], stdout=subprocess.PIPE) as packed:
-        subprocess.run(["docker", "import", "-", _DEBIAN], stdin=packed.stdout, stdout=subprocess.DEVNULL, check=True)
+        subprocess.run(["docker", "import", "-", image], stdin=packed.stdout, stdout=subprocess.DEVNULL, check=True)
     assert packed.returncode == 0
     shutil.rmtree(root)

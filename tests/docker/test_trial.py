@@ -40,5 +40,5 @@ def test_a_container_without_settings_does_not_start_a_trial(cluster: Composed) 
 
 
 def test_the_quick_tests_run_on_the_python_of_the_image(cluster: Composed) -> None:
-    version = cluster.do("exec", "-T", "n1", "python", "--version").split()[1]
+    version = cluster.do("exec", "-T", "n1", "python", "--version").split()[1].rpartition(".")[0]
     assert f"IMAGE_PYTHON := {version}\n" in (ROOT / "Makefile").read_text()

@@ -93,7 +93,7 @@ def test_ctrl_c_on_a_terminal_waits_for_the_end_of_the_node(tmp_path: Path) -> N
 
 def test_a_trial_listens_for_other_containers_unless_told_otherwise(tmp_path: Path) -> None:
     with started(tmp_path, 'echo "$@"', command="trial") as entrypoint:
-        assert entrypoint.communicate() == ("trial --host 0.0.0.0\n", "")
+        assert entrypoint.communicate() == ("trial --host ::\n", "")
 
 
 def test_a_command_reads_the_standard_input_of_the_container(tmp_path: Path) -> None:
