@@ -76,7 +76,7 @@ def check_owner(named: dict[str, bytes], folder: Path, cluster_id: str, node_id:
     """
     owner = _decode(named, folder)
     if owner is None and (folder / RESTORE_MARKER).exists():
-        line = f"the restore into {folder} was interrupted: run raftq restore again, or empty the folder"
+        line = f"the restore into {folder} was interrupted: run raftq restore again, or move its files aside"
         raise Fatal(Exit.CONFIG, line)
     if owner is not None and owner.cluster_id != cluster_id:
         advice = "give this node its own folder"

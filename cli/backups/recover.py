@@ -199,7 +199,7 @@ def _update_settings(file: Path, settings: Config, cluster_id: str, peer_address
 def _next_steps(node: str, cluster_id: str, *, is_updated: bool) -> str:
     start = "Start the node. With systemd: sudo systemctl start raftq"
     if not is_updated:
-        edit = f'In the settings, set cluster_id = "{cluster_id}", list only this node in members, and remove join.'
+        edit = f'In the settings, set cluster_id = "{cluster_id}" (in a container: RAFTQ_CLUSTER_ID).'
         start = f"{edit}\n     {start}"
     return _NEXT_STEPS.format(start=start, node=node, cluster_id=cluster_id)
 

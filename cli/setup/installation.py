@@ -179,7 +179,7 @@ class Installation:
             raise Fatal(Exit.FOLDER_IN_USE, line)
         if not (data / "data.mdb").exists():
             if self._is_first and not _is_empty(data):
-                line = f"{data} contains files, but no data of a node: empty it, or set another data in {SETTINGS}"
+                line = f"{data} contains files, but no data of a node: move them, or set another data in {SETTINGS}"
                 raise Fatal(Exit.CONFIG, line)
             if not data.exists():
                 self.steps.append(Step(f"create {data}", partial(self._create_service_folder, data)))

@@ -18,7 +18,7 @@ from raftq.replication.raft.membership import Configuration, Member
 PERMANENT: Final = 1 << 62
 
 #: Advice that is appended to the message about a removed node.
-ADD_AGAIN: Final = "To add it again, empty its data folder, start it with join, and run: raftq cluster add"
+ADD_AGAIN: Final = "To add it again, move its data aside, start it with join, and run: raftq cluster add"
 _HELP: Final = "Restore its newest folder, or replace it: raftq cluster replace"
 #: Stands in place of `_HELP` for a rollback. A node that was paused may read a handshake that was true when it was
 #: sent. Only the refused node can tell, so it gives the advice when it exits.
@@ -89,8 +89,8 @@ def _refuse_non_member(hello: Hello, active: ActiveConfiguration) -> Refusal:
     if was_member and active.committed and 0 < active.config_index >= hello.config_index:
         reason = (
             f"{name} was removed from this cluster ({members}), or the two started with different `members`. "
-            "Correct `members` if they differ. To add the node here, empty its data folder if you do not need "
-            "its data, start it with join, and run: raftq cluster add"
+            "Correct `members` if they differ. To add the node here, move its data aside, "
+            "start it with join, and run: raftq cluster add"
         )
         return Refusal(reason, final=True, config_index=active.config_index)
     return Refusal(f"{name} is not a member of this cluster ({members}): raftq cluster add")
@@ -112,7 +112,7 @@ def _check_folder_identity(
             config_index=active.config_index,
         )
     if member.uuid is None and not member.voter and _has_foreign_log(hello, active.config_index):
-        reason = f"node {hello.node_id} has a folder that took part before: empty it, and start it with join"
+        reason = f"node {hello.node_id} has a folder that took part before: move its data aside, and start it with join"
         return Refusal(reason)
     return None
 

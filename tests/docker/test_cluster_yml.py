@@ -53,7 +53,7 @@ def test_a_node_is_removed_and_comes_back_with_an_empty_volume(cluster: Composed
     last = cluster.wait_down("n3", times=2).splitlines()[-2]
     assert "/data: " in last
     assert "n3 was removed" in last
-    assert "empty its data folder" in last
+    assert "move its data aside" in last
     cluster.wait_unhealthy("n3")
     cluster.do("rm", "-sf", "n3")
     cluster.do("run", "--rm", "--no-deps", "--entrypoint", "find /data -mindepth 1 -delete", "n3")
