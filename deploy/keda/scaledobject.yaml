@@ -28,19 +28,22 @@ spec:
   maxReplicaCount: 20
   pollingInterval: 5
   cooldownPeriod: 60
-  # When no node answers: neither all workers nor none.
+  # When no node answers: neither all workers nor none. This needs the `metricType` of the triggers.
   fallback:
     failureThreshold: 3
     replicas: 2
   triggers:
     - type: metrics-api
+      metricType: AverageValue
       authenticationRef: {name: raftq}
       metadata:
         authMode: bearer
         url: "http://raftq.default.svc:7701/v1/queues/jobs/stats?consistency=stale"
-        valueLocation: "ready"
+        # A GJSON path: `ready`, or 0 while the queue is paused, when more workers would only wait.
+        valueLocation: "[[@this].#(paused==false).ready,!0].0"
         targetValue: "100"
     - type: metrics-api
+      metricType: AverageValue
       authenticationRef: {name: raftq}
       metadata:
         authMode: bearer

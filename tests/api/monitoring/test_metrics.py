@@ -316,8 +316,7 @@ async def test_the_keda_manifest_names_an_existing_number(client: Client, metada
     path = re.sub(r"^http://[^/]+", "", metadata["url"])
     reply = await client("GET", path)
     assert reply.status == 200, reply
-    found = reply.json
-    for name in metadata["valueLocation"].split("."):
-        found = found[name]
-    assert found == {"ready": 2, "leased": 1}[metadata["valueLocation"]]
+    # tests/release/test_keda.py evaluates the whole path.
+    [name] = re.findall("ready|leased", metadata["valueLocation"])
+    assert (reply.json[name], reply.json["paused"]) == ({"ready": 2, "leased": 1}[name], False)
     assert float(metadata["targetValue"]) > 0
