@@ -3,10 +3,11 @@
 # Print the first token, which has every right:  docker compose -f cluster.yml exec -T n1 cat /cluster/token
 # Each node has its own port, the same in the Docker network and on 127.0.0.1 of this machine, and so two URLs:
 # http://n1:7701 and http://127.0.0.1:7701. A client learns the other nodes' URLs in the form that it used first.
-# More nodes: docs/docker.md#run-a-cluster-in-docker.
+# More nodes, upgrades, backups and the settings in .env: docs/docker.md.
 
 x-node: &node
   image: ${RAFTQ_IMAGE:-raftq}
+  pull_policy: never
   depends_on:
     secrets: {condition: service_completed_successfully}
   restart: unless-stopped
@@ -18,7 +19,7 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
 
 x-environment: &environment
-  RAFTQ_CLUSTER_ID: raftq
+  RAFTQ_CLUSTER_ID: ${RAFTQ_CLUSTER_ID:-raftq}
   RAFTQ_MEMBERS: n1=n1:8701,n2=n2:8701,n3=n3:8701
   RAFTQ_PEER_SECRET_FILE: /cluster/secret
   RAFTQ_FIRST_TOKEN_FILE: /cluster/first-token.json
@@ -33,8 +34,9 @@ services:
   secrets:
     build:
       context: .
-      args: {BASE_IMAGE: "${BASE_IMAGE:-debian:bookworm-slim}"}
+      args: {BASE_IMAGE: "${BASE_IMAGE:-debian:trixie-slim}"}
     image: ${RAFTQ_IMAGE:-raftq}
+    pull_policy: never
     network_mode: none
     volumes: ["cluster:/cluster"]
     working_dir: /cluster
@@ -48,35 +50,51 @@ services:
         test -e secret || raftq secret new secret
         test -e token || { rm -f first-token.json; raftq tokens first first-token.json > token.new; mv token.new token; }
 
+  # The raftq command, with the first token: docker compose -f cluster.yml run --rm cli cluster
+  cli:
+    profiles: [cli]
+    image: ${RAFTQ_IMAGE:-raftq}
+    pull_policy: never
+    environment:
+      RAFTQ_URL: http://n1:7701,http://n2:7702,http://n3:7703
+    volumes: ["cluster:/cluster:ro"]
+    healthcheck: {disable: true}
+    cap_drop: [ALL]
+    entrypoint:
+      - sh
+      - -c
+      - umask 077; RAFTQ_TOKEN=$${RAFTQ_TOKEN:-$$(cat /cluster/token)} exec raftq-entrypoint "$$@"
+      - raftq
+
   n1:
     <<: *node
     environment:
       <<: *environment
       RAFTQ_NODE_ID: n1
-      RAFTQ_API_LISTEN: 0.0.0.0:7701
+      RAFTQ_API_LISTEN: "[::]:7701"
       RAFTQ_API_URL: http://n1:7701,http://127.0.0.1:7701
     ports: ["127.0.0.1:7701:7701"]
-    volumes: ["n1:/data", "cluster:/cluster:ro"]
+    volumes: ["${N1_DATA:-n1}:/data", "cluster:/cluster:ro"]
 
   n2:
     <<: *node
     environment:
       <<: *environment
       RAFTQ_NODE_ID: n2
-      RAFTQ_API_LISTEN: 0.0.0.0:7702
+      RAFTQ_API_LISTEN: "[::]:7702"
       RAFTQ_API_URL: http://n2:7702,http://127.0.0.1:7702
     ports: ["127.0.0.1:7702:7702"]
-    volumes: ["n2:/data", "cluster:/cluster:ro"]
+    volumes: ["${N2_DATA:-n2}:/data", "cluster:/cluster:ro"]
 
   n3:
     <<: *node
     environment:
       <<: *environment
       RAFTQ_NODE_ID: n3
-      RAFTQ_API_LISTEN: 0.0.0.0:7703
+      RAFTQ_API_LISTEN: "[::]:7703"
       RAFTQ_API_URL: http://n3:7703,http://127.0.0.1:7703
     ports: ["127.0.0.1:7703:7703"]
-    volumes: ["n3:/data", "cluster:/cluster:ro"]
+    volumes: ["${N3_DATA:-n3}:/data", "cluster:/cluster:ro"]
 
   # Nodes to add to a running cluster: docs/docker.md#run-a-cluster-in-docker.
   n4:
@@ -87,10 +105,10 @@ services:
       RAFTQ_NODE_ID: n4
       RAFTQ_JOIN: "true"
       RAFTQ_PEER_ADDRESS: n4:8701
-      RAFTQ_API_LISTEN: 0.0.0.0:7704
+      RAFTQ_API_LISTEN: "[::]:7704"
       RAFTQ_API_URL: http://n4:7704,http://127.0.0.1:7704
     ports: ["127.0.0.1:7704:7704"]
-    volumes: ["n4:/data", "cluster:/cluster:ro"]
+    volumes: ["${N4_DATA:-n4}:/data", "cluster:/cluster:ro"]
 
   n5:
     <<: *node
@@ -100,9 +118,9 @@ services:
       RAFTQ_NODE_ID: n5
       RAFTQ_JOIN: "true"
       RAFTQ_PEER_ADDRESS: n5:8701
-      RAFTQ_API_LISTEN: 0.0.0.0:7705
+      RAFTQ_API_LISTEN: "[::]:7705"
       RAFTQ_API_URL: http://n5:7705,http://127.0.0.1:7705
     ports: ["127.0.0.1:7705:7705"]
-    volumes: ["n5:/data", "cluster:/cluster:ro"]
+    volumes: ["${N5_DATA:-n5}:/data", "cluster:/cluster:ro"]
 
 volumes: {cluster: , n1: , n2: , n3: , n4: , n5: }

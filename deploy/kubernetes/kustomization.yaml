@@ -1,6 +1,8 @@
 # What differs between clusters: kubectl apply -k deploy/kubernetes
 resources:
   - raftq.yaml
+  # - backup.yaml  # see docs/kubernetes-recovery.md first
+  # - certificate.yaml  # needs cert-manager
   # - monitoring.yaml  # needs the Prometheus operator
 
 images:
@@ -11,4 +13,5 @@ replicas:
   - {name: raftq, count: 3}
 
 # HTTPS, and TLS between the nodes: replace [] with [{path: https.yaml}] before the first start.
+# With cert-manager, use [{path: https.yaml}, {path: tls-secret.yaml}].
 patches: []

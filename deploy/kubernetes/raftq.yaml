@@ -32,6 +32,14 @@ spec:
   maxUnavailable: 1
   selector: {matchLabels: {app: raftq}}
 ---
+# The ConfigMap `raftq` overrides these settings.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: raftq-defaults
+data:
+  RAFTQ_CLUSTER_ID: raftq
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -41,7 +49,7 @@ spec:
   replicas: 3
   # A node is ready only when there is a leader, which takes two nodes.
   podManagementPolicy: Parallel
-  # In an upgrade, gives each node time to catch up before the next one stops.
+  # In an upgrade, a node that fails soon after its start stops the rollout.
   minReadySeconds: 10
   selector: {matchLabels: {app: raftq}}
   template:
@@ -56,6 +64,12 @@ spec:
         runAsGroup: 7700
         fsGroup: 7700
         seccompProfile: {type: RuntimeDefault}
+      # Only a preference, so that machines without zones can run the pods.
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {matchLabels: {app: raftq}}
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -66,13 +80,14 @@ spec:
           image: raftq
           # Shows in `kubectl describe pod` why a node ended.
           terminationMessagePolicy: FallbackToLogsOnError
-          # Settings that outlive this file's objects: RAFTQ_JOIN, once the cluster runs.
-          envFrom: [{configMapRef: {name: raftq, optional: true}}]
+          envFrom:
+            - configMapRef: {name: raftq-defaults}
+            # Settings that outlive this file's objects: RAFTQ_JOIN once the cluster runs, and its new id after a restore.
+            - configMapRef: {name: raftq, optional: true}
           env:
             - {name: RAFTQ_NODE_ID, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: RAFTQ_PEER_ADDRESS, value: "$(RAFTQ_NODE_ID).raftq-nodes:8701"}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
-            - {name: RAFTQ_CLUSTER_ID, value: raftq}
             - name: RAFTQ_MEMBERS
               value: raftq-0=raftq-0.raftq-nodes:8701,raftq-1=raftq-1.raftq-nodes:8701,raftq-2=raftq-2.raftq-nodes:8701
             - {name: RAFTQ_API_URL, value: "http://$(RAFTQ_NODE_ID).raftq-nodes.$(NAMESPACE).svc:7701"}

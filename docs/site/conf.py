@@ -48,7 +48,14 @@ MENU = {
     ),
     "How do I deploy my program?": ("docs/deploy", "docs/apply"),
     "How do I move to it?": ("docs/celery", "docs/celery-equivalents", "docs/rabbitmq", "docs/sqs", "docs/sns"),
-    "How do I run it?": ("docs/machines", "docs/docker", "docs/kubernetes", "docs/by-hand", "docs/growth"),
+    "How do I run it?": (
+        "docs/machines",
+        "docs/docker",
+        "docs/kubernetes",
+        "docs/kubernetes-recovery",
+        "docs/by-hand",
+        "docs/growth",
+    ),
     "How do I keep it running?": (
         "docs/operations",
         "docs/upgrading",

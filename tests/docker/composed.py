@@ -13,29 +13,26 @@ from pathlib import Path
 from typing import Any
 
 from raftq import defects
-from tests.docker import base
 from tests.docker.engine import Missing
 
 ROOT = Path(__file__).parents[2]
-_WITHOUT = (".*", "__pycache__", "*.egg-info", "data", "wheels", "build", "tests", "docs")
 IMAGE = "raftq-test"
 _UP_SECONDS = 60.0
 
 
 class Composed:
-    def __init__(self, context: Path, image: str, fetches: bool) -> None:
+    def __init__(self, context: Path, image: str) -> None:
         self._compose = [*compose(), "-p", "raftq-test", "-f", "cluster.yml"]
-        self._context = context
+        self.context = context
+        self.base_image = image
         self._environment = {**os.environ, "BASE_IMAGE": image, "RAFTQ_IMAGE": IMAGE}
-        if not fetches:
-            base.wheels(image, context)
 
     def do(self, *arguments: str, **variables: str) -> str:
         """Run Compose with `variables` in its environment, and return its output."""
         command = [*self._compose, *arguments]
         done = subprocess.run(
             command,
-            cwd=self._context,
+            cwd=self.context,
             env={**self._environment, **variables},
             capture_output=True,
             text=True,
@@ -84,15 +81,9 @@ class Composed:
 
 
 @contextmanager
-def up(folder: Path) -> Iterator[Composed]:
-    """Raises Missing."""
-    image, fetches = base.ensure(folder)
-    context = folder / "raftq"
-    shutil.copytree(ROOT, context, symlinks=True, ignore=shutil.ignore_patterns(*_WITHOUT))
-    shutil.copy(ROOT / ".dockerignore", context)
-    composed = Composed(context, image, fetches)
+def up(composed: Composed) -> Iterator[Composed]:
     try:
-        composed.do("up", "-d", "--build")  # an image of an earlier run may be there
+        composed.do("up", "-d")
         composed.wait_healthy("n1", "n2", "n3")
         yield composed
         assert defects.in_log(composed.do("--profile", "five", "logs")) == []

@@ -84,7 +84,7 @@ class Computer:
 
 
 @pytest.fixture
-def computer(cluster: object, tmp_path: Path) -> Iterator[Computer]:  # `cluster` builds the image
+def computer(built: object, tmp_path: Path) -> Iterator[Computer]:
     network = f"raftq-machines-{uuid.uuid4().hex[:8]}"
     address_by_host = {}
     with ExitStack() as cleanup:

@@ -16,7 +16,7 @@ def docker(*arguments: str) -> str:
     return subprocess.run(["docker", *arguments], capture_output=True, text=True, check=True).stdout.strip()
 
 
-@pytest.mark.usefixtures("cluster")  # it builds the image
+@pytest.mark.usefixtures("built")
 def test_a_trial_serves_published_ports_and_other_containers() -> None:
     trial = docker("run", "--detach", "--publish", "127.0.0.1::7701", IMAGE, "trial")
     try:
@@ -34,11 +34,11 @@ def test_a_trial_serves_published_ports_and_other_containers() -> None:
         docker("rm", "--force", trial)
 
 
-def test_a_container_without_settings_does_not_start_a_trial(cluster: Composed) -> None:
+def test_a_container_without_settings_does_not_start_a_trial(built: Composed) -> None:
     ended = subprocess.run(["docker", "run", "--rm", IMAGE], capture_output=True, text=True, check=False)
     assert (ended.returncode, "node_id is not set" in ended.stderr) == (Exit.CONFIG, True), ended.stderr
 
 
-def test_the_quick_tests_run_on_the_python_of_the_image(cluster: Composed) -> None:
-    version = cluster.do("exec", "-T", "n1", "python", "--version").split()[1].rpartition(".")[0]
+def test_the_quick_tests_run_on_the_python_of_the_image(built: Composed) -> None:
+    version = docker("run", "--rm", "--entrypoint", "python", IMAGE, "--version").split()[1].rpartition(".")[0]
     assert f"IMAGE_PYTHON := {version}\n" in (ROOT / "Makefile").read_text()

@@ -19,8 +19,7 @@ from tests.docker.composed import IMAGE, Composed
 
 @pytest.mark.timeout(240)
 @pytest.mark.skipif(os.geteuid() != 0, reason="the disks of the containers are mounted, which takes root")
-def test_nothing_is_lost_while_nodes_are_killed_and_cut_off(cluster: Composed, tmp_path: Path) -> None:
-    cluster.do("--profile", "five", "stop")  # they are not needed
+def test_nothing_is_lost_while_nodes_are_killed_and_cut_off(built: Composed, tmp_path: Path) -> None:
     command = [sys.executable, "-m", "raftq.cli", "chaos", "run", "--cluster", "docker", "--nemesis", "kill,partition"]
     command += ["--seconds", "60", "--seed", "7", "--out", str(tmp_path / "run")]
     ended = subprocess.run(command, env={**os.environ, "RAFTQ_IMAGE": IMAGE}, capture_output=True, text=True)
@@ -30,10 +29,9 @@ def test_nothing_is_lost_while_nodes_are_killed_and_cut_off(cluster: Composed, t
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="the disks of the containers are mounted, which takes root")
 async def test_a_node_that_is_being_killed_is_started_when_it_is_gone(
-    cluster: Composed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    built: Composed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As by two nemeses at once: it was held to have ended by itself."""
-    assert cluster
     monkeypatch.setenv("RAFTQ_IMAGE", IMAGE)
     struck = DockerCluster(tmp_path, 1)
     try:
@@ -50,10 +48,9 @@ async def test_a_node_that_is_being_killed_is_started_when_it_is_gone(
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="the disks of the containers are mounted, which takes root")
 async def test_a_node_may_end_while_its_links_are_cut(
-    cluster: Composed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    built: Composed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """There is no packet filter to change any more: that broke the run off."""
-    assert cluster
     monkeypatch.setenv("RAFTQ_IMAGE", IMAGE)
     struck = DockerCluster(tmp_path, 1)
 
@@ -72,10 +69,9 @@ async def test_a_node_may_end_while_its_links_are_cut(
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="the disks of the containers are mounted, which takes root")
 async def test_a_disk_that_is_freed_while_it_hangs_can_go_on(
-    cluster: Composed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    built: Composed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Who freed it waited in the event loop, which alone could let it go on: for ever."""
-    assert cluster
     monkeypatch.setenv("RAFTQ_IMAGE", IMAGE)
     struck = DockerCluster(tmp_path, 1)
     thaw = ["fsfreeze", "--unfreeze", str(tmp_path / "n1")]

@@ -53,8 +53,6 @@ def pack(task: str, delivery: SyncDelivery) -> None:
 def test_a_worker_survives_a_lack_of_memory_and_finishes_its_work_at_a_stop(
     cluster: Composed, tmp_path: Path, init: str
 ) -> None:
-    cluster.do("up", "-d")  # another test may have stopped it
-    cluster.wait_healthy("n1", "n2", "n3")
     queue = f"parcels-{init}"
     (tmp_path / "tasks.py").write_text(_PROGRAM.replace("QUEUE", queue))
     (tmp_path / "Dockerfile").write_text(f"FROM {IMAGE}\nCOPY tasks.py /shop/\nWORKDIR /shop\nENTRYPOINT []\n")

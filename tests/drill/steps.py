@@ -1,4 +1,4 @@
-"""The blocks of the manual that the drill runs."""
+"""The blocks of the manual that the drills and the Docker tests run."""
 
 from __future__ import annotations
 
@@ -7,9 +7,18 @@ from enum import Enum
 from tests.docs.blocks import ROOT, of
 
 
-class Step(Enum):
+class ManualBlock(Enum):
     """A page, and a text that occurs in only one of its shell blocks."""
 
+    @property
+    def script(self) -> str:
+        page, text = self.value
+        found = [block.text for block in of(ROOT / "docs" / page) if block.language == "sh" and text in block.text]
+        assert len(found) == 1, f"a drill needs one shell block with `{text}` in docs/{page}, not {len(found)}"
+        return found[0]
+
+
+class Step(ManualBlock):
     SET_UP = "machines.md", "raftq setup create"
     REPLACE_FIRST_TOKEN = "machines.md", "raftq tokens revoke"
     CREATE_QUEUE = "machines.md", "raftq queues create"
@@ -29,9 +38,43 @@ class Step(Enum):
     FAIL_BACK = "standby.md", "n3=10.0.0.3 --standby"
     RESTORE = "disaster-recovery.md", "raftq setup create orders-2"
 
-    @property
-    def script(self) -> str:
-        page, text = self.value
-        found = [block.text for block in of(ROOT / "docs" / page) if block.language == "sh" and text in block.text]
-        assert len(found) == 1, f"make drill needs one shell block with `{text}` in docs/{page}, not {len(found)}"
-        return found[0]
+
+class KubernetesStep(ManualBlock):
+    CREATE_SECRET = "kubernetes.md", "raftq secret new"
+    START = "kubernetes.md", "kubectl create configmap"
+    CONNECT = "kubernetes.md", "kubectl port-forward"
+    CREATE_CERTIFICATES = "kubernetes.md", "raftq tls dev"
+    UPGRADE_ONE = "kubernetes.md", "partition 2"
+    UPGRADE_ALL = "kubernetes.md", "partition 0 &&"
+    ROLL_BACK = "kubernetes.md", "delete pod raftq-2"
+    DRAIN = "kubernetes.md", "kubectl drain"
+    ADD_NODES = "kubernetes.md", "raftq cluster add"
+    REMOVE_NODES = "kubernetes.md", "raftq cluster remove"
+    ENLARGE = "kubernetes.md", "--cascade=orphan"
+    DELETE = "kubernetes.md", "kubectl delete -k"
+    SCHEDULE_BACKUPS = "kubernetes-recovery.md", "kubectl create job"
+    FETCH_BACKUP = "kubernetes-recovery.md", "kubectl scale"
+    REPLACE_VOLUME = "kubernetes-recovery.md", "Retain"
+    COPY_VOLUME = "kubernetes-recovery.md", "kubectl debug"
+    STOP = "kubernetes-recovery.md", "kubernetes-stopped"
+    RESTORE = "kubernetes-recovery.md", "raftq restore"
+    COMPARE = "kubernetes-recovery.md", "--look /data"
+    RECOVER = "kubernetes-recovery.md", "raftq recover --data"
+    GROW_BACK = "kubernetes-recovery.md", "raftq cluster add"
+
+
+class ComposeStep(ManualBlock):
+    START = "docker.md", "compose() {"
+    RUN_EXAMPLES = "docker.md", "examples.consume"
+    ADD_NODES = "docker.md", "raftq cluster add n4"
+    UPGRADE_ONE = "docker.md", "compose build"
+    UPGRADE_ALL = "docker.md", "restart n2"
+    ROLL_BACK = "docker.md", "RAFTQ_IMAGE=raftq >>"
+    SCHEDULE_BACKUPS = "docker.md", "crontab"
+    REPLACE_VOLUME = "docker.md", "raftq cluster replace"
+    ENLARGE = "docker.md", "N3_DATA"
+    RESTORE = "docker.md", "restore -"
+    COMPARE = "docker.md", "--look"
+    COPY_VOLUME = "docker.md", "--entrypoint tar"
+    RECOVER = "docker.md", "recover --data"
+    DELETE = "docker.md", "down --volumes"

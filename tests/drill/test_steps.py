@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import subprocess
+from pathlib import Path
 
 import pytest
 
-from tests.drill.steps import Step
+from tests.docs.blocks import ROOT
+from tests.drill.steps import ComposeStep, KubernetesStep, ManualBlock, Step
 
 
 @pytest.mark.parametrize("step", Step, ids=lambda step: step.name)
@@ -19,3 +21,38 @@ def test_the_pasted_restore_starts_the_cluster_only_if_every_node_has_the_data(f
     stand_ins = f'raftq() {{ echo "$@"; }}; cat() {{ :; }}; ssh() {{ test $1 != {failing}; }}\n'
     done = subprocess.run(["bash", "-c", stand_ins + Step.RESTORE.script], capture_output=True, text=True, check=False)
     assert ("setup deploy orders-2" in done.stdout.splitlines()) == (failing == "none")
+
+
+@pytest.mark.parametrize("step", [*KubernetesStep, *ComposeStep], ids=str)
+def test_the_manual_has_valid_commands_for_containers(step: ManualBlock) -> None:
+    subprocess.run(["bash", "-n"], input=step.script, text=True, check=True)
+
+
+@pytest.mark.parametrize(
+    ("step", "check", "dangerous"),
+    [
+        (KubernetesStep.REPLACE_VOLUME, "can-restart", "delete pvc"),
+        (KubernetesStep.REPLACE_VOLUME, "Retain", "delete pvc"),
+        (KubernetesStep.REMOVE_NODES, "remove raftq-3", "delete pvc"),
+        (KubernetesStep.REMOVE_NODES, "verify", "delete pvc"),
+        (KubernetesStep.RESTORE, "raftq-1 -- env", "apply"),
+        (KubernetesStep.RECOVER, "recover", "-- sh"),
+        (ComposeStep.REPLACE_VOLUME, "can-restart", "stop"),
+        (ComposeStep.RESTORE, "n2 restore", "up -d"),
+        (ComposeStep.RECOVER, "recover", "--entrypoint sh"),
+    ],
+    ids=str,
+)
+def test_a_pasted_block_stops_before_its_dangerous_command_if_a_step_fails(
+    tmp_path: Path, step: ManualBlock, check: str, dangerous: str
+) -> None:
+    (tmp_path / "deploy").symlink_to(ROOT / "deploy")
+
+    def commands(failing: str) -> str:
+        body = f'{{ echo "$*"; [[ $* != *"{failing}"* ]]; }}'
+        script = "".join(f"{name}() {body}\n" for name in ("raftq", "kubectl", "compose", "offline"))
+        command = ["bash", "-c", f"{script}backup=/dev/null\n{step.script}"]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stdout
+
+    assert dangerous in commands("nothing")
+    assert dangerous not in commands(check)

@@ -1,6 +1,6 @@
 """deploy/kubernetes: its settings, ports and probes fit a node, and the commands of docs/kubernetes.md make a cluster.
 
-Functions stand for `docker` and `kubectl`.
+Functions stand for `docker` and `kubectl`. `make drill-kubernetes` uses a real Kubernetes.
 """
 
 import os
@@ -22,12 +22,13 @@ from raftq.node.local.polling import wait_until
 from raftq.node.settings import config_sources
 from raftq.node_process import spawn_node, wait_until_ready
 from tests.docs.blocks import ROOT, of
+from tests.drill.steps import KubernetesStep as Step
 
 pytestmark = pytest.mark.extended
 
 FOLDER = ROOT / "deploy" / "kubernetes"
 COMMANDS = [block.text for block in of(ROOT / "docs" / "kubernetes.md")]
-[START, FROM_OUTSIDE, CERTIFICATES] = COMMANDS[:3]
+START = Step.CREATE_SECRET.script + Step.START.script
 #: Copies the files of a Secret into the folder `cluster`, and prints what is applied from standard input.
 STAND_INS = """
 docker() { :; }
@@ -36,8 +37,7 @@ kubectl() {
   for given; do
     file=${given#--from-file=}
     if [[ $given == - ]]; then cat
-    elif [[ -d $file ]]; then cp -r "$file/." cluster
-    elif [[ -f $file ]]; then cp "$file" cluster
+    elif [[ -f $file ]]; then cp "$file" ~/cluster
     fi
   done
 }
@@ -48,7 +48,7 @@ IMAGE = dict(re.findall(r"(RAFTQ_\w+)=(\S+)", (ROOT / "Dockerfile").read_text())
 @pytest.fixture(scope="module")
 def objects():
     found = yaml.safe_load_all((FOLDER / "raftq.yaml").read_text())
-    return {(one["kind"], one["metadata"]["name"]): one["spec"] for one in found}
+    return {(one["kind"], one["metadata"]["name"]): one.get("spec") for one in found}
 
 
 @pytest.fixture(scope="module")
@@ -67,7 +67,7 @@ def patched(container):
 def run(folder, script, typed="", **variables):
     """Run commands of the page in `folder`, and return what they print."""
     known = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
-    environment = known | {"PATH": f"{Path(sys.executable).parent}:{known['PATH']}"} | variables
+    environment = known | {"HOME": str(folder), "PATH": f"{Path(sys.executable).parent}:{known['PATH']}"} | variables
     command = ["bash", "-euo", "pipefail", "-c", STAND_INS + script]
     ended = subprocess.run(command, cwd=folder, env=environment, input=typed, capture_output=True, text=True)
     assert ended.returncode == 0, ended.stdout + ended.stderr
@@ -77,7 +77,12 @@ def run(folder, script, typed="", **variables):
 def variables(container, pod):
     """Return the environment of a pod, as Kubernetes makes it."""
     given = {"metadata.name": pod, "metadata.namespace": "default"}
-    found = {}
+    defaults = container["envFrom"][0]["configMapRef"]["name"]
+    [found] = [
+        one["data"]
+        for one in yaml.safe_load_all((FOLDER / "raftq.yaml").read_text())
+        if one["metadata"]["name"] == defaults
+    ]
     for one in container["env"]:
         value = one["value"] if "value" in one else given[one["valueFrom"]["fieldRef"]["fieldPath"]]
         found[one["name"]] = re.sub(r"\$\((\w+)\)", lambda match: found[match[1]], value)
@@ -122,7 +127,7 @@ def test_a_lost_volume_can_be_replaced_also_after_the_objects_were_deleted_and_a
     name, setting = re.search(r"kubectl create configmap (\S+) --from-literal=(\S+)", START).groups()
     assert setting == "RAFTQ_JOIN=true"
     assert config_of(container, "raftq-0").reseed_empty
-    assert container["envFrom"] == [{"configMapRef": {"name": name, "optional": True}}]
+    assert container["envFrom"][-1] == {"configMapRef": {"name": name, "optional": True}}
     assert ("ConfigMap", name) not in objects, "`kubectl delete -k` would delete it"
 
 
@@ -204,8 +209,8 @@ def test_three_nodes_with_these_settings_serve_any_client_at_any_node(container,
     ca = None
     if scheme == "https":
         container = patched(container)
-        run(tmp_path, CERTIFICATES)
-        ca = tmp_path / "tls" / "ca.crt"
+        run(tmp_path, Step.CREATE_CERTIFICATES.script)
+        ca = tmp_path / "raftq-keys" / "tls" / "ca.crt"
         assert not (tmp_path / "cluster" / "ca.key").exists()
     access = Credentials(token, ca)
     first = free_port_range(3, 1000)
@@ -232,5 +237,5 @@ def test_three_nodes_with_these_settings_serve_any_client_at_any_node(container,
             answer_of("PUT", f"{url}/v1/queues/jobs", None, access)
             assert answer_of("GET", f"{url}/v1/queues/jobs/stats", None, access).json()["ready"] == 1
         given = {"RAFTQ_URL": urls[1]} | ({"RAFTQ_CA": str(ca)} if ca else {})
-        assert "raftq-2" in run(tmp_path, FROM_OUTSIDE, typed=f"{token}\n", **given)
-        assert (tmp_path / "shop.token").read_text().startswith("rq_")
+        assert "raftq-2" in run(tmp_path, Step.CONNECT.script, typed=f"{token}\n", **given)
+        assert (tmp_path / "raftq-keys" / "shop.token").read_text().startswith("rq_")

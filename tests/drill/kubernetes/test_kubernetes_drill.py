@@ -1,0 +1,179 @@
+"""The manual's procedures on a real Kubernetes, under load: `make drill-kubernetes`."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+
+import pytest
+import yaml
+
+from tests.docs.blocks import ROOT
+from tests.drill.kubernetes.lab import NEW, OLD
+from tests.drill.steps import KubernetesStep as Step
+
+pytestmark = [
+    pytest.mark.skipif("KUBERNETES_TESTS" not in os.environ, reason="needs root: make drill-kubernetes"),
+    pytest.mark.timeout(2400),
+]
+
+#: Lets the pending pod start, and limits the traffic to its new network interface.
+UNCORDON_WITH_SLOW_LINK = """
+links() { ip -brief link show master cni0 | cut -d@ -f1; }
+before=$(links)
+kubectl uncordon machine-1
+until link=$(links | grep -vxF "$before"); do sleep 0.02; done
+tc qdisc add dev $link root tbf rate 20mbit burst 64kb latency 100ms
+kubectl wait pod -l app=raftq --for jsonpath='{.status.containerStatuses[0].started}'=true --timeout 5m
+"""
+SERVED_CERTIFICATE = """
+for ip in $(kubectl get pod -l app=raftq -o jsonpath='{.items[*].status.podIP}'); do
+  until openssl s_client -connect $ip:7701 < /dev/null 2> /dev/null | openssl x509 > ~/served.crt
+    grep -qF -- "$(tail -n 3 ~/served.crt | head -n 1)" ~/raftq-keys/tls/*.crt; do sleep 3; done
+done
+"""
+
+
+def issue_like_cert_manager(operator):
+    spec = yaml.safe_load((ROOT / "deploy/kubernetes/certificate.yaml").read_text())["spec"]
+    names = ",".join(f"DNS:{name}" for name in spec["dnsNames"])
+    usages = ",".join(usage.replace(" auth", "Auth") for usage in spec["usages"] if "auth" in usage)
+    operator.run(f"""
+cd ~/raftq-keys/tls && rm raftq-*
+openssl req -x509 -newkey rsa:2048 -noenc -keyout tls.key -out tls.crt -CA ca.crt -CAkey ca.key -days 90 \\
+  -subj /CN={spec["commonName"]} -addext basicConstraints=CA:FALSE -addext 'subjectAltName={names}' \\
+  -addext extendedKeyUsage={usages} 2> /dev/null
+kubectl create secret generic {spec["secretName"]} --type kubernetes.io/tls --from-file={{tls.crt,tls.key,ca.crt}}
+""")
+
+
+def schedule_backups(operator):
+    operator.edit("kustomization.yaml", "# - backup.yaml", "- backup.yaml")
+    operator.connected(Step.SCHEDULE_BACKUPS.script)
+
+
+def test_an_upgrade_from_the_newest_release_and_both_rollbacks(operator):
+    operator.scheme = "https"
+    operator.check_out(operator.lab.folder / "release", OLD)
+    operator.deploy(f"export PYTHONPATH={operator.lab.folder}/release/src\n{Step.CREATE_CERTIFICATES.script}")
+    operator.check_out(ROOT, NEW)
+    with operator.load("upgrade one pod, and roll it back"):
+        operator.connected(Step.UPGRADE_ONE.script)
+        assert operator.tags() == [OLD, OLD, NEW]
+        operator.set("newTag", OLD)
+        operator.run(Step.ROLL_BACK.script)
+        operator.check_health()
+        assert operator.tags() == [OLD] * 3
+
+    before_backup = len(operator.acknowledged)
+    with operator.load("upgrade"):
+        operator.set("newTag", NEW)
+        operator.connected(Step.UPGRADE_ONE.script)
+        operator.run(Step.UPGRADE_ALL.script)
+        assert operator.tags() == [NEW] * 3
+        operator.check_health()
+
+    operator.set("newTag", OLD)
+    operator.run(Step.STOP.script)
+    operator.run(f"backup={max(operator.home.glob('raftq-backups/before-upgrade-*'))}\n{Step.RESTORE.script}")
+    assert operator.tags() == [OLD] * 3
+    operator.check_restore(before_backup)
+
+
+def test_certificates_are_renewed_and_replaced_by_a_secret_of_cert_manager(operator):
+    operator.scheme = "https"
+    operator.check_out(ROOT, NEW)
+    operator.deploy(Step.CREATE_CERTIFICATES.script)
+    with operator.load("change the certificates"):
+        operator.run(Step.CREATE_CERTIFICATES.script + SERVED_CERTIFICATE)
+        issue_like_cert_manager(operator)
+        operator.set("patches", "[{path: https.yaml}, {path: tls-secret.yaml}]")
+        operator.run("kubectl apply -k deploy/kubernetes")
+        operator.check_health()
+        operator.run(SERVED_CERTIFICATE)
+        schedule_backups(operator)
+
+
+def test_a_drain_waits_for_a_pod_that_is_far_behind(operator):
+    def drain(pod):  # the only machine stands in for that of each pod
+        return operator.run(f"{Step.DRAIN.script.strip()} --pod-selector statefulset.kubernetes.io/pod-name={pod} 2>&1")
+
+    operator.deploy()
+    with operator.load("drain the leader, and write 150 MiB"):
+        behind = json.loads(operator.connected("raftq cluster --json"))["leader"]
+        drain(behind)
+        operator.fill(150)
+    leader = json.loads(operator.connected("raftq cluster --json"))["leader"]
+    [follower] = {"raftq-0", "raftq-1", "raftq-2"} - {behind, leader}
+    with operator.load("drain beside a pod that is far behind"):
+        operator.run(UNCORDON_WITH_SLOW_LINK)
+        assert "disruption budget" in drain(follower)
+        operator.connected("raftq enqueue probe 'needs the pod that was behind'")
+        operator.run("kubectl uncordon machine-1")
+        operator.check_health()
+
+
+def test_volumes_are_replaced_and_enlarged_and_nodes_added_and_removed(operator):
+    operator.deploy()
+    with operator.load("replace a volume"):
+        old = operator.connected(Step.REPLACE_VOLUME.script.replace("raftq-2", "raftq-0") + "echo $old").split()[-1]
+        operator.check_health()
+        assert old not in operator.run("kubectl get pvc")
+        assert (operator.lab.folder / "volumes" / old / "data.mdb").exists()
+    with operator.load("enlarge the volumes"):
+        pods = [pod["metadata"]["uid"] for pod in operator.pods()]
+        operator.edit("raftq.yaml", "20Gi", "50Gi")
+        operator.run(Step.ENLARGE.script)
+        operator.check_health()
+        assert [pod["metadata"]["uid"] for pod in operator.pods()] == pods
+    with operator.load("add and remove nodes"):
+        operator.set("count", 5)
+        operator.connected(Step.ADD_NODES.script)
+        operator.check_health(5)
+        assert operator.run("kubectl get pvc -o jsonpath='{..requests.storage}'").split() == ["50Gi"] * 5
+        operator.set("count", 3)
+        operator.connected(Step.REMOVE_NODES.script)
+        operator.check_health()
+
+
+def test_a_nightly_backup_restores_a_deleted_cluster_which_then_recovers_from_one_survivor(operator):
+    operator.deploy()
+    before_backup = len(operator.acknowledged)
+    with operator.load("back up"):
+        schedule_backups(operator)
+    operator.run(Step.DELETE.script)
+    for step in (Step.START, Step.FETCH_BACKUP, Step.STOP, Step.RESTORE):
+        operator.run(step.script)
+    operator.check_restore(before_backup)
+    with operator.load("after the restore"):
+        operator.check_health()
+
+    operator.run("kubectl delete pvc data-raftq-0 data-raftq-1 --wait=false && kubectl delete pod raftq-0 raftq-1")
+    operator.run(Step.STOP.script)
+    assert re.search(r"raftq-2 .* yes", operator.run(f"set +e\n{Step.COMPARE.script}"))
+    assert re.search(r"raftq-2 .* yes", operator.run(Step.COPY_VOLUME.script))
+    operator.run(Step.RECOVER.script)
+    with operator.load("grow after the recovery"):
+        operator.connected(Step.GROW_BACK.script)
+        operator.check_health()
+
+
+def test_the_pods_spread_over_zones(operator):
+    """These machines exist only for the scheduler, which would otherwise prefer the large ones in zone a."""
+    for name in ("a1", "a2", "a3", "b1", "c1"):
+        labels = {"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": name[0]}
+        room = {"cpu": "16" if name[0] == "a" else "4", "memory": "16Gi", "pods": "10"}
+        status = {"capacity": room, "conditions": [{"type": "Ready", "status": "True"}]}
+        machine = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": labels}, "status": status}
+        operator.run("kubectl create -f -", json.dumps(machine))
+    try:
+        operator.run("""
+kubectl cordon machine-1
+while kubectl get node -o jsonpath='{..taints}' | grep -q not-ready; do sleep 1; done
+kubectl apply -k deploy/kubernetes
+kubectl wait pod/raftq-2 --for create && kubectl wait pod/raftq-{0,1,2} --for condition=PodScheduled --timeout 5m
+""")
+        assert sorted(pod["spec"]["nodeName"][0] for pod in operator.pods()) == ["a", "b", "c"]
+    finally:
+        operator.run("kubectl delete node -l topology.kubernetes.io/zone; kubectl delete statefulset,pod --all --force")
