@@ -62,6 +62,14 @@ class QueueCommand(msgspec.Struct, array_like=True, forbid_unknown_fields=True, 
         """Return the tag under which replies to this command are stored in the reply cache."""
         return (cls.retry_of or cls).__struct_config__.tag  # type: ignore[return-value]
 
+    def request_subject(self, reply: Any) -> object:  # noqa: ARG002
+        """Return the signal, receipts or messages that `reply` would be about. None: only the request id counts.
+
+        A retry must have the same subject, so leave out bodies, values and durations. The reply cache stores a hash of
+        the encoded subject, so its form never changes.
+        """
+        return None
+
     def request_scope(self, state: State) -> tuple[int, str] | None:
         """Return (queue number, request id) under which the command's reply is cached.
 

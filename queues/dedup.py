@@ -1,4 +1,4 @@
-"""Deduplication: detects duplicate messages by their dedup id, and retried requests by their request id.
+"""Deduplication: detects duplicate messages by their dedup id.
 
 Owns the tables DEDUP and DEDUP_FLOOR. A queue's records are stored under its `ids_number`, which a purge does not
 change. An expired record has no effect, whether or not an `Expire` step has removed it yet.
@@ -7,19 +7,15 @@ change. An expired record has no effect, whether or not an `Expire` step has rem
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import msgspec
 
 from raftq.queues import keys, records, versions
-from raftq.queues.command_base import Reply, decode_reply
 from raftq.queues.records import MessagePosition, QueueRecord
-from raftq.queues.reply_cache import CachedReply
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: Any command that has a `request` field.
-IdempotentCommand = Any
 #: Reserved two-character prefix of a dedup id -> the feature that decides for how long such ids count as duplicates,
 #: instead of the queue's dedup window. Clients cannot send these prefixes, and older machine versions ignore them.
 ID_OWNERS: Final[dict[str, type[DedupIdOwner]]] = {}
@@ -118,20 +114,3 @@ def claim(
     state.txn.put(key, records.encode(DedupRecord(priority, number, expires_ms, queue.number)))
     state.wall_timers.add(expires_ms, key)
     return None
-
-
-def request_key(state: State, command: IdempotentCommand) -> bytes | None:
-    """Return the command's key in the reply cache, or None if its queue or topic does not exist.
-
-    A request id is scoped to one command type and one queue, topic or namespace.
-    """
-    scope = command.request_scope(state)
-    return None if scope is None else keys.request(scope[0], command.request_tag(), scope[1])
-
-
-def replay_reply(cached: CachedReply) -> Reply:
-    """Decode a cached reply for a retried request, and set its `repeated` field if it has one."""
-    reply = decode_reply(cached.reply)
-    if hasattr(reply, "repeated"):
-        reply.repeated = True
-    return reply

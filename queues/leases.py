@@ -111,6 +111,18 @@ class Settle(QueueCommand):
     queue_number: int
     leases: Sequence[LeaseSlots]
 
+    @override
+    def request_subject(self, reply: Settled) -> object:
+        return subject_of(self.queue_number, self.leases, b"".join(reply.results))
+
+
+def subject_of(queue_number: int, leases: Sequence[LeaseSlots], results: bytes) -> object:
+    """A retry may have its receipts in another order, as long as each gets its own result."""
+    if len(leases) == len(results) == 1 == len(leases[0].slots):  # fast path
+        return queue_number, leases[0].lease_id, leases[0].slots[0]
+    receipts = [(lease.lease_id, slot) for lease in leases for slot in lease.slots]
+    return queue_number, len(receipts), sorted(zip(receipts, results, strict=False))
+
 
 class Ack(Settle, tag=3):
     request: RequestKey | None = None

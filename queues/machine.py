@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftq.queues import dedup, expiry
+from raftq.queues import expiry, repeated_requests
 from raftq.queues.command_base import HANDLER_SPECS, HANDLERS, Effect, QueueReady, Reply, unknown_version
 from raftq.queues.commands import VERSION_MAX, Command, Guarded
 from raftq.queues.features import partitions
@@ -95,19 +95,19 @@ class Machine:
         if self._quarantined:
             handler = refusals.guarded(state, command, handler)
         request, key = getattr(command, "request", None), None
-        if request is not None and (key := dedup.request_key(state, command)) is not None:
-            cached = state.reply_cache.find(key)
+        if request is not None and (key := repeated_requests.request_key(state, command)) is not None:
+            cached = repeated_requests.find(state, key)
             if cached is not None and cached.expires_ms > meta.wall_ms:
-                return dedup.replay_reply(cached), []
+                return repeated_requests.replay(state, key, command, cached), []
         reply, effects = handler(state, meta, command)
         if self._hooks.pending_flush:
             self._hooks.flush()
         if request is not None and reply.has_effect():
             # There was no cache key if the queue did not exist. Compute it again: the command may have created the
             # queue.
-            key = key or dedup.request_key(state, command)
+            key = key or repeated_requests.request_key(state, command)
             if key is not None:
-                state.reply_cache.put(key, request.keep_ms, reply)
+                repeated_requests.store(state, key, command, reply)
         return reply, self._run_after_command_hooks(meta, effects) if self._hooks.pending_after_command else effects
 
     def check_guard(self, meta: Meta, guarded: Guarded) -> Command:

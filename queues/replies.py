@@ -42,6 +42,7 @@ from raftq.queues.features.topics.topics import TopicDefined, TopicDefinedWithMe
 from raftq.queues.features.transactions import OperationFailure, Transacted
 from raftq.queues.leases import DONE, GONE, Leased, Settled
 from raftq.queues.queue_lifecycle import QueueDefined, QueueDeleted
+from raftq.queues.repeated_requests import ID_REUSED
 
 #: The union of all reply types, for decoding replies.
 ANY: Final[Any] = union_of_subclasses(Reply)

@@ -107,7 +107,7 @@ class ReplyCache:
         return any(cached.expires_ms > self._cluster.wall_ms for cached in filter(None, map(self.find, request_keys)))
 
     def put(self, key: bytes, keep_ms: int, reply: msgspec.Struct) -> None:
-        """Cache the reply to a request for which `find` returned nothing, or an expired reply."""
+        """Cache the reply to a request that has no unexpired reply in a shared record."""
         if keep_ms != self._last_keep_ms or self._has_unshared is not False or len(self._last_replies) == _SHARED_MAX:
             self._put_anywhere(key, keep_ms, reply)
         else:
@@ -134,6 +134,15 @@ class ReplyCache:
         self._last_replies, self._last_bucket = self.open[record_key].replies, self._bucket(expires_ms)
         self._last_replies[key] = msgspec.Raw(records.encode(reply))
         self._last_bucket[key] = record_key
+
+    def discard_shared(self, key: bytes) -> None:
+        """Remove a reply from its shared record, so that `put` may cache a newer reply to the same request."""
+        for record_keys in self._buckets.values():
+            record_key = record_keys.pop(key, None)
+            if record_key is not None and (shared := self._read_shared(record_key)) is not None:
+                del shared.replies[key]
+                if record_key not in self.open:
+                    self._txn.put(record_key, records.encode(shared))
 
     def put_all(self, request_keys: list[bytes], keep_ms: int, replies: Iterable[msgspec.Struct]) -> None:
         """Write the same records as a `put` of each reply, but faster. The keys must be distinct."""

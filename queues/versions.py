@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 #: The highest machine version that this code supports. A node that meets a higher one stops.
-VERSION_MAX: Final = 17
+VERSION_MAX: Final = 18
 
 #: Release -> its `VERSION_MAX`.
 RELEASES: Final = {"0.1.0": 3, "0.2.0": 6, "0.3.0": 9, "0.4.0": 10, "0.5.0": 14, "0.6.0": 15, "0.7.0": 16, "0.8.0": 17}
@@ -184,3 +184,8 @@ RESTARTED_RETENTION: Final = 17
 MESSAGE_EDITS: Final = 17
 #: Messages can wait for a signal.
 SIGNALS: Final = 17
+
+#: A request of an AWS SDK is a retry only if its content and the number of its attempt fit. Before, its id decided.
+SDK_REQUESTS: Final = 18
+#: A request id that is reused for another signal, receipt or message is refused. Before, it got the first reply.
+REQUEST_SUBJECTS: Final = 18

@@ -30,6 +30,7 @@ from raftq.api.request.routing import Handler, Route
 from raftq.api.request.shared_state import SharedState
 from raftq.queues.features.attempts import Attempt
 from raftq.queues.features.tokens import TokenRecord
+from raftq.queues.replies import ID_REUSED
 from raftq.reference_cycles import drop_tracebacks
 from raftq.replication.replica import ReplicaError
 
@@ -169,6 +170,9 @@ class RequestContext:
             problem = error if isinstance(error, Problem) else problems.from_replica_error(error)
             if problem.applied is not None:
                 raise
+            if problem.fields.get("reason") == ID_REUSED:  # a retry cannot help
+                detail = "This request_id was used before, so only a part of this request may be done: choose another."
+                raise Problem("conflict", detail, applied="unknown", reason=ID_REUSED) from error
             raise problems.partially_applied(problem) from error
 
     async def acquire_permit(self) -> None:

@@ -208,7 +208,9 @@ async def delete_queue(request: SqsRequest, params: shapes.DeleteQueueRequest) -
 
 async def purge_queue(request: SqsRequest, params: shapes.PurgeQueueRequest) -> None:
     key = identifiers.queue_key(request.resolve_queue(params.QueueUrl, "admin"))
-    reply, _ = await propose(request.ctx, commands.PurgeQueueAndIds(key, request.idempotency_key), replies.Purged, key)
+    reply, _ = await propose(
+        request.ctx, commands.PurgeQueueAndIds(key, request.idempotency_key()), replies.Purged, key
+    )
     request.ctx.activity = activity_for_messages(reply.messages)
 
 

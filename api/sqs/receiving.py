@@ -22,8 +22,9 @@ from raftq.api.sqs.queue_attributes import FIFO_SUFFIX
 from raftq.api.sqs.request import SqsRequest
 from raftq.api.sqs.sns.envelope import build_envelope
 from raftq.api.sqs.sns.subscriptions import raw_delivery_key
-from raftq.queues import commands, replies
+from raftq.queues import commands, replies, versions
 from raftq.queues.message_format import DeadLetter
+from raftq.queues.repeated_requests import sdk_request_id
 from raftq.queues.views.view import Delivery, View
 from raftq.replication.replica import Committed, ReplicaError
 
@@ -62,9 +63,7 @@ async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequ
     # With a visibility timeout of 0, lease for one second; the messages are released below, before the response is
     # sent.
     lease_ms = None if visibility is None else max(visibility, 1) * 1000
-    attempt = _attempt_key(params, is_fifo=is_fifo)
-    if attempt is None and (invocation := request.idempotency_key) is not None:
-        attempt = replace(invocation, id=leases.INVOCATION_PREFIX + invocation.id)
+    attempt = _attempt_key(request, params, is_fifo=is_fifo) or request.idempotency_key(leases.INVOCATION_PREFIX)
     command = kind(key, limit, lease_ms, attempt, worker=request.ctx.worker)
     leased = await _lease(request, command, float(wait))
     if leased is None or not leased.details:
@@ -97,7 +96,9 @@ def _needs_current_attributes(view: View, key: str, params: shapes.ReceiveMessag
     return params.WaitTimeSeconds is None and not view.lookahead(key).leasable
 
 
-def _attempt_key(params: shapes.ReceiveMessageRequest, *, is_fifo: bool) -> commands.RequestKey | None:
+def _attempt_key(
+    request: SqsRequest, params: shapes.ReceiveMessageRequest, *, is_fifo: bool
+) -> commands.RequestKey | None:
     """Return the idempotency key of a receive, with which a retry gets the same messages.
 
     As on AWS, a standard queue ignores ReceiveRequestAttemptId.
@@ -106,7 +107,10 @@ def _attempt_key(params: shapes.ReceiveMessageRequest, *, is_fifo: bool) -> comm
     if attempt is None or not is_fifo:
         return None
     aws_identifiers.check_id("ReceiveRequestAttemptId", attempt)
-    return commands.RequestKey(f"sqs {attempt:.120}", _ATTEMPT_ID_TTL_MS)
+    name = f"sqs {attempt:.120}"
+    if len(attempt) > 120 and request.ctx.node.replica.stale().version >= versions.SDK_REQUESTS:
+        name = sdk_request_id(name, attempt[120:], 0)  # older nodes ignore the rest
+    return commands.RequestKey(name, _ATTEMPT_ID_TTL_MS)
 
 
 async def _lease(request: SqsRequest, command: commands.WorkerLease, wait_seconds: float) -> Committed | None:
@@ -386,7 +390,7 @@ async def _change_visibility(
 
     A timeout of 0 returns the message to the queue and counts as a failure, as when its lease expires.
     """
-    key, idempotency_key = identifiers.queue_key(name), request.idempotency_key
+    key = identifiers.queue_key(name)
     delivered = {
         item.receipt: commands.DeliveredMessage(item.priority, item.number, item.deliveries) for item, _ in changes
     }
@@ -399,7 +403,7 @@ async def _change_visibility(
             if not seconds:
                 # A timeout of 0 is a nack. Give it an idempotency key, because a retry of the request would otherwise
                 # fail if another consumer has leased the message by then.
-                nack_key = idempotency_key and replace(idempotency_key, id=f"{idempotency_key.id} {number}")
+                nack_key = request.idempotency_key(suffix=f" {number}")
                 return commands.NackToTail(key, number, slots, 0, nack_key)
             if name.endswith(FIFO_SUFFIX):
                 return commands.Extend(key, number, slots, seconds * 1000)

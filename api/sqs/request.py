@@ -14,14 +14,11 @@ from raftq.api.request.reads import linearizable_view
 from raftq.api.sqs import aws_identifiers
 from raftq.api.sqs.errors import SqsError, unknown_queue
 from raftq.queues.commands import RequestKey, Scope
+from raftq.queues.repeated_requests import sdk_request_id
 from raftq.queues.views.view import QueueInfo, View
 
 #: Header that names the operation.
 TARGET_HEADER: Final = "X-Amz-Target"
-#: Header whose value is the same in all retries of one SDK request.
-_INVOCATION_HEADER: Final = "amz-sdk-invocation-id"
-#: Name of the invocation header in the PHP SDK and in older Java SDKs.
-_OLD_INVOCATION_HEADER: Final = "aws-sdk-invocation-id"
 #: How long the SDK's retries of a request are deduplicated. botocore tries up to 5 times, and waits 60 s for each
 #: response, which makes 300 s.
 _RETRY_WINDOW_MS: Final = 300_000
@@ -33,6 +30,12 @@ class SqsRequest(Struct):
     region: str
     #: True if the response is XML, which cannot represent all characters.
     reads_xml: bool
+    #: The id that the SDK sends with each attempt of a call, or "".
+    invocation: str = ""
+    #: A hash of the operation and its parameters, or "" while the cluster identifies a call by its id alone.
+    content_hash: str = ""
+    #: The number of this attempt, from 1. 0 if it is unknown.
+    attempt: int = 0
 
     @property
     def base_url(self) -> str:
@@ -48,12 +51,14 @@ class SqsRequest(Struct):
             scheme = "https" if secure else "http"
         return f"{scheme}://{headers.get(hdrs.HOST, '')}"
 
-    @property
-    def idempotency_key(self) -> RequestKey | None:
-        """The key that makes a retry after a lost response idempotent. None if the SDK sends no invocation id."""
-        headers = self.ctx.request.headers
-        invocation = headers.get(_INVOCATION_HEADER) or headers.get(_OLD_INVOCATION_HEADER)
-        return RequestKey(f"sqs {invocation:.100}", _RETRY_WINDOW_MS) if invocation else None
+    def idempotency_key(self, prefix: str = "", suffix: str = "") -> RequestKey | None:
+        """Return the key that makes a retry after a lost response idempotent, or None without an invocation id."""
+        if not self.invocation:
+            return None
+        name = prefix + self.invocation + suffix
+        return RequestKey(
+            sdk_request_id(name, self.content_hash, self.attempt) if self.content_hash else name, _RETRY_WINDOW_MS
+        )
 
     def resolve_queue(self, url: str, scope: Scope | None) -> str:
         """Return the queue name in a queue URL.

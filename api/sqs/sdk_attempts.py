@@ -1,4 +1,5 @@
-"""Lets the retry of an SDK revoke its earlier attempts, as `Rq-Attempt` does for raftq's own clients.
+"""Identifies the call of an SDK, and lets its retry revoke the earlier attempts, as `Rq-Attempt` does for raftq's
+own clients.
 
 AWS's SDKs number the attempts of a call in the header `amz-sdk-request`. Without a revocation, an attempt that a frozen
 node handles late could delete a queue that was created again, or shorten a visibility timeout that was extended.
@@ -10,29 +11,59 @@ import re
 from typing import Any, Final
 
 import msgspec
+from xxhash import xxh3_128_hexdigest
 
-from raftq.api.http.problems import Problem
+from raftq.api.http.problems import Problem, StaleAttempt
 from raftq.api.request import attempts
+from raftq.api.request.proposals import confirm_version
 from raftq.api.sqs.errors import SqsError, from_problem
 from raftq.api.sqs.operation import Operation
 from raftq.api.sqs.request import SqsRequest
 from raftq.queues import versions
 
-_NUMBER: Final = re.compile(r"\battempt=([1-9][0-9]{0,8})\b")
+#: Header whose value is the same in all attempts of one call. Forked processes may send the same values.
+_INVOCATION_HEADER: Final = "amz-sdk-invocation-id"
+#: Name of the invocation header in the PHP SDK and in older Java SDKs.
+_OLD_INVOCATION_HEADER: Final = "aws-sdk-invocation-id"
+_NUMBER: Final = re.compile(r"\battempt=([0-9]{1,9})\b")
+_RUBY: Final = re.compile(r"aws-sdk-ruby3/3\.([0-9]{1,9})")
+#: The newest minor version of Ruby's SDK that is known to count attempts from 0. Some later version counts from 1.
+_RUBY_FROM_ZERO_MAX: Final = 168
+
+_encode = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
 async def run_revocable(operation: Operation, request: SqsRequest, params: Any) -> msgspec.Struct | None:
     """Run the operation's handler. When the SDK gets its verdict, the earlier attempts can have no more effect."""
-    ctx, invocation = request.ctx, request.idempotency_key
-    number = _NUMBER.search(ctx.request.headers.get("amz-sdk-request", ""))
-    if invocation is None or number is None or ctx.node.replica.stale().version < versions.REVOKED_ATTEMPTS:
+    ctx = request.ctx
+    headers = ctx.request.headers
+    if not (invocation := headers.get(_INVOCATION_HEADER) or headers.get(_OLD_INVOCATION_HEADER)):
         return await operation.handler(request, params)
-    ctx.attempt = attempts.named(ctx, invocation.id, int(number[1]) - 1)
+    request.invocation = f"sqs {invocation:.100}"
+    if ctx.shared.version < versions.SDK_REQUESTS:
+        await confirm_version(ctx, versions.SDK_REQUESTS)
+    if ctx.shared.version >= versions.SDK_REQUESTS:  # the body is no use here: it may contain a new signature
+        request.content_hash = xxh3_128_hexdigest(_encode((ctx.pattern, params)))
+    found = _NUMBER.search(headers.get("amz-sdk-request", ""))
+    if found is None or ctx.shared.version < versions.REVOKED_ATTEMPTS:
+        return await operation.handler(request, params)
+    ruby = _RUBY.match(ctx.user_agent)
+    counts_from_zero = ruby is not None and int(ruby[1]) <= _RUBY_FROM_ZERO_MAX
+    number = max(int(found[1]) + counts_from_zero, 1)
+    # In later versions of Ruby's SDK, attempt 1 may be a retry. Its ids are random UUIDs, so they are enough.
+    request.attempt = number if ruby is None or counts_from_zero else 0
+    ctx.attempt = attempts.named(ctx, request.invocation, number - 1)
     try:
-        result = await operation.handler(request, params)
-    except (SqsError, Problem) as error:
-        if (error if isinstance(error, SqsError) else from_problem(error)).is_sender_fault:
-            await attempts.revoke_earlier(ctx)
-        raise
-    await attempts.revoke_earlier(ctx)
+        try:
+            result = await operation.handler(request, params)
+        except (SqsError, Problem) as error:
+            if (error if isinstance(error, SqsError) else from_problem(error)).is_sender_fault:
+                await attempts.revoke_earlier(ctx)
+            raise
+        await attempts.revoke_earlier(ctx)
+        if not ctx.is_attempt_checked and not ctx.node.replica.stale().is_attempt_current(ctx.attempt):
+            raise StaleAttempt(ctx.attempt.epoch)  # an empty receive proposes no command
+    except StaleAttempt:
+        detail = "This attempt is outdated, or a later one had the same invocation id: send the request again."
+        raise Problem("stale-attempt", detail) from None
     return result

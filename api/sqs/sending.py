@@ -96,8 +96,11 @@ async def _enqueue(request: SqsRequest, key: str, prepared: Sequence[_PreparedMe
     parts = split_into_parts(
         [entry.options for entry in prepared], [entry.packed for entry in prepared], sender_name(request.ctx)
     )
-    command = commands.Enqueue(key, parts, request.idempotency_key, auto_create=False)
+    command = commands.Enqueue(key, parts, request.idempotency_key(), auto_create=False)
     reply, committed = await propose(request.ctx, command, replies.Enqueued, key)
+    if reply.count != len(prepared):  # the reply to another call with this id, from before `versions.SDK_REQUESTS`
+        command = commands.Enqueue(key, parts, auto_create=False)
+        reply, committed = await propose(request.ctx, command, replies.Enqueued, key)
     view, sent = None, []
     for entry, (queue_number, priority, number, duplicate) in zip(prepared, reply.messages(), strict=True):
         enqueued_at_ms = None

@@ -74,8 +74,8 @@ class Recorder:
         #: Maximum number of messages per request. Change it if your nodes have a different `limits.batch_messages`.
         self.batch_messages = 1000
         self._numbers = count(1)
-        #: (queue, request id) -> the first outcome of a signal.
-        self._signal_outcomes: dict[tuple[str, str | None], str] = {}
+        #: (queue, request id) -> the name and the first outcome of a signal.
+        self._signal_outcomes: dict[tuple[str, str | None], tuple[str, str]] = {}
         self._jobs = SimulatedCluster(self._new_id)
         self._routes = SimulatedRoutes(self._jobs, lambda: self.messages)
         self._breakers = CircuitBreakers(lambda: self._jobs.now_seconds)
@@ -206,8 +206,12 @@ class Recorder:
         request = queue, body.get("request_id")
         if request[1] is None or request not in self._signal_outcomes:
             self._routes.store_messages()
-            self._signal_outcomes[request] = self._jobs.signal(queue, name, _json(body["value"]), keep_seconds)
-        return self._signal_outcomes[request]
+            self._signal_outcomes[request] = name, self._jobs.signal(queue, name, _json(body["value"]), keep_seconds)
+        first_name, outcome = self._signal_outcomes[request]
+        if first_name != name:
+            detail = "This request_id was used before, for another signal: choose another."
+            raise Refused(409, {"detail": detail, "reason": "request_id_reused"})
+        return outcome
 
     def _signal_of(self, message: RecordedMessage) -> Any:
         self._routes.store_messages()

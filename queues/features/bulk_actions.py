@@ -25,6 +25,7 @@ from raftq.queues.reads import PeekedMessage, Reads, WaitingMessage
 from raftq.queues.records import MessageRange, QueueKey, QueueRecord
 from raftq.queues.retries import MovedMessage
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 TOO_LARGE = f"this would move more than {retries.MOVED_BYTES_MAX // (1024 * 1024)} MiB: redrive fewer messages"
@@ -42,6 +43,11 @@ class ManageMessages(QueueCommand, tag=29):
     #: Queue that receives redriven messages. None: each dead letter returns to the queue that it came from.
     target: QueueKey | None = None
     request: RequestKey | None = None
+
+    @override
+    def request_subject(self, reply: Managed) -> object:
+        """A retry may have further messages, for which the API then proposes another command."""
+        return self.action, self.target, sorted(zip(self.messages, reply.results, strict=False))
 
 
 class Managed(Reply, tag=21):

@@ -12,7 +12,7 @@ from __future__ import annotations
 from itertools import compress
 from typing import ClassVar, Final
 
-from raftq.queues import enqueue, keys, versions
+from raftq.queues import enqueue, keys, repeated_requests, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, unknown_queue
 from raftq.queues.enqueue import Enqueue, Enqueued
 from raftq.queues.enqueue_part import EnqueuePart
@@ -51,9 +51,7 @@ class SinglesEnqueued(Reply, tag=110):
 
 def new_request_keys(state: State, queue: QueueRecord, kind: type[QueueCommand], ids: list[str]) -> list[bytes] | None:
     """Return the keys of the requests in the reply cache, or None if one of the requests is a retry."""
-    prefix = keys.request(queue.ids_number, kind.request_tag(), "")
-    found = [prefix + request_id.encode() for request_id in ids if request_id]
-    return None if len(set(found)) < len(found) or state.reply_cache.contains_any(found) else found
+    return repeated_requests.new_keys(state, keys.request(queue.ids_number, kind.request_tag(), ""), ids)
 
 
 def weight(state: State, command: EnqueueSingles) -> int:

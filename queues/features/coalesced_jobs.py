@@ -13,7 +13,7 @@ from itertools import compress
 from operator import attrgetter
 from typing import ClassVar
 
-from raftq.queues import keys, leases, records, versions
+from raftq.queues import keys, leases, records, repeated_requests, versions
 from raftq.queues.command_base import Effect, Refused, handles, unknown_queue
 from raftq.queues.delivery import LeasedRange
 from raftq.queues.features import partitions
@@ -128,7 +128,11 @@ def ack_singles(state: State, meta: Meta, command: AckSingles) -> tuple[Settled 
         assert isinstance(reply, Settled), reply
     else:
         reply = Settled(_ack_together(state, meta, queue, command))
-    state.reply_cache.put_all(request_keys, command.keep_ms, [Settled([one]) for one in compress(reply.results, ids)])
+    cached = [
+        repeated_requests.with_subject(state, leases.subject_of(command.queue_number, [lease], one), Settled([one]))
+        for lease, one in compress(zip(command.leases, reply.results, strict=True), ids)
+    ]
+    state.reply_cache.put_all(request_keys, command.keep_ms, cached)
     return reply, effects
 
 

@@ -56,6 +56,10 @@ class EditMessage(QueueCommand, tag=183):
     request: RequestKey | None = None
 
     @override
+    def request_subject(self, reply: MessageEdited) -> object:
+        return self.queue_number, self.priority, self.number
+
+    @override
     def needs_disk_space(self) -> bool:
         return True
 

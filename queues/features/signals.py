@@ -93,6 +93,10 @@ class SendSignal(QueueCommand, tag=190):
     request: RequestKey | None = None
 
     @override
+    def request_subject(self, reply: SignalSent) -> object:
+        return self.name
+
+    @override
     def needs_disk_space(self) -> bool:
         return True
 

@@ -72,6 +72,19 @@ class Transact(QueueCommand, tag=18):
     request: RequestKey | None = None
 
     @override
+    def request_subject(self, reply: Transacted) -> object:
+        return sorted(
+            {
+                (verb.request_tag(), operation.queue_number, lease.lease_id, slot)
+                for operation in self.operations
+                for verb in (Ack, Nack, Release, Reject)
+                if isinstance(operation, verb)
+                for lease in operation.leases
+                for slot in lease.slots
+            }
+        )
+
+    @override
     def needs_disk_space(self) -> bool:
         growing = (Enqueue, AckWithResults) if len(records.encode(self)) > SMALL_BYTES_MAX else Enqueue
         return any(isinstance(operation, growing) for operation in self.operations)

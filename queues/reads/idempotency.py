@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftq.queues import dedup, keys
+from raftq.queues import dedup, keys, repeated_requests
 from raftq.queues.command_base import QueueCommand
 from raftq.queues.enqueue import Enqueue
 from raftq.queues.reads.peek import PeekReads
@@ -15,8 +15,8 @@ class IdempotencyReads(PeekReads):
 
     def has_cached_reply(self, command: QueueCommand) -> bool:
         """Return whether the reply cache has a reply for the command's request id. That reply may have expired."""
-        key = dedup.request_key(self._state, command)
-        return key is not None and self._state.reply_cache.find(key) is not None
+        key = repeated_requests.request_key(self._state, command)
+        return key is not None and repeated_requests.find(self._state, key) is not None
 
     def enqueued_before_ms(self, command: Enqueue, position: tuple[int, int, int], dedup_id: str | None) -> int | None:
         """Return the wall time at which an earlier command enqueued the message that `command` would enqueue again.
@@ -36,7 +36,9 @@ class IdempotencyReads(PeekReads):
             return None if value is None else dedup.decode_dedup(value).expires_ms - settings.dedup_window_ms
         if command.request is None:
             return None
-        first = self._state.reply_cache.find(keys.request(number, Enqueue.request_tag(), command.request.id))
+        first = repeated_requests.latest_reply(
+            self._state, keys.request(number, Enqueue.request_tag(), command.request.id)
+        )
         return None if first is None else first.expires_ms - command.request.keep_ms
 
     def _ids_number(self, key: str) -> int | None:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from heapq import merge
 from typing import Final
 
-from raftq.queues import keys, records
+from raftq.queues import keys, records, repeated_requests
 from raftq.queues.command_base import decode_reply
 from raftq.queues.features.groups.fair_queues import FairQueues
 from raftq.queues.features.groups.fair_rotation import Rotation
@@ -104,7 +104,7 @@ class Lookahead:
         if lease.request is None or not self._queues:
             return 0
         state, scope = self._state, self._queues[0].ids_number if self._name is None else self._name.number
-        cached = state.reply_cache.find(keys.request(scope, lease.request_tag(), lease.request.id))
+        cached = repeated_requests.find(state, keys.request(scope, lease.request_tag(), lease.request.id))
         if cached is None or not isinstance(reply := decode_reply(cached.reply), Leased):
             return 0
         value = state.txn.get(keys.lease(reply.queue_number, reply.lease_id))

@@ -7,6 +7,7 @@ import pytest
 from raftq.queues import keys
 from raftq.queues.commands import Enqueue, EnqueuePart, Expire, PurgeQueue, RequestKey
 from raftq.queues.machine import Machine
+from raftq.queues.repeated_requests import sdk_request_id
 from raftq.queues.reply_cache import decode_shared
 from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver, blob
@@ -85,3 +86,11 @@ def test_requests_from_before_the_version_are_known(driver: Driver) -> None:
     assert not driver.do(enqueue("a")).repeated
     assert driver.do(enqueue("a")).repeated
     assert len(driver.keys(keys.REQUEST)) == 1
+
+
+@pytest.mark.parametrize("keeps", [(1, 9), (9, 1), (5, 5), (1, 60), (60, 1)])
+def test_the_reply_to_the_latest_first_attempt_survives_a_restart(driver: Driver, keeps: tuple[int, int]) -> None:
+    *_, latest = (driver.do(enqueue(sdk_request_id("a", "x", 1), minutes * MINUTE_MS)) for minutes in keeps)
+    for attempt in 2, 3:
+        assert driver.do(enqueue(sdk_request_id("a", "x", attempt))).spans == latest.spans
+        driver.restart()

@@ -140,7 +140,16 @@ async def _propose_in_chunks(ctx: RequestContext, full_command: commands.ManageM
         count = max(bisect_right([*accumulate(sizes[len(results) :])], _READ_BYTES_MAX), 1)
         count = min(count, _MESSAGES_MAX)
         command = replace(full_command, messages=rest[:count], request=request)
-        reply, _ = await propose(ctx, command, replies.Managed, full_command.queue)
+        try:
+            reply, _ = await propose(ctx, command, replies.Managed, command.queue)
+        except problems.Problem as problem:
+            if problem.fields.get("reason") != replies.ID_REUSED or count >= min(len(rest), _MESSAGES_MAX):
+                raise
+            # The first attempt may have had more messages in this command, because the sizes have changed since.
+            command = replace(command, messages=rest[:_MESSAGES_MAX])
+            reply, _ = await propose(ctx, command, replies.Managed, command.queue)
+        if len(reply.results) > len(rest):  # a reply from before `versions.REQUEST_SUBJECTS`
+            raise problems.from_refusal(replies.ID_REUSED, "This request_id was used before, with other ids", "")
         results += reply.results
         # Advance by the length of the reply, not by `count`. For a retried request id, the cached reply may cover more
         # or fewer messages.

@@ -130,10 +130,9 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
 
     As on AWS, one invalid message fails the whole request.
     """
-    view, idempotency_key = await _view_for_publish(request, topic, messages), request.idempotency_key
+    view, idempotency_key = await _view_for_publish(request, topic, messages), request.idempotency_key()
     # Derive the message ids from the idempotency key, so that all retries of an SDK request return the same ids.
-    seed = uuid4().hex if idempotency_key is None else idempotency_key.id
-    ids = [aws_identifiers.seeded_uuid(f"{seed} {index}") for index in range(len(messages))]
+    ids = _message_ids(request.invocation + request.content_hash or uuid4().hex, len(messages))
     metadata, now_ms = view.topic_metadata(topic), time.time_ns() // 1_000_000
     _check_size(messages, metadata)
     strips_raw_copies = view.version >= commands.PublishStripped.since
@@ -181,7 +180,11 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
             command.attribute,
             filter_attributes=filter_values,
         )
-    _, committed = await propose(request.ctx, command, replies.Published, topic)
+    reply, committed = await propose(request.ctx, command, replies.Published, topic)
+    if reply.repeated:
+        view = await up_to_date_view(request.ctx)
+        if view.has_cached_reply(commands.Publish(topic, [], commands.RequestKey(request.invocation, 0))):
+            ids = _message_ids(request.invocation, len(messages))  # the call began before `versions.SDK_REQUESTS`
     if not topic.endswith(FIFO_SUFFIX):
         return [(message_id, None) for message_id in ids]
     # Sequence numbers are the log index plus an offset, so that a cluster restored from a backup repeats none. The
@@ -190,6 +193,10 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
         view = await up_to_date_view(request.ctx)
     position = committed.index + view.skipped_numbers()
     return [(message_id, f"{position:016d}{index:04d}") for index, message_id in enumerate(ids)]
+
+
+def _message_ids(seed: str, count: int) -> list[str]:
+    return [aws_identifiers.seeded_uuid(f"{seed} {index}") for index in range(count)]
 
 
 async def _view_for_publish(request: SqsRequest, topic: str, messages: Sequence[_Message]) -> View:

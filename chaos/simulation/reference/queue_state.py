@@ -38,6 +38,8 @@ class CachedReply(NamedTuple):
     #: True if the real state machine stores this reply in one table record together with the replies to other requests.
     #: The model does not know how many replies that record contains.
     is_shared: bool
+    #: What a retry must have in common with the first attempt, or None.
+    subject: object = None
 
 
 #: (command type, request id) -> the cached reply.

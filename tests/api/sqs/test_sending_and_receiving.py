@@ -413,7 +413,10 @@ def test_a_repeated_receive_renews_the_visibility_timeout(served: Served, sqs: A
 
 
 def test_a_repeated_receive_of_an_sdk_returns_the_messages_still_held(sqs: Any) -> None:
+    attempts = iter(range(1, 10))
+
     def same_invocation(request, **_):
+        request.headers["amz-sdk-request"] = f"attempt={next(attempts)}"
         request.headers["amz-sdk-invocation-id"] = "repeated"
 
     url = sqs.create_queue(QueueName="retried")["QueueUrl"]

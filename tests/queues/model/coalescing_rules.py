@@ -7,7 +7,7 @@ from typing import Any
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
 
-from raftq.queues import message_format
+from raftq.queues import message_format, versions
 from raftq.queues.commands import (
     Ack,
     AckSingles,
@@ -22,6 +22,7 @@ from raftq.queues.commands import (
     RequestKey,
     Slots,
 )
+from raftq.queues.repeated_requests import sdk_request_id
 from raftq.queues.replies import SinglesLeased
 from raftq.replication.commands import SetVersion
 from tests.queues.model.strategies import IDS, QUEUES, small
@@ -31,6 +32,18 @@ _REQUESTS = st.tuples(st.sampled_from([b"", b"a", b"b"]), IDS, st.sampled_from([
 
 
 class CoalescingRules(RuleBasedStateMachine):
+    @rule(
+        queue=QUEUES,
+        calls=st.lists(st.tuples(st.sampled_from("ab"), st.integers(0, 3), st.booleans()), min_size=2, max_size=6),
+        keep_ms=st.sampled_from([1_000, 60_000, 900_000]),
+    )
+    def forked_sdks_send_with_one_id(self: Any, queue: str, calls: Any, keep_ms: int) -> None:
+        self.do(SetVersion(versions.SDK_REQUESTS))
+        for content, attempt, is_shared in calls:
+            name, parts = sdk_request_id("x", content, attempt), small(b"sent")
+            alone = Enqueue(queue, parts, RequestKey(name, keep_ms))
+            self.do(EnqueueSingles(queue, parts[0], [name], keep_ms) if is_shared else alone)
+
     @rule(attempts=st.lists(st.builds(Attempt, st.sampled_from([0, 0, 0, 1]), st.integers(0, 1), st.integers(0, 2))))
     def attempts_are_checked_together_and_alone(self: Any, attempts: list[Attempt]) -> None:
         self.do(SetVersion(CheckAttempts.since))

@@ -7,6 +7,7 @@ from random import Random
 from typing import Any, NamedTuple, TypeVar
 
 from raftq.queues.commands import Command, DeliveredMessage, RequestKey
+from raftq.queues.repeated_requests import sdk_request_id
 from raftq.queues.replies import Enqueued, Leased, Refused
 from raftq.queues.views.view import Delivery, View
 from tests.queues.swarm.replicas import Replicas
@@ -70,7 +71,9 @@ class Workload:
     def request(self) -> RequestKey | None:
         if not self.uses("request ids"):
             return None
-        return RequestKey(f"r{self.random.randrange(100)}", self.pick(100, 300_000, 900_000))
+        number = self.random.randrange(100)
+        name = sdk_request_id("r99", str(number // 4), number % 4) if number < 16 else f"r{number}"
+        return RequestKey(name, self.pick(100, 300_000, 900_000))
 
     def metadata(self) -> dict[str, str | None]:
         return {self.pick("raw", "tag"): self.pick("1", "2", None)}

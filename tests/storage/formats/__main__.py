@@ -124,6 +124,7 @@ from raftq.queues.features.message_ttl import Expires
 from raftq.queues.features.queue_moves import SHORT_STEP_MESSAGES_MAX
 from raftq.queues.features.unique_jobs import PREFIXES, HoldsId
 from raftq.queues.machine import Machine
+from raftq.queues.repeated_requests import sdk_request_id
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.versions import RELEASES
 from raftq.replication.clock_and_io_providers import Dependencies
@@ -233,6 +234,10 @@ class Story:
             SendSignal("default/signalled", "paid", b"false", 60 * MINUTE_MS, RequestKey("s-1", 60 * MINUTE_MS))
         )
         await self._do(DeleteSignal("default/waiting", "paid"))
+        sent_parts = [EnqueuePart(0, None, message_format.pack([message_format.pack_message(b"1")]))]
+        for attempt in 1, 1, 2:
+            request = RequestKey(sdk_request_id("sqs 1", "content", attempt), 5 * MINUTE_MS)
+            await self._do(Enqueue("default/forked", sent_parts, request))
         await self._do(TakeDigest())
 
     async def _do(self, command: Command) -> Any:

@@ -280,7 +280,7 @@ def due_by_wall_time(model: ModelState, meta: Meta) -> list[tuple[Any, Any, Any]
     caches += [(topic.number, topic.requests) for topic in model.topics.values()]
     caches += [(name.number, name.requests) for name in model.partitioned.values()]
     for number, requests in caches:
-        for (kind, request_id), (ms, _, shares) in requests.items():
+        for (kind, request_id), (ms, _, shares, _) in requests.items():
             if ms <= until and not shares:
                 order = ms, 3, number, kind.__struct_config__.tag, request_id.encode()  # type: ignore[attr-defined]
                 found.append((order, requests, (kind, request_id)))

@@ -41,6 +41,7 @@ from raftq.chaos.simulation.reference.queue_model.queue_settings import (
 )
 from raftq.chaos.simulation.reference.queue_model.redrives import start_redrive
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY, UNKNOWN_QUEUE
+from raftq.chaos.simulation.reference.queue_model.repeated_requests import cache_ids, subject_of
 from raftq.chaos.simulation.reference.queue_model.schedules import apply_to_schedule, pause_or_resume_schedule
 from raftq.chaos.simulation.reference.queue_model.signals import delete_signal, send_signal
 from raftq.chaos.simulation.reference.queue_model.tokens import apply_to_token
@@ -130,8 +131,21 @@ class Model(ModelState):
             request_id = f"{command.namespace}\0{request_id}"
         if getattr(command, "queue", "") in self.partitioned and hasattr(command, "queue_number"):
             request_id = f"{command.queue_number}\0{request_id}"
-        cached = (self._reply_cache_for(command) or {}).get((kind, request_id))
-        if cached is not None and cached.expires_ms > meta.wall_ms:
+        ids, known = cache_ids(self.version, request_id), self._reply_cache_for(command) or {}
+        is_shared = self.version >= versions.SHARED_REPLIES and request.keep_ms <= SHARED_MS_MAX
+
+        def find(name: str) -> queue_state.CachedReply | None:
+            found = known.get((kind, name))
+            return found if found is not None and found.expires_ms > meta.wall_ms else None
+
+        cached = next(filter(None, map(find, ids.earlier)), None)
+        if cached is not None and not (ids.attempt and find(ids.attempt)):
+            if cached.subject not in (None, subject_of(self.version, command, cached.reply)):
+                return Refused(replies.ID_REUSED)
+            if ids.attempt:
+                known[kind, ids.attempt] = cached._replace(
+                    expires_ms=meta.wall_ms + request.keep_ms, is_shared=is_shared
+                )
             repeated = msgspec.structs.replace(cached.reply)
             if isinstance(
                 repeated, Enqueued | Leased | replies.Transacted | replies.Published | replies.ReplayStateSaved
@@ -146,8 +160,9 @@ class Model(ModelState):
             or (isinstance(reply, replies.Transacted) and reply.failures)
         )
         if cache is not None and not without_effect:
-            is_shared = self.version >= versions.SHARED_REPLIES and request.keep_ms <= SHARED_MS_MAX
-            cache[kind, request_id] = queue_state.CachedReply(meta.wall_ms + request.keep_ms, reply, is_shared)
+            subject = subject_of(self.version, command, reply)
+            for name in filter(None, (ids.own, ids.attempt)):
+                cache[kind, name] = queue_state.CachedReply(meta.wall_ms + request.keep_ms, reply, is_shared, subject)
         return reply
 
     def _reply_cache_for(self, command: Any) -> queue_state.ReplyCache | None:
