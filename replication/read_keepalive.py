@@ -45,7 +45,7 @@ class ReadKeepalive:
         self._due_at, self._extended_to = now + raft.timing.heartbeat, now
         # The peers' messages and the result of a log write cannot be received now, so their timeouts are extended.
         if raft.is_leader:
-            raft.discount_write_time(elapsed)
+            raft.discount_blocked_time(elapsed)
             self._slow_disk.discount(elapsed, now)
             self._peers.send(raft.others, {"type": "ping"})
         elif raft.leader is not None:
