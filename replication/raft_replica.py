@@ -77,9 +77,7 @@ class RaftReplica(Cycle[View]):
         hello = members.hello_of(node)
         member = raft.configuration.members[node]
         reachable = is_self or members.failure_detector.reachable(node)
-        # A learner that replays the log passes configurations in which an earlier folder of its name was a voter.
-        is_earlier_folder = is_self and self.config.join and member.uuid != self.config.node_uuid
-        is_voter = member.voter and not is_earlier_folder
+        is_voter = raft.is_voter if is_self else member.voter
         role: Any = "unknown"
         copy = self._snapshots.progress(node)
         lag = self._lags.of(node) if member.standby else None
@@ -258,7 +256,7 @@ class RaftReplica(Cycle[View]):
         if not applier.has_tables or applier.halts.active or (command := applier.machine.before_stop()) is None:
             return
         if not applier.can_append():
-            if raft.leader is not None and raft.id in raft.voters:
+            if raft.leader is not None and raft.is_voter:
                 await asyncio.sleep(_LAST_ENTRY_SECONDS)
             return
         applier.leader_tasks.propose(command, weight=1)

@@ -21,8 +21,10 @@ PAIRS: Final = "pairs"
 COPIES: Final = "copies"
 #: Outdated data that leaves no room for a copy, and clocks that jump, see `ageing`.
 AGEING: Final = "ageing"
+#: A cluster that begins with one node, and goes through the procedures of the manual, see `procedures`.
+PROCEDURES: Final = "procedures"
 #: The weathers of short runs that concentrate on these faults. With "containment", the seed picks defects or damage.
-WEATHERS: Final = ("containment", DEFECTS, DAMAGE, STANDBYS, PAIRS, COPIES, AGEING)
+WEATHERS: Final = ("containment", DEFECTS, DAMAGE, STANDBYS, PAIRS, COPIES, AGEING, PROCEDURES)
 #: A short run has this share of the usual time and operations.
 SHORT_SHARE: Final = 0.15
 #: Share of the other seeds that get these faults in addition to their own.
@@ -60,6 +62,8 @@ def choose_kind(rng: Random, weather: str | None, *, may_lose_data: bool) -> str
     """Return DEFECTS, DAMAGE, or None for a run without either. Damage never adds to another loss of data."""
     if weather in (DEFECTS, DAMAGE):
         return weather
+    if weather == PROCEDURES:
+        return None
     if weather == AGEING:
         return DAMAGE  # the checks of a re-seed apply
     if weather in (STANDBYS, PAIRS, COPIES):

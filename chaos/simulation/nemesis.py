@@ -475,16 +475,19 @@ class Nemesis:
             and machine.id in voters
             and not (alone and self.pending_tasks)
         ):
-            # The machine may already have been wiped, and be waiting to be added again under the same name. Its data
-            # folder's uuid then differs from the member's. Use "" in that case, so that `_retire` does not switch it
-            # off.
-            uuid = machine.uuid if self._target.is_member(machine.id, machine.uuid) else ""
-            self._start_operator_task(
-                f"remove {machine.id}",
-                lambda replica: replica.remove(machine.id),
-                lambda: machine.id not in self._target.members(),
-                lambda: self._scheduler.after(3 * self._rng.random(), self._retire, machine, uuid),
-            )
+            self.remove(machine)
+
+    def remove(self, machine: SimNode) -> None:
+        """Remove a member, and switch its machine off."""
+        # The machine may already have been wiped, and be waiting to be added again under the same name. Its data
+        # folder's uuid then differs from the member's. Use "" in that case, so that `_retire` does not switch it off.
+        uuid = machine.uuid if self._target.is_member(machine.id, machine.uuid) else ""
+        self._start_operator_task(
+            f"remove {machine.id}",
+            lambda replica: replica.remove(machine.id),
+            lambda: machine.id not in self._target.members(),
+            lambda: self._scheduler.after(3 * self._rng.random(), self._retire, machine, uuid),
+        )
 
     def _swap(self, node: str, *, alone: bool = True) -> None:
         """Replace a healthy node, often the leader, with a spare machine."""

@@ -24,7 +24,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from raftq.chaos.simulation import ageing, containment_faults, standby_faults
+from raftq.chaos.simulation import ageing, containment_faults, procedures, standby_faults
 from raftq.chaos.simulation.checkers import Checkers, RecoveryChecker, StabilityChecker
 from raftq.chaos.simulation.checkers.liveness import converged
 from raftq.chaos.simulation.clients import BYSTANDER, JOBS, Clients
@@ -134,10 +134,13 @@ class Simulation:
         self._is_short = options.weather in containment_faults.WEATHERS
         self._has_standbys = options.weather == containment_faults.STANDBYS
         self._is_ageing = options.weather == containment_faults.AGEING
+        has_procedures = options.weather == containment_faults.PROCEDURES
         has_copies = options.weather == containment_faults.COPIES
         has_pairs = has_copies or options.weather == containment_faults.PAIRS
         share = containment_faults.SHORT_SHARE if self._is_short else 1.0
         self._seconds, self._operations = share * options.seconds, share * options.operations
+        if has_procedures:
+            self._seconds, self._operations = procedures.TIME_FACTOR * self._seconds, self._operations / 2
         self.scheduler = scheduler = Scheduler(seed)
         self.trace = Trace(scheduler, write)
         self.trace.state = self._state
@@ -145,7 +148,9 @@ class Simulation:
         self.network = Network(scheduler, self.trace)
         self.network.bytes_per_second = rng.choice([50e6, 1e6, 200e3])
         usual_sizes = (3, 3, 3, 5) if self._is_short else (3, 3, 3, 5, 5, 7)
-        sizes = pair_faults.VOTERS if has_pairs else usual_sizes
+        sizes: Sequence[int] = pair_faults.VOTERS if has_pairs else usual_sizes
+        if has_procedures:
+            sizes = procedures.FOUNDERS
         size = options.nodes or (3 if has_copies else rng.choice(sizes))
         self._names = [f"n{number}" for number in range(1, size + 1)]
         self._profile = _choose_profile(scheduler, options)
@@ -159,6 +164,8 @@ class Simulation:
         )
         if self._contained is not None:
             self._limits |= _CONTAINMENT_LIMITS
+        if has_procedures:
+            self._limits["chunk_bytes"] = 20_000
         if has_copies:
             self._limits["verify_interval"] = 0
         if self._is_ageing:
@@ -168,7 +175,7 @@ class Simulation:
             self._limits = {name: self._limits[name] for name in _NON_SIZE_SETTINGS}
         true_clock = Clock(scheduler, monotonic=0.0, wall=0.0)
         self.clients = NodeLoop(scheduler, true_clock, rng, self._unexpected)  # type: ignore[abstract]
-        spares = [f"m{number}" for number in range(1, 1 + _SPARES)]
+        spares = [f"m{number}" for number in range(1, 1 + _SPARES + has_procedures)]
         self.nodes = {name: SimNode(self, name, folder / name) for name in (*self._names, *spares)}
         # Half of the seeds begin with the newest version of the state machine's rules, the others with an earlier one.
         version = min(1 + int(2 * (VERSION_MAX - 1) * rng.random()), VERSION_MAX)
@@ -196,7 +203,7 @@ class Simulation:
         self.workload = Clients(
             _ClientCluster(self),
             _OperationListener(self),
-            rate=1.1 * options.operations / options.seconds,
+            rate=1.1 * self._operations / self._seconds,
             clients=3 if self._is_short else 6,
             large=large,
         )
@@ -212,6 +219,9 @@ class Simulation:
             self.faults = storm(rng, self._names, options.seconds, self._profile)
         if has_copies:
             self.faults = copies.schedule(own_rng)
+        elif has_procedures:
+            procedures.ProcedureOperator(self, self.nemesis)
+            self.faults = procedures.schedule(own_rng, self._names, self._seconds)
         elif self._is_ageing:
             self.faults = ageing.schedule(own_rng, self._names)
         elif has_pairs:
@@ -255,6 +265,8 @@ class Simulation:
         self.workload.stop()
         if self._contained is not None:
             self._recover([], BYSTANDER)
+        elif self._is_short:
+            self._recover([])
         if self._contained == containment_faults.DEFECTS and not self.scheduler.stopped:
             self._containment.operator.finish()
             self._recover([])

@@ -59,7 +59,7 @@ class BootstrapGuard:
         if not refusal.final or node in self._refused_by:
             return
         self._refused_by.add(node)
-        if self._raft.journal.last_index == FIRST_INDEX and self._raft.id in self._raft.voters:
+        if self._raft.journal.last_index == FIRST_INDEX and self._raft.is_voter:
             _log.error(
                 f"this node has an empty data folder, and does not start a new cluster: {node} already belongs to "
                 f"cluster {self._config.cluster_id}. Start this node on its own folder. If that is lost, replace the "

@@ -85,7 +85,7 @@ class FailureDetector:
         if node in self._leader_report and raft.leader not in (None, raft.id, node):
             return self._now - self._leader_report[node] / 1000
         if raft.leader is None:
-            expects_messages = node in raft.voters and raft.id in raft.voters
+            expects_messages = node in raft.voters and raft.is_voter
         else:
             expects_messages = raft.leader in (raft.id, node)
         if expects_messages or not self._connected(node):

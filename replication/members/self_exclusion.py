@@ -23,7 +23,7 @@ class SelfExclusion:
         """
         self._node, self._uuid, self._raft, self._on_excluded = config.node_id, config.node_uuid, raft, on_excluded
         #: True if this data folder is or was a member. False while the node waits to be added.
-        self._was_member = not config.join or any(map(self.is_named, raft.memberships.all()))
+        self._was_member = raft.folder.is_founder or any(map(self.is_named, raft.memberships.all()))
         #: If set, this is called instead of `on_excluded` when the folder has no entries, and was refused only because
         #: the member had another folder. Such a folder has promised nothing, so it can still join as a learner.
         self.on_empty_folder: Callable[[], None] | None = None

@@ -9,6 +9,8 @@ from raftq.replication.entries import Clocks
 
 #: Key of the cluster configuration as of the applied index, encoded by `membership.Memberships.encode`.
 MEMBERSHIP: Final = "membership"
+#: Key of the first configuration of a cluster that this data folder has founded, see `members.folder_origin`.
+FOUNDERS: Final = "founders"
 #: Key of the reason why this data folder is permanently excluded from the cluster.
 EXCLUDED: Final = "fenced"
 #: Key of what this node remembers about its peers' data folders, encoded by `peer_roster.Roster.encode`.

@@ -51,6 +51,7 @@ class RoleChanges:
     async def promote(self, nodes: Sequence[str]) -> int:
         await self._wait_until_established()
         self._plan(nodes, self._promoted)
+        await self._wait_for_configuration(nodes)
         return await self._run(nodes, self._promoted)
 
     async def demote(self, nodes: Sequence[str]) -> int:
@@ -76,6 +77,17 @@ class RoleChanges:
             if raft.clock() > deadline:
                 raise ChangeUnderway("another change of the members is on its way: try again in a moment")
             await asyncio.sleep(_POLL_SECONDS)
+
+    async def _wait_for_configuration(self, nodes: Sequence[str]) -> None:
+        """Wait until these standbys have the configuration that records their folders. Before, they would not vote."""
+        raft = self._raft
+        index, deadline = raft.memberships.index, raft.clock() + _WAIT_SECONDS
+        for node in nodes:
+            while node in raft.standbys and (raft.match_index(node) or 0) < index:
+                self._applier.check_leading()
+                if raft.clock() > deadline:
+                    raise ChangeUnderway(f"{node} lacks the last change of the members: try again in a moment")
+                await asyncio.sleep(_POLL_SECONDS)
 
     def _plan(self, nodes: Sequence[str], step: _Step) -> Configuration:
         """Return the configuration after all steps. Raises ChangeRefused if one of them is not possible now."""

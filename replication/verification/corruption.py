@@ -58,7 +58,7 @@ class Corruption:
     def on_scan_failed(self, error: BaseException, index: int) -> None:
         """Called when a scan of the tables at `index` has raised `error`."""
         raft = self._raft
-        if not isinstance(error, EnvironmentDamaged) or not raft.others or raft.id not in raft.voters:
+        if not isinstance(error, EnvironmentDamaged) or not raft.others or not raft.is_voter:
             self._fail(error)
             return
         if self.error is None:
@@ -100,7 +100,7 @@ class Corruption:
                 _log.error(f"this damaged node keeps voting, because it cannot copy the data again: {obstacle}")
             self._record(raft.id, own.index, obstacle)
             self._report_to(raft.others)
-        if raft.id not in raft.voters or (not obstacle and last is not None and self._are_others_intact(last)):
+        if not raft.is_voter or (not obstacle and last is not None and self._are_others_intact(last)):
             self._fail(self.error)
         elif raft.snapshot_candidates() and not raft.transferring and (successor := self._successor()):
             raft.transfer(successor)

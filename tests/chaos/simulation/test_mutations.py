@@ -20,6 +20,7 @@ QUICK = (
     "skip-the-commit",
     "commit-without-a-majority",
     "count-votes-twice",
+    "a-member-is-a-name",
     "applied-index-without-its-tables",
     "a-copy-is-a-second-witness",
 )

@@ -83,6 +83,13 @@ def test_a_defect_or_damage_is_contained(weather: str, seed: int, event: str) ->
     assert result.faults[event]
 
 
+@pytest.mark.long
+def test_a_cluster_of_one_node_survives_every_procedure() -> None:
+    results = [simulation.run(seed, Options(weather="procedures", nodes=1)) for seed in (2, 6)]
+    assert [result.failure for result in results] == [None, None]
+    assert {"grow", "shrink", "new disk", "new name", "new address"} <= {*results[0].faults, *results[1].faults}
+
+
 def test_the_weather_of_a_seed_can_also_be_chosen() -> None:
     seed = next(seed for seed in range(100) if choose_profile(Scheduler(seed).rng_for("weather")) == "stalls")
     asked = msgspec.structs.replace(SHORT, weather="stalls")

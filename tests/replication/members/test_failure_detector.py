@@ -15,6 +15,7 @@ class Node:
 
     def __init__(self, leader: str | None) -> None:
         self.raft = SimpleNamespace(id="a", voters=("a", "b", "c"), others=["b", "c"], contact=lambda _node: None)
+        self.raft.is_voter = True
         self.raft.has_active_leader = lambda: self.raft.leader is not None
         self.follow(leader)
         self.connected = {"b", "c"}

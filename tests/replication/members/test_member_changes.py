@@ -13,6 +13,7 @@ import pytest
 from raftq.replication.raft.follower import Diverged
 from raftq.replication.raft.membership import (
     Configuration,
+    Folder,
     Member,
     Memberships,
     add_member,
@@ -123,8 +124,8 @@ def test_truncated_configurations_are_undone_and_applied_ones_stay() -> None:
 def test_a_voter_keeps_voting_until_its_removal_is_committed() -> None:
     found = Memberships((3, THREE))
     found.push(9, THREE.without("n3"))
-    assert found.may_vote("n3", 8)
-    assert not found.may_vote("n3", 9)
+    assert found.may_campaign("n3", Folder(THREE.members["n3"].uuid), 8)
+    assert not found.may_campaign("n3", Folder(THREE.members["n3"].uuid), 9)
 
 
 # Whole replicas

@@ -33,6 +33,20 @@ async def test_a_standby_gets_the_log_but_is_neither_promoted_nor_part_of_the_qu
         assert (standby._raft._prevotes, standby.status().leader, standby.stale()) == (None, None, ["first", "second"])
 
 
+async def test_a_standby_is_not_promoted_before_it_has_the_configuration_that_lets_it_vote(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with cluster_with_standby(tmp_path, 1) as cluster:
+        leader = cluster.running["n1"]
+        raft = leader._raft
+        await until(lambda: raft.configuration.members["dr1"].uuid and raft.memberships.index <= raft.applied_index)
+        monkeypatch.setattr(leader._lags, "keeps_up", lambda _node: True)
+        monkeypatch.setattr(raft, "match_index", lambda _node: raft.memberships.index - 1)
+        monkeypatch.setattr("raftq.replication.standby.role_changes._WAIT_SECONDS", 0)
+        with pytest.raises(ChangeRefused, match="lacks the last change"):
+            await leader.promote(["dr1"])
+
+
 async def test_standbys_are_refused_until_every_node_knows_them(tmp_path: Path) -> None:
     async with replicas(tmp_path, 2, machine_version=versions.STANDBYS - 1) as cluster:
         await cluster.leader()
