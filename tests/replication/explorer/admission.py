@@ -1,0 +1,86 @@
+"""Applies the real rules for handshakes to the explorer's nodes, which have no sockets and no roster."""
+
+from __future__ import annotations
+
+from functools import cache
+from types import SimpleNamespace
+from typing import NamedTuple
+
+from raftq.replication.members import peer_admission
+from raftq.replication.members.members import _QUORUM_MESSAGES, Members
+from raftq.replication.network.wire import ReseedRequest
+from raftq.replication.raft import membership
+from raftq.replication.reseed.approvals import ReseedApprovals
+
+
+class Identity(NamedTuple):
+    """Everything about a node on which a handshake depends."""
+
+    name: str
+    uuid: str
+    config_index: int
+    configuration: bytes
+    commit: int
+    is_leader: bool
+
+    @classmethod
+    def of(cls, raft):
+        configuration = raft.memberships.index, raft.configuration.encode()
+        return cls(raft.id, raft.folder.uuid, *configuration, raft.commit_index, raft.is_leader)
+
+
+@cache
+def can_connect(one, other):
+    return _admits(one, other) and _admits(other, one)
+
+
+@cache
+def passes(kind, sender, recipient):
+    """Return whether a message of this kind reaches the recipient's engine."""
+    is_member = peer_admission.is_member(_hello(sender), membership.decode(recipient.configuration))
+    return can_connect(sender, recipient) and (is_member or kind not in _QUORUM_MESSAGES)
+
+
+def _hello(identity):
+    own = membership.decode(identity.configuration).members.get(identity.name)
+    return SimpleNamespace(
+        cluster_id="",
+        version="",
+        node_id=identity.name,
+        peer_address=identity.name,
+        node_uuid=identity.uuid,
+        config_index=identity.config_index,
+        member=own is not None,
+        named=own is not None and own.uuid == identity.uuid,
+    )
+
+
+def _admits(own, peer):
+    configuration, is_committed = membership.decode(own.configuration), own.config_index <= own.commit
+    active = peer_admission.ActiveConfiguration(own.config_index, configuration, is_committed, own.commit)
+    settings = SimpleNamespace(cluster_id="")
+    members = SimpleNamespace(_active_configuration=lambda: active, _config=settings, _raft=own, roster={})
+    return Members._admit(members, _hello(peer)) is None
+
+
+class _NotApprovedYet(Exception):
+    pass
+
+
+class _Approvals(ReseedApprovals):
+    """Only passes on approvals. The search itself begins a replacement at any time, without the leader's conditions."""
+
+    def __init__(self, raft):
+        self._raft = raft
+
+    def _facts(self, _node):
+        raise _NotApprovedYet
+
+
+def approves_reseed(raft, applicant):
+    """Return whether this engine tells the applicant to give up its folder."""
+    try:
+        decision = _Approvals(raft).decide(_hello(applicant), ReseedRequest("checksum", uuid=applicant.uuid))
+    except _NotApprovedYet:
+        return False
+    return decision.state == "approved"
