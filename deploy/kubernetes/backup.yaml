@@ -23,7 +23,9 @@ spec:
                 - -c
                 - |
                   umask 077
-                  test ! -e /access/ca.crt || export RAFTQ_URL=https://raftq:7701 RAFTQ_CA=/access/ca.crt
+                  for ca in /access/ca.crt /access/issuer.crt; do
+                    test ! -e $ca || export RAFTQ_URL=https://raftq:7701 RAFTQ_CA=$ca
+                  done
                   exec raftq-entrypoint backup --token-file /access/token "/backups/$(date +%u).raftq"
               env: [{name: RAFTQ_URL, value: "http://raftq:7701"}]
               terminationMessagePolicy: FallbackToLogsOnError
@@ -40,7 +42,7 @@ spec:
                   - secret: {name: raftq-backup}
                   # With HTTPS, one of these has the certificate of the CA.
                   - secret: {name: raftq, optional: true, items: [{key: ca.crt, path: ca.crt}]}
-                  - secret: {name: raftq-tls, optional: true, items: [{key: ca.crt, path: ca.crt}]}
+                  - secret: {name: raftq-tls, optional: true, items: [{key: ca.crt, path: issuer.crt}]}
 ---
 # Scale this to 1 to fetch a backup, and then back to 0: its pod keeps the volume from other machines.
 apiVersion: apps/v1
