@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
 
@@ -151,16 +150,20 @@ class QueueCopier:
         return parsed_id is not None and parsed_id[2] < self._first_new_sequence.get(parsed_id[0], 0)
 
     async def _target_queue_number(self, partition: int | None) -> str:
-        """Return the internal queue number of the target or of its partition, or "" if the token may not read messages.
+        """Return the internal queue number of the target or of its partition.
 
         The number goes into the request ids, because a purge changes it. The cluster remembers request ids across a
-        purge, so without the number, the requests of an earlier copy would count as already done.
+        purge, so without the number, the requests of an earlier copy would count as already done. If the token may
+        not read messages, the count of removed messages stands in for the number.
         """
         queue = f"{self._target}.{partition or 0}" if self._is_target_partitioned else self._target
         if queue not in self._queue_numbers:
-            self._queue_numbers[queue] = ""
-            with suppress(Forbidden):
+            try:
                 page = await self._client.peek(queue, state="any", limit=1, cursor=END)
+            except Forbidden:
+                removed = (await self._client.stats(queue))["totals"]["removed"]
+                self._queue_numbers[queue] = f"r{removed}" if removed else ""
+            else:
                 number, _, next_message = (page.cursor or "").partition("-")
                 self._queue_numbers[queue] = number
                 if next_message.isdecimal():

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import enum
-import secrets
+import os
+import time
 from collections.abc import Mapping
 from typing import Any, Final, TypedDict
 
@@ -36,12 +37,20 @@ class RequestOptions(TypedDict, total=False):
     request_seconds: float | None
 
 
+def unique_id() -> str:
+    """Return 32 hexadecimal digits that no fork or clone of this process returns too.
+
+    Clones of a running virtual machine get the same random bytes until their kernels reseed, so the time is mixed in.
+    """
+    return f"{int.from_bytes(os.urandom(16)) ^ time.time_ns():032x}"
+
+
 def request_fields(request_id: RequestId = FRESH, request_seconds: float | None = None) -> dict[str, Any]:
     """Return the `request_id` and `request_seconds` fields for the body of a write."""
     if request_id is None:
         return {}
     check_seconds(request_seconds=request_seconds)
-    fields: dict[str, Any] = {"request_id": secrets.token_hex(16) if request_id is FRESH else request_id}
+    fields: dict[str, Any] = {"request_id": unique_id() if request_id is FRESH else request_id}
     return fields if request_seconds is None else {**fields, "request_seconds": request_seconds}
 
 

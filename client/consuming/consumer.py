@@ -11,13 +11,13 @@ of two. Such a request never waits for messages, since the confirmation of the a
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, NoReturn, Protocol
 
 from raftq.client.connection.ack_with_lease import AckFieldSupport
 from raftq.client.connection.event_loop_binding import running_loop
+from raftq.client.connection.request_ids import unique_id
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import CLOSE_SECONDS, Leases, WorkSpec
 from raftq.client.consuming.settlements import REQUEST_SECONDS, CarriedAcks
@@ -421,7 +421,7 @@ class _Prefetcher:
             "max": count,
             "lease_seconds": self._lease_seconds,
             "groups": self._groups,
-            "request_id": secrets.token_hex(16),
+            "request_id": unique_id(),
             "request_seconds": REQUEST_SECONDS,
         }
         suspended_seconds = self._client.leases.check_suspension()

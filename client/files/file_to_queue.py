@@ -27,7 +27,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import secrets
+import hashlib
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -35,7 +35,8 @@ from pathlib import Path
 import msgspec
 
 from raftq.client.client import AsyncClient
-from raftq.client.errors import FileRefused, NotApplied
+from raftq.client.connection.request_ids import unique_id
+from raftq.client.errors import FileRefused, NotApplied, NotFound
 from raftq.client.files.line_format import (
     LineFormat,
     Pointer,
@@ -45,6 +46,7 @@ from raftq.client.files.line_format import (
     pointer_message,
     side_queue,
 )
+from raftq.client.files.queue_identity import has_another_number
 from raftq.client.files.sidecar import REPLY_CACHE_SECONDS, RESUME_SECONDS_MAX, Sidecar
 from raftq.client.files.source_file import Chunk, FileIdentity, Limits, LongLine, SourceFile
 from raftq.client.models import NewMessage
@@ -75,6 +77,10 @@ class WriteState(msgspec.Struct, kw_only=True):
     parts_sent: bool = False
     saved_at: float
     finished: bool = False
+    #: SHA-256 of the whole file, which may change while its `FileIdentity` does not. Empty before release 0.9.0.
+    digest: str = ""
+    #: The queue number in the id of a recent message, or "".
+    queue_number: str = ""
 
     def after(self, offset: int, lines: int) -> WriteState:
         """Return the state after the chunk that ends at `offset` has been enqueued."""
@@ -143,7 +149,16 @@ class FileWriter:
                 return await self._run(cluster_id, again)
 
     async def _run(self, cluster_id: str, again: bool) -> WriteResult:
+        self._digest = await asyncio.to_thread(self._read_digest)
+        if not self._digest:
+            if (saved := self._sidecar.state) is None:
+                self.sidecar_path.unlink()
+            return WriteResult(saved.lines if saved else 0, 0, finished=False)
         state = None if again else self._resume_state(cluster_id)
+        if state is not None and state.lines and await self._has_lost_lines(state):
+            reason = f"was written into {self._queue} before that queue was purged, deleted or restored"
+            raise self._refusal(state, f"{reason}: check whether its lines were processed")
+        self._queue_number = "" if state is None else state.queue_number
         if state is not None and state.finished:
             return WriteResult(state.lines, state.offset, already=True)
         self._is_new = state is None
@@ -156,6 +171,25 @@ class FileWriter:
         state = await self._send_all(state)
         return WriteResult(state.lines, resumed_at, finished=state.finished)
 
+    def _read_digest(self) -> str:
+        """Return "" if `stop` was called."""
+        digest = hashlib.sha256()
+        for block in self._source.blocks():
+            if self._stopping:
+                return ""
+            digest.update(block)
+        return digest.hexdigest()
+
+    async def _has_lost_lines(self, state: WriteState) -> bool:
+        """The counters also reveal a new cluster with the old id, whose queues may have the old numbers."""
+        try:
+            totals = (await self._client.stats(self._queue))["totals"]
+        except NotFound:
+            return True
+        if totals["enqueued"] + totals["duplicates"] < state.lines:
+            return True
+        return await has_another_number(self._client, self._queue, state.queue_number)
+
     def _resume_state(self, cluster_id: str) -> WriteState | None:
         """Return the saved state to resume from, or None to start from the beginning.
 
@@ -164,7 +198,8 @@ class FileWriter:
         state = self._sidecar.state
         if state is None:
             return None
-        same_file, same_cluster = state.file == self._source.identity, state.cluster_id == cluster_id
+        same_file = state.file == self._source.identity and state.digest in ("", self._digest)
+        same_cluster = state.cluster_id == cluster_id
         if state.finished:
             return state if same_file and same_cluster else None
         if not same_file:
@@ -202,10 +237,11 @@ class FileWriter:
         state = WriteState(
             queue=self._qualified_queue,
             cluster_id=cluster_id,
-            run=secrets.token_hex(16),
+            run=unique_id(),
             file=self._source.identity,
             limits=self._limits,
             form=self._form,
+            digest=self._digest,
             saved_at=time.time(),
         )
         self._save(state)
@@ -241,9 +277,11 @@ class FileWriter:
         """Enqueue one chunk of lines, or one line that exceeds the body size limit. Return the number of messages."""
         if new_messages := await self._build_messages(state, chunk):
             request_id = f"{state.run}-{state.batch}"
-            await self._client.enqueue(
+            sent = await self._client.enqueue(
                 self._queue, new_messages, request_id=request_id, request_seconds=REPLY_CACHE_SECONDS
             )
+            if not sent.messages[-1].duplicate:  # the original of a duplicate may be from before a purge
+                self._queue_number = sent.messages[-1].id.partition("-")[0]
         return len(new_messages)
 
     async def _build_messages(self, state: WriteState, chunk: Chunk | LongLine) -> list[NewMessage]:
@@ -276,5 +314,5 @@ class FileWriter:
         return Pointer(queue, -(-line.line_bytes // state.limits.part_bytes), line.line_bytes)
 
     def _save(self, state: WriteState) -> None:
-        self._sidecar.save(state)
+        self._sidecar.save(msgspec.structs.replace(state, queue_number=self._queue_number))
         self._on_step("saved")

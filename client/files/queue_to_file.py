@@ -36,7 +36,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import secrets
 import time
 from collections.abc import Callable
 from functools import partial
@@ -46,9 +45,11 @@ from typing import Any
 import msgspec
 
 from raftq.client.client import AsyncClient
+from raftq.client.connection.request_ids import unique_id
 from raftq.client.errors import FileRefused, NotFound, OutcomeUnknown
 from raftq.client.files.line_format import NotALine
 from raftq.client.files.output_file import OutputFile, SpooledLines, Spooler, check_output_is_new, check_spool, segments
+from raftq.client.files.queue_identity import has_another_number
 from raftq.client.files.sidecar import REPLY_CACHE_SECONDS, RESUME_SECONDS_MAX, Sidecar
 from raftq.client.models import LeasedMessage
 from raftq.client.validation import qualified_name, queue_name
@@ -80,6 +81,8 @@ class ReadState(msgspec.Struct, kw_only=True, rename={"spooled": "held", "side_q
     spooled: SpooledLines | None = None
     saved_at: float = 0.0
     json_lines: bool = False
+    #: The queue number in the id of a spooled message, or "".
+    queue_number: str = ""
 
 
 class FileReader:
@@ -146,7 +149,7 @@ class FileReader:
             state = ReadState(
                 queue=self._qualified_queue,
                 cluster_id=cluster_id,
-                run=secrets.token_hex(16),
+                run=unique_id(),
                 json_lines=self._json_lines,
             )
             self._sidecar.save(state)
@@ -212,7 +215,7 @@ class FileReader:
         except FileRefused:
             await self._client.release(self._queue, spooled.receipts)
             raise
-        self._save(spooled=spooled, side_queues=[])
+        self._save(spooled=spooled, side_queues=[], queue_number=leased[0].id.partition("-")[0])
         await self._settle(spooled)
         await self._delete_side_queues()
         return True
@@ -252,10 +255,11 @@ class FileReader:
                 self._queue, spooled.receipts, request_id=request_id, request_seconds=REPLY_CACHE_SECONDS
             )
         except NotFound as error:
-            doubt = f"it is unknown whether the {len(spooled.receipts):,} lines in {self._spool} were acked before"
-            raise FileRefused(f"the queue {self._queue} was deleted, and {doubt}") from error
+            raise self._deletion_error(spooled) from error
         self._on_step("acked")
         acked = {result.receipt for result in results if result.status == "done"}
+        if not acked and await self._is_new_queue(spooled.receipts):
+            raise self._deletion_error(spooled)
         appended = segments(spooled, [receipt in acked for receipt in spooled.receipts])
         offset, open_line = self._output.append(state.offset, state.open_line, self._spool, appended)
         self._on_step("appended")
@@ -269,6 +273,18 @@ class FileReader:
             spooled=None,
         )
         self._progress(offset, lines)
+
+    async def _is_new_queue(self, receipts: list[str]) -> bool:
+        """Return whether the queue was created again, so that it has forgotten an earlier ack. A purge forgets none."""
+        totals = (await self._client.stats(self._queue))["totals"]
+        if totals["delivered"] < len(receipts):
+            return True
+        number = self._state.queue_number
+        return not totals["removed"] and await has_another_number(self._client, self._queue, number)
+
+    def _deletion_error(self, spooled: SpooledLines) -> FileRefused:
+        doubt = f"it is unknown whether the {len(spooled.receipts):,} lines in {self._spool} were acked before"
+        return FileRefused(f"the queue {self._queue} was deleted, and {doubt}")
 
     async def _delete_side_queues(self) -> None:
         for name in self._state.side_queues:

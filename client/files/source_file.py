@@ -18,6 +18,7 @@ from raftq.client.errors import FileRefused
 
 _EDGE_BYTES = 64 * 1024
 _SCAN_BYTES = 1024 * 1024
+_BLOCK_BYTES = 1024 * 1024
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
@@ -95,6 +96,11 @@ class SourceFile:
             raise FileRefused(
                 f"{self.path} has changed while it was written into the queue: write a copy of it instead"
             )
+
+    def blocks(self) -> Iterator[bytes]:
+        """Yield the whole content."""
+        for offset in range(0, self.identity.size, _BLOCK_BYTES):
+            yield os.pread(self._fd, _BLOCK_BYTES, offset)
 
     def read_chunk(self, offset: int, limits: Limits) -> Chunk | LongLine | None:
         """Return the chunk of lines, or the long line, that starts at `offset`. Return None at the end of the file."""

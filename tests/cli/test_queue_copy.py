@@ -556,3 +556,20 @@ async def test_a_restored_job_keeps_its_checkpoints_or_the_loss_is_reported(scen
         monkeypatch.setattr(CopiedProgress, "since", VERSION_MAX + 1)
     found = (await scene.restore()).get("progress"), [copy.progress for copy in scene.copy().messages]
     assert found == ((2, [b""] * 3) if limit == "older cluster" else (None, before))
+
+
+@pytest.mark.parametrize("may_read", [True, False])
+@pytest.mark.parametrize("removal", ["purge_queue", "delete_queue"])
+async def test_an_earlier_restore_does_not_count_once_its_queue_is_emptied(scene, monkeypatch, may_read, removal):
+    async def refuse(*_arguments, **_options):
+        raise Forbidden(403, {})
+
+    await scene.enqueue(NewMessage(body=1))
+    await scene.lose()
+    if not may_read:
+        monkeypatch.setattr(AsyncClient, "peek", refuse)
+    for _ in range(3):
+        await scene.restore("--add")
+        await scene.restore("--add")
+        assert scene.bodies() == [b"1"]
+        await getattr(scene.client, removal)("jobs")

@@ -471,3 +471,16 @@ def test_a_row_that_another_relay_is_sending_waits_unless_that_relay_is_frozen(d
         now.monotonic = lambda: sqlite_lock.FROZEN_SECONDS
         relay.send_waiting()
         assert rows(db) == 0
+
+
+def test_a_copy_of_the_database_repeats_no_id_although_it_repeats_row_numbers(client, db, relay):
+    outbox.enqueue(db, "jobs", "in the backup")
+    db.commit()
+    with closing(sqlite3.connect(":memory:")) as backup:
+        db.backup(backup)
+        for body in "original", "restored":
+            outbox.enqueue(db, "jobs", body)
+            db.commit()
+            relay.send_waiting()
+            backup.backup(db)
+    assert bodies(client) == ["in the backup", "original", "restored"]

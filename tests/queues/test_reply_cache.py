@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 import pytest
 
 from raftq.queues import keys
-from raftq.queues.commands import Enqueue, EnqueuePart, Expire, PurgeQueue, RequestKey
+from raftq.queues.commands import DeleteQueue, Enqueue, EnqueuePart, Expire, PurgeQueue, RequestKey
 from raftq.queues.machine import Machine
 from raftq.queues.repeated_requests import sdk_request_id
 from raftq.queues.reply_cache import decode_shared
@@ -94,3 +96,22 @@ def test_the_reply_to_the_latest_first_attempt_survives_a_restart(driver: Driver
     for attempt in 2, 3:
         assert driver.do(enqueue(sdk_request_id("a", "x", attempt))).spans == latest.spans
         driver.restart()
+
+
+@pytest.mark.parametrize("kind", ["request id", "invocation id", "dedup id"])
+def test_a_key_is_remembered_only_together_with_its_message(driver: Driver, kind: str) -> None:
+    def send(name: str) -> int:
+        command = enqueue(sdk_request_id(name, "x", 0) if kind == "invocation id" else name)
+        if kind == "dedup id":
+            command.request, command.parts[0].dedup_ids = None, [name]
+        driver.do(command)
+        return int(driver.info().ready)
+
+    send("before")
+    backup = deepcopy(driver.txn)
+    send("after")
+    driver.txn = backup
+    driver.restart()
+    assert [send("before"), send("after")] == [1, 2]
+    driver.do(DeleteQueue(QUEUE))
+    assert [send("before"), send("after")] == [1, 2]

@@ -81,7 +81,7 @@ class Broker:
             raise OperationalError(str(error)) from error
 
     def publish(self, content: dict[str, Any], exchange: str, routing_key: str) -> None:
-        """content: the result of `Channel.prepare_message`."""
+        """content: the result of `Channel.prepare_message`, and a `request_id`."""
         message, request_id = envelope.pack(content, exchange, routing_key), content["request_id"]
         name, shared = routing.valid_name(exchange or routing_key), None
 

@@ -24,13 +24,15 @@ from raftq.celery.receiver import Received, Receiver, Verb
 from raftq.celery.routing import valid_name
 from raftq.celery.settings import Settings
 from raftq.celery.temporary_queues import TemporaryQueue
+from raftq.client.connection.request_ids import unique_id
 from raftq.client.errors import NotFound
 
 EXCHANGE_TYPES: Final = frozenset(("direct", "topic", "fanout"))
 #: Every queue has priorities, and is replicated.
 _HARMLESS_ARGUMENTS: Final = frozenset(("x-max-priority", "x-queue-type"))
 _RPC_QUEUE: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-_REQUEST_ID: Final = "raftq_request_id"
+#: The property that holds the failed attempt of a publish, until its retry takes the request id.
+_FAILED_ATTEMPT: Final = "raftq_failed_attempt"
 
 
 class Declarations:
@@ -213,15 +215,23 @@ class Channel(base.StdChannel):
         headers: dict[str, Any] | None = None,
         properties: dict[str, Any] | None = None,
     ) -> dict[str, Any]:
-        # kombu passes the same `properties` object to each attempt of a publish, so all attempts get one request id.
+        # kombu passes the same `properties` object to each attempt of a publish.
         properties = {} if properties is None else properties
-        properties.setdefault(_REQUEST_ID, secrets.token_hex(16))
+        properties.setdefault(_FAILED_ATTEMPT, {})
         sent = properties | {"priority": priority or 0}
         content = {"body": body, "content_type": content_type, "content_encoding": content_encoding}
-        return {**content, "request_id": sent.pop(_REQUEST_ID), "headers": headers or {}, "properties": sent}
+        return {**content, "failed": sent.pop(_FAILED_ATTEMPT), "headers": headers or {}, "properties": sent}
 
     def basic_publish(self, message: dict[str, Any], exchange: str = "", routing_key: str = "", **_: Any) -> None:
-        self._broker.publish(message, exchange or "", routing_key or "")
+        """A program may reuse a message or its properties. Only the repetition of a failed publish is a retry."""
+        content = exchange, routing_key, message["body"], dict(message["headers"]), dict(message["properties"])
+        failed_content, failed_id = message["failed"].pop(os.getpid(), (None, ""))
+        request_id = failed_id if failed_content == content else unique_id()
+        try:
+            self._broker.publish(message | {"request_id": request_id}, exchange or "", routing_key or "")
+        except BaseException:
+            message["failed"][os.getpid()] = content, request_id
+            raise
 
     # Receiving
 

@@ -8,12 +8,14 @@ from __future__ import annotations
 from datetime import timedelta
 from functools import partial
 from typing import Any
+from uuid import UUID
 
 import msgspec
 from django.core.exceptions import ValidationError
 from django.db import connections, router, transaction
 from django.utils import timezone
 
+from raftq.client.connection.request_ids import unique_id
 from raftq.client.encoding import tracing
 from raftq.django.jobs import Job, new_result
 from raftq.django.models import OutboxTask
@@ -44,7 +46,7 @@ def put(backend: str, instructions: task_rows.RelayInstructions, queue: str, job
                 f"whether this one commits: call enqueue after transaction.commit({using}) and "
                 f"transaction.set_autocommit(True, {using})"
             )
-    row = OutboxTask(queue=queue, trace=dict(tracing.outgoing_attributes()))
+    row = OutboxTask(result_id=UUID(unique_id(), version=4), queue=queue, trace=dict(tracing.outgoing_attributes()))
     job.result_id = str(row.result_id)
     instructions.eta = job.run_after and job.run_after.astimezone()
     row.backend, row.job = task_rows.pack(backend, msgspec.to_builtins(job), instructions)

@@ -16,8 +16,9 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Iterator
-from uuid import uuid4
+from uuid import UUID
 
+from raftq.client.connection.request_ids import unique_id
 from raftq.client.encoding.recipients import (
     PLAIN,
     Recipient,
@@ -45,7 +46,7 @@ def new_id(message: NewMessage) -> str:
         name = min(named) if first is None else first.namespace or "default"
         check_namespaces(named, name)
         namespace = _namespace_mark(checked_namespace(name))
-    key = f"{uuid4()}{namespace}{_codec_marks(message, first)}"
+    key = f"{UUID(unique_id(), version=4)}{namespace}{_codec_marks(message, first)}"
     if len(key.encode()) > ID_BYTES_MAX:
         raise ValueError("the chain has too many steps for the outbox: give all of its workers the same codec")
     return key

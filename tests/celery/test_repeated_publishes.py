@@ -1,0 +1,38 @@
+"""Only the repetition of a failed publish is a retry."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftq.celery.broker import Broker
+
+pytestmark = pytest.mark.cluster
+
+
+def test_a_reused_message_is_sent_again_unless_its_publish_has_failed(site, monkeypatch):
+    publish, properties = Broker.publish, {}
+
+    def lose_response(*arguments):
+        publish(*arguments)
+        raise ConnectionError
+
+    with site.app().connection_for_write() as connection:
+        channel = connection.default_channel
+        a, b = (channel.prepare_message(body, 0, "text/plain", "utf-8", {}, properties) for body in "ab")
+        for message in a, a, b:
+            channel.basic_publish(message, routing_key="jobs")
+        assert site.client.stats("jobs")["ready"] == 3
+        for following, count in (a, 4), (b, 6):
+            with monkeypatch.context() as patch:
+                patch.setattr(Broker, "publish", lose_response)
+                with pytest.raises(ConnectionError):
+                    channel.basic_publish(a, routing_key="jobs")
+            channel.basic_publish(following, routing_key="jobs")
+            assert site.client.stats("jobs")["ready"] == count
+
+
+def test_a_reused_task_id_is_sent_again(site):
+    app = site.app()
+    for _ in range(2):
+        app.send_task("add", task_id="same")
+    assert site.tasks() == ["add"] * 2
