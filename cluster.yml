@@ -24,6 +24,8 @@ x-environment: &environment
   RAFTQ_PEER_SECRET_FILE: /cluster/secret
   RAFTQ_FIRST_TOKEN_FILE: /cluster/first-token.json
   RAFTQ_TOKENS: "true"
+  # Two emptied volumes must not form a second cluster while the third node is stopped.
+  RAFTQ_BOOTSTRAP_NEEDS_ALL: "true"
   # Set to true to start a node with an empty volume in a cluster that exists.
   RAFTQ_JOIN: "${RAFTQ_JOIN:-false}"
   # Do not restart a node whose fault only a person can fix: docs/docker.md#run-a-cluster-in-docker.

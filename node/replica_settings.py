@@ -20,6 +20,7 @@ def replica_config(config: Config, identity: Identity, security: Security) -> Re
         boot_id=identity.boot_id,
         members=config.first_members,
         join=config.join,
+        bootstrap_needs_all=config.bootstrap_needs_all,
         reseed_empty=config.reseed_empty,
         peer_listen=config.peer_listen,
         peer_address=config.public_peer_address,

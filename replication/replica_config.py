@@ -29,6 +29,8 @@ class ReplicaConfig(msgspec.Struct, frozen=True, kw_only=True):
     reseed_empty: bool = False
     #: Nodes with empty data folders wait this long for an absent member before they bootstrap a new cluster without it.
     bootstrap_wait: float = 5.0
+    #: If true, they wait for every member, however long that takes.
+    bootstrap_needs_all: bool = False
     peer_listen: str
     #: Address at which the other nodes reach this one.
     peer_address: str

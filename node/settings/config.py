@@ -142,6 +142,13 @@ class Config(Struct, frozen=True, kw_only=True):
             "with an empty data folder, and waits until you run `raftq cluster add`."
         ),
     ] = False
+    bootstrap_needs_all: Annotated[
+        Switch,
+        about(
+            "With an empty data folder, help to create a new cluster only when all `members` have answered that "
+            "they are empty too. Otherwise a majority is enough after 5 seconds."
+        ),
+    ] = False
     bootstrap_record_file: Annotated[
         OptionalFile,
         about(

@@ -19,6 +19,8 @@ from raftq.replication.raft.journal import FIRST_INDEX
 from raftq.replication.raft.raft import Raft
 from raftq.replication.replica_config import ReplicaConfig
 
+_REMINDER_SECONDS = 60.0
+
 _log = structlog.get_logger("raftq.replica")
 
 
@@ -41,6 +43,13 @@ class BootstrapGuard:
         hellos = [self._connected_hello(node) for node in self._raft.others]
         if any(hello is not None and hello.last_index > FIRST_INDEX for hello in hellos):
             return False
+        if None in hellos and self._config.bootstrap_needs_all and now >= self._absent_until:
+            self._absent_until = now + _REMINDER_SECONDS
+            absent = ", ".join(node for node, hello in zip(self._raft.others, hellos, strict=True) if hello is None)
+            _log.warning(
+                f"this node has an empty data folder, and does not start a new cluster without {absent}, which may "
+                "have the data. Start all members"
+            )
         return None not in hellos or now >= self._absent_until
 
     def on_hello(self, hello: Hello) -> None:

@@ -26,9 +26,9 @@ def hello(node: Rig, name: str, last_index: int = 1) -> Hello:
 
 
 @asynccontextmanager
-async def empty_node(folder: Path, *connected: str) -> AsyncIterator[Rig]:
+async def empty_node(folder: Path, *connected: str, **settings: bool) -> AsyncIterator[Rig]:
     """Start n1 of five nodes with an empty folder. The nodes `connected` have empty folders, too."""
-    async with rig(folder, "n1") as node:
+    async with rig(folder, "n1", **settings) as node:
         for name in connected:
             assert node.peers.connect(hello(node, name)) is None
         await node.taken_in()
@@ -65,6 +65,16 @@ async def test_empty_nodes_wait_for_an_absent_member_and_then_start_without_it(t
         assert not await grants(node, "vote")
         assert await campaigns(node, LONG)
         assert await grants(node, "vote")
+
+
+async def test_empty_nodes_that_need_all_members_never_start_without_one(tmp_path: Path) -> None:
+    async with empty_node(tmp_path, "n2", "n3", "n4", bootstrap_needs_all=True) as node:
+        for seconds in (LONG, 86_400):
+            assert not await campaigns(node, seconds)
+            assert not await grants(node, "vote")
+        assert await grants(node, "vote", last_index=2)  # the first start was interrupted after the election
+        node.peers.connect(hello(node, "n5"))
+        assert await campaigns(node, LONG)
 
 
 async def test_a_refused_empty_node_waits_until_that_member_admits_it(tmp_path: Path) -> None:

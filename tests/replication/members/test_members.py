@@ -158,7 +158,7 @@ def fill(folder: Path, entries: list[tuple[int, bytes]]) -> None:
 
 
 @asynccontextmanager
-async def rig(folder: Path, name: str, *entries: tuple[int, bytes], join: bool = False) -> AsyncIterator[Rig]:
+async def rig(folder: Path, name: str, *entries: tuple[int, bytes], **settings: Any) -> AsyncIterator[Rig]:
     """Start the replica `name` with the log `entries`, none of them known to be committed. Its clock stands still."""
     if entries:
         fill(folder, list(entries))
@@ -172,7 +172,7 @@ async def rig(folder: Path, name: str, *entries: tuple[int, bytes], join: bool =
 
     config = ReplicaConfig(
         node_id=name, cluster_id="test", node_uuid=f"u{name[1:]}", boot=1, members=FIVE.addresses(), peer_listen="",
-        peer_address="", api_url="", version="0", disk_reserve_bytes=0, join=join,
+        peer_address="", api_url="", version="0", disk_reserve_bytes=0, **settings,
     )  # fmt: skip
     environment = Environment(folder, map_bytes=1 << 28)
     replica = RaftReplica(
