@@ -9,6 +9,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+from raftq.replication.catch_up import CatchUp, follower_lags
 from raftq.replication.cycle import Cycle
 from raftq.replication.network.wire import Hello, ReseedDecision, ReseedRequest
 from raftq.replication.raft.state import PeerMessage
@@ -56,6 +57,8 @@ class RaftReplica(Cycle[View]):
             first_index=raft.journal.first_index,
             log_bytes=raft.journal.log_bytes,
             ready=ready,
+            has_caught_up=self._check_caught_up(),
+            lags=follower_lags(raft) if raft.is_leader else {},
             peers=peers,
             clock_offset_ms=self._clock.offset_ms,
             leaderless_seconds=self._members.failure_detector.leaderless_seconds,
@@ -70,6 +73,15 @@ class RaftReplica(Cycle[View]):
             reseed_obstacles=self._verifier.corruption.obstacles(),
             copy_problems=self._snapshots.problems(),
         )
+
+    @cached_property
+    def _catch_up(self) -> CatchUp:
+        return CatchUp(self._raft)
+
+    def _check_caught_up(self) -> bool:
+        if not self._catch_up.is_done and self._applier.has_tables:
+            self._catch_up.update()
+        return self._catch_up.is_done
 
     def _peer_status(self, node: str) -> PeerStatus:
         raft, members = self._raft, self._members
@@ -287,6 +299,7 @@ class RaftReplica(Cycle[View]):
         now = self._monotonic()
         elapsed = now - self._ticked_at
         self._ticked_at = now
+        self._check_caught_up()
         self.stages.lag.observe(max(elapsed - self.config.tick, 0.0))
         if self._members.failure_detector.due(now) and not self._is_write_stalled(now):
             self._members.failure_detector.update(now)

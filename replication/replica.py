@@ -14,6 +14,7 @@ import msgspec
 
 from raftq.replication.stage_metrics import Stages
 from raftq.replication.verification_results import VerificationStatus
+from raftq.restart_safety import Lag
 
 #: The type of a read's result: the read-only view that the state machine offers of its tables.
 View = TypeVar("View")
@@ -290,6 +291,10 @@ class Status(msgspec.Struct):
     clock_offset_ms: float | None
     #: For how long this node has neither been the leader nor heard from one.
     leaderless_seconds: float = 0.0
+    #: False from this node's start until its lag has once been small.
+    has_caught_up: bool = True
+    #: On the leader: the lag of each other member.
+    lags: dict[str, Lag] = {}
     #: On the leader: the health problems of the members that respond.
     troubles: list[MemberProblem] = []
     #: On the leader: the members that are being re-seeded. On a node that waits with an empty folder: itself.
@@ -309,13 +314,6 @@ class Status(msgspec.Struct):
     reseed_obstacles: dict[str, str] = {}
     #: The members that cannot load a snapshot. A follower knows only of itself.
     copy_problems: dict[str, CopyProblem] = {}
-
-
-def entries_behind(last: int, committed: int, match: int | None, applied: int | None) -> int:
-    """Return how far a member is behind the leader: the entries that it has not replicated or the committed entries
-    that it has not applied, whichever is more.
-    """
-    return max(last - (match or 0), committed - (applied or 0))
 
 
 class Token(Protocol):

@@ -12,8 +12,8 @@ from raftq.api.http.response_schemas import ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.monitoring.diagnosis_routes import query_leader
 from raftq.api.request.context import RequestContext
-from raftq.replication.replica import PeerStatus, Status, entries_behind
-from raftq.restart_safety import why_needed
+from raftq.replication.replica import PeerStatus, Status
+from raftq.restart_safety import Lag, why_needed
 
 
 class Restart(ResponseStruct):
@@ -52,12 +52,12 @@ def restart_blocker(status: Status, node: str) -> str:
     """Return why `node` must not be restarted now, or "" if a restart is safe. `status` must be the leader's."""
     if status.halt is not None and status.halt.passed == [node]:
         return f"it is the only node that has applied log entry {status.halt.index}, at which others have halted"
-    return why_needed(node, {peer.id: _entries_behind(status, peer) for peer in status.peers if peer.voter})
+    return why_needed(node, {peer.id: _lag(status, peer) for peer in status.peers if peer.voter})
 
 
-def _entries_behind(status: Status, peer: PeerStatus) -> int | None:
+def _lag(status: Status, peer: PeerStatus) -> Lag | None:
     if peer.id == status.node_id:
-        return 0
+        return Lag(0, 0)
     if not peer.reachable or peer.id in status.verification.damaged:
         return None
-    return entries_behind(status.last_index, status.commit_index, peer.match_index, peer.applied_index)
+    return status.lags.get(peer.id)

@@ -352,7 +352,7 @@ async def health(ctx: RequestContext) -> Response:
 
 
 async def readiness(ctx: RequestContext) -> Response:
-    """GET /readyz: Check that this node is a voter, and can serve writes, itself or through the leader."""
+    """GET /readyz: Check that this node is a voter, has caught up since its start, and can serve writes."""
     node = ctx.node
     if node.stopping:
         raise problems.stopping()
@@ -370,4 +370,6 @@ async def readiness(ctx: RequestContext) -> Response:
     # votes, the cluster may not survive the loss of one more node.
     if not any(peer.voter for peer in status.peers if peer.id == status.node_id):
         raise Problem("catching-up", "Not ready: this node does not vote before it has all data. Retry.", retry_after=1)
+    if not status.has_caught_up:
+        raise Problem("catching-up", "Not ready: this node has not caught up since its start. Retry.", retry_after=1)
     return Response(b"ready\n", content_type=TEXT)

@@ -37,7 +37,7 @@ from raftq.cli.common.table_output import (
     print_table,
 )
 from raftq.client.errors import Refused
-from raftq.client.models import Action, Activity, ClusterNode, Restart
+from raftq.client.models import Action, Activity, ClusterNode, Restart, Restarts
 from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ def cluster(context: click.Context) -> None:
     state = call_cluster(lambda client: client.cluster(of_leader=True))
     if not print_if_json(state):
         echo(cluster_headline(state))
-        restart_checks = [] if state.leader is None else call_cluster(lambda client: check_restarts(client, state))
+        restart_checks = [] if state.leader is None else _check_restarts()
         reasons = {item.node: item.reason for item in restart_checks}
         verdicts = {node: "not now" if reason else "safe" for node, reason in reasons.items()}
         rows = [
@@ -119,6 +119,13 @@ def _describe_standby(node: ClusterNode) -> str:
     return f"standby {node.id}: lag {lag}, has all changes up to {format_utc(node.recovery_point_ms)}{disk}"
 
 
+def _check_restarts() -> list[Restart]:
+    return check_restarts(
+        lambda: call_cluster(lambda client: client.cluster(of_leader=True)),
+        lambda: call_cluster(lambda client: client.read("/v1/cluster/restarts", Restarts)),
+    )
+
+
 @cluster.command("can-restart")
 @click.argument("node")
 @connection_options
@@ -130,11 +137,7 @@ def can_restart(node: str) -> None:
 
     until raftq cluster can-restart n2; do sleep 5; done
     """
-
-    async def find(client: AsyncClient) -> list[Restart]:
-        return await check_restarts(client, await client.cluster(of_leader=True))
-
-    restart_checks = {item.node: item for item in call_cluster(find)}
+    restart_checks = {item.node: item for item in _check_restarts()}
     if node not in restart_checks:
         raise Fatal(Exit.REFUSED, f"nothing is known of {node}: the nodes are {', '.join(restart_checks)}")
     if not restart_checks[node].safe:

@@ -15,6 +15,7 @@ from functools import partial
 
 import msgspec
 
+from raftq.cli.cluster.restart_safety import check_restarts
 from raftq.cli.common.copy_progress import CopyStatus
 from raftq.cli.common.output import echo
 from raftq.cli.setup import client_env, credentials, folder_sync, live_cluster, ssh
@@ -204,7 +205,10 @@ class Deployment:
 
     def _wait_for_safe_restart(self, name: str) -> None:
         def find_obstacle() -> str:
-            checks = self.cluster.call_leader("GET", "/v1/cluster/restarts", Restarts).nodes
+            checks = check_restarts(
+                lambda: self.cluster.call_leader("GET", "/v1/cluster", Cluster),
+                lambda: self.cluster.call_leader("GET", "/v1/cluster/restarts", Restarts),
+            )
             reason = next((check.reason for check in checks if check.node == name and not check.safe), "")
             return reason and f"a restart would stop the cluster, because {reason}"
 

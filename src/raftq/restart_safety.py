@@ -1,32 +1,54 @@
 """Decides whether a node can be restarted safely: the other voters must include a responsive, caught-up majority.
 
-Normally the leader evaluates this rule. Leaders older than 0.4.0 do not know it, so the command line then evaluates it
-itself.
+Normally the leader evaluates this rule. Under a leader older than 0.9.0, the command line evaluates it too.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import NamedTuple
 
-#: A voter that lags by at most this many log entries counts as caught up, since it catches up almost at once.
+#: A voter with at most this lag catches up within a second, even over a link of 20 Mbit/s.
 _LAG_ENTRIES_MAX = 1_000
+_LAG_BYTES_MAX = 2 * 1024 * 1024
 
 
-def why_needed(node: str, lags: Mapping[str, int | None]) -> str:
+class Lag(NamedTuple):
+    """How far a member is behind the committed log."""
+
+    #: The entries that it has not applied.
+    entries: int
+    #: The size of the entries that it has not received. None if that is unknown.
+    missing_bytes: int | None
+
+    @property
+    def is_small(self) -> bool:
+        return (
+            self.entries <= _LAG_ENTRIES_MAX and self.missing_bytes is not None and self.missing_bytes <= _LAG_BYTES_MAX
+        )
+
+    def __str__(self) -> str:
+        size = f" ({self.missing_bytes / 2**20:,.1f} MiB)" if self.missing_bytes else ""
+        return f"{self.entries:,} {'entry' if self.entries == 1 else 'entries'}{size}"
+
+
+def why_needed(node: str, lags: Mapping[str, Lag | None]) -> str:
     """Return why the cluster needs this node now, or "" if it can be restarted.
 
-    lags: voter -> how many log entries it is behind the leader, or None if it does not respond.
+    lags: voter -> its lag, or None if it does not respond.
     """
     missing = {
-        voter: "does not answer" if entries is None else f"is {entries:,} entries behind"
-        for voter, entries in lags.items()
-        if entries is None or entries > _LAG_ENTRIES_MAX
+        voter: "does not answer" if lag is None else f"is {lag} behind"
+        for voter, lag in lags.items()
+        if lag is None or not lag.is_small
     }
-    needed, left = len(lags) // 2 + 1, len(lags) - len(missing) - 1
-    if node not in lags or node in missing or left >= needed:
+    needed, left = len(lags) // 2 + 1, len(lags.keys() - {node, *missing})
+    if node in missing:  # the cluster is no slower without a lagging node, but may lose its majority
+        left = sum(lag is not None for voter, lag in lags.items() if voter != node)
+    if lags.get(node) is None or left >= needed:
         return ""
     if len(lags) <= 2:
         return "it is the only node" if len(lags) == 1 else "a cluster of two nodes needs both"
-    *first, last = (f"{voter} {problem}" for voter, problem in missing.items())
+    *first, last = (f"{voter} {problem}" for voter, problem in missing.items() if voter != node)
     listed = f"{', '.join(first)} and {last}" if first else last
     return f"{listed}, and {needed} of {len(lags)} must work"

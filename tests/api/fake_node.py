@@ -30,6 +30,7 @@ from raftq.replication.replica import Committed, NotLeader, PeerStatus, Status, 
 from raftq.replication.stage_metrics import Stages
 from raftq.replication.state_machine import Meta
 from raftq.replication.verification_results import VerificationStatus
+from raftq.restart_safety import Lag
 from tests import machine_version
 
 
@@ -190,6 +191,7 @@ class LocalReplica:
             log_bytes=100,
             ready=self.leader is not None,
             peers=[peer, *self.members],
+            lags={one.id: Lag(max(self.index - (one.applied_index or 0), 0), 0) for one in self.members},
             clock_offset_ms=0.5,
             verification=self.verification,
         )

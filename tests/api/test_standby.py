@@ -14,6 +14,7 @@ from raftq.api.monitoring.restart_safety import restart_blocker
 from raftq.api.monitoring.secret_status import NodeSecrets
 from raftq.api.request import peer_client
 from raftq.replication.replica import Halt, HaltSummary, NotLeader, PeerStatus, Reseed
+from raftq.restart_safety import Lag
 from tests.api.conftest import Client
 from tests.api.diagnosis.test_node_rules import NOW_MS, peer, status, texts
 from tests.api.routes.messages.test_leases import until
@@ -134,6 +135,7 @@ async def test_the_lag_is_a_metric(client: Client) -> None:
 
 def test_a_standby_that_is_down_prevents_no_restart() -> None:
     seen = status(peer("n2"), peer("n3"), standby(600, silent=600))
+    seen.lags = dict.fromkeys(("n2", "n3"), Lag(0, 0))
     assert [restart_blocker(seen, node.id) for node in seen.peers] == [""] * 4
 
 

@@ -14,7 +14,7 @@ import pytest
 from raftq.cli.cluster import cluster_members
 from raftq.cli.cluster.restart_safety import check_restarts
 from raftq.cli.common import copy_progress
-from raftq.client.models import Cluster, ClusterNode
+from raftq.client.models import Cluster, ClusterNode, Restart, Restarts
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
 from raftq.node.local.cluster_file import ClusterFile
@@ -402,22 +402,38 @@ async def test_the_wait_for_a_node_without_progress_ends(monkeypatch: pytest.Mon
 @pytest.mark.parametrize(
     ("third", "reason"),
     [
-        (ClusterNode(id="n3", api_url="", reachable=True, applied_index=4_500), ""),
+        (ClusterNode(id="n3", api_url="", reachable=True, applied_index=5_000), ""),
         (ClusterNode(id="n3", api_url="", applied_index=5_000), "n3 does not answer, and 2 of 3 must work"),
         (ClusterNode(id="n3", api_url="", reachable=True), "n3 is 5,000 entries behind, and 2 of 3 must work"),
     ],
 )
-async def test_restarts_are_judged_without_the_help_of_an_older_leader(third: ClusterNode, reason: str) -> None:
+def test_restarts_are_judged_without_the_help_of_an_older_leader(third, reason, monkeypatch) -> None:
+    monkeypatch.setattr("raftq.cli.cluster.restart_safety._POLL_SECONDS", 0)
     others = [
         ClusterNode(id=node, api_url="", reachable=True, applied_index=5_000, version="0.3.0") for node in ("n1", "n2")
     ]
-    found = await check_restarts(mock.Mock(spec=[]), Cluster(cluster_id="c1", leader="n1", nodes=[*others, third]))
+    found = check_restarts(lambda: Cluster(cluster_id="c1", leader="n1", nodes=[*others, third]), pytest.fail)
     assert [(one.safe, one.reason) for one in found] == [(not reason, reason)] * 2 + [(True, "")]
 
 
-async def test_no_restart_is_safe_if_only_a_follower_of_an_older_leader_has_answered() -> None:
+@pytest.mark.parametrize(("entries_per_poll", "is_safe"), [(1, False), (30, True)])
+def test_an_older_leader_is_believed_only_if_the_missing_entries_arrive_soon(entries_per_poll, is_safe, monkeypatch):
+    monkeypatch.setattr("raftq.cli.cluster.restart_safety._POLL_SECONDS", 0)
+    applied = {"n1": 100, "n2": 100, "n3": 50}
+
+    def read_cluster():
+        applied.update({node: index + entries_per_poll for node, index in applied.items()})
+        same = {"api_url": "", "reachable": True, "version": "0.8.0"}
+        nodes = [ClusterNode(id=node, applied_index=index, **same) for node, index in applied.items()]
+        return Cluster(cluster_id="c1", leader="n1", nodes=nodes)
+
+    all_safe = Restarts(nodes=[Restart(node=node, safe=True, reason="") for node in applied])
+    assert [one.safe for one in check_restarts(read_cluster, lambda: all_safe)] == [is_safe, is_safe, True]
+
+
+def test_no_restart_is_safe_if_only_a_follower_of_an_older_leader_has_answered() -> None:
     nodes = [ClusterNode(id=node, api_url="", reachable=True, version="0.3.0") for node in ("n1", "n2", "n3")]
-    found = await check_restarts(mock.Mock(spec=[]), Cluster(cluster_id="c1", leader="n1", nodes=nodes))
+    found = check_restarts(lambda: Cluster(cluster_id="c1", leader="n1", nodes=nodes), pytest.fail)
     assert [one.safe for one in found] == [False] * 3
 
 

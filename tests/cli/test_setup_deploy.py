@@ -28,7 +28,7 @@ from raftq.node.local import http_probe
 from raftq.node.local.http_probe import ProbeResponse
 from raftq.node.old_site import records
 from raftq.node.settings import config_file
-from raftq.restart_safety import why_needed
+from raftq.restart_safety import Lag, why_needed
 from tests.cli.fake_backup_routes import FakeBackupRoutes
 from tests.cli.fake_machine import FakeMachine
 from tests.node.test_old_site import RECOVERY
@@ -134,7 +134,7 @@ class Sites:
         ]
         voters = [node for node, (_, is_standby) in members.items() if not is_standby]
         if path.endswith("restarts"):
-            reasons = {node: why_needed(node, {v: 0 if v in up else None for v in voters}) for node in members}
+            reasons = {node: why_needed(node, {v: Lag(0, 0) if v in up else None for v in voters}) for node in members}
             return {"nodes": [{"node": node, "safe": not why, "reason": why} for node, why in reasons.items()]}
         if path.endswith("secrets"):
             loaded = {node: cluster_secrets.read(self[members[node][0]].etc / "secret") for node in up}

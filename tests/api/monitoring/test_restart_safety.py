@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from raftq.api.monitoring.restart_safety import restart_blocker
 from raftq.replication.replica import PeerStatus
+from raftq.restart_safety import Lag
 from tests.api.conftest import Client, Serve
 from tests.api.diagnosis.test_node_rules import peer, status
 
@@ -40,8 +41,20 @@ def test_a_node_can_be_restarted_if_a_majority_works_without_it(
     peers: list[PeerStatus], reasons: dict[str, object]
 ) -> None:
     seen = status(*peers, last_index=100_000, commit_index=100_000)
+    seen.lags = {one.id: Lag(100_000 - one.applied_index, 0) for one in peers}
     found = {one.id: reason for one in seen.peers if (reason := restart_blocker(seen, one.id))}
     assert found == {node: found[node] if reason is ... else reason for node, reason in reasons.items()}
+
+
+@pytest.mark.parametrize(("lag", "text"), [(Lag(50, 13 << 20), "50 entries (13.0 MiB)"), (Lag(1, None), "1 entry")])
+def test_few_entries_of_a_large_or_unknown_size_are_a_lag(lag: Lag, text: str) -> None:
+    seen = status(peer("n2"), peer("n3"), lags={"n2": Lag(0, 0), "n3": lag})
+    assert restart_blocker(seen, "n2") == f"n3 is {text} behind, and 2 of 3 must work"
+
+
+def test_a_lagging_voter_is_needed_while_another_one_is_down() -> None:
+    seen = status(peer("n2", 5.0), peer("n3"), lags={"n3": Lag(5_000, 0)})
+    assert restart_blocker(seen, "n3") == "n2 does not answer, and 2 of 3 must work"
 
 
 async def test_the_api_says_which_nodes_can_be_restarted(client: Client) -> None:

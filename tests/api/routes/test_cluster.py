@@ -219,6 +219,16 @@ async def test_a_node_that_still_copies_the_data_is_not_ready(client: Client) ->
         assert (reply.status, reply.json["type"].rpartition("/")[2]) == (503, "catching-up")
 
 
+async def test_a_restarted_node_serves_but_is_not_ready_before_it_has_caught_up(client: Client) -> None:
+    status = client.replica.status()
+    status.has_caught_up = False
+    client.replica.status = lambda: status
+    reply = await client("GET", "/readyz")
+    assert (reply.status, reply.json["type"].rpartition("/")[2]) == (503, "catching-up")
+    assert (await client("GET", "/healthz")).status == 200
+    assert (await client("POST", "/v1/queues/jobs/messages", {"body": 1})).status == 201
+
+
 async def test_health_and_readiness(client: Client) -> None:
     assert (await client("GET", "/readyz")).status == 200
     client.node.follow(None)
