@@ -75,7 +75,7 @@ MUTATIONS: Final = (
         "dedup",
         "kill:leader",
         (
-            Edit("queues.dedup", "IdempotentCommand = Any\n", "IdempotentCommand = Any\n_terms = {}\n"),
+            Edit("queues.dedup", "import msgspec\n", "import msgspec\n_terms = {}\n"),
             Edit(
                 "queues.dedup",
                 "    return None if record is None or _is_expired(state, meta, queue, record) else record\n",

@@ -175,9 +175,15 @@ def _aws_fields(scenario: Scenario, number: int, body_field: str) -> dict[str, A
 
 
 def by_sqs(scenario: Scenario, numbers: list[int]) -> None:
-    url = scenario.sqs_url
+    def repeat_invocation_id(context: dict[str, Any], **_: Any) -> None:
+        """As forked processes of some SDKs do."""
+        context["retries"] = {"invocation-id": f"{scenario.name} {numbers[0]}"}
+
+    url, events = scenario.sqs_url, scenario.sqs.meta.events
+    events.register("before-call.sqs.SendMessage", repeat_invocation_id)
     for n in numbers[:4]:
         scenario.sqs.send_message(QueueUrl=url, **_aws_fields(scenario, n, "MessageBody"))
+    events.unregister("before-call.sqs.SendMessage", repeat_invocation_id)
     if entries := [{"Id": str(n), **_aws_fields(scenario, n, "MessageBody")} for n in numbers[4:]]:
         assert not scenario.sqs.send_message_batch(QueueUrl=url, Entries=entries).get("Failed")
 
