@@ -647,6 +647,10 @@ class BlockStore:
         if next(iter(self._txn.keys(keys.REMOVED, keys.REMOVED_END)), None) is not None:
             self._compaction_timers.add(due_ms, keys.REMOVED)
 
+    def is_sweeping(self) -> bool:
+        due_ms = self._compaction_timers.earliest()
+        return due_ms is not None and due_ms <= UPGRADE_SWEEP_MS and self._cluster.version >= versions.SWEEPS
+
     def compact_sparse(self, now_ms: int, limit: int) -> None:
         """Compact the sparse blocks whose timers are due, until the work budget `limit` is used up."""
         for ms, key in self._compaction_timers.due(now_ms):

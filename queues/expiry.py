@@ -63,6 +63,12 @@ class Expire(QueueCommand, tag=7):
     limit: int = 1000
 
 
+class ExpireTimers(Expire, tag=207):
+    """An `Expire` that rewrites no blocks, because a disk has no room for that now."""
+
+    since = versions.PAUSED_SWEEPS
+
+
 class Expired(Reply, tag=4):
     """The reply to `Expire`: what the command did. `more` is true if due work is left for the next `Expire`."""
 
@@ -159,7 +165,7 @@ TIMER_LOOKUPS: dict[bytes, TimerLookup] = {
 }
 
 
-@handles(Expire, weight=300)
+@handles(Expire, ExpireTimers, weight=300)
 def expire(state: State, meta: Meta, command: Expire) -> tuple[Expired, list[Effect]]:
     step = ExpiryStep(state, meta, command.limit)
     _take_turns(step)
@@ -179,7 +185,8 @@ def expire(state: State, meta: Meta, command: Expire) -> tuple[Expired, list[Eff
     _clean_up_deleted_queues(step)
     state.acked_leases.remove_expired(max(step.budget, 0) // 4)
     state.reply_cache.on_records_removed()
-    state.blocks.compact_sparse(meta.lease_ms, step.budget)
+    if not isinstance(command, ExpireTimers):
+        state.blocks.compact_sparse(meta.lease_ms, step.budget)
     lease_ms, wall_ms = next_due(state)
     step.result.more = (lease_ms is not None and lease_ms <= meta.lease_ms) or (
         wall_ms is not None and wall_ms <= meta.wall_ms

@@ -18,7 +18,7 @@ from raftq.queues import commands, replies, versions
 from raftq.queues.archive.recorder import Recorder, Sink
 from raftq.queues.command_base import Effect, QueueCommand
 from raftq.queues.commands import VERSION_MAX, Command, Guarded
-from raftq.queues.expiry import Expire
+from raftq.queues.expiry import Expire, ExpireTimers
 from raftq.queues.features import clock_entries
 from raftq.queues.features.part_canceller import PartCanceller
 from raftq.queues.features.quarantine import blame, refusals
@@ -28,6 +28,7 @@ from raftq.queues.features.schedules.tick_proposer import TickProposer
 from raftq.queues.features.transactions import Transact
 from raftq.queues.leases import Ack, Lease, Leased, ReleaseLater
 from raftq.queues.machine import Machine
+from raftq.queues.state import State
 from raftq.queues.views.failure_streaks import FailureStreaks
 from raftq.queues.views.job_timings import JobTimings
 from raftq.queues.views.view import Delivery, View
@@ -41,6 +42,7 @@ from raftq.replication.state_machine import (
     Meta,
     NextEntry,
     RemoteClient,
+    RewritePace,
     StateMachine,
     Tables,
 )
@@ -80,7 +82,7 @@ class QueueMachine(Machine, StateMachine[View]):
         self._hooks.features += (self._streaks,)
         self._timings = self._state.component(JobTimings)
         self._recorder = None if archive is None else Recorder.attach(self._state, archive)
-        self._due_commands = DueCommands(self, self._recorder)
+        self._due_commands = DueCommands(self, self._state, self._recorder)
         self._part_canceller = PartCanceller(self._state)
 
     def apply(self, meta: Meta, command: Command, *, asked: bool) -> Any:
@@ -195,12 +197,12 @@ class QueueMachine(Machine, StateMachine[View]):
         if known.expires_ms is not None and known.expires_ms <= sender.wall_ms:
             raise TokenRefused
 
-    def due(self, clocks: Clocks, *, has_room: bool) -> DueWork:
-        work = self._due_commands.due(clocks, has_room)
+    def due(self, clocks: Clocks, *, has_room: bool, pace: RewritePace = "full") -> DueWork:
+        work = self._due_commands.due(clocks, has_room, pace)
         cancellations, cancellation_ms = self._part_canceller.due(clocks.lease_ms)
         found, clock_ms = [*work.commands, *cancellations], clock_entries.next_due_ms(self._state, clocks)
         if not found and _is_past(clock_ms, clocks.lease_ms):
-            found.append(Expire())
+            found.append(_expire_type(self.version, rewrites=pace != "paused")())
         times = [ms for ms in (work.lease_ms, cancellation_ms, clock_ms) if ms is not None]
         return DueWork(found, min(times, default=None), work.wall_ms)
 
@@ -213,20 +215,27 @@ class QueueMachine(Machine, StateMachine[View]):
 EXPIRE_INTERVAL_MS: Final = 20
 #: The work budget of an `Expire` while the archive lags behind a purge. The minimum interval then always applies.
 _SLOW_EXPIRE_UNITS: Final = 100
+#: Interval between the steps of a slow sweep, which rewrite about 1 MB each, and between the polls of a paused sweep.
+SLOW_SWEEP_INTERVAL_MS: Final = 200
 
 
 class DueCommands:
-    def __init__(self, machine: Machine, recorder: Recorder | None) -> None:
-        self._machine, self._recorder = machine, recorder
+    def __init__(self, machine: Machine, state: State, recorder: Recorder | None) -> None:
+        self._machine, self._state, self._recorder = machine, state, recorder
+        #: The lease time from which a slow sweep may take its next step.
+        self._next_rewrite_ms = 0
         self._schedules = TickProposer()
         #: The cluster time at which the last `Expire` was proposed. If a timer was due then and is still due, that
         #: command reached its limit before it got to the timer.
         self._last_expire = Clocks(-EXPIRE_INTERVAL_MS, 0)
 
-    def due(self, clocks: Clocks, has_room: bool) -> DueWork:
+    def due(self, clocks: Clocks, has_room: bool, pace: RewritePace) -> DueWork:
         """Return the commands to propose now, and when more become due. See `StateMachine.due`."""
         found: list[Command] = []
         lease_due, wall_due = self._machine.next_due()
+        if (held_until_ms := self._rewrites_held_until_ms(clocks, pace)) is not None:
+            deadline_ms = self._state.deadlines.earliest()
+            lease_due = held_until_ms if deadline_ms is None else min(deadline_ms, held_until_ms)
         if _is_past(lease_due, clocks.lease_ms) or _is_past(wall_due, clocks.wall_ms):
             from_ms = self._last_expire.lease_ms + EXPIRE_INTERVAL_MS
             has_leftover = _is_past(lease_due, self._last_expire.lease_ms) or _is_past(
@@ -234,7 +243,10 @@ class DueCommands:
             )
             is_slow = self._recorder is not None and self._recorder.needs_slower_cleanup(clocks)
             if (has_leftover and not is_slow) or clocks.lease_ms >= from_ms:
-                found.append(Expire(_SLOW_EXPIRE_UNITS) if is_slow else Expire())
+                kind = _expire_type(self._machine.version, rewrites=held_until_ms is None)
+                found.append(kind(_SLOW_EXPIRE_UNITS) if is_slow else kind())
+                if kind is Expire:
+                    self._next_rewrite_ms = clocks.lease_ms + SLOW_SWEEP_INTERVAL_MS
                 self._last_expire = clocks
             else:
                 lease_due, wall_due = from_ms, None
@@ -242,6 +254,19 @@ class DueCommands:
         if has_room and _is_past(tick_due, clocks.wall_ms):
             found += self._schedules.due(self._machine.schedules_due, clocks)
         return DueWork(found, lease_due, min((ms for ms in (wall_due, tick_due) if ms is not None), default=None))
+
+    def _rewrites_held_until_ms(self, clocks: Clocks, pace: RewritePace) -> int | None:
+        """Return the lease time until which no block may be rewritten, or None."""
+        if pace == "paused":
+            return clocks.lease_ms + SLOW_SWEEP_INTERVAL_MS
+        # The compaction of sparse blocks frees far more than it writes, so only a sweep is slowed.
+        if pace == "slow" and clocks.lease_ms < self._next_rewrite_ms and self._state.blocks.is_sweeping():
+            return self._next_rewrite_ms
+        return None
+
+
+def _expire_type(version: int, *, rewrites: bool) -> type[Expire]:
+    return Expire if rewrites or version < ExpireTimers.since else ExpireTimers
 
 
 def _is_past(due_ms: int | None, now_ms: int) -> bool:

@@ -189,3 +189,5 @@ SIGNALS: Final = 17
 SDK_REQUESTS: Final = 18
 #: A request id that is reused for another signal, receipt or message is refused. Before, it got the first reply.
 REQUEST_SUBJECTS: Final = 18
+#: Timers can be processed while a sweep waits for disk space. Before, each `Expire` continued the sweep.
+PAUSED_SWEEPS: Final = 18

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from raftq.replication.replica import DiskReserve, Overloaded, ReplicaError
+from raftq.replication.state_machine import RewritePace
 from raftq.storage.environment import Environment
 from raftq.storage.log import SEGMENT_BYTES
 
@@ -29,6 +30,8 @@ _POLL_SECONDS: Final = 0.05
 #: Log size limit while a disk is almost full. Above it, compaction no longer waits for members that lack more than half
 #: of the log, and they get a snapshot. So the log has at most three segment files.
 _SHORT_LOG_BYTES: Final = 2 * SEGMENT_BYTES
+#: Room that rewrites at full pace may take before the checkpoints show their effect.
+_REWRITE_BYTES: Final = 128 * 1024 * 1024
 
 
 def min_free_bytes(reserve_bytes: int) -> int:
@@ -84,6 +87,8 @@ class DiskSpace:
         #: Node id -> free bytes, for disks that are approaching their reserve. Nodes of older versions do not report
         #: this.
         self.near_reserve: dict[str, int] = {}
+        #: The nodes on which a long read keeps freed pages, so that rewrites would use up the room for new messages.
+        self._without_rewrites: set[str] = set()
 
     def due(self, now: float) -> bool:
         return now - self._polled_at >= _POLL_SECONDS
@@ -97,7 +102,10 @@ class DiskSpace:
         environment = self._environment
         pages = environment.reusable_bytes - _TABLES_AMPLIFICATION * log_bytes
         free = environment.free_bytes()
-        self._update(self._node, Disk(free, pages, self._reserve_bytes))
+        self._update(self._node, disk := Disk(free, pages, self._reserve_bytes))
+        # Rewrites stop well before `LongRead.should_yield`, because the clients' changes also add to the kept pages.
+        kept = environment.kept_bytes()
+        self._update_rewrites(self._node, is_paused=kept > 0 and disk.spare < 2 * kept + _REWRITE_BYTES)
         self._update_near_reserve(self._node, free if self._is_near_reserve(free) else None)
 
     def _is_near_reserve(self, free: int) -> bool:
@@ -115,6 +123,12 @@ class DiskSpace:
         else:
             self.near_reserve[node] = free
 
+    def _update_rewrites(self, node: str, *, is_paused: bool) -> None:
+        if is_paused:
+            self._without_rewrites.add(node)
+        else:
+            self._without_rewrites.discard(node)
+
     def _update(self, node: str, disk: Disk) -> None:
         if disk.has_room(_WAITING_BYTES):
             self.almost_full.pop(node, None)
@@ -125,10 +139,14 @@ class DiskSpace:
         """Return the fields with which this node reports its disk space to the leader."""
         disk = self.almost_full.get(self._node)
         fields = {"low": False} if disk is None else {"low": disk.is_low, "disk": disk}
+        if self._node in self._without_rewrites:
+            fields["no_rewrites"] = True
         return {**fields, "near": self.near_reserve[self._node]} if self._node in self.near_reserve else fields
 
     def on_report(self, node: str, message: dict[str, Any]) -> None:
         """Record the disk space of `node`. `message` contains the fields from that node's `report`."""
+        if self._without_rewrites or "no_rewrites" in message:
+            self._update_rewrites(node, is_paused="no_rewrites" in message)
         if not (self.almost_full or self.near_reserve or message["low"] or "near" in message or "disk" in message):
             return  # the usual case: every disk has room
         self._update_near_reserve(node, message.get("near"))
@@ -143,6 +161,14 @@ class DiskSpace:
         """Stop counting the disk of `node`, because it is disconnected or is a standby."""
         self.almost_full.pop(node, None)
         self.near_reserve.pop(node, None)
+        self._without_rewrites.discard(node)
+
+    def rewrite_pace(self) -> RewritePace:
+        """A full disk alone pauses nothing: without a long read, slow rewrites reuse their own pages, and free more."""
+        if self._without_rewrites:
+            return "paused"
+        is_tight = any(disk is None or disk.spare < _REWRITE_BYTES for disk in self.almost_full.values())
+        return "slow" if is_tight else "full"
 
     def low_nodes(self) -> list[str]:
         """Return the nodes that have no disk space for new messages."""

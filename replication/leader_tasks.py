@@ -69,7 +69,7 @@ class LeaderTasks:
         """Return None if the state machine has raised an exception."""
         method = "due"
         try:
-            due = machine.due(clocks, has_room=has_room)
+            due = machine.due(clocks, has_room=has_room, pace=self._disks.rewrite_pace())
             method = "weight_of"
             for command in due.commands:
                 self.propose(command, machine.weight_of(command))

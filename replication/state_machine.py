@@ -8,7 +8,7 @@ them.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final, Generic, NamedTuple, Protocol, Self
+from typing import Any, Final, Generic, Literal, NamedTuple, Protocol, Self
 
 import msgspec
 
@@ -91,6 +91,10 @@ class NextEntry(msgspec.Struct, frozen=True, gc=False):
 #: Returns whether a queued command may go into the next log entry. If not, the command waits for a later entry. Raises
 #: ReplicaError to refuse the command.
 AppendGuard = Callable[[NextEntry], bool]
+
+
+#: How fast the disks allow routine work to rewrite stored records. A rewrite takes new pages before it frees old ones.
+RewritePace = Literal["full", "slow", "paused"]
 
 
 class DueWork(NamedTuple):
@@ -207,7 +211,7 @@ class StateMachine(Generic[View]):
         - `full`, if not None, is the error for commands that add data, because a disk is almost full.
         """
 
-    def due(self, clocks: Clocks, *, has_room: bool) -> DueWork:
+    def due(self, clocks: Clocks, *, has_room: bool, pace: RewritePace = "full") -> DueWork:
         """Return the timer-driven commands that are due at the time `clocks`.
 
         This is called again only after they are applied.

@@ -216,6 +216,10 @@ class Database:
         """Running total of the bytes in the LMDB pages that checkpoints have freed. Only differences have a meaning."""
         return self._free_pages.freed_bytes
 
+    def kept_bytes(self) -> int:
+        """Return the bytes of freed pages that cannot be reused while a backup, snapshot or digest reads the tables."""
+        return self._free_pages.kept_bytes(self._oldest_reader)
+
     def bytes_to_reclaim(self, reserve_bytes: int) -> int:
         """Return how many bytes of free LMDB pages to give back to the file system.
 

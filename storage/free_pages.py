@@ -74,6 +74,8 @@ class FreePages:
         #: Bytes of pages that were freed but still count in `used_bytes`, because LMDB reuses them only after two more
         #: commits.
         self.released_bytes = 0
+        #: The same while a long read prevents their reuse.
+        self._kept_bytes = 0
         #: Running total of the bytes that commits have freed. A reader keeps all that are freed after it has begun.
         self.freed_bytes = 0
         #: Free bytes that `reclaim` has left allocated, because their runs of pages are too short.
@@ -97,6 +99,7 @@ class FreePages:
             needed = self._count_pinned(file, tree, oldest_reader)
             self.used_bytes = (2 + tree.pages + used_pages + needed) * self._page_bytes
             self.released_bytes = needed * self._page_bytes if oldest_reader > tree.transaction - 3 else 0
+            self._kept_bytes = needed * self._page_bytes - self.released_bytes
             self.reusable_bytes = max(os.fstat(file).st_blocks * 512 - self.used_bytes, 0)
             self._scattered_bytes = min(self._scattered_bytes, self.reusable_bytes)
 
@@ -125,6 +128,10 @@ class FreePages:
         reusable, and `reclaim` has too little to return to the file system.
         """
         return self.released_bytes < _RECLAIM_BYTES_MIN and not self._can_reclaim
+
+    def kept_bytes(self, oldest_reader: Callable[[], int]) -> int:
+        """Return the bytes of freed pages that a long read kept at the last count, or 0 if the read has ended."""
+        return self._kept_bytes if self._kept_bytes and oldest_reader() <= self._last_count.oldest else 0
 
     def was_released(self, oldest_reader: Callable[[], int]) -> bool:
         """Return whether a reader that kept many pages at the last count has ended since."""

@@ -220,6 +220,7 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "advice": "Enlarge its disk, delete other files there, or reduce the backlog. The copy then starts by itself. "
         "After another failure, search the node's log for `snapshot not loaded`.",
     },
+    "overdue-sweep": {"length": "2 h"},
     "outdated-standby": {"node": "dr1"},
     "reseed": {
         "state": "has damaged data, and waits to copy the data again: n4 is a learner, and does not vote yet",

@@ -5,6 +5,7 @@ Invariant: every handler that returns archived messages requires both `admin` an
 
 from __future__ import annotations
 
+import asyncio
 import time
 from typing import Any, Final, cast, get_args
 
@@ -48,6 +49,7 @@ _OVERVIEW_QUEUES_MAX: Final = 10_000
 _SWEEP_SECONDS_MAX: Final = 20.0
 #: The same without `wait`. Most sweeps end within it, and the client then need not poll.
 _SHORT_SWEEP_SECONDS: Final = 1.0
+_SWEEP_POLL_SECONDS: Final = 0.05
 
 
 async def list_messages(ctx: RequestContext) -> Response:
@@ -297,7 +299,7 @@ async def forget(ctx: RequestContext) -> Response:
     if ctx.shared.archive is not None:
         await try_to_catch_up(ctx)
         await ctx.shared.archive.coverage()  # waits for this node's writer, which erases the files
-    is_done = await _finish_sweep(ctx, _SWEEP_SECONDS_MAX if waits else _SHORT_SWEEP_SECONDS)
+    is_done = await _wait_for_sweep(ctx, _SWEEP_SECONDS_MAX if waits else _SHORT_SWEEP_SECONDS)
     if waits and not is_done:
         detail = (
             "The archive is erased, but the tables still contain removed messages: "
@@ -307,13 +309,13 @@ async def forget(ctx: RequestContext) -> Response:
     return ctx.respond(schemas.ArchiveForgotten(committed.wall_ms, erasing=not is_done))
 
 
-async def _finish_sweep(ctx: RequestContext, seconds: float) -> bool:
-    """Return whether the sweep has ended in time. If not, the leader continues it. Raises ReplicaError."""
+async def _wait_for_sweep(ctx: RequestContext, seconds: float) -> bool:
+    """Return whether the sweep has ended in time. The leader paces it by the disks. Raises ReplicaError."""
     deadline = time.monotonic() + seconds
     while _is_erasing(await linearizable_view(ctx)):
         if time.monotonic() >= deadline or ctx.disconnected:
             return False
-        await propose(ctx, commands.Expire(), replies.Expired, ctx.queue)
+        await asyncio.sleep(_SWEEP_POLL_SECONDS)
     return True
 
 

@@ -32,6 +32,7 @@ from raftq.api.diagnosis.dead_letter_reasons import DeadLetterReasons
 from raftq.api.diagnosis.failure_rules import FailureFacts
 from raftq.api.diagnosis.job_progress import Progress, ProgressTracker
 from raftq.api.diagnosis.queue_rules import FAILURES_MIN, GROWING_MINUTES, MinuteStats, QueueFacts
+from raftq.api.diagnosis.sweep_rules import SweepWatch
 from raftq.api.diagnosis.worker_rules import SLOW_MS_MIN, LeaseFacts
 from raftq.api.history.activity_log import ActivityLog, query_last_pauses
 from raftq.api.history.stats_history import MINUTE_MS, StatsHistory
@@ -88,6 +89,7 @@ class CauseFinder:
         self._consumers, self._activity, self._members = consumers, activity, members
         self._dead_letter_reasons = DeadLetterReasons(scanner, lambda: node.replica.stale())
         self._progress = ProgressTracker()
+        self._sweeps = SweepWatch()
         #: Queue key -> cached state, for each queue that has messages.
         self._queues: dict[str, QueueDiagnostics] = {}
         #: Queue key -> (inputs of the diagnostic rules, their findings) for each idle queue, that is, a queue without
@@ -141,6 +143,7 @@ class CauseFinder:
                 self._findings += [
                     *token_rules.find(view, self._members.all(), now_ms),
                     *discard_rules.find(view, now_ms),
+                    *self._sweeps.find(now_ms, is_sweeping=view.is_sweeping()),
                 ]
                 self._findings_at = monotonic()
             quarantines = quarantine_rules.find_all(self._node.replica.stale())  # cheap, so never cached

@@ -59,6 +59,7 @@ CauseType = Literal[
     "outdated-standby",
     "reseed",
     "failed-copy",
+    "overdue-sweep",
     "clock",
     "certificate",
     "expiring-token",
@@ -508,6 +509,15 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "load them. For a standby, the level is `look`.",
         harm=Harm.ENDANGERS_WORK,
         added=Added("0.9", "lagging-node"),
+    ),
+    "overdue-sweep": CauseTemplate(
+        "look",
+        "The sweep that erases removed messages has not ended for {length}, so new backups may still contain them.",
+        "",
+        "A sweep is slow while a disk is almost full, and waits while that node's data is also being backed up, copied "
+        "or verified. Free some disk space, or stop a backup that is read slowly.",
+        "The leader has seen [a sweep](erasure.md#the-deadline) run or wait for an hour.",
+        added=Added("0.9", "disk"),
     ),
     "lagging-standby": CauseTemplate(
         "look",

@@ -238,6 +238,10 @@ class SimEnvironment(Environment):
         """Always 0, for the same reason."""
         return 0
 
+    def kept_bytes(self) -> int:
+        """Always 0, for the same reason."""
+        return 0
+
     def missing_bytes(self, reserve_bytes: int) -> int:
         """Ignore the size of the real LMDB file, for the same reason."""
         return max(4 * reserve_bytes - self.free_bytes(), 0)

@@ -15,7 +15,6 @@ from typing import Final
 import msgspec
 
 from raftq.queues import records, versions
-from raftq.queues.blocks import UPGRADE_SWEEP_MS
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, unknown_queue
 from raftq.queues.features.metadata import exists
 from raftq.queues.features.partitions import Partitions
@@ -190,10 +189,10 @@ class ArchiveReads(Reads):
 
     def is_erasing(self) -> bool:
         """Return whether `Expire` steps are erasing removed messages, in a sweep or after a purge or deletion."""
-        due_ms = self._state.compaction_timers.earliest()
-        return (
-            due_ms is not None and due_ms <= UPGRADE_SWEEP_MS
-        ) or self._state.queues.pending_cleanup.get() is not None
+        return self.is_sweeping() or self._state.queues.pending_cleanup.get() is not None
+
+    def is_sweeping(self) -> bool:
+        return self._state.blocks.is_sweeping()
 
     def forgotten(self, key: str) -> Forgotten:
         """Return the log entry up to which the queue's archive is erased. Its index is 0 if there is none."""

@@ -200,6 +200,8 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
         "disk": NotRequired[tuple[Number, int, Number]],
         # Free bytes on the disk. Sent only by a node whose disk is approaching its reserve.
         "near": NotRequired[Number],
+        # Sent only while the disk has no room for rewrites. See `DiskSpace.rewrite_pace`.
+        "no_rewrites": NotRequired[bool],
         # See `DiskLatency.own`. Older versions do not send it.
         "write_us": NotRequired[tuple[Number, Number]],
         # (first log index, last log index, sum of the hashes of their replies). Older versions do not send it.

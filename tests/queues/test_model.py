@@ -761,13 +761,14 @@ class MachineModel(
         self.end_entry(lease_ms, wall_ms)
         self.expire(limit)
 
-    @rule(limit=st.sampled_from([1, 2, 7, 1_000, 1_000]))
-    def expire(self, limit: int) -> None:
+    @rule(limit=st.sampled_from([1, 2, 7, 1_000, 1_000]), rewrites=st.booleans())
+    def expire(self, limit: int, rewrites: bool = True) -> None:
         self._remains = self.remains_before
         meta = self.meta()
         if (self._remains and self.model.due(meta)) or self.leftovers_are_due:
             limit = 1_000_000  # the model does not know how much of a smaller limit these use up
-        self.do(Expire(limit))
+        is_supported = self.leader.machine.version >= commands.ExpireTimers.since
+        self.do(commands.ExpireTimers(limit) if is_supported and not rewrites else Expire(limit))
         self._remains = False
 
     @rule(

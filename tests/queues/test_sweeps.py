@@ -6,7 +6,9 @@ import pytest
 
 from raftq.queues import blocks, keys, versions
 from raftq.queues import commands as c
+from raftq.queues.replicated_machine import SLOW_SWEEP_INTERVAL_MS, DueCommands
 from raftq.replication.commands import SetVersion
+from raftq.replication.entries import Clocks
 from tests.queues.conftest import QUEUE, Driver
 
 DAY_MS = 86_400_000
@@ -78,3 +80,36 @@ def test_the_upgrade_erases_what_was_removed_before(driver: Driver) -> None:
     driver.do(SetVersion(versions.SWEEPS))
     expire(driver)
     assert not has_secret(driver)
+
+
+def begin_sweep(driver: Driver) -> DueCommands:
+    expire(driver)
+    ack_a_secret(driver)
+    driver.do(c.ForgetArchive(QUEUE))
+    return DueCommands(driver.machine, driver.machine._state, None)
+
+
+def test_leases_expire_while_a_sweep_is_paused(driver: Driver) -> None:
+    leader = begin_sweep(driver)
+    driver.lease(1)
+    due = leader.due(Clocks(driver.lease_ms, driver.wall_ms), True, "paused")
+    assert (due.commands, due.lease_ms) == ([], driver.lease_ms + SLOW_SWEEP_INTERVAL_MS)
+    for pace, leases, is_erasing in (("paused", 1, True), ("full", 0, False)):
+        driver.lease_ms += DAY_MS
+        [command] = leader.due(Clocks(driver.lease_ms, driver.wall_ms), True, pace).commands
+        assert driver.do(command).leases == leases
+        assert has_secret(driver) == driver.machine.view().is_erasing() == is_erasing
+
+
+@pytest.mark.machine_version(versions.PAUSED_SWEEPS - 1)
+def test_before_the_upgrade_a_paused_sweep_advances_only_with_other_timers(driver: Driver) -> None:
+    leader = begin_sweep(driver)
+    driver.lease(1)
+    found = [leader.due(Clocks(driver.lease_ms + ms, driver.wall_ms), True, "paused").commands for ms in (0, DAY_MS)]
+    assert found == [[], [c.Expire()]]
+
+
+def test_a_sweep_continues_slowly_on_a_full_disk(driver: Driver) -> None:
+    leader, times = begin_sweep(driver), (0, SLOW_SWEEP_INTERVAL_MS - 1, SLOW_SWEEP_INTERVAL_MS)
+    found = [leader.due(Clocks(driver.lease_ms + ms, driver.wall_ms), False, "slow").commands for ms in times]
+    assert found == [[c.Expire()], [], [c.Expire()]]

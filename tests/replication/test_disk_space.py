@@ -31,7 +31,7 @@ class Scene:
     """The disks as node n1 knows them. Sizes are in MiB."""
 
     def __init__(self, free: int, pages: int = 0, log: int = 0) -> None:
-        self.disk: Any = SimpleNamespace(folder="/data", disk_bytes=lambda: 10_000 * MIB)
+        self.disk: Any = SimpleNamespace(folder="/data", disk_bytes=lambda: 10_000 * MIB, kept_bytes=lambda: 0)
         self.disks = DiskSpace("n1", self.disk, RESERVE, lambda: 0.0)
         self.set(free, pages, log)
 
@@ -154,3 +154,18 @@ async def test_an_idle_node_gives_back_free_pages_when_its_disk_gets_full(
         replica = await cluster.start("n1", disk_reserve_bytes=RESERVE)
         assert replica.environment.used_bytes() > 20 * MIB
         await until(lambda: replica.environment.used_bytes() < 10 * MIB)
+
+
+@pytest.mark.parametrize(
+    ("free", "kept", "pace"),
+    [(300, 0, "full"), (100, 0, "slow"), (100, 1, "paused"), (5_000, 1_000, "full"), (5_000, 2_500, "paused")],
+)
+def test_rewrites_pause_while_a_long_read_on_any_node_would_exhaust_its_disk(free: int, kept: int, pace: str) -> None:
+    follower, leader = Scene(free), Scene(9_000).disks
+    follower.disk.kept_bytes = lambda: kept * MIB
+    follower.set(free)
+    for end in (lambda: leader.forget("n2"), lambda: leader.on_report("n2", {"low": False})):
+        leader.on_report("n2", follower.disks.report())
+        assert follower.disks.rewrite_pace() == leader.rewrite_pace() == pace
+        end()
+        assert leader.rewrite_pace() == "full"

@@ -9,7 +9,7 @@ import pytest
 
 from raftq.replication.entries import Clocks
 from raftq.replication.leader_tasks import NEVER, LeaderTasks
-from raftq.replication.state_machine import DueWork, StateMachine
+from raftq.replication.state_machine import DueWork, RewritePace, StateMachine
 from tests.replication.test_proposals import enter, proposals
 
 
@@ -21,7 +21,7 @@ class Machine(StateMachine[None]):
     answer = DueWork()
     asked = 0
 
-    def due(self, clocks: Clocks, *, has_room: bool) -> DueWork:
+    def due(self, clocks: Clocks, *, has_room: bool, pace: RewritePace = "full") -> DueWork:
         self.asked += 1
         return self.answer
 
@@ -30,7 +30,7 @@ class Scene:
     def __init__(self) -> None:
         self.machine = Machine()
         self.proposals = proposals()
-        disks: Any = type("Disks", (), {"low_nodes": lambda _: []})()
+        disks: Any = type("Disks", (), {"low_nodes": lambda _: [], "rewrite_pace": lambda _: "full"})()
         self.agenda = LeaderTasks(self.proposals._config, lambda: 100.0, disks, self.proposals)
 
     def look(self, answer: DueWork, ahead_ms: int = 0) -> float:

@@ -91,9 +91,11 @@ def test_pages_that_a_reader_needs_do_not_count_and_stay(database: Database) -> 
         empty(database)
         commit(database, {}, EVERYTHING)
         assert database.reusable_bytes < MIB
+        assert database.kept_bytes() > 15 * MIB
         assert {
             key: database.records.join_parts(txn, key)[:-8] for key in txn.cursor().iternext(values=False)
         } == tables
+    assert database.kept_bytes() == 0
     commit(database, {b"key": b"value"})
     assert database.reusable_bytes > 15 * MIB
 

@@ -60,6 +60,7 @@ const CAUSE_TYPES = {
   disk: { title: "Low on disk space" },
   "slow-disk": { title: "The disk is slow" },
   "failed-copy": { title: "A node cannot copy the data" },
+  "overdue-sweep": { title: "Erasure is overdue" },
   "dropped-log-lines": { title: "Log lines are dropped" },
   reseed: { title: "The node needs a new copy of the data" },
   "lagging-node": { title: "The node is behind" },

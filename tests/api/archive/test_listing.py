@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -10,6 +11,7 @@ from raftq.api.archive import routes
 from raftq.node.archive import scan
 from raftq.storage import damaged_files
 from tests.api.archive.conftest import BUDGET, Cluster
+from tests.api.conftest import Client, Reply
 from tests.api.token_helpers import bearer
 
 MESSAGES = "/v1/queues/jobs/messages"
@@ -159,6 +161,15 @@ async def test_a_mode_survives_a_definition_and_keeps_bodies_off_the_disk(cluste
     assert b"secret" not in cluster.members[0].content()
 
 
+async def forget(cluster: Cluster, client: Client) -> Reply:
+    """Send the request, and process the timers as a leader does while the request waits for the sweep."""
+    request = asyncio.ensure_future(client("POST", f"{ARCHIVE}/forget"))
+    while not request.done():
+        await asyncio.wait([request], timeout=0.01)
+        cluster.expire()
+    return request.result()
+
+
 async def test_forget_erases_one_queue_also_on_a_node_that_was_down(cluster: Cluster) -> None:
     client = await cluster.start(2, BUDGET._replace(finished_bytes=16 * 4096))
     first, second = cluster.members
@@ -171,7 +182,7 @@ async def test_forget_erases_one_queue_also_on_a_node_that_was_down(cluster: Clu
     await client.enqueue("secret")
     await client("POST", "/v1/queues/jobs/purge")
     second.is_down = True
-    forgotten_ms = (await client("POST", f"{ARCHIVE}/forget")).json["forgotten_at_ms"]
+    forgotten_ms = (await forget(cluster, client)).json["forgotten_at_ms"]
     assert b"secret" not in first.content()
     cluster.expire()
     await second.restart(first.copy_of_tables())
@@ -220,6 +231,6 @@ async def test_forget_succeeds_only_when_the_tables_have_no_removed_message(
     with monkeypatch.context() as patched:
         patched.setattr(routes, "_SWEEP_SECONDS_MAX", 0)
         assert (await client("POST", f"{ARCHIVE}/forget")).json["applied"] == "unknown"
-    assert (await client("POST", f"{ARCHIVE}/forget")).status == 200
+    assert (await forget(cluster, client)).status == 200
     values = b"".join(cluster.members[0].tables.values.values())
     assert (b"secret" in values, b"kept" in values) == (False, True)

@@ -141,6 +141,11 @@ def expire(load: Workload, kind: Any) -> Any:
     return kind(1_000 if load.uses("long steps") else load.pick(2, 3))
 
 
+@generates(c.ExpireTimers, weight=2)
+def expire_timers(load: Workload, kind: Any) -> Any:
+    return kind(load.pick(2, 1_000))
+
+
 @generates(Incarnate, SkipIds, RestartRetention, TakeDigest, weight=0.3)
 def control(_load: Workload, kind: Any) -> Any:
     return kind()

@@ -10,7 +10,7 @@ import msgspec
 
 from raftq.replication.commands import Incarnate, SetVersion, Void
 from raftq.replication.entries import Clocks
-from raftq.replication.state_machine import DueWork, Meta, StateMachine, Tables
+from raftq.replication.state_machine import DueWork, Meta, RewritePace, StateMachine, Tables
 
 VOID_VERSION = 13
 
@@ -106,7 +106,7 @@ class FaultyMachine(StateMachine[list[str]]):
         self._defects.check("admit", command)
         return lambda _entry: self._defects.check("guard", command) is None
 
-    def due(self, clocks: Clocks, *, has_room: bool) -> DueWork:
+    def due(self, clocks: Clocks, *, has_room: bool, pace: RewritePace = "full") -> DueWork:
         self._defects.check("due", None)
         if has_room:
             self._defects.check("ticks", None)

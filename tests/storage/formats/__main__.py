@@ -63,6 +63,7 @@ from raftq.queues.commands import (
     EnqueueWithOptions,
     ExpectNightlyBackups,
     Expire,
+    ExpireTimers,
     Extend,
     ExtendAndReport,
     ExtendLate,
@@ -427,6 +428,7 @@ class Story:
             leased = await self._do(Lease(GROUPED, 1))
             await self._do(settle(GROUPED, leased.queue_number, [Slots(leased.lease_id, [0])], request=again))
         await self._do(Lease(GROUPED, 1, settle=True))
+        await self._do(ExpireTimers(1))
         await self._do(Expire(7))
 
     async def _left(self) -> None:
