@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftq.queues import expiry, repeated_requests
+from raftq.queues import expiry, repeated_requests, versions
 from raftq.queues.command_base import HANDLER_SPECS, HANDLERS, Effect, QueueReady, Reply, unknown_version
 from raftq.queues.commands import VERSION_MAX, Command, Guarded
 from raftq.queues.features import partitions
@@ -124,6 +124,8 @@ class Machine:
         queues: list[QueueRecord] = []
         while self._hooks.pending_after_command:  # a hook may add another feature to the list
             queues += self._hooks.pending_after_command.pop().after_command(meta)
+            if self._hooks.pending_flush and self.version >= versions.FLUSHED_FOLLOW_UPS:
+                self._hooks.flush()  # a stored signal can make a follow-up ready in its group
         found = {effect.queue: effect for effect in effects}
         for queue in queues:
             features, ready = self._hooks.by_queue[queue.number], queue.leasable

@@ -191,3 +191,5 @@ SDK_REQUESTS: Final = 18
 REQUEST_SUBJECTS: Final = 18
 #: Timers can be processed while a sweep waits for disk space. Before, each `Expire` continued the sweep.
 PAUSED_SWEEPS: Final = 18
+#: The changes of `after_command` hooks are flushed with their command. Before, a restart could lose them on one node.
+FLUSHED_FOLLOW_UPS: Final = 18

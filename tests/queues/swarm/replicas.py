@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any, cast
 
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
-from raftq.queues import commands
+from raftq.queues import commands, versions
 from raftq.queues.archive.open_purges import OpenPurges
 from raftq.queues.archive.records import Record, Series
 from raftq.queues.commands import Command, QueueCommand
@@ -86,6 +86,8 @@ class Replicas:
         self.wall_ms += ms
 
     def restart_follower(self) -> None:
+        if self._follower.version == versions.SIGNALS and self._follower._hooks.pending_flush:
+            return  # a known defect of that frozen version: see `versions.FLUSHED_FOLLOW_UPS`
         self._follower = Machine(self._follower_tables)
 
     def do(self, command: Command) -> Any:
