@@ -508,6 +508,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "A new node, or one that has missed more than the log holds, has no room for the tables, or has failed to "
         "load them. For a standby, the level is `look`.",
         harm=Harm.ENDANGERS_WORK,
+        alert="RaftqStuck",
         added=Added("0.9", "lagging-node"),
     ),
     "overdue-sweep": CauseTemplate(
