@@ -30,7 +30,7 @@ _RUBY: Final = re.compile(r"aws-sdk-ruby3/3\.([0-9]{1,9})")
 #: The newest minor version of Ruby's SDK that is known to count attempts from 0. Some later version counts from 1.
 _RUBY_FROM_ZERO_MAX: Final = 168
 
-_encode = msgspec.msgpack.Encoder(order="deterministic").encode
+_encode = msgspec.json.Encoder(order="deterministic").encode  # MessagePack has no integers beyond 64 bits
 
 
 async def run_revocable(operation: Operation, request: SqsRequest, params: Any) -> msgspec.Struct | None:

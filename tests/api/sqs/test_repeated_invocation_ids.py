@@ -153,3 +153,7 @@ async def test_a_publish_keeps_its_message_id_only_in_retries(client):
     others = [await sns("Publish", "MessageId", TopicArn=topic, Message=text) for text in "bc"]
     assert await sns("Publish", "MessageId", 2, TopicArn=topic, Message="a") == first
     assert len({first, *others}) == len(await stored(client)) == 3
+
+
+async def test_a_number_beyond_64_bits_is_the_senders_fault(client):
+    assert (await call(client, "SendMessage", "jobs", "1", 1, MessageBody="a", DelaySeconds=10**20)).status == 400
