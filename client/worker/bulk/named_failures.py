@@ -42,6 +42,10 @@ def on_failure(result: object, message: object, error: BaseException) -> None:
         return
     closeness = {call: call._closeness(message) for call in calls}
     best = max([1, *closeness.values()])
+    # A thread may outlive its call's timeout. Its failures say nothing about the retry, which has equal bodies.
+    own = _current.get(None)
+    if own is not None and own not in calls and (id(result) in own._results or own._closeness(message) > best):
+        return
     owners = [call for call in calls if closeness[call] == best]
     for call in owners:
         (call.certain if len(owners) == 1 else call.possible).append((message, error))

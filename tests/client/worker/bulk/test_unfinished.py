@@ -182,3 +182,13 @@ def double(rows: list[int], deliveries: list[Delivery]) -> BulkResult[int]:
         node.replica.later(0.01)
     await working
     assert await program.double.aresults([message.id for message in sent.messages]) == [2, 4, 6]
+
+
+@pytest.mark.parametrize("has_result", [True, False])
+def test_a_thread_that_outlives_its_timeout_fails_no_message_of_the_retry(has_result):
+    thread, row = Context(), {"id": 1}
+    with closing(thread.run(BulkCall, "send", print, [[row]], [False])):
+        result = thread.run(BulkResult) if has_result else None
+    with closing(BulkCall("send", print, [[dict(row), {"id": 2}]], [False] * 2)) as retry:
+        thread.run(lambda: (BulkResult() if result is None else result).fail(row, ValueError()))
+    assert errors_of(retry, None) == [None, None]
