@@ -6,6 +6,7 @@ it, so rerunning an interrupted copy is idempotent. After a purge of the target,
 
 from __future__ import annotations
 
+import hashlib
 import time
 from collections.abc import Mapping, Sequence
 from http import HTTPStatus
@@ -115,10 +116,31 @@ class QueueCopier:
                 self.report.leave_out(item.obsolete)
                 outgoing.append(None)
         suffix = f"-{await self._target_queue_number(partition)}"
-        ids = await PageSender(self._enqueue, Refused, self.report).send(outgoing, request_id, suffix)
+        ids = await PageSender(self._enqueue_or_refill, Refused, self.report).send(outgoing, request_id, suffix)
         repeated = sum(map(self._existed_before, ids))
         self.report.messages -= repeated
         self.report.restored_before += repeated
+
+    async def _enqueue_or_refill(self, queue: str, copies: list[dict[str, Any]], request_id: str) -> list[CopyResult]:
+        """Enqueue the copies, also those that an earlier run has put into a partition that was purged since.
+
+        If the target routes the messages itself, the request id has only the number of its first partition.
+        """
+        results = await self._enqueue(queue, copies, request_id)
+        if self._keeps_partitions:
+            return results
+        purged: dict[int, list[int]] = {}
+        newest = max(self._first_new_sequence, default=0)
+        for index, result in enumerate(results[: len(copies)]):
+            position = identifiers.parse_message_id(result.id or "") if result.outcome == "enqueued" else None
+            if position is not None and position[0] < newest and position[0] not in self._first_new_sequence:
+                purged.setdefault(position[0], []).append(index)
+        for number, indexes in purged.items():
+            refill_id = hashlib.sha256(f"{request_id} {number}".encode()).hexdigest()
+            refilled = await self._enqueue_or_refill(queue, [copies[index] for index in indexes], refill_id)
+            for index, result in zip(indexes, refilled, strict=True):
+                results[index] = result
+        return results
 
     async def _enqueue(self, queue: str, copies: list[dict[str, Any]], request_id: str) -> list[CopyResult]:
         needs_copies = any("signal_json" in fields for fields in copies)  # no enqueue can set a signal's value
@@ -161,7 +183,8 @@ class QueueCopier:
             try:
                 page = await self._client.peek(queue, state="any", limit=1, cursor=END)
             except Forbidden:
-                removed = (await self._client.stats(queue))["totals"]["removed"]
+                stats = await self._client.stats(queue if self._keeps_partitions else self._target)
+                removed = stats["totals"]["removed"]
                 self._queue_numbers[queue] = f"r{removed}" if removed else ""
             else:
                 number, _, next_message = (page.cursor or "").partition("-")

@@ -573,3 +573,22 @@ async def test_an_earlier_restore_does_not_count_once_its_queue_is_emptied(scene
         await scene.restore("--add")
         assert scene.bodies() == [b"1"]
         await getattr(scene.client, removal)("jobs")
+
+
+@pytest.mark.parametrize("may_read", [True, False])
+async def test_a_repeated_restore_refills_a_purged_partition(scene, monkeypatch, may_read):
+    async def refuse(*_arguments, **_options):
+        raise Forbidden(403, {})
+
+    await scene.enqueue(*(NewMessage(body=at, group=str(at)) for at in range(9)))
+    expected = scene.bodies()
+    await scene.lose()
+    await scene.client.define_queue("jobs", {"partitions": 3})
+    if not may_read:
+        monkeypatch.setattr(AsyncClient, "peek", refuse)
+    await scene.restore("--add")
+    for partition in 1, 2, 1:
+        assert (purged := await scene.client.purge_queue(f"jobs.{partition}"))
+        added = [(await scene.run("--json", "--add")).json["messages"] for _ in range(2)]
+        assert added == [purged if may_read else 9, 0]
+        assert sorted(scene.bodies() if may_read else set(scene.bodies())) == expected
