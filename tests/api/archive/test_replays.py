@@ -280,3 +280,46 @@ async def test_a_purge_is_not_called_undoable_while_the_disk_is_full(cluster: Cl
     assert (await library.archive_settings("jobs")).purge_bytes_max > 0
     cluster.members[0].free_bytes = 0
     assert (await library.archive_settings("jobs")).purge_bytes_max == 0
+
+
+@pytest.mark.parametrize("method", ["POST", "DELETE"])
+async def test_a_finished_undo_does_not_stand_for_the_next_loss_of_that_name(
+    cluster: Cluster, library: AsyncClient, method: str
+) -> None:
+    for expected in "a", "ab":
+        await cluster.client.enqueue(expected[-1])
+        await purge(cluster, method)
+        assert ((await library.undelete_queue("jobs")).enqueued, bodies(cluster)) == (len(expected), [*expected])
+
+
+async def test_a_finished_replay_does_not_claim_the_jobs_of_a_new_queue_of_that_name(
+    cluster: Cluster, library: AsyncClient
+) -> None:
+    await cluster.run_jobs("old")
+    first = await library.replay_archived("jobs")
+    await purge(cluster, "DELETE")
+    await cluster.run_jobs("a", "b")
+    repeated = await library.replay_archived("jobs")
+    assert (repeated.enqueued, repeated.until_ms, bodies(cluster)) == (1, first.until_ms, [])
+    assert ((await library.replay_archived("jobs", again=True)).enqueued, bodies(cluster)) == (2, ["a", "b"])
+
+
+@pytest.mark.parametrize("path", [REPLAY, UNDO])
+@pytest.mark.parametrize("steps_before_backup", [0, 1, 3])
+@pytest.mark.usefixtures("library")
+async def test_restored_tables_remember_only_the_steps_whose_messages_they_have(
+    cluster: Cluster, path: str, steps_before_backup: int
+) -> None:
+    async def take_steps(count: int) -> list[Any]:
+        return [(await cluster.client("POST", path, {"partial": True})).json for _ in range(count)]
+
+    await (cluster.run_jobs if path == REPLAY else cluster.client.enqueue)(*"abcde")
+    await purge(cluster)
+    await take_steps(steps_before_backup)
+    tables = cluster.members[0].copy_of_tables()
+    for is_restored in False, True:
+        if is_restored:
+            await cluster.members[0].restart(tables)
+        while not (last := (await take_steps(1))[0])["done"]:
+            pass
+        assert (last["enqueued"], bodies(cluster)) == (5, [*"abcde"])
