@@ -53,7 +53,9 @@ def request_key(state: State, command: IdempotentCommand) -> bytes | None:
 
 
 def _is_from_sdk(state: State, key: bytes) -> bool:
-    return key.find(_SDK_MARK, _ID_START) >= 0 and state.cluster.version >= versions.SDK_REQUESTS
+    """A program's own id "sdk" can form the mark with the separators around it, but no attempt number follows."""
+    at = key.find(_SDK_MARK, _ID_START)
+    return at >= 0 and b"\0" in key[at + len(_SDK_MARK) :] and state.cluster.version >= versions.SDK_REQUESTS
 
 
 def _unexpired(state: State, key: bytes) -> CachedReply | None:

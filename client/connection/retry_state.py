@@ -108,6 +108,8 @@ class RetryState:
         """Raise the operation's final error after a node refused its last attempt."""
         if self._in_doubt_since is not None:
             raise OutcomeUnknown(f"it may have happened or not: an answer was lost, then: {refused}") from refused
+        if refused.fields.get("applied") == "unknown":
+            raise OutcomeUnknown(f"it may have happened or not: {refused}") from refused
         raise refused
 
 

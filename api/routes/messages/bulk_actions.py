@@ -93,10 +93,21 @@ async def _run_bulk_action(
     request = request_key(payload.request_id, payload.request_seconds)
     view = await up_to_date_view(ctx)
     check_target(view, to)
-    status: dict[MessagePosition, int] = {}
+    status: dict[MessagePosition, int] = dict.fromkeys(positions.values(), replies.GONE)
     for queue, queue_positions in _by_partition(view, ctx.queue, positions.values()).items():
-        results = await _propose_in_chunks(ctx, commands.ManageMessages(queue, action, queue_positions, to, request))
-        status.update(zip(queue_positions, results, strict=True))
+        command = commands.ManageMessages(queue, action, queue_positions, to, request)
+        try:
+            results = await _propose_in_chunks(ctx, command)
+        except problems.Problem as problem:
+            if problem.fields.get("reason") != replies.ID_REUSED or queue == ctx.queue:
+                raise
+            # The first attempt may have sent some ids to a partition that was purged since. Their messages are gone.
+            view = await up_to_date_view(ctx)
+            command = replace(command, messages=[at for at in queue_positions if view.key_of(at[0]) == queue])
+            if command.messages == queue_positions:
+                raise
+            results = await _propose_in_chunks(ctx, command)
+        status.update(zip(command.messages, results, strict=True))
     ctx.activity = activity_for_ids(
         [identifiers.message_id(*at) for at, code in status.items() if code == replies.DONE]
     )

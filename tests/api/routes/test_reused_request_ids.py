@@ -7,11 +7,12 @@ from random import Random
 
 import pytest
 
-from raftq import Client, Refused
+from raftq import AsyncClient, Client, OutcomeUnknown, Refused
 from raftq.api.routes.messages import bulk_actions
 from raftq.queues import versions
 from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
+from tests.api.token_helpers import ALL, bearer
 
 JOBS = "/v1/queues/jobs"
 
@@ -140,3 +141,40 @@ async def test_a_reply_from_before_the_upgrade_keeps_its_rule(client):
     client.replica.apply(SetVersion(versions.REQUEST_SUBJECTS))
     assert [(await post(client, "signals", name=name)).json["outcome"] for name in "ab"] == ["stored"] * 2
     assert (await post(client, "messages/delete", ids=ids[:1])).status == 409
+
+
+@pytest.mark.machine_version(versions.REQUEST_SUBJECTS - 1)
+@pytest.mark.parametrize("is_upgraded", [False, True])
+async def test_a_reused_id_that_has_settled_another_partition_is_not_called_refused(client, is_upgraded):
+    if is_upgraded:
+        client.replica.apply(SetVersion(versions.REQUEST_SUBJECTS))
+    await client("PUT", JOBS, {"partitions": 2})
+    first, *others = (each["receipt"] for each in await leased(client, 3) + await leased(client, 1))
+    async with AsyncClient(client.node.url) as library:
+        await library.ack("jobs", [first], request_id="same")
+        with pytest.raises(Refused):
+            await library.ack("jobs", others[:2], request_id="same")
+        with pytest.raises(OutcomeUnknown, match="used before"):
+            await library.ack("jobs", others, request_id="same")
+        assert (await library.stats("jobs"))["leased"] == 2
+
+
+async def test_a_transaction_with_the_id_sdk_takes_effect_once(client):
+    client.node.tokens_required = True
+    body = {"request_id": "sdk", "operations": [{"enqueue": {"queue": "jobs", "messages": [{"body": 1}]}}]}
+    headers = bearer(client, *ALL)
+    first, retry = [await client("POST", "/v1/transactions", body, headers=headers) for _ in range(2)]
+    assert first.json["operations"] == retry.json["operations"]
+
+
+@pytest.mark.parametrize("purged", ["", ".0", ".1"])
+async def test_a_retried_action_after_the_purge_of_a_partition_is_no_reuse(client, purged):
+    await client("PUT", JOBS, {"partitions": 2})
+    ids = [*await waiting(client, 1), *await waiting(client, 1)][::-1]
+    await post(client, "messages/delete", ids=ids)
+    await waiting(client, 1)
+    await waiting(client, 1)
+    assert (await post(client, f"{JOBS}{purged}/purge")).status == 200
+    response = await post(client, "messages/delete", ids=ids)
+    expected = {"": ["gone", "gone"], ".0": ["done", "done"], ".1": ["gone", "done"]}[purged]
+    assert [each["status"] for each in response.json["results"]] == expected
