@@ -97,10 +97,14 @@ def write(queue: str, file: Path, again: bool, json_lines: bool, as_is: bool, ba
             return await _stop_on_signal(writer.run(again=again), writer.stop)
 
     written = _run_transfer(move, timeout, file)
+    if written.queue_replaced:
+        event = f"{queue} was purged, deleted or restored after {file} was written"
+        echo(f"warning: {event}, and nothing was sent now: check whether its lines were processed", err=True)
     if wants_json():
         print_json(written)
     elif written.already:
-        echo(f"{file} is already in {queue}, {written.lines:,} lines: to write it once more, add --again")
+        where = f"was written into {queue} earlier" if written.queue_replaced else f"is already in {queue}"
+        echo(f"{file} {where}, {written.lines:,} lines: to write it once more, add --again")
     elif written.finished:
         echo(f"wrote {written.lines:,} lines of {file} into {queue}")
     if not written.finished:

@@ -79,8 +79,8 @@ class WriteState(msgspec.Struct, kw_only=True):
     finished: bool = False
     #: SHA-256 of the whole file, which may change while its `FileIdentity` does not. Empty before release 0.9.0.
     digest: str = ""
-    #: The queue number in the id of a recent message, or "".
-    queue_number: str = ""
+    #: The queue numbers in the ids of the messages: one for each partition, unless a purge has changed it.
+    queue_numbers: frozenset[str] = frozenset()
 
     def after(self, offset: int, lines: int) -> WriteState:
         """Return the state after the chunk that ends at `offset` has been enqueued."""
@@ -97,6 +97,8 @@ class WriteResult(msgspec.Struct, frozen=True):
     already: bool = False
     #: False if `stop` was called before the end of the file.
     finished: bool = True
+    #: With `already`: the queue was purged, deleted or restored since, perhaps before the lines were processed.
+    queue_replaced: bool = False
 
 
 class FileWriter:
@@ -155,12 +157,14 @@ class FileWriter:
                 self.sidecar_path.unlink()
             return WriteResult(saved.lines if saved else 0, 0, finished=False)
         state = None if again else self._resume_state(cluster_id)
-        if state is not None and state.lines and await self._has_lost_lines(state):
-            reason = f"was written into {self._queue} before that queue was purged, deleted or restored"
-            raise self._refusal(state, f"{reason}: check whether its lines were processed")
-        self._queue_number = "" if state is None else state.queue_number
+        is_replaced = state is not None and state.lines > 0 and await self._has_lost_lines(state)
         if state is not None and state.finished:
-            return WriteResult(state.lines, state.offset, already=True)
+            # No error: scripts repeat the command for old files, whose lines were processed long before a purge.
+            return WriteResult(state.lines, state.offset, already=True, queue_replaced=is_replaced)
+        if state is not None and is_replaced:
+            reason = f"was partly written into {self._queue} before that queue was purged, deleted or restored"
+            raise self._refusal(state, f"{reason}: check whether its lines were processed")
+        self._queue_numbers = frozenset[str]() if state is None else state.queue_numbers
         self._is_new = state is None
         if state is None:
             if not await self._run_check():
@@ -188,7 +192,7 @@ class FileWriter:
             return True
         if totals["enqueued"] + totals["duplicates"] < state.lines:
             return True
-        return await has_another_number(self._client, self._queue, state.queue_number)
+        return await has_another_number(self._client, self._queue, state.queue_numbers)
 
     def _resume_state(self, cluster_id: str) -> WriteState | None:
         """Return the saved state to resume from, or None to start from the beginning.
@@ -280,8 +284,8 @@ class FileWriter:
             sent = await self._client.enqueue(
                 self._queue, new_messages, request_id=request_id, request_seconds=REPLY_CACHE_SECONDS
             )
-            if not sent.messages[-1].duplicate:  # the original of a duplicate may be from before a purge
-                self._queue_number = sent.messages[-1].id.partition("-")[0]
+            # The original of a duplicate may be from before a purge.
+            self._queue_numbers |= {each.id.partition("-")[0] for each in sent.messages if not each.duplicate}
         return len(new_messages)
 
     async def _build_messages(self, state: WriteState, chunk: Chunk | LongLine) -> list[NewMessage]:
@@ -314,5 +318,5 @@ class FileWriter:
         return Pointer(queue, -(-line.line_bytes // state.limits.part_bytes), line.line_bytes)
 
     def _save(self, state: WriteState) -> None:
-        self._sidecar.save(msgspec.structs.replace(state, queue_number=self._queue_number))
+        self._sidecar.save(msgspec.structs.replace(state, queue_numbers=self._queue_numbers))
         self._on_step("saved")

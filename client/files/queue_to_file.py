@@ -280,7 +280,7 @@ class FileReader:
         if totals["delivered"] < len(receipts):
             return True
         number = self._state.queue_number
-        return not totals["removed"] and await has_another_number(self._client, self._queue, number)
+        return not totals["removed"] and await has_another_number(self._client, self._queue, [number])
 
     def _deletion_error(self, spooled: SpooledLines) -> FileRefused:
         doubt = f"it is unknown whether the {len(spooled.receipts):,} lines in {self._spool} were acked before"

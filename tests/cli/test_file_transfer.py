@@ -204,3 +204,21 @@ async def test_a_refused_file_sends_nothing_and_leaves_no_trace(raftq: Raftq) ->
 
 async def test_as_is_and_json_lines_exclude_each_other(raftq: Raftq, source: Path) -> None:
     assert (await raftq("write", "jobs", "in", "--as-is", "--json-lines")).code == Exit.USAGE
+
+
+@pytest.mark.usefixtures("source")
+async def test_a_finished_write_warns_but_does_not_fail_after_its_queue_is_deleted(raftq: Raftq) -> None:
+    await raftq("write", "jobs", "in")
+    await raftq("read", "jobs", "out", "--until-empty", "0")
+    assert (await raftq("queues", "delete", "jobs", "--yes")).code == 0
+    code, printed, warning = await raftq("write", "jobs", "in")
+    assert (code, printed) == (0, "in was written into jobs earlier, 6 lines: to write it once more, add --again\n")
+    assert "purged, deleted or restored" in warning
+    assert (await raftq("write", "jobs", "in", "--json")).json["queue_replaced"]
+
+
+async def test_lines_that_replace_or_repeat_each_other_still_count_as_written(raftq: Raftq) -> None:
+    (raftq.folder / "in").write_text('{"body": 1, "replace_key": "a"}\n{"body": 1, "dedup_id": "a"}\n' * 3)
+    await raftq("write", "jobs", "in", "--json-lines")
+    again = await raftq("write", "jobs", "in", "--json-lines")
+    assert again == (0, "in is already in jobs, 6 lines: to write it once more, add --again\n", "")

@@ -38,17 +38,31 @@ async def test_a_write_that_succeeds_has_all_its_lines_in_the_queue(mover, clien
         if event == "name reused":
             await mover.write("jobs", mover.file("other", others := b"x\n" * 12))
         try:
-            await mover.write("jobs", path)
+            is_in_doubt = (await mover.write("jobs", path)).queue_replaced
         except FileRefused:
+            is_in_doubt = True
+        if is_in_doubt:
             await mover.write("jobs", path, again=True)
         assert await mover.content("jobs") == others + LINES
 
 
-@pytest.mark.parametrize("partitions", [None, 3])
-async def test_a_file_counts_as_written_until_its_queue_is_purged(mover, client, partitions):
+@pytest.mark.parametrize(("partitions", "purged"), [(None, "jobs"), (3, "jobs"), (2, "jobs.0"), (2, "jobs.1")])
+async def test_a_file_counts_as_written_until_its_queue_is_purged(mover, client, partitions, purged):
     await client.define_queue("jobs", {"partitions": partitions})
     await mover.write("jobs", path := mover.file("file", LINES))
-    assert (await mover.write("jobs", path)).already
+    before = await mover.write("jobs", path)
+    await client.purge_queue(purged)
+    after = await mover.write("jobs", path)
+    assert [(each.already, each.queue_replaced) for each in (before, after)] == [(True, False), (True, True)]
+
+
+async def test_an_interrupted_write_does_not_continue_after_a_purge(mover, client):
+    def crash(offset):
+        if offset == len(LINES):
+            raise Crash
+
+    with suppress(Crash):
+        await mover.write("jobs", path := mover.file("file", LINES), progress=crash)
     await client.purge_queue("jobs")
     with pytest.raises(FileRefused, match="purged, deleted or restored"):
         await mover.write("jobs", path)
