@@ -15,6 +15,10 @@ from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask
 from tests.cluster.small_disks import SECONDS, has_equal_tables
 
+#: Beside tables of 110 MiB, this leaves room for their snapshot of 53 MiB, but not for a second copy of the tables.
+DISK = "size=256m"
+#: The digest before a re-seed is throttled for up to a minute, and a busy machine uses most of that.
+RESEED_SECONDS = 5 * SECONDS
 FLAGS = ("--disk-reserve-bytes=16MiB", "--election-ms-min=3000", "--election-ms-max=4000")
 #: A request has 5 MB.
 BATCH = {"messages": [{"body": "x" * 1_000_000}] * 5}
@@ -26,7 +30,7 @@ def main(folder: Path) -> None:
     cluster = LocalCluster(folder, size=3, port=free_port_range(3, PEER_PORT_OFFSET), flags=FLAGS)
     for node in cluster.nodes:
         Path(node.data).mkdir()
-        subprocess.run(["mount", "-t", "tmpfs", "-o", "size=400m", "none", node.data], check=True)
+        subprocess.run(["mount", "-t", "tmpfs", "-o", DISK, "none", node.data], check=True)
     try:
         cluster.start_all()
         leader = cluster.wait_ready()
@@ -39,9 +43,8 @@ def main(folder: Path) -> None:
         def state() -> list[str]:
             return [cause["text"] for cause in ask("GET", f"{url}/v1/causes").json()["causes"]]
 
-        for _ in range(4):
-            enqueue("backlog")
-        for _ in range(85):
+        enqueue("backlog")
+        for _ in range(48):
             enqueue("backlog", JOBS)
         wait_until(lambda: has_equal_tables(cluster, leader), SECONDS, "equal tables on all nodes")
         cluster.kill(away.id)
@@ -56,9 +59,10 @@ def main(folder: Path) -> None:
         wait_until(lambda: any(reason in text for text in state()), 2 * SECONDS, "the reason of the wait")
         cluster.start(other.id)
         done = "had outdated data that leaves no room for a new copy. It has copied the data again, and votes."
-        wait_until(lambda: any(done in text for text in state()), 2 * SECONDS, "the end of the re-seed")
+        wait_until(lambda: any(done in text for text in state()), RESEED_SECONDS, "the end of the re-seed")
         wait_until(lambda: has_equal_tables(cluster, leader), SECONDS, "equal tables on all nodes")
         assert not (Path(away.data) / "before-reseed").exists()
+        assert "snapshot not loaded" not in (folder / f"{away.id}.log").read_text(), "a copy was downloaded in vain"
         assert cluster.reap_exited() == []
     finally:
         cluster.close()
