@@ -1,4 +1,4 @@
-"""The explorer's share of CI, and proof that each of its checks can fail."""
+"""The explorer's share of CI, and proof that its checks of safety and recovery can fail."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import pytest
 
 from raftq.replication.raft import membership
 from raftq.replication.raft.elections import Elections
+from raftq.replication.raft.leader import Leader
 from raftq.replication.raft.membership import Folder
 from raftq.replication.reseed import conditions
 from tests.replication.explorer.cluster import Cluster, Violation
@@ -51,6 +52,22 @@ def test_a_transfer_that_skips_the_comparison_of_logs_is_found(monkeypatch):
     up_to_date = Elections._up_to_date
     monkeypatch.setattr(Elections, "_up_to_date", lambda raft, vote: vote["transfer"] or up_to_date(raft, vote))
     assert "without a committed entry" in str(explore("late-transfer").violation)
+
+
+def test_two_leaders_of_one_term_are_found(monkeypatch):
+    monkeypatch.setattr(Elections, "majority", lambda _raft: 1)
+    assert "two leaders" in str(explore("restarts").violation)
+
+
+def test_a_stale_read_is_found(monkeypatch):
+    monkeypatch.setattr(Leader, "confirmed_round", lambda raft: raft.round)
+    assert "stale read" in str(explore("restarts").violation)
+
+
+def test_a_commit_without_a_majority_is_found():
+    cluster = WORLDS["logs"].start().play([("propose", "a"), ("elect", "b", "c"), ("replicate", "b", "c")])
+    with pytest.raises(Violation, match="committed another entry"):
+        cluster._run("a", lambda raft: setattr(raft, "commit_index", raft.journal.last_index))
 
 
 def test_a_violation_that_its_replay_does_not_show_is_a_false_alarm(monkeypatch):
