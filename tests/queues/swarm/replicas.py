@@ -7,12 +7,15 @@ restarts when told to. So a cache, a read or an observer that changes a result m
 from __future__ import annotations
 
 from typing import Any, cast
+from unittest.mock import patch
 
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands, versions
 from raftq.queues.archive.open_purges import OpenPurges
 from raftq.queues.archive.records import Record, Series
 from raftq.queues.commands import Command, QueueCommand
+from raftq.queues.features.groups.fair_queues import FairQueues
+from raftq.queues.features.signals import Signals
 from raftq.queues.machine import Machine
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.replies import Effect, Leased, Reply
@@ -73,10 +76,38 @@ class _Leader(QueueMachine):
         assert all(self._state.queues.peek_number(number) for number in streaks.by_number)
 
 
+class _Follower(Machine):
+    """Checks that no command leaves a hook pending, which a restart would lose."""
+
+    #: True while the known defect of a frozen version has left a change in memory: see `versions.FLUSHED_FOLLOW_UPS`.
+    has_unflushed_follow_up = False
+
+    def run(self, meta: Meta, command: Command) -> tuple[Reply, list[Effect]]:
+        outcome = super().run(meta, command)
+        unflushed = [
+            feature
+            for feature in self._hooks.pending_flush
+            # `FairQueues` can list itself again during its own flush, with nothing left to write.
+            if not isinstance(feature, FairQueues) or feature._overfull_queues or feature._schedules._changed
+        ]
+        self.has_unflushed_follow_up &= bool(unflushed)
+        assert self.has_unflushed_follow_up or not unflushed, unflushed
+        assert not self._hooks.pending_after_command, self._hooks.pending_after_command
+        return outcome
+
+    def _run_after_command_hooks(self, meta: Meta, effects: list[Effect]) -> list[Effect]:
+        if self.version != versions.SIGNALS:
+            return super()._run_after_command_hooks(meta, effects)
+        with patch.object(Signals, "_wake", wraps=self._state.component(Signals)._wake) as wake:
+            effects = super()._run_after_command_hooks(meta, effects)
+        self.has_unflushed_follow_up = wake.called
+        return effects
+
+
 class Replicas:
     def __init__(self) -> None:
         self.tables, self._follower_tables = _StrictTxn(), _StrictTxn()
-        self.leader, self._follower = _Leader(self.tables), Machine(self._follower_tables)
+        self.leader, self._follower = _Leader(self.tables), _Follower(self._follower_tables)
         self.index, self.lease_ms, self.wall_ms = 0, 1_000, 1_700_000_000_000
         #: Each command so far, with the index and the wall time of its entry.
         self.log: list[tuple[int, int, Command]] = []
@@ -86,9 +117,8 @@ class Replicas:
         self.wall_ms += ms
 
     def restart_follower(self) -> None:
-        if self._follower.version == versions.SIGNALS and self._follower._hooks.pending_flush:
-            return  # a known defect of that frozen version: see `versions.FLUSHED_FOLLOW_UPS`
-        self._follower = Machine(self._follower_tables)
+        if not self._follower.has_unflushed_follow_up:
+            self._follower = _Follower(self._follower_tables)
 
     def do(self, command: Command) -> Any:
         """Apply a command in an entry of its own, and return the reply."""
@@ -116,4 +146,6 @@ class Replicas:
         self.leader.audit_streaks()
         ours, theirs = self.tables.values, self._follower_tables.values
         assert ours == theirs, f"the replicas differ: {sorted(ours.items() ^ theirs.items())[:4]}"
+        if self._follower._hooks.pending_flush:  # acks choose their path by this list, which a restart empties
+            self.restart_follower()
         return outcomes
