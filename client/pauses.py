@@ -74,6 +74,13 @@ def requested_pause_seconds(error: BaseException) -> float | None:
     return pause_length_seconds(error.seconds) if isinstance(error, PauseQueue) else None
 
 
+def contains_pause(error: BaseException) -> bool:
+    """Return whether a job's exception is a pause, or a group that has one, perhaps beside failures."""
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(contains_pause, error.exceptions))
+    return isinstance(error, PauseQueue)
+
+
 def asks_for_group_pause(error: BaseException) -> bool:
     """Return whether a job's exception asks for nothing but a pause of its message's group."""
     if isinstance(error, BaseExceptionGroup):

@@ -19,7 +19,7 @@ import msgspec
 from raftq.client.encoding.body_encoding import encode_hook
 from raftq.client.errors import Rejected
 from raftq.client.log import Log
-from raftq.client.pauses import requested_pause_seconds
+from raftq.client.pauses import contains_pause
 from raftq.client.worker.bulk.named_failures import NamedFailures
 from raftq.client.worker.bulk.result import BulkResult
 from raftq.client.worker.bulk.unfinished import Unfinished
@@ -72,7 +72,7 @@ class BulkCall:
         for item, error in self._failures.possible:
             indexes = self._by_identity.get(id(item)) or self._by_content.get(_content_of(item), [])
             if all(outcomes[index].error is not error for index in indexes):
-                for index in range(len(outcomes)) if requested_pause_seconds(error) else indexes:
+                for index in range(len(outcomes)) if contains_pause(error) else indexes:
                     if outcomes[index].error is None:
                         outcomes[index] = Outcome(error=Unfinished())
         return outcomes
@@ -130,7 +130,7 @@ class BulkCall:
         """
         bodies, indexes, by_content = self._originals[0], self._by_identity, self._by_content
         named = [*result._results, *result._failures, *self._failures.certain]
-        has_pause = any(has_type(entry, BaseException) and requested_pause_seconds(entry) for _, entry in named)
+        has_pause = any(has_type(entry, BaseException) and contains_pause(entry) for _, entry in named)
         unnamed = Outcome()
         named_indexes = {index for item, _ in named for index in indexes.get(id(item), ())}
         outcomes = [unnamed] * len(bodies)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.log import Log
-from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
+from raftq.client.pauses import asks_for_group_pause, contains_pause
 from raftq.client.worker.threads.thread_pool import Outcome
 
 #: How many messages a `PauseHistory` remembers: ten of the longest lists.
@@ -44,7 +44,7 @@ class PauseHistory:
     def after_call(self, name: str, deliveries: Sequence[Delivery], outcomes: Sequence[Outcome]) -> None:
         """A message that has paused runs alone from now on. Without any success, the others run in halves."""
         errors = [(each, error) for each, (_, error) in zip(deliveries, outcomes, strict=True) if error is not None]
-        if not (paused := [each.id for each, error in errors if requested_pause_seconds(error)]):
+        if not (paused := [each.id for each, error in errors if contains_pause(error)]):
             return
         if unnamed := [each.id for each, error in errors if isinstance(error, Unfinished) and not each.settling]:
             _log.warning_once(

@@ -192,3 +192,22 @@ def test_a_thread_that_outlives_its_timeout_fails_no_message_of_the_retry(has_re
     with closing(BulkCall("send", print, [[dict(row), {"id": 2}]], [False] * 2)) as retry:
         thread.run(lambda: (BulkResult() if result is None else result).fail(row, ValueError()))
     assert errors_of(retry, None) == [None, None]
+
+
+@with_memory_node
+async def test_a_pause_beside_a_failure_in_an_exception_group_acks_no_unreached_message(client):
+    worker, done = Worker(client, retries=0, dead_letter_queue="dead"), []
+
+    @worker.bulk_handler(QUEUE, size=5)
+    async def send(rows: list[int]):
+        result = BulkResult()
+        for row in rows:
+            if row == 0:
+                result.fail(row, ExceptionGroup("tasks", [PauseQueue(1), OSError("reset")]))
+                break
+            done.append(row)
+        return result
+
+    await enqueued(client, *range(5))
+    await asyncio.wait_for(drain(worker), 600)
+    assert (sorted(done), await dead_bodies(client)) == ([1, 2, 3, 4], [0])
