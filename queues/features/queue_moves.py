@@ -73,6 +73,9 @@ class MoveMessages(QueueCommand, tag=121):
     target: QueueKey
     request: RequestKey | None = None
 
+    def request_subject(self, reply: MessagesMoved) -> object:
+        return self.target
+
 
 class MessagesMoved(Reply, tag=121):
     #: Number of messages that this step has moved.

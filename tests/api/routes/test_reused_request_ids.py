@@ -178,3 +178,8 @@ async def test_a_retried_action_after_the_purge_of_a_partition_is_no_reuse(clien
     response = await post(client, "messages/delete", ids=ids)
     expected = {"": ["gone", "gone"], ".0": ["done", "done"], ".1": ["gone", "done"]}[purged]
     assert [each["status"] for each in response.json["results"]] == expected
+
+
+async def test_a_move_to_another_queue_does_not_get_the_reply_of_the_first_move(client):
+    await waiting(client, 1)
+    assert [(await post(client, "move", to=to)).status for to in ("one", "one", "other")] == [200, 200, 409]

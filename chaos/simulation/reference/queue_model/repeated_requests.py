@@ -44,6 +44,8 @@ def subject_of(version: int, command: Any, reply: Any) -> object:
             }
         case commands.SendSignal():
             return command.name
+        case commands.MoveMessages():
+            return command.target
         case commands.EditMessage():
             return command.queue_number, command.priority, command.number
         case commands.ManageMessages():
