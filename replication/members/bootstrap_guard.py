@@ -15,6 +15,7 @@ from collections.abc import Callable
 import structlog
 
 from raftq.replication.network.wire import Hello, Refusal
+from raftq.replication.raft.follower import Diverged
 from raftq.replication.raft.journal import FIRST_INDEX
 from raftq.replication.raft.raft import Raft
 from raftq.replication.replica_config import ReplicaConfig
@@ -25,9 +26,16 @@ _log = structlog.get_logger("raftq.replica")
 
 
 class BootstrapGuard:
-    def __init__(self, config: ReplicaConfig, raft: Raft, connected_hello: Callable[[str], Hello | None]) -> None:
+    def __init__(
+        self,
+        config: ReplicaConfig,
+        raft: Raft,
+        connected_hello: Callable[[str], Hello | None],
+        on_fatal: Callable[[BaseException], None],
+    ) -> None:
         """`connected_hello` returns a peer's handshake message, or None if the peer is not connected."""
         self._config, self._raft, self._connected_hello = config, raft, connected_hello
+        self._on_fatal = on_fatal
         self._absent_until = raft.clock() + config.bootstrap_wait
         self._data_seen_until = float("-inf")
         #: Peers that have refused this node for good, because their cluster does not include its data folder. While
@@ -60,6 +68,22 @@ class BootstrapGuard:
         """
         if hello.last_index > FIRST_INDEX:
             self._data_seen_until = self._raft.clock() + self._config.bootstrap_wait
+
+    def check_founded_again(self, hello: Hello) -> None:
+        """Stop a node that has founded its cluster a second time, because its settings name no member to wait for.
+
+        A founder is the first folder of its name. While it is the only member, no peer can know a later one.
+        """
+        raft, uuid = self._raft, self._config.node_uuid
+        is_alone = raft.folder.is_founder and raft.is_voter and not raft.others
+        if is_alone and hello.folders.get(raft.id, uuid) != uuid:
+            self._on_fatal(
+                Diverged(
+                    f"this node has started a second cluster on an empty data folder: {hello.node_id} knows {raft.id} "
+                    "with another folder. Keep this folder if it holds messages. Start the node on its old folder, or "
+                    f"on an empty one with `join` and `members`, and run: raftq cluster replace {raft.id} {raft.id}"
+                )
+            )
 
     def on_admitted(self, node: str) -> None:
         self._refused_by.discard(node)

@@ -133,6 +133,8 @@ class Hello(msgspec.Struct, tag="hello", tag_field="kind"):
     replaced: bool = False
     #: Identifies the backup from which the sender's cluster was restored. Empty if there is none, or it is unknown.
     backup: Name = ""
+    #: Member -> the uuid of its latest data folder in the sender's newest configuration. Empty from older versions.
+    folders: dict[Name, Name] = {}
 
 
 class Refusal(msgspec.Struct, tag="refusal", tag_field="kind"):

@@ -412,3 +412,17 @@ async def test_a_node_started_alone_by_mistake_ends_when_another_leader_appends(
     finally:
         for name in list(cluster.running):
             await cluster.kill(name)
+
+
+async def test_the_first_node_stops_if_it_founds_its_grown_cluster_again(tmp_path: Path) -> None:
+    async with replicas(tmp_path, 1) as cluster:
+        first, alone = await cluster.leader(), dict(cluster.voters)
+        second = await join(cluster, "n2")
+        await first.add("n2", cluster.voters["n2"])
+        await until(second.has_rejoined)
+        await cluster.kill("n1")
+        (tmp_path / "n1").rename(tmp_path / "lost")
+        await cluster.start("n1", node_uuid="new", members=alone)
+        await until(lambda: "n1" in cluster.fatal)
+        assert "has started a second cluster" in str(cluster.fatal.pop("n1"))
+        assert not cluster.fatal
