@@ -41,7 +41,10 @@ def _observe_lags(cluster: Cluster, index: int, read_cluster: Callable[[], Clust
         if not any(node.voter and node.reachable and (node.applied_index or 0) < index for node in cluster.nodes):
             break
         time.sleep(_POLL_SECONDS)
-        cluster = read_cluster()
+        later = read_cluster()
+        if any(node.voter and node.reachable and node.applied_index is None for node in later.nodes):
+            continue  # a follower or a new leader has responded, and does not know how far the others are
+        cluster = later
     return {node.id: _lag(node, index) for node in cluster.nodes if node.voter}
 
 

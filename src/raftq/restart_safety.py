@@ -5,6 +5,7 @@ Normally the leader evaluates this rule. Under a leader older than 0.9.0, the co
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -27,6 +28,12 @@ class Lag(NamedTuple):
             self.entries <= _LAG_ENTRIES_MAX and self.missing_bytes is not None and self.missing_bytes <= _LAG_BYTES_MAX
         )
 
+    @property
+    def severity(self) -> tuple[float, int]:
+        """Orders lags. All small ones are equal, and bytes come first, because a commit waits only for those."""
+        size = math.inf if self.missing_bytes is None else self.missing_bytes
+        return max(size, _LAG_BYTES_MAX), max(self.entries, _LAG_ENTRIES_MAX if size <= _LAG_BYTES_MAX else 0)
+
     def __str__(self) -> str:
         size = f" ({self.missing_bytes / 2**20:,.1f} MiB)" if self.missing_bytes else ""
         return f"{self.entries:,} {'entry' if self.entries == 1 else 'entries'}{size}"
@@ -37,18 +44,19 @@ def why_needed(node: str, lags: Mapping[str, Lag | None]) -> str:
 
     lags: voter -> its lag, or None if it does not respond.
     """
+    if (own := lags.get(node)) is None:
+        return ""
+    # A voter can stand in for the node if it lags no more. So of several lagging voters, the last can be restarted.
     missing = {
         voter: "does not answer" if lag is None else f"is {lag} behind"
         for voter, lag in lags.items()
-        if lag is None or not lag.is_small
+        if lag is None or lag.severity > own.severity
     }
-    needed, left = len(lags) // 2 + 1, len(lags.keys() - {node, *missing})
-    if node in missing:  # the cluster is no slower without a lagging node, but may lose its majority
-        left = sum(lag is not None for voter, lag in lags.items() if voter != node)
-    if lags.get(node) is None or left >= needed:
+    needed, left = len(lags) // 2 + 1, len(lags) - len(missing) - 1
+    if left >= needed:
         return ""
     if len(lags) <= 2:
         return "it is the only node" if len(lags) == 1 else "a cluster of two nodes needs both"
-    *first, last = (f"{voter} {problem}" for voter, problem in missing.items() if voter != node)
+    *first, last = (f"{voter} {problem}" for voter, problem in missing.items())
     listed = f"{', '.join(first)} and {last}" if first else last
     return f"{listed}, and {needed} of {len(lags)} must work"

@@ -431,6 +431,20 @@ def test_an_older_leader_is_believed_only_if_the_missing_entries_arrive_soon(ent
     assert [one.safe for one in check_restarts(read_cluster, lambda: all_safe)] == [is_safe, is_safe, True]
 
 
+def test_a_lag_still_counts_if_an_older_leader_steps_down_during_the_check(monkeypatch) -> None:
+    monkeypatch.setattr("raftq.cli.cluster.restart_safety._POLL_SECONDS", 0)
+
+    def view(leader, **applied):
+        same = {"api_url": "", "reachable": True, "version": "0.8.0"}
+        nodes = [ClusterNode(id=node, applied_index=applied.get(node), **same) for node in ("n1", "n2", "n3")]
+        return Cluster(cluster_id="c1", leader=leader, nodes=nodes)
+
+    views = iter([view("n1", n1=100, n2=100, n3=50)])
+    all_safe = Restarts(nodes=[Restart(node=node, safe=True, reason="") for node in ("n1", "n2", "n3")])
+    found = check_restarts(lambda: next(views, view("n2", n1=100)), lambda: all_safe)
+    assert [one.safe for one in found] == [False, False, True]
+
+
 def test_no_restart_is_safe_if_only_a_follower_of_an_older_leader_has_answered() -> None:
     nodes = [ClusterNode(id=node, api_url="", reachable=True, version="0.3.0") for node in ("n1", "n2", "n3")]
     found = check_restarts(lambda: Cluster(cluster_id="c1", leader="n1", nodes=nodes), pytest.fail)

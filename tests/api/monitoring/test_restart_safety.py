@@ -57,6 +57,20 @@ def test_a_lagging_voter_is_needed_while_another_one_is_down() -> None:
     assert restart_blocker(seen, "n3") == "n2 does not answer, and 2 of 3 must work"
 
 
+@pytest.mark.parametrize(
+    ("second", "third", "safe"),
+    [
+        (Lag(1_500, 0), Lag(150, 150 << 20), ["n3"]),
+        (Lag(3, 3 << 20), Lag(90_000, None), ["n3"]),
+        (Lag(1_500, 100), Lag(90_000, 0), ["n3"]),
+        (Lag(5_000, 0), Lag(5_000, 100), ["n2", "n3"]),
+    ],
+)
+def test_a_lagging_voter_is_needed_while_another_one_lags_more(second: Lag, third: Lag, safe: list[str]) -> None:
+    seen = status(peer("n2"), peer("n3"), lags={"n2": second, "n3": third})
+    assert [one.id for one in seen.peers if not restart_blocker(seen, one.id)] == safe
+
+
 async def test_the_api_says_which_nodes_can_be_restarted(client: Client) -> None:
     client.replica.members = [peer("n2"), peer("n3", 5.0)]
     [own, *others] = (await client("GET", "/v1/cluster/restarts")).json["nodes"]
