@@ -58,6 +58,6 @@ def restart_blocker(status: Status, node: str) -> str:
 def _lag(status: Status, peer: PeerStatus) -> Lag | None:
     if peer.id == status.node_id:
         return Lag(0, 0)
-    if not peer.reachable or peer.id in status.verification.damaged:
+    if not peer.reachable or peer.stopping or peer.id in status.verification.damaged:
         return None
     return status.lags.get(peer.id)

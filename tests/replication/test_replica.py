@@ -675,6 +675,17 @@ async def test_a_node_that_is_killed_was_not_stopped_unless_its_version_does_not
         assert stopping == {older: False, newer: None}
 
 
+async def test_a_new_folder_does_not_inherit_the_shutdown_of_the_old_one(tmp_path: Path) -> None:
+    async with replicas(tmp_path) as cluster:
+        await cluster.leader()
+        members = cluster.running["n1"]._members
+        await until(lambda: members.peers.reachable("n2"))
+        members._receive("n2", {"type": "stopping"})
+        assert members.is_stopping("n2")
+        members.peers.hello_of("n2").node_uuid = "another"  # each folder counts its starts from the beginning
+        assert members.is_stopping("n2") is False
+
+
 async def test_a_read_uses_the_round_of_an_entry_in_the_same_cycle(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         leader = await cluster.leader()

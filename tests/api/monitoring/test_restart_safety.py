@@ -71,6 +71,11 @@ def test_a_lagging_voter_is_needed_while_another_one_lags_more(second: Lag, thir
     assert [one.id for one in seen.peers if not restart_blocker(seen, one.id)] == safe
 
 
+def test_a_voter_that_is_shutting_down_cannot_stand_in_for_another() -> None:
+    seen = status(peer("n2"), peer("n3", stopping=True), lags=dict.fromkeys(("n2", "n3"), Lag(0, 0)))
+    assert [one.id for one in seen.peers if not restart_blocker(seen, one.id)] == ["n3"]
+
+
 async def test_the_api_says_which_nodes_can_be_restarted(client: Client) -> None:
     client.replica.members = [peer("n2"), peer("n3", 5.0)]
     [own, *others] = (await client("GET", "/v1/cluster/restarts")).json["nodes"]
