@@ -45,6 +45,7 @@ from raftq.queues.message_format import DeadLetter
 from raftq.queues.records import MessagePosition, QueueKey, QueueRecord
 from raftq.queues.retries import MovedMessage
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 from raftq.requests import NAME_CHARACTERS_MAX
 
@@ -73,6 +74,7 @@ class MoveMessages(QueueCommand, tag=121):
     target: QueueKey
     request: RequestKey | None = None
 
+    @override
     def request_subject(self, reply: MessagesMoved) -> object:
         return self.target
 
