@@ -76,7 +76,8 @@ class BootstrapGuard:
         """
         raft, uuid = self._raft, self._config.node_uuid
         is_alone = raft.folder.is_founder and raft.is_voter and not raft.others
-        if is_alone and hello.folders.get(raft.id, uuid) != uuid:
+        # The folder of an older release may only seem to be a founder, and a removed peer may know its predecessor.
+        if is_alone and hello.config_index >= raft.memberships.index and hello.folders.get(raft.id, uuid) != uuid:
             self._on_fatal(
                 Diverged(
                     f"this node has started a second cluster on an empty data folder: {hello.node_id} knows {raft.id} "

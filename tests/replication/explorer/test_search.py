@@ -29,6 +29,7 @@ def test_no_state_is_unsafe_or_stuck(world):
     result = explore(world)
     assert result.violation is None, str(result)
     assert result.states > 400
+    assert not result.false_alarms, "each hides a branch: add what differs to `Node.summary`"
 
 
 def test_a_new_folder_that_takes_its_name_for_a_vote_is_found(monkeypatch):

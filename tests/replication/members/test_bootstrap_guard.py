@@ -12,6 +12,8 @@ import pytest
 import structlog.testing
 
 from raftq.replication.network.wire import Hello, Refusal
+from raftq.replication.raft.journal import CONFIGURATION
+from raftq.replication.raft.membership import Configuration, Member
 from tests.replication.members.test_members import Rig, rig
 from tests.replication.replicas import drain, enqueue, replicas, steady, until
 
@@ -139,3 +141,10 @@ async def test_two_emptied_nodes_leave_the_cluster_to_the_one_with_the_data(
             (tmp_path / f"{name}-unmounted").rename(tmp_path / name)
         await cluster.start("n2")
         assert await drain(await cluster.leader()) == [b"kept"]
+
+
+async def test_a_removed_peer_that_knows_an_earlier_folder_does_not_stop_the_last_member(tmp_path: Path) -> None:
+    alone = (1, CONFIGURATION + Configuration({"n1": Member("", uuid="u1")}).encode())
+    async with rig(tmp_path, "n1", alone, alone) as node:
+        node.peers.connect(msgspec.structs.replace(node.hello("n2", "u2", 2), folders={"n1": "earlier"}))
+        assert not node.replica._closed
