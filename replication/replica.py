@@ -242,6 +242,8 @@ class HaltSummary(msgspec.Struct, frozen=True):
 
 #: The `Reseed.reason` while only the digests are missing.
 COMPARING = "the other nodes are comparing their data"
+#: The end of the reason of a re-seed that waits for disk space.
+LACKS_ROOM = "more for a copy and the reserve"
 
 
 class Reseed(msgspec.Struct, frozen=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftq.api.diagnosis.cause_types import Finding, Level, make_finding
-from raftq.replication.replica import COMPARING, Reseed, Status
+from raftq.replication.replica import COMPARING, LACKS_ROOM, Reseed, Status
 
 #: A node that waits for longer than this probably needs a person. An empty folder must wait for a minute anyway.
 STUCK_SECONDS: Final = 90.0
@@ -42,6 +42,8 @@ def finding(status: Status, reseed: Reseed, now_ms: int) -> Finding:
         advice = "If its volume is only not mounted, mount it. " * is_empty + AFTER_THE_HALT
     elif is_empty:
         advice = f"If its volume is only not mounted, mount it. If the old folder is lost: `{reseed.command}`."
+    elif is_outdated and reseed.reason.endswith(LACKS_ROOM):
+        advice = "The node keeps its data and its role meanwhile. Deleting that data would not free enough room."
     elif is_outdated:
         advice = (
             "The node keeps its data and its role meanwhile, but cannot catch up. Give its disk room for a second copy "

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from raftq.replication.network.wire import ReseedDecision, ReseedRequest
 from raftq.replication.raft.membership import Configuration
-from raftq.replication.replica import MEMORY_ERROR, Status
+from raftq.replication.replica import LACKS_ROOM, MEMORY_ERROR, Status
 from raftq.replication.verification_results import AGREEING_VOTERS_MIN
 
 VOTERS_MIN: Final = 3
@@ -149,7 +149,7 @@ def machine_obstacle(spare_bytes: int, tables_bytes: int, *reseeded_seconds_ago:
         return "it was already re-seeded in the last 24 hours, so its disk or memory may be faulty"
     needed = copies * tables_bytes  # a snapshot file, and the tables that are loaded from it
     if spare_bytes < needed:
-        return f"its disk needs {((needed - spare_bytes) >> 20) + 1:,} MiB more for a copy and the reserve"
+        return f"its disk needs {((needed - spare_bytes) >> 20) + 1:,} MiB {LACKS_ROOM}"
     return ""
 
 

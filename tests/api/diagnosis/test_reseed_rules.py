@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from raftq.api.diagnosis import node_rules
 from raftq.api.diagnosis.cause_types import Cause
 from raftq.replication.replica import COMPARING, CopyProblem, Reseed
+from raftq.replication.reseed.conditions import machine_obstacle
 from raftq.replication.verification_results import VerificationStatus
 from tests.api.diagnosis.test_node_rules import NOW_MS, peer, status
 from tests.node.test_old_site import RECOVERY
@@ -87,3 +88,8 @@ def test_a_copy_that_cannot_be_loaded_is_reported_unless_the_node_asks_for_a_res
     ]
     seen.reseeds = [replace(WAITING, cause="outdated")]
     assert [found.cause.type for found in node_rules.find(seen, NOW_MS) if found.cause.node == "n3"] == ["reseed"]
+
+
+def test_a_replacement_is_not_advised_if_the_copy_would_not_fit_on_the_emptied_disk() -> None:
+    [cause] = causes(None, cause="outdated", is_blocked=True, reason=machine_obstacle(0, 1 << 20))
+    assert (COMMAND in cause.help, "enlarge its disk" in cause.help) == (False, True)
