@@ -80,7 +80,10 @@ class RaftReplica(Cycle[View]):
 
     def _check_caught_up(self) -> bool:
         if not self._catch_up.is_done and self._applier.has_tables:
-            self._catch_up.update()
+            raft = self._raft
+            # Entries also arrive while this node cannot dial the leader, and so cannot acknowledge them.
+            if raft.is_leader or (raft.leader is not None and self._peers.reachable(raft.leader)):
+                self._catch_up.update()
         return self._catch_up.is_done
 
     def _peer_status(self, node: str) -> PeerStatus:

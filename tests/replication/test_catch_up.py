@@ -7,6 +7,8 @@ from contextlib import closing
 import pytest
 
 from raftq.replication.catch_up import CatchUp, follower_lags
+from tests.replication.explorer.scripted_cluster import append
+from tests.replication.members.test_members import rig
 from tests.replication.raft_harness import Network
 from tests.replication.replicas import replicas, until
 
@@ -81,3 +83,12 @@ async def test_all_nodes_catch_up_after_all_were_stopped(tmp_path):
             await cluster.start(name)
         await cluster.elect("n1")
         await until(lambda: all(replica.status().has_caught_up for replica in cluster.running.values()))
+
+
+async def test_a_follower_that_cannot_send_to_its_leader_has_not_caught_up(tmp_path):
+    async with rig(tmp_path, "n1") as node:
+        node.peers.say("n2", append(1, "", "1", commit=2) | {"wall": 0, "lease": 0})
+        await until(lambda: node.replica.status().applied_index == 2)
+        assert not node.replica.status().has_caught_up
+        node.peers.connect(node.hello("n2", "u2", 0))
+        await until(lambda: node.replica.status().has_caught_up)
