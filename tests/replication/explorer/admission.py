@@ -67,20 +67,19 @@ class _NotApprovedYet(Exception):
     pass
 
 
-class _Approvals(ReseedApprovals):
+class Approvals(ReseedApprovals):
     """Only passes on approvals. The search itself begins a replacement at any time, without the leader's conditions."""
 
     def __init__(self, raft):
-        self._raft = raft
+        self._raft, self._first_rounds = raft, {}
 
     def _facts(self, _node):
         raise _NotApprovedYet
 
-
-def approves_reseed(raft, applicant):
-    """Return whether this engine tells the applicant to give up its folder."""
-    try:
-        decision = _Approvals(raft).decide(_hello(applicant), ReseedRequest("checksum", uuid=applicant.uuid))
-    except _NotApprovedYet:
-        return False
-    return decision.state == "approved"
+    def approves(self, applicant):
+        """Return whether the engine tells the applicant to give up its folder."""
+        try:
+            decision = self.decide(_hello(applicant), ReseedRequest("checksum", uuid=applicant.uuid))
+        except _NotApprovedYet:
+            return False
+        return decision.state == "approved"

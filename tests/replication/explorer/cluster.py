@@ -223,7 +223,7 @@ class Cluster:
 
     def reseed(self, name, asked):
         """The node asks another node for approval, and with approval gives up its folder."""
-        if admission.approves_reseed(events.thaw(self.nodes[asked]), self.nodes[name].identity):
+        if admission.Approvals(events.thaw(self.nodes[asked])).approves(self.nodes[name].identity):
             self._start_empty(name, "reseeds")
 
     def _start_empty(self, name, what):

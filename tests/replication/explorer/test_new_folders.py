@@ -7,6 +7,7 @@ import pytest
 from raftq.replication.raft.follower import Diverged
 from raftq.replication.raft.journal import CONFIGURATION
 from raftq.replication.raft.membership import Configuration, Member
+from tests.replication.explorer.admission import Approvals, Identity
 from tests.replication.explorer.scripted_cluster import ScriptedCluster, append, vote_request
 from tests.replication.explorer.worlds import WORLDS
 
@@ -66,3 +67,19 @@ def test_a_new_folder_does_not_win_with_the_vote_of_a_lagging_follower():
     cluster.elect("c", "b")
     assert not cluster.nodes["c"].is_leader
     cluster.heal()
+
+
+@pytest.mark.parametrize("is_deposed", [False, True])
+def test_only_a_confirmed_leader_tells_a_folder_that_it_has_not_recorded_to_give_up(is_deposed):
+    cluster = ScriptedCluster(empty="d").elect("a")
+    cluster.change("a", "add", "d")
+    if is_deposed:
+        cluster.connect_only("bcd")
+        cluster.elect("b").change("b", "next")
+        cluster.change("b", "next")
+        assert cluster["d"].is_voter
+    approvals, applicant = Approvals(cluster["a"]), Identity.of(cluster["d"])
+    assert not approvals.approves(applicant)
+    cluster["a"].broadcast()
+    cluster.flush()
+    assert approvals.approves(applicant) != is_deposed

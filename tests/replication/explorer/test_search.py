@@ -11,6 +11,7 @@ from raftq.replication.raft.elections import Elections
 from raftq.replication.raft.leader import Leader
 from raftq.replication.raft.membership import Folder
 from raftq.replication.reseed import conditions
+from tests.replication.explorer.admission import Approvals
 from tests.replication.explorer.cluster import Cluster, Violation
 from tests.replication.explorer.search import search
 from tests.replication.explorer.worlds import WORLDS
@@ -41,6 +42,7 @@ def test_a_new_folder_that_takes_its_name_for_a_vote_is_found(monkeypatch):
 
 def test_a_reseed_without_a_committed_approval_is_found(monkeypatch):
     monkeypatch.setattr(conditions, "is_approved", lambda applicant, applied: applicant.node in applied.members)
+    monkeypatch.setattr(Approvals, "_is_confirmed_for", lambda *_: True)
     assert "does not recover" in str(explore("reseeds").violation)
 
 

@@ -101,7 +101,8 @@ async def test_a_follower_that_has_missed_the_promotion_of_a_member_does_not_app
         await until(lambda: "n4" in follower._raft.memberships.base.members)
         hello = replace(follower._members.hello_of("n2"), node_id="n4", node_uuid="", peer_address=address)
         request = replace(DAMAGED, uuid="uuid-n4")
-        assert [node.reseeds.decide(hello, request).state for node in (follower, leader)] == ["not-leader", "approved"]
+        await until(lambda: leader.reseeds.decide(hello, request).state == "approved")  # after a heartbeat round
+        assert follower.reseeds.decide(hello, request).state == "not-leader"
 
 
 async def test_an_empty_folder_is_taken_back_only_with_the_setting(
