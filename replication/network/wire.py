@@ -119,6 +119,7 @@ class Hello(msgspec.Struct, tag="hello", tag_field="kind"):
     #: Whether the sender's newest configuration has a member with the sender's name.
     member: bool = True
     #: Whether the sender's newest configuration also lists the uuid of the sender's data folder, not only its name.
+    #: False for a newcomer until it knows that its uuid is committed.
     named: bool = False
     #: Newest state machine version that the sender supports.
     machine_version: Number = 1

@@ -22,11 +22,13 @@ class Identity(NamedTuple):
     configuration: bytes
     commit: int
     is_leader: bool
+    is_named: bool
 
     @classmethod
     def of(cls, raft):
         configuration = raft.memberships.index, raft.configuration.encode()
-        return cls(raft.id, raft.folder.uuid, *configuration, raft.commit_index, raft.is_leader)
+        is_named = raft.memberships.has_taken_part(raft.id, raft.folder.uuid, raft.commit_index)
+        return cls(raft.id, raft.folder.uuid, *configuration, raft.commit_index, raft.is_leader, is_named)
 
 
 @cache
@@ -51,7 +53,7 @@ def _hello(identity):
         node_uuid=identity.uuid,
         config_index=identity.config_index,
         member=own is not None,
-        named=own is not None and own.uuid == identity.uuid,
+        named=identity.is_named,
     )
 
 

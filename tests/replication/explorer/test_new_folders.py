@@ -83,3 +83,16 @@ def test_only_a_confirmed_leader_tells_a_folder_that_it_has_not_recorded_to_give
     cluster["a"].broadcast()
     cluster.flush()
     assert approvals.approves(applicant) != is_deposed
+
+
+def test_a_newcomer_that_only_a_deposed_leader_has_recorded_is_admitted_by_its_successor():
+    cluster = WORLDS["new-name"].start()
+    cluster.change("a", "add", "d")
+    cluster.replicate("a", "b")
+    cluster.next_step("a")
+    cluster.replicate("a", "d")
+    cluster.elect("b", "c")
+    cluster.replicate("b", "c")
+    cluster.change("b", "remove", "a")
+    assert cluster.can_connect("b", "d")
+    cluster.heal()
