@@ -5,6 +5,7 @@ metadata:
   name: raftq-backup
 spec:
   schedule: "30 2 * * *"
+  suspend: false # true during a restore: docs/kubernetes-recovery.md#restore-a-backup
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
