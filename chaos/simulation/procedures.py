@@ -55,7 +55,7 @@ class ProcedureOperator:
         self._nemesis.later(_POLL_SECONDS, self._poll)
 
     def _is_settled(self) -> bool:
-        """Return whether all members are running voters, and have applied the last change."""
+        """Return whether all members are running voters at their recorded addresses, and have applied the last change."""
         leader = self._target.leader()
         if leader is None or self._nemesis.pending_tasks:
             return False
@@ -63,6 +63,7 @@ class ProcedureOperator:
             (node := self._target.nodes[name]).replica is not None
             and node.applied_configuration[1] == leader.configuration
             and (member.voter, member.uuid, member.replaces) == (True, node.uuid, None)
+            and (member.peer_address == node.address or len(leader.configuration.members) == 1)
             for name, member in leader.configuration.members.items()
         )
 

@@ -181,14 +181,19 @@ class Cluster:
 
     def read(self, name):
         """A leader that lacks committed entries must fail to confirm a read, even if no newer term reaches it."""
+        if self._after_heartbeat_round(name).has_confirmed_read:
+            raise Violation(f"{name} serves a stale read")
+
+    def _after_heartbeat_round(self, name):
+        """Return the leader as it would be after a round among the nodes without a newer term."""
         before = dict(self.nodes), self.history
         for heartbeat in self._run(name, events.begin_read):
             if heartbeat.kind == "append" and self.nodes[heartbeat.recipient].term <= self.nodes[name].term:
                 for response in self._deliver(heartbeat):
                     self._deliver(response, events.receive_during_read)
-        if self.nodes[name].has_confirmed_read:
-            raise Violation(f"{name} serves a stale read")
+        leader = self.nodes[name]
         self.nodes, self.history = before
+        return leader
 
     # Members and folders
 
@@ -223,7 +228,10 @@ class Cluster:
 
     def reseed(self, name, asked):
         """The node asks another node for approval, and with approval gives up its folder."""
-        if admission.Approvals(events.thaw(self.nodes[asked])).approves(self.nodes[name].identity):
+        approvals, applicant = admission.Approvals(events.thaw(self.nodes[asked])), self.nodes[name].identity
+        if not approvals.approves(applicant) and self.nodes[asked].is_leader:
+            events.thaw(self._after_heartbeat_round(asked))  # the node asks again
+        if approvals.approves(applicant):
             self._start_empty(name, "reseeds")
 
     def _start_empty(self, name, what):
