@@ -142,6 +142,8 @@ def recover(
 
 def _peer_address(summary: FolderSummary) -> str:
     own = summary.configuration.members.get(summary.identity.node_id) if summary.configuration else None
+    if own is None and not summary.last_term:
+        raise Fatal(Exit.USAGE, f"{summary.folder} has no data: recover from another node, or restore a backup")
     if own is None:
         raise Fatal(Exit.USAGE, f"{summary.folder} does not contain the node's peer address: give --peer-address")
     return own.peer_address

@@ -184,6 +184,10 @@ def refusal(folder: Path, cluster_id: str, code: Exit = Exit.USAGE) -> str:
     return str(caught.value)
 
 
+def test_a_folder_without_entries_gets_no_advice_that_would_create_an_empty_cluster(tmp_path: Path) -> None:
+    assert "recover from another node" in refusal(folder_of(tmp_path / "n1"), "c2")
+
+
 def test_the_cluster_needs_a_new_id(tmp_path: Path) -> None:
     assert "another id than c1" in refusal(folder_of(tmp_path / "n1", (2, CONFIGURATION + THREE.encode())), "c1")
 
