@@ -169,6 +169,8 @@ async def test_no_route_redirects_a_client_to_where_it_is(pair):
     follower.node.api_url = follower.node.url_of_leader = follower.node.url
     for route in ROUTES:
         path = re.sub("{.*?}", "jobs", route.pattern)
+        if path.endswith("/forget"):
+            path += "?wait=false"  # the fake leader has no timers that would run the sweep
         reply = await follower(route.method, path, {} if route.request_schema else None)
         assert reply.status != 307, route
         assert reply.status < 500, route
