@@ -55,7 +55,7 @@ class ProcedureOperator:
         self._nemesis.later(_POLL_SECONDS, self._poll)
 
     def _is_settled(self) -> bool:
-        """Return whether all members are running voters at their recorded addresses, and have applied the last change."""
+        """Return whether all members vote, run at their recorded addresses, and have applied all changes."""
         leader = self._target.leader()
         if leader is None or self._nemesis.pending_tasks:
             return False
