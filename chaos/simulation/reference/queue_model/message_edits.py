@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from raftq.chaos.simulation.reference.queue_model.enqueue import add_successor
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
-from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY, UNKNOWN_QUEUE
+from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
 from raftq.chaos.simulation.reference.queue_model.signals import wake_if_signalled
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, size_of
 from raftq.queues import message_format
@@ -36,7 +36,7 @@ def edit_message(model: ModelState, meta: Meta, command: EditMessage, queue: Que
         part = EnqueuePart(command.new_priority, 0, message_format.pack([data]), replace_keys=[replace_key])
         [key], _ = model.partitioned[key].split([part], 0)
     if (target := model.queues.get(key)) is None:
-        return UNKNOWN_QUEUE
+        return Refused("unknown_queue", queue=command.target)
     message = Message(command.new_priority, target.next_number, data, meta.wall_ms)
     if _is_too_full(target, [*(other for other in target.messages if other is not older), message]):
         return Refused("full")
