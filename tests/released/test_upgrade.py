@@ -187,7 +187,7 @@ def printed_commands(page: str, heading: str) -> list[str]:
     return re.findall(r"^ *((?:until )?raftq .+)", section, re.MULTILINE)
 
 
-def test_the_upgrade_of_the_manual_works_as_printed(old: Installation, nodes: Nodes, tmp_path: Path) -> None:
+def test_the_upgrade_of_the_manual_works_as_printed(old: Installation, nodes: Nodes, tmp_path: Path, request) -> None:
     new, everyone = Installation(ROOT, tmp_path / "new"), ",".join(nodes.urls.values())
     backup, show, _deploy = printed_commands("operations.md", "Rolling upgrade and restart")
     [wait] = printed_commands("by-hand.md", "Restart the nodes one at a time")
@@ -213,7 +213,8 @@ def test_the_upgrade_of_the_manual_works_as_printed(old: Installation, nodes: No
                 for installation in (old, new):
                     installation.run(f"{show} && {backup}", nodes.urls[node])
         count, refused = int(load.communicate()[0]), json.loads(worker.communicate()[0])
-    assert (refused[1], refused[-1]) == (True, False)
+    lacks_ack_field = request.node.callspec.params["old"] < "0.8.0"
+    assert (refused[1], refused[-1]) == (lacks_ack_field, False)
     versions = {node["version"] for node in json.loads(new.run("raftq cluster --json", everyone))["nodes"]}
     assert len(versions) == 1
     assert not versions & RELEASES.keys()
