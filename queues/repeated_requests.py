@@ -8,10 +8,10 @@
 
 from __future__ import annotations
 
+from hashlib import blake2b
 from typing import Any, Final
 
 import msgspec
-from xxhash import xxh3_64_intdigest
 
 from raftq.queues import keys, records, versions
 from raftq.queues.command_base import Refused, Reply, decode_reply
@@ -34,7 +34,7 @@ _FIRST, _UNNUMBERED = b"1", b"0"
 class ReplyWithSubject(Reply, tag=200):
     """Exists only in the reply cache."""
 
-    subject_hash: int
+    subject_hash: bytes
     reply: msgspec.Raw
 
 
@@ -84,7 +84,7 @@ def replay(state: State, key: bytes, command: IdempotentCommand, cached: CachedR
     reply = decode_reply(cached.reply)
     if type(reply) is ReplyWithSubject:
         subject_hash, reply = reply.subject_hash, decode_reply(reply.reply)
-        if subject_hash != xxh3_64_intdigest(records.encode(command.request_subject(reply))):
+        if subject_hash != _hash(command.request_subject(reply)):
             detail = "This request_id was used before, for another signal, receipt or message: choose another"
             return Refused(ID_REUSED, detail)
     if _is_from_sdk(state, key):
@@ -115,7 +115,12 @@ def with_subject(state: State, subject: object, reply: Reply) -> Reply:
     """Return the reply in the form in which it is cached."""
     if subject is None or state.cluster.version < versions.REQUEST_SUBJECTS:
         return reply
-    return ReplyWithSubject(xxh3_64_intdigest(records.encode(subject)), msgspec.Raw(records.encode(reply)))
+    return ReplyWithSubject(_hash(subject), msgspec.Raw(records.encode(reply)))
+
+
+def _hash(subject: object) -> bytes:
+    """Not xxhash, because `raftq apply` imports this module without the packages of a node."""
+    return blake2b(records.encode(subject), digest_size=8).digest()
 
 
 def new_keys(state: State, prefix: bytes, ids: list[str]) -> list[bytes] | None:
