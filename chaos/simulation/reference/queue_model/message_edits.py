@@ -39,7 +39,7 @@ def edit_message(model: ModelState, meta: Meta, command: EditMessage, queue: Que
         return Refused("unknown_queue", queue=command.target)
     message = Message(command.new_priority, target.next_number, data, meta.wall_ms)
     if _is_too_full(target, [*(other for other in target.messages if other is not older), message]):
-        return Refused("full")
+        return Refused("full", queue=target.key)
 
     expires_ms = None if is_dead else model.message_options.expires_ms(older, meta.wall_ms)
     due_ms = max(older.due_ms or 0, meta.wall_ms) if older.state == "delayed" and not is_dead else meta.wall_ms
