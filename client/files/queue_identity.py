@@ -1,4 +1,4 @@
-"""Finds out whether a queue is still the one that a checkpoint file describes. Its name may have been used again."""
+"""Checks whether a checkpoint file still describes a queue, whose name may have been reused."""
 
 from __future__ import annotations
 

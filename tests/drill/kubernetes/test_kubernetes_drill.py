@@ -96,7 +96,7 @@ def test_certificates_are_renewed_and_replaced_by_a_secret_of_cert_manager(opera
 
 
 def test_a_drain_waits_for_a_pod_that_is_far_behind(operator):
-    def drain(pod):  # the only machine stands in for that of each pod
+    def drain(pod):  # the only machine stands in for each pod's machine
         return operator.run(f"{Step.DRAIN.script.strip()} --pod-selector statefulset.kubernetes.io/pod-name={pod} 2>&1")
 
     operator.deploy()
