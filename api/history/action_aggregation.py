@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from raftq.api.http.response_schemas import Action
 from raftq.api.request.audit import ACTION_IDS_MAX
 
-#: Actions that are aggregated. Their `changes` field has the number of messages or signals, and may have the first ids.
+#: Actions that are aggregated. Their `changes` field has the number of messages, and may have the first ids.
 AGGREGATED_ACTIONS: Final = frozenset(
     {
         "messages cancelled",
@@ -26,9 +26,11 @@ AGGREGATED_ACTIONS: Final = frozenset(
         "messages redriven",
         "messages restored",
         "leases ended",
-        "signalled",
     }
 )
+#: The action of a signal, which only the audit log records: applications send so many that they would displace the
+#: actions of operators. Nodes of 0.8.0 have it in their files and responses.
+SIGNALLED: Final = "signalled"
 _MINUTE_MS: Final = 60_000
 
 #: Actions are added up in one log entry (row) if they agree in these fields: minute, action, token, client, namespace
@@ -75,7 +77,7 @@ def merge_actions(actions: Iterable[Action]) -> list[Action]:
     for action in actions:
         if action.did in AGGREGATED_ACTIONS:
             rows.add(action)
-        else:
+        elif action.did != SIGNALLED:
             others.append(action)
     return [*others, *rows.all()]
 
@@ -85,8 +87,7 @@ def _row_key(action: Action) -> _RowKey:
 
 
 def _add_counts(first: Action, second: Action) -> Action:
-    unit = "signals" if "signals" in first.changes else "messages"
-    changes = first.changes | {unit: sum(action.changes.get(unit, 0) for action in (first, second))}
+    changes = first.changes | {"messages": sum(action.changes.get("messages", 0) for action in (first, second))}
     if "ids" in second.changes:
         changes["ids"] = [*first.changes.get("ids", ()), *second.changes["ids"]][:ACTION_IDS_MAX]
     return replace(first, at_ms=min(first.at_ms, second.at_ms), changes=changes)

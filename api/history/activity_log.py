@@ -17,7 +17,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from raftq.api.history.action_aggregation import AGGREGATED_ACTIONS, ActionAggregator
+from raftq.api.history.action_aggregation import AGGREGATED_ACTIONS, SIGNALLED, ActionAggregator
 from raftq.api.http.response_schemas import Action
 from raftq.api.interfaces import Node
 from raftq.api.request.peer_client import query_peers
@@ -46,9 +46,12 @@ class ActivityLog:
         self._flush_timer: asyncio.TimerHandle | None = None
         self._file = None if folder is None else ActivityFile(folder / "activity.jsonl", self.all)
         for action in [] if self._file is None else self._file.read():
-            self._store(action)
+            if action.did != SIGNALLED:
+                self._store(action)
 
     def add(self, action: Action) -> None:
+        if action.did == SIGNALLED:
+            return
         if action.did in AGGREGATED_ACTIONS:
             self._aggregated.add(action)
             if self._file is not None and self._flush_timer is None:

@@ -369,6 +369,16 @@ def _quarantines(scrape: Scrape) -> Iterator[Sample]:
             yield (info.kind, info.namespace or "", info.name, str(info.entry), info.error), 1
 
 
+def _signal_stores(scrape: Scrape) -> Iterator[Sample]:
+    if scrape.sums is None:
+        return
+    view = scrape.shared.node.replica.stale()
+    for namespace in view.signal_namespaces():
+        usage = view.signal_usage(namespace)
+        yield (namespace, "all"), usage.stored
+        yield (namespace, "undelivered"), usage.undelivered
+
+
 #: Name and help of the causes metric, used by both `/metrics` and `/metrics/detailed`.
 CAUSES = (
     "raftq_causes",
@@ -381,6 +391,14 @@ FAMILIES = (
     *_raft_families(),
     *_queue_families(),
     Family(CAUSES[0], "gauge", CAUSES[1], _causes, ("type", "level")),
+    Family(
+        "raftq_signal_store_ratio",
+        "gauge",
+        "How full the signal store of a namespace is, from 0 to 1, with `all` signals and with the `undelivered` "
+        "signals. When the undelivered signals fill it, a signal for which no job waits is refused.",
+        _signal_stores,
+        ("signal_namespace", "signals"),
+    ),
     Family(
         "raftq_quarantined",
         "gauge",

@@ -61,6 +61,8 @@ class StoredSignal(ResponseStruct):
     name: str
     value: Any
     expires_at_ms: Milliseconds
+    #: Whether a message has received the signal. null: unknown, because an older release stored it.
+    delivered: bool | None
 
 
 class SignalPage(ResponseStruct):
@@ -112,12 +114,18 @@ async def list_stored(ctx: RequestContext) -> Response:
         count = min(count, _STEP_SIGNALS)
         found = replica.stale().signals(queue, prefix, cursor or "", count)
         page = [
-            StoredSignal(name, message_content.response_value(record.value, ctx.response_type), record.due_ms)
+            StoredSignal(
+                name,
+                message_content.response_value(record.value, ctx.response_type),
+                record.due_ms,
+                record.is_delivered if record.is_delivered or record.sent_ms else None,
+            )
             for name, record in found
         ]
         return page, page[-1].name if len(page) == count else None
 
     require_queue(await requested_view(ctx), queue)
+    _require_whole_queue(ctx, "read")
     return ctx.respond(
         SignalPage(*await ctx.shared.scanner.page(ctx, limit, _name_parameter(ctx, "cursor"), read_page))
     )

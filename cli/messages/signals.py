@@ -21,6 +21,7 @@ _OUTCOMES: Final = {
     "stored": "stored: no message waits for it now. One that begins to wait gets it",
     "duplicate": "duplicate: an earlier signal has this name, so this one is ignored",
 }
+_DELIVERED: Final = {True: "yes", False: "no", None: "unknown"}
 
 
 @click.command()
@@ -87,8 +88,11 @@ def _list(queue: str, prefix: str) -> None:
     found = call_cluster(lambda client: client.signals(queue, prefix=prefix))
     if print_if_json({"signals": found}):
         return
-    rows = [(item.name, format_utc(item.expires_at_ms), message_output.one_line(item.value)) for item in found]
+    rows = [
+        (item.name, format_utc(item.expires_at_ms), _DELIVERED[item.delivered], message_output.one_line(item.value))
+        for item in found
+    ]
     if rows:
-        print_table([("name", "expires", "value"), *rows], head=True)
+        print_table([("name", "expires", "delivered", "value"), *rows], head=True)
     else:
         echo(f"{queue} stores no such signal")

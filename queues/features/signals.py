@@ -5,8 +5,9 @@ is rewritten once, with the signal's value or with `TIMED_OUT`. So every attempt
 and no attribute can forge one. A waiting message has a block of its own.
 
 A queue stores each signal for `keep_ms`, so a signal may arrive before its message. The first signal of a name wins.
+A namespace whose store is full forgets the oldest signals that have reached a message.
 
-Owns the tables SIGNAL, SIGNAL_TOTALS, WAITER and WAKING. Invariants: each record in WAITER belongs to a waiting message
+Owns the tables that are declared below. Invariants: each record in WAITER belongs to a waiting message
 in its initial delay. If a signal has reached that message, it is in WAKING, and any end of the delay applies it. That
 signal is the first in WAKING with the name and with an end above the message's sequence number.
 """
@@ -15,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 
@@ -52,6 +53,10 @@ WAITER = table(b"\xe1", cleanup_order=225)
 WAKING = table(b"\xe2", cleanup_order=226)
 #: Table: namespace -> (number, bytes) of its records in SIGNAL.
 SIGNAL_TOTALS = table(b"\xe3")
+#: Table: (namespace, 0, time of sending, key in SIGNAL) -> empty, for each stored signal that has reached a message.
+DELIVERED = table(b"\xe4")
+#: Table: namespace -> (number, bytes) of the signals in DELIVERED.
+DELIVERED_TOTALS = table(b"\xe5")
 
 #: Limits of the stored signals of one namespace. Names and values count.
 STORED_MAX: Final = 1_000_000
@@ -73,7 +78,24 @@ class SignalRecord(msgspec.Struct, array_like=True, gc=False):
     due_ms: int
 
 
-decode = msgspec.msgpack.Decoder(SignalRecord).decode
+class TrackedSignal(SignalRecord, array_like=True, gc=False):
+    """Replaces `SignalRecord` in SIGNAL from `versions.DELIVERED_SIGNALS` on. It also decodes the older records."""
+
+    #: 0 if the time is unknown.
+    sent_ms: int = 0
+    #: Whether the signal is known to have reached a message.
+    is_delivered: bool = False
+
+
+class StoreUsage(NamedTuple):
+    """How full the signal store of a namespace is, from 0 to 1, by the nearer of its two limits."""
+
+    stored: float
+    #: Counts only the signals that cannot be forgotten. At 1, a signal for which no message waits is refused.
+    undelivered: float
+
+
+decode = msgspec.msgpack.Decoder(TrackedSignal).decode
 decode_totals = msgspec.msgpack.Decoder(tuple[int, int]).decode
 
 
@@ -149,6 +171,23 @@ def size_of(key: bytes, record: SignalRecord) -> int:
     return len(key) - keys.QUEUE_PREFIX_BYTES + len(record.value)
 
 
+def _delivered_prefix(namespace: str) -> bytes:
+    return DELIVERED + namespace.encode() + b"\0"
+
+
+def delivered_key(key: bytes, record: TrackedSignal) -> bytes:
+    return _delivered_prefix(record.namespace) + record.sent_ms.to_bytes(8, "big") + key
+
+
+def _fits(count: int, size: int) -> bool:
+    return count <= STORED_MAX and size <= STORED_BYTES_MAX
+
+
+def store_full() -> Refused:
+    limits = f"at most {STORED_MAX:,} signals and {STORED_BYTES_MAX >> 20} MiB of them"
+    return Refused("signals_full", f"A namespace stores {limits}: delete some, or use a shorter keep_seconds")
+
+
 class Signals(Feature):
     def __init__(self, state: State) -> None:
         self._state, self._txn = state, state.txn
@@ -174,27 +213,67 @@ class Signals(Feature):
         first = queue if parent is None else self._state.queues.peek(parent.partitions[0])
         return keys.queue_prefix(SIGNAL, (first or queue).ids_number) + name.encode()
 
-    def stored(self, queue: QueueRecord, name: str) -> SignalRecord | None:
+    def stored(self, queue: QueueRecord, name: str) -> TrackedSignal | None:
         value = self._txn.get(self.stored_key(queue, name))
         return record if value is not None and (record := decode(value)).due_ms > self._state.cluster.wall_ms else None
 
-    def totals(self, namespace: str) -> tuple[int, int]:
-        value = self._txn.get(SIGNAL_TOTALS + namespace.encode())
+    def totals(self, namespace: str, totals_table: bytes = SIGNAL_TOTALS) -> tuple[int, int]:
+        value = self._txn.get(totals_table + namespace.encode())
         return (0, 0) if value is None else decode_totals(value)
 
-    def count(self, key: bytes, record: SignalRecord, change: int) -> None:
-        count, size = self.totals(record.namespace)
-        totals_key = SIGNAL_TOTALS + record.namespace.encode()
+    def undelivered_totals(self, namespace: str) -> tuple[int, int]:
+        count, size = self.totals(namespace)
+        delivered_count, delivered_size = self.totals(namespace, DELIVERED_TOTALS)
+        return count - delivered_count, size - delivered_size
+
+    def has_room(self, namespace: str, new_count: int, new_bytes: int) -> bool:
+        """Return whether these signals fit, if the delivered signals are forgotten."""
+        count, size = self.undelivered_totals(namespace)
+        return _fits(count + new_count, size + new_bytes)
+
+    def count(self, key: bytes, record: TrackedSignal, change: int) -> None:
+        """Update the totals and the index for a record that was added (1) or removed (-1)."""
+        self._add_to_totals(SIGNAL_TOTALS, key, record, change)
+        if record.is_delivered:
+            self._count_delivered(key, record, change)
+
+    def _count_delivered(self, key: bytes, record: TrackedSignal, change: int) -> None:
+        self._add_to_totals(DELIVERED_TOTALS, key, record, change)
+        if change > 0:
+            self._txn.put(delivered_key(key, record), b"")
+        else:
+            self._txn.delete(delivered_key(key, record))
+
+    def _add_to_totals(self, totals_table: bytes, key: bytes, record: SignalRecord, change: int) -> None:
+        count, size = self.totals(record.namespace, totals_table)
+        totals_key = totals_table + record.namespace.encode()
         if count + change:
             self._txn.put(totals_key, records.encode((count + change, size + change * size_of(key, record))))
         else:
             self._txn.delete(totals_key)
 
-    def store(self, key: bytes, record: SignalRecord) -> None:
+    def store(self, key: bytes, record: TrackedSignal) -> None:
+        """Store a signal for which `has_room` is true."""
         self.delete(key)  # it has expired
-        self._txn.put(key, records.encode(record))
+        if self._state.cluster.version >= versions.DELIVERED_SIGNALS:
+            self._txn.put(key, records.encode(record))
+        else:
+            self._txn.put(key, records.encode(SignalRecord(record.value, record.namespace, record.due_ms)))
         self._state.wall_timers.add(record.due_ms, key)
         self.count(key, record, 1)
+        prefix = _delivered_prefix(record.namespace)
+        while not _fits(*self.totals(record.namespace)):
+            oldest = next(iter(self._txn.keys(prefix, prefix + b"\xff")))
+            self.delete(oldest[len(prefix) + 8 :])
+
+    def mark_delivered(self, queue: QueueRecord, name: str) -> None:
+        record = self.stored(queue, name)
+        if record is None or record.is_delivered or self._state.cluster.version < versions.DELIVERED_SIGNALS:
+            return
+        key = self.stored_key(queue, name)
+        record.is_delivered = True
+        self._txn.put(key, records.encode(record))
+        self._count_delivered(key, record, 1)
 
     def delete(self, key: bytes) -> None:
         if (value := self._txn.get(key)) is not None:
@@ -214,6 +293,7 @@ class Signals(Feature):
             return
         if (signal := self.stored(queue, name)) is not None:
             self._wake(queue, position, signal.value)
+            self.mark_delivered(queue, name)
             return
         self._txn.put(waiter_key(name, position), b"")
         if queue.number not in self._queues:
@@ -250,6 +330,11 @@ class Signals(Feature):
             start, stop, low = (waiter_key(name, (queue.number, priority, n)) for n in (first, end, keys.NUMBER_MAX))
             for key in self._txn.keys(start, stop):
                 yield queue.number, *keys.position_of(prefix + key[-_POSITION_BYTES:])
+
+    def unreached_waiters(self, queue: QueueRecord, name: str) -> Iterator[MessagePosition]:
+        """Yield the messages that a new signal with this name would wake."""
+        if queue.number in self._queues:
+            yield from self._waiters(queue, name, self._first_unreached(queue, name), queue.next_number)
 
     @override
     def on_delay_change(self, queue: QueueRecord, message_range: MessageRange, change: int) -> None:
@@ -307,10 +392,10 @@ class Signals(Feature):
         """Wake the first messages that wait for the signal, and leave the others to `Expire`. Return if any waited."""
         count, size, now_ms = 0, 0, self._state.cluster.wall_ms
         for queue in queues:
-            for position in self._waiters(queue, name, self._first_unreached(queue, name), queue.next_number):
+            for position in self.unreached_waiters(queue, name):
                 if count >= WOKEN_MAX or size >= WOKEN_BYTES_MAX:
                     key = _waking_key(queue.number, name, queue.next_number)
-                    self._txn.put(key, records.encode(msgspec.structs.replace(signal, due_ms=now_ms)))
+                    self._txn.put(key, records.encode(SignalRecord(signal.value, signal.namespace, now_ms)))
                     self._state.wall_timers.add(now_ms, key)
                     break
                 count, size = count + 1, size + self._wake(queue, position, signal.value)
@@ -344,17 +429,21 @@ def send(state: State, meta: Meta, command: SendSignal) -> tuple[SignalSent | Re
         queues = _queues_of(state, parent.key)
     if queues and signals.stored(queues[0], name):
         return SignalSent("duplicate"), []
-    record = SignalRecord(command.value, command.queue.partition("/")[0], keys.after(meta.wall_ms, command.keep_ms))
-    count, size = signals.totals(record.namespace)
-    if count >= STORED_MAX or size + len(name.encode()) + len(record.value) > STORED_BYTES_MAX:
-        limits = f"at most {STORED_MAX:,} signals and {STORED_BYTES_MAX >> 20} MiB of them"
-        return Refused("signals_full", f"A namespace stores {limits}: delete some, or use a shorter keep_seconds"), []
+    namespace = command.queue.partition("/")[0]
+    record = TrackedSignal(command.value, namespace, keys.after(meta.wall_ms, command.keep_ms), meta.wall_ms)
+    if not signals.has_room(namespace, 1, len(name.encode()) + len(record.value)):
+        if state.cluster.version >= versions.DELIVERED_SIGNALS and signals.deliver(queues, name, record):
+            return SignalSent("delivered"), []
+        return store_full(), []
     if not queues:
         if (created := state.queues.create(command.queue, enqueue.DEFAULTS, meta.index)) is None:
             return too_many_queues(state), []
         queues = [created]
     signals.store(signals.stored_key(queues[0], name), record)
-    return SignalSent("delivered" if signals.deliver(queues, name, record) else "stored"), []
+    if not signals.deliver(queues, name, record):
+        return SignalSent("stored"), []
+    signals.mark_delivered(queues[0], name)
+    return SignalSent("delivered"), []
 
 
 @handles(DeleteSignal, accepts_partitioned=True)
@@ -382,7 +471,16 @@ CLEANUP_HANDLERS[SIGNAL] = lambda step, key, value: step.state.component(Signals
 class SignalReads(Reads):
     __slots__ = ()
 
-    def signals(self, key: str, prefix: str, after: str, limit: int) -> list[tuple[str, SignalRecord]]:
+    def signal_usage(self, namespace: str) -> StoreUsage:
+        signals = self._state.component(Signals)
+        totals = signals.totals(namespace), signals.undelivered_totals(namespace)
+        return StoreUsage(*[max(count / STORED_MAX, size / STORED_BYTES_MAX) for count, size in totals])
+
+    def signal_namespaces(self) -> Iterator[str]:
+        """Yield the namespaces that store signals."""
+        return (key[1:].decode() for key in self._state.txn.keys(SIGNAL_TOTALS, SIGNAL_TOTALS + b"\xff"))
+
+    def signals(self, key: str, prefix: str, after: str, limit: int) -> list[tuple[str, TrackedSignal]]:
         """Return (name, record) of up to `limit` stored signals after the name `after`. Some may have just expired."""
         if not (queues := self._queue_records(key)):
             return []

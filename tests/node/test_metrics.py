@@ -25,7 +25,9 @@ OF_PEERS = {
     "raftq_standby_lag_seconds",
 }
 #: Metrics that are absent until there is a quarantine, a lease or an ack.
-OF_EVENTS = {"raftq_quarantined"} | {f"raftq_queue_{of}_{p}_seconds" for of in ("wait", "run") for p in ("p50", "p99")}
+OF_EVENTS = {"raftq_quarantined", "raftq_signal_store_ratio"} | {
+    f"raftq_queue_{of}_{p}_seconds" for of in ("wait", "run") for p in ("p50", "p99")
+}
 
 
 @pytest.mark.essential

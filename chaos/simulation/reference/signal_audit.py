@@ -31,10 +31,20 @@ def check(txn: Tables, queues: Mapping[int, object]) -> None:
                 waiting.add(signals.waiter_key(name, position))
     if stray := {key for key, _ in _table(txn, signals.WAITER) if keys.queue_of(key) in queues} - waiting:
         raise_invariant_broken(f"waiters without a waiting message: {sorted(stray)}")
+    stored = {key: signals.decode(value) for key, value in _table(txn, signals.SIGNAL)}
+    delivered = {key: record for key, record in stored.items() if record.is_delivered}
+    _check_totals(txn, signals.SIGNAL_TOTALS, stored)
+    _check_totals(txn, signals.DELIVERED_TOTALS, delivered)
+    index = {key for key, _ in _table(txn, signals.DELIVERED)}
+    if wrong := index ^ {signals.delivered_key(key, record) for key, record in delivered.items()}:
+        raise_invariant_broken(f"the index of delivered signals differs in {sorted(wrong)}")
+
+
+def _check_totals(txn: Tables, table: bytes, counted: Mapping[bytes, signals.TrackedSignal]) -> None:
     totals: dict[str, tuple[int, int]] = {}
-    for key, value in _table(txn, signals.SIGNAL):
-        count, size = totals.get((record := signals.decode(value)).namespace, (0, 0))
+    for key, record in counted.items():
+        count, size = totals.get(record.namespace, (0, 0))
         totals[record.namespace] = count + 1, size + signals.size_of(key, record)
-    stored = {key[1:].decode(): signals.decode_totals(value) for key, value in _table(txn, signals.SIGNAL_TOTALS)}
+    stored = {key[1:].decode(): signals.decode_totals(value) for key, value in _table(txn, table)}
     if stored != totals:
         raise_invariant_broken(f"the totals of signals are {stored} instead of {totals}")

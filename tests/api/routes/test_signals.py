@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from structlog.testing import capture_logs
 
 from raftq.queues import versions
 from raftq.queues.commands import Expire
 from raftq.queues.features import signals
+from raftq.replication.commands import SetVersion
 from tests.api.token_helpers import bearer, guarded
 
 JOBS = "/v1/queues/jobs"
@@ -117,6 +119,7 @@ async def test_a_message_keeps_its_wait_and_its_sender_and_a_partition_gives_no_
     await client("POST", f"{JOBS}/messages", WAITING, headers=everything)
     refused = await client("POST", f"{JOBS}.0/signals", {"name": "paid"}, headers=bearer(client, "produce:jobs.0"))
     assert refused.status == 403
+    assert (await client("GET", f"{JOBS}.0/signals", headers=bearer(client, "read:jobs.0"))).status == 403
     sent = await client("POST", f"{JOBS}/signals", {"name": "paid"}, headers=everything)
     assert sent.json == {"outcome": "delivered"}
 
@@ -129,6 +132,55 @@ async def test_a_namespace_stores_a_limited_number_of_signals(client, monkeypatc
     await client("DELETE", JOBS)
     client.replica.later(0.1)
     assert await send(client, queue="/v1/queues/other") == "stored"
+
+
+async def stored(client, queue=JOBS):
+    return {item["name"]: item["delivered"] for item in (await client("GET", f"{queue}/signals")).json["signals"]}
+
+
+@pytest.mark.parametrize(("limit", "value"), [("STORED_MAX", 3), ("STORED_BYTES_MAX", 15)])
+async def test_only_a_full_store_forgets_delivered_signals_and_the_oldest_first(client, monkeypatch, limit, value):
+    monkeypatch.setattr(signals, limit, value)
+    await client("POST", f"{JOBS}/messages", WAITING | {"wait_for": "a"})
+    for name in "cba":
+        await send(client, name=name)
+        client.replica.later(1)
+    await client("POST", f"{JOBS}/messages", WAITING | {"wait_for": "b"})
+    assert await stored(client) == {"a": True, "b": True, "c": False}
+    assert client.replica.stale().signal_usage("default") == (1, 1 / 3)
+    await send(client, queue="/v1/queues/other", name="d")
+    assert await stored(client) == {"a": True, "c": False}
+
+
+async def test_a_store_full_of_undelivered_signals_still_delivers_to_waiting_jobs(client, monkeypatch):
+    monkeypatch.setattr(signals, "STORED_MAX", 1)
+    monkeypatch.setattr(signals, "WOKEN_MAX", 1)
+    await send(client, name="early")
+    await client("POST", f"{JOBS}/messages", {"messages": [WAITING] * 3})
+    assert await send(client, "yes") == "delivered"
+    client.replica.later(0.1)
+    assert await outcomes(client) == ["yes"] * 3
+    assert await stored(client) == {"early": False}
+    async with client.session.get(f"{client.node.url}/metrics") as reply:
+        assert 'raftq_signal_store_ratio{signal_namespace="default",signals="undelivered"} 1.0' in await reply.text()
+
+
+@pytest.mark.machine_version(versions.DELIVERED_SIGNALS - 1)
+async def test_the_signals_of_an_older_release_are_never_forgotten(client, monkeypatch):
+    monkeypatch.setattr(signals, "STORED_MAX", 1)
+    await client("POST", f"{JOBS}/messages", {"messages": [WAITING, WAITING | {"wait_for": "next"}]})
+    assert await send(client) == "delivered"
+    assert (await client("POST", f"{JOBS}/signals", {"name": "next"})).status == 409
+    client.replica.apply(SetVersion(versions.DELIVERED_SIGNALS))
+    assert await send(client, name="next") == "delivered"
+    assert await stored(client) == {"paid": None}
+
+
+async def test_a_signal_is_in_the_audit_log_and_not_among_the_actions_of_operators(client):
+    with capture_logs() as lines:
+        await send(client)
+    assert [line["changes"] for line in lines if line["event"] == "operation"] == [{"signals": 1}]
+    assert (await client("GET", "/v1/activity")).json["actions"] == []
 
 
 @pytest.mark.machine_version(versions.SIGNALS - 1)
