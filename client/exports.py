@@ -51,6 +51,7 @@ from raftq.client.transactions import Ack, Enqueue, Nack, Reject, Release
 from raftq.client.worker.bulk.result import BulkResult
 from raftq.client.worker.checkpoints import acheckpoint, acheckpoint_call, checkpoint, checkpoint_call
 from raftq.client.worker.delivery import Rejected
+from raftq.client.worker.handler_function import HandlerFunction
 from raftq.client.worker.lifespan import Lifespan
 from raftq.client.worker.log_fields import LogFields
 from raftq.client.worker.worker import Worker
@@ -77,6 +78,7 @@ __all__ = [
     "EnqueuedMessage",
     "Forbidden",
     "Grant",
+    "HandlerFunction",
     "Job",
     "JobFailed",
     "LeaseLost",

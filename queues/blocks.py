@@ -508,6 +508,21 @@ class BlockStore:
         for key in self.keys_from(queue, priorities, number):
             yield from self.live_in(key, number)
 
+    def live_below(self, queue: int, number: int) -> Iterator[tuple[int, int]]:
+        """Yield (sequence number, size) of each live message below this sequence number, the newest first."""
+        key_iterators = []
+        for table, priority in product((keys.BLOCK, keys.SIDE_BLOCK), sorted(self.priorities(queue))):
+            low = keys.position_key(table, queue, priority, 0)
+            key_iterators.append(self._txn.keys(low, keys.position_key(table, queue, priority, number), reverse=True))
+        for key in merge(*key_iterators, key=_first_number, reverse=True):
+            priority, first = keys.position_of(key)
+            block = self.get(key)
+            alive = (1 << min(block.count, number - first)) - 1 & ~self._removed_bitmap(queue, priority, first)
+            while alive:
+                offset = alive.bit_length() - 1
+                yield first + offset, block.size(offset, 1)
+                alive ^= 1 << offset
+
     def keys_from(self, queue: int, priorities: Iterable[int], number: int) -> Iterator[bytes]:
         """Return the keys of the blocks that may have messages from sequence number `number` on, in enqueue order."""
         before: list[bytes] = []

@@ -188,6 +188,11 @@ class _Step:
             "Replayed messages are ready at once, even if the originals were due later. They have no follow-up "
             "messages (`then`), batch, expiry, dedup id or replace key."
         )
+        if any(replay_pages.has_timed_out(record) for record in records if _skip_reason(run, record) is None):
+            yield (
+                "The range has jobs whose wait for a signal timed out. They will time out again at once, even if the "
+                "signal has arrived since. To run such a job with its signal, enqueue it anew with the same `wait_for`."
+            )
         if PURGED in self._query.streams:
             yield "raftq queues undelete keeps delays and chains. If you use both commands, the jobs run twice."
         if run.continues_ms is not None:

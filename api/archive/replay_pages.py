@@ -33,6 +33,12 @@ def is_replayed(record: Messages) -> bool:
     return ORIGIN.encode() in attributes and ORIGIN in _decode_attributes(attributes)
 
 
+def has_timed_out(record: Messages) -> bool:
+    """Return whether the message, whose wait has ended if it had any, got no signal."""
+    extension = message_format.extension_of(message_of(record))
+    return extension.wait_for is not None and extension.signal in (None, message_format.TIMED_OUT)
+
+
 def with_origin(data: bytes, old_id: str) -> bytes:
     """Add the attribute `replay_of`, unless a consumer could then no longer pass the message on with its attributes."""
     old = _decode_attributes(message_format.unpack_message(data).attributes or b"{}")

@@ -26,6 +26,8 @@ from raftq.queues.active_leases import ActiveLease
 _WORKERS_MAX = 1000
 #: Maximum number of leases that are read for one response.
 _LEASES_MAX = 10_000
+#: A worker without a lease or a long poll counts as live for this long after its last request.
+_LIVE_MS = 30_000
 
 
 class Consumer(ResponseStruct):
@@ -48,6 +50,9 @@ class Consumer(ResponseStruct):
     #: unknown.
     app_version: str | None
     started_at_ms: Milliseconds | None
+    #: True if the worker waits for messages, has requested some in the last 30 seconds, or holds some and is not
+    #: silent. In the list of all queues, a worker is live if that is true in any queue.
+    live: bool
 
 
 class ConsumerList(ResponseStruct):
@@ -90,6 +95,7 @@ async def of_all(ctx: RequestContext) -> Response:
             leases += len(page)
             workers.add_leases(page, may_be_silent=not responses.silent)
             after = page[-1][1].queue_number, page[-1][1].lease_id
+    workers.mark_live()
     rows = workers.sorted()
     complete = len(rows) <= _WORKERS_MAX and leases < _LEASES_MAX
     return ctx.respond(AllConsumers(rows[:_WORKERS_MAX], complete, sorted(responses.silent)))
@@ -116,7 +122,8 @@ async def consumers(ctx: RequestContext) -> Response:
     with scanner.permit(ctx):
         while page := await scanner.step(read):
             last_lease = page[-1].lease_id
-            workers.add_leases([(queue, lease) for lease in page], may_be_silent=False)
+            workers.add_leases([(queue, lease) for lease in page], may_be_silent=not responses.silent)
+    workers.mark_live()
     rows = sorted(workers.rows.values(), key=lambda row: -row.asked_at_ms)
     return ctx.respond(ConsumerList([_without_queue(row) for row in rows]))
 
@@ -152,7 +159,7 @@ class _WorkerTable:
     def _row(self, queue: str, worker: str) -> QueueConsumer:
         row = self.rows.get((queue, worker))
         if row is None:
-            row = QueueConsumer(worker, False, 0, 0, 0, None, None, None, None, queue, False)
+            row = QueueConsumer(worker, False, 0, 0, 0, None, None, None, None, False, queue, False)
             self.rows[queue, worker] = row
         return row
 
@@ -187,6 +194,15 @@ class _WorkerTable:
             row.leased, row.asked_at_ms = max(row.leased, row.holds), max(row.asked_at_ms, lease.since_ms)
             if may_be_silent and not row.waiting:
                 row.silent = row.silent or is_silent(lease, row.asked_at_ms, now_ms)
+
+    def mark_live(self) -> None:
+        since_ms = self._ctx.node.replica.wall_ms() - _LIVE_MS
+        rows = self.rows.values()
+        live = {
+            row.worker for row in rows if row.waiting or row.asked_at_ms > since_ms or (row.holds and not row.silent)
+        }
+        for row in rows:
+            row.live = row.worker in live
 
     def sorted(self) -> list[QueueConsumer]:
         """Return the rows in this order: silent workers, workers with leases (oldest lease first), the rest (latest

@@ -106,6 +106,8 @@ QUERY: dict[str, Any] = {
         "description": "State of the messages.",
     },
     "status": {"enum": list(STATES), "default": "running", "description": "State of the jobs."},
+    "newest": {"type": "boolean", "default": False, "description": "Begin with the newest message."},
+    "timed_out": {"type": "boolean", "default": False, "description": "Only jobs whose wait for a signal timed out."},
     "handler": {
         "type": "string",
         "maxLength": HANDLER_CHARACTERS_MAX,

@@ -124,16 +124,24 @@ def _row(message: ArchivedMessage) -> tuple[str, ...]:
 
 
 def _columns(first: Sequence[ArchivedMessage]) -> Columns:
-    """Choose the table's columns. The queue of origin appears only if the first page has a dead letter."""
-    head = "id", "finished", "outcome", "worker", "waited", "ran"
-    if not any(message.dead_letter for message in first):
-        return Columns((*head, "body"), _row)
+    """Choose the table's columns. The queue of origin and the signal appear only if the first page has any."""
+    head = ["id", "finished", "outcome", "worker", "waited", "ran"]
+    if any(message.dead_letter for message in first):
+        head.append("from")
+    if any(message.wait_for for message in first):
+        head.append("signal")
 
     def row(message: ArchivedMessage) -> tuple[str, ...]:
         *cells, body = _row(message)
-        return *cells, message.dead_letter.queue if message.dead_letter else "-", body
+        if "from" in head:
+            cells.append(message.dead_letter.queue if message.dead_letter else "-")
+        if "signal" in head:
+            cells.append(output.signal_text(message) or "-")
+        elif message.wait_for is not None:
+            body = f"(signal {output.signal_text(message)}) {body}"
+        return *cells, body
 
-    return Columns((*head, "from", "body"), row)
+    return Columns((*head, "body"), row)
 
 
 archive.add_command(replay)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from raftq.cli.common import message_output
 from raftq.cli.common.connection import print_if_json
 from raftq.cli.common.message_output import as_json, one_line, print_body, print_traceback
 from raftq.cli.common.output import echo
@@ -13,6 +15,7 @@ from raftq.client.errors import Forbidden, NotFound, Refused
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
+    from raftq.client.models import MessageStory
     from raftq.client.operations.archive import ArchiveCompleteness, ArchivedMessage, ArchivePage
 
 OFF = "the archive is off: to keep finished messages, start the nodes with RAFTQ_ARCHIVE_SECONDS=1d"
@@ -40,6 +43,22 @@ async def find_by_id(client: AsyncClient, queue: str, message_id: str) -> Archiv
     except (Forbidden, NotFound, Refused):  # a node refuses an id that is malformed
         pass
     return None
+
+
+@dataclass
+class Found:
+    queue: str
+    message: ArchivedMessage
+
+
+async def find_last(client: AsyncClient, queue: str, message_id: str, history: MessageStory | None) -> Found | None:
+    """Return the archived message of the job's last run, which has another id after a redrive."""
+    if history is not None and history.now_id != message_id:
+        last = await find_by_id(client, history.queue, history.now_id)
+        if last is not None and last.dead_letter is None:
+            return Found(history.queue, last)
+    message = await find_by_id(client, queue, message_id)
+    return None if message is None else Found(queue, message)
 
 
 async def archived_queues(client: AsyncClient) -> list[str]:
@@ -70,6 +89,15 @@ def body_text(message: ArchivedMessage) -> str:
     return one_line(message.body) if message.has_body else "(not kept)"
 
 
+def signal_text(message: ArchivedMessage) -> str | None:
+    """Return the name of the message's signal, and how its wait has ended. Return None if it had no wait."""
+    if message.wait_for is None:
+        return None
+    if message.waiting:
+        return f"{message.wait_for}: was still waiting"
+    return f"{message.wait_for}: {message_output.signal_text(message) if message.has_body else '(not kept)'}"
+
+
 def completeness_lines(response: ArchiveCompleteness) -> list[str]:
     """Return sentences that say how far back the archive is complete, and where its gaps are."""
     if not response.enabled:
@@ -82,16 +110,22 @@ def completeness_lines(response: ArchiveCompleteness) -> list[str]:
     ]
 
 
-def print_message(queue: str, message: ArchivedMessage) -> None:
+def print_message(queue: str, message: ArchivedMessage, history: MessageStory | None) -> None:
     """Print one archived message with all of its fields."""
-    if print_if_json(to_json(message)):
+    if print_if_json(to_json(message) | {"story": history}):
         return
-    echo(f"It has left {queue}, and is in the archive.\n")
+    echo(f"It has left {queue}, and is in the archive.")
+    if history is not None:
+        echo(one_line(history.text))
+    elif message.outcome == "dead":
+        echo("Its dead letter may have been redriven since, under a new id.")
+    echo()
     rows = [(name, format_value(getattr(message, name))) for name in ("id", "outcome", "reason", "group", "priority")]
     rows += [("deliveries", format_value(message.deliveries)), ("failures", format_value(message.failures))]
     rows += [("enqueued", format_utc(message.enqueued_at_ms)), ("leased by", message.worker or "-")]
     rows += [("leased", format_utc(message.leased_at_ms)), ("finished", format_utc(message.finished_at_ms))]
     rows += [("wait time", format_ms(message.wait_ms)), ("run time", format_ms(message.run_ms))]
+    rows += [("signal", signal_text(message) or "-")]
     rows += [(f"attribute {name}", format_value(value)) for name, value in message.attributes.items()]
     for attempt in message.attempts:
         text = f"{format_utc(attempt.ended_at_ms)}  {attempt.worker or ''}  {attempt.reason or ''}"

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 import shutil
 import sys
+import unicodedata
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
@@ -19,32 +20,73 @@ from raftq.client.models import Cluster, ClusterNode
 from raftq.terminals import escape_unprintable
 
 _GAP = "  "
-_NUMBER = re.compile(r"[-~]?[\d,.]+( s)?|-")
+_NUMBER = re.compile(r"[-~]?[\d,.]+( s)?|[-?]")
 #: Columns are never truncated below this width.
 _WIDTH_MIN = 8
+_TIME = re.compile(r"(\d{4})-(\d\d-\d\d) (\d\d:\d\d)(:\d\d)Z(, in .*)?")
+#: Matches the cells that are useless if they are truncated: times, also in their short forms, and message ids.
+_INDIVISIBLE = re.compile(r"([\d-]+ )?[\d:]{5,8}Z(, in [\d.]+ \w)?|\d{1,10}-\d-\d{1,18}")
+#: The headings of the cells that say what went wrong. These cells are never truncated.
+_DETAILS = ("error", "reason", "failed with", "signal")
 
 
 class Table:
-    """A table that is printed incrementally, so that it need not fit into memory. Later rows may widen its columns."""
+    """A table that is printed incrementally, so that it need not fit into memory. Later rows may widen its columns.
+
+    A table that is wider than the terminal becomes *compact*: its times are shorter, and an error follows its row on a
+    line of its own.
+    """
 
     def __init__(self, head: tuple[str, ...]) -> None:
         self._header = head
-        self._widths: Sequence[int] = [0] * len(head)
+        self._widths: Sequence[int] | None = None
+        self._is_compact = False
 
     def add(self, rows: Sequence[tuple[str, ...]]) -> None:
-        is_first = not any(self._widths)
-        self._widths = _column_widths([self._header, *_escaped(rows)], self._widths)
-        head, *rest = format_rows([self._header, *rows], head=True, width=terminal_width(), min_widths=self._widths)
-        if is_first:
+        width = terminal_width()
+        whole = _escaped([self._header, *rows])
+        if width is not None and not self._is_compact and _line_width(_column_widths(whole, self._widths)) > width:
+            self._is_compact = True
+            self._widths = None
+        shown = list(map(self._compact, whole)) if self._is_compact else whole
+        needs_header = self._widths is None
+        self._widths = _column_widths(shown, self._widths)
+        head, *rest = format_rows(shown, head=True, width=width, min_widths=self._widths)
+        if needs_header:
             echo(Styled(head, bold=True))
-        for line in rest:
+        for line, row in zip(rest, whole[1:], strict=True):
             echo(line)
+            if self._is_compact:
+                self._print_details(row)
+
+    def _compact(self, row: tuple[str, ...]) -> tuple[str, ...]:
+        return tuple(_short_time(cell) for name, cell in zip(self._header, row, strict=True) if name not in _DETAILS)
+
+    def _print_details(self, row: tuple[str, ...]) -> None:
+        for name, cell in zip(self._header, row, strict=True):
+            if name in _DETAILS and cell not in ("", "-"):
+                echo(f"{_GAP}{name}: {cell}")
 
 
 def print_table(rows: Sequence[tuple[str, ...]], *, head: bool = False) -> None:
     """Print `rows` as a table. With `head`, the first row is the header, and numeric columns are right-aligned."""
-    for number, line in enumerate(format_rows(rows, head=head, width=terminal_width())):
-        echo(Styled(line, bold=True) if head and not number else line)
+    if head and rows:
+        Table(rows[0]).add(rows[1:])
+        return
+    fitted = format_rows(rows, head=False, width=terminal_width())
+    for row, line, whole in zip(rows, fitted, format_rows(rows, head=False, width=None), strict=True):
+        echo(whole if row[0] in _DETAILS else line)
+
+
+def _short_time(cell: str) -> str:
+    """Leave out the date of a time today, and the year and the seconds of another time in this year."""
+    if (found := _TIME.fullmatch(cell)) is None:
+        return cell
+    year, day, minute, second, rest = found.groups("")
+    now = datetime.now(UTC)
+    if int(year) != now.year:
+        return cell
+    return f"{minute}{second}Z{rest}" if day == f"{now:%m-%d}" else f"{day} {minute}Z{rest}"
 
 
 def terminal_width() -> int | None:
@@ -61,7 +103,9 @@ def format_rows(
     """
     rows = _escaped(rows)
     columns = list(zip(*rows, strict=True))
-    widths = _shrink_to_fit(_column_widths(rows, min_widths or [0] * len(columns)), width)
+    widths = _column_widths(rows, min_widths)
+    if width is not None:
+        _shrink_to_fit(widths, columns, width)
     right = [head and len(column) > 1 and all(map(_NUMBER.fullmatch, column[1:])) for column in columns]
     return [_GAP.join(map(_cell, row, widths, right)).rstrip() for row in rows]
 
@@ -71,21 +115,45 @@ def _escaped(rows: Sequence[tuple[str, ...]]) -> list[tuple[str, ...]]:
     return [tuple(map(escape_unprintable, row)) for row in rows]
 
 
-def _column_widths(rows: Sequence[tuple[str, ...]], min_widths: Sequence[int]) -> list[int]:
-    return [max(width, *map(len, column)) for width, column in zip(min_widths, zip(*rows, strict=True), strict=True)]
+def _text_width(text: str) -> int:
+    """Return how many columns of a terminal the text fills."""
+    return len(text) if text.isascii() else sum(map(_character_width, text))
 
 
-def _shrink_to_fit(widths: list[int], width: int | None) -> list[int]:
+def _character_width(character: str) -> int:
+    if unicodedata.category(character) in ("Mn", "Me"):
+        return 0
+    return 2 if unicodedata.east_asian_width(character) in ("W", "F") else 1
+
+
+def _column_widths(rows: Sequence[tuple[str, ...]], min_widths: Sequence[int] | None) -> list[int]:
+    widths = [max(map(_text_width, column)) for column in zip(*rows, strict=True)]
+    return list(map(max, widths, min_widths or widths))
+
+
+def _line_width(widths: Sequence[int]) -> int:
+    return sum(widths) + len(_GAP) * (len(widths) - 1)
+
+
+def _shrink_to_fit(widths: list[int], columns: Sequence[tuple[str, ...]], width: int) -> None:
     """Narrow the widest columns until a line fits into `width`."""
-    fitted = list(widths)
-    while width is not None and sum(fitted) + len(_GAP) * (len(fitted) - 1) > width and max(fitted) > _WIDTH_MIN:
-        fitted[fitted.index(max(fitted))] -= 1
-    return fitted
+    floors = [max([_WIDTH_MIN, *[len(cell) for cell in column if _INDIVISIBLE.fullmatch(cell)]]) for column in columns]
+    widths[:] = [min(own, max(width, floor)) for own, floor in zip(widths, floors, strict=True)]
+    while _line_width(widths) > width:
+        shrinkable = [index for index, floor in enumerate(floors) if widths[index] > floor]
+        if not shrinkable:
+            return
+        widths[max(shrinkable, key=widths.__getitem__)] -= 1
 
 
 def _cell(text: str, width: int, right: bool) -> str:
-    cut = text if len(text) <= width else f"{text[: width - 1]}…"
-    return cut.rjust(width) if right else cut.ljust(width)
+    if _text_width(text) > width:
+        text = text[:width]
+        while _text_width(text) >= width:
+            text = text[:-1]
+        text += "…"
+    padding = " " * (width - _text_width(text))
+    return padding + text if right else text + padding
 
 
 def format_value(value: Any) -> str:

@@ -45,11 +45,13 @@ _UNCHANGED_DESCRIPTIONS = {
 def reasons(queue: str, origin: str | None) -> None:
     """Show why messages of a queue failed, with counts.
 
-    The command scans the first 10,000 messages of QUEUE, which is usually a dead-letter queue. Reasons that differ only
-    in ids, times and other numbers are grouped, but status codes and error codes tell them apart. Such a group is
-    marked with `like`, and shows its first reason as an example. To redrive or delete all messages with one reason:
+    The command scans 10,000 messages: the newest of a dead-letter queue, or the oldest of another queue. Reasons that
+    differ only in ids, times and other numbers are grouped, but status codes and error codes tell them apart. Such a
+    group is marked with `like`, and shows its first reason as an example. To retry, redrive or delete all messages with
+    one reason:
 
     \b
+    raftq messages ready QUEUE --reason TEXT
     raftq queues redrive QUEUE --reason TEXT
     raftq messages delete QUEUE --reason TEXT
     """
@@ -71,7 +73,8 @@ def reasons(queue: str, origin: str | None) -> None:
     else:
         echo(f"no message of {queue}{f' from {origin}' if origin else ''} has failed with a reason", err=True)
     if response.more:
-        echo(f"{queue} has more messages: these are the reasons of the first {response.messages:,}", err=True)
+        end = "newest" if response.newest else "first"
+        echo(f"{queue} has more messages: these are the reasons of the {end} {response.messages:,}", err=True)
 
 
 def _format_origins(origins: Mapping[str, int]) -> str:
@@ -134,6 +137,31 @@ async def find_ids(
             break
         cursor, remaining = page.cursor, None if remaining is None else remaining - len(page.messages)
     return id_pages
+
+
+async def partition_names(client: AsyncClient, queue: str) -> list[str]:
+    """Return the names of the queue's partitions, or its own name."""
+    partitions = (await client.queue(queue).settings()).get("partitions")
+    return [f"{queue}.{index}" for index in range(partitions)] if partitions else [queue]
+
+
+async def retry_now(client: AsyncClient, queue: str, reason: str) -> int:
+    """End the delays of the messages that wait for a retry after failing for this reason. Return their number.
+
+    The cursor only advances, so a message that fails again meanwhile is not retried twice.
+    """
+    done = 0
+    for name in await partition_names(client, queue):
+        cursor = None
+        while True:
+            with after_partial_change() if done else nullcontext():
+                page = await client.peek(name, state="delayed", reason=reason, limit=_PAGE_MESSAGES, cursor=cursor)
+                # A copy can have a reason from its earlier queue, although its delay is no retry.
+                if ids := [message.id for message in page.messages if message.deliveries]:
+                    done += sum(result.status == "done" for result in await client.make_ready(name, ids))
+            if (cursor := page.cursor) is None:
+                break
+    return done
 
 
 async def delete_or_redrive(

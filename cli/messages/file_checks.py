@@ -159,6 +159,8 @@ def _check_json(source: SourceFile, start: bytes, form: LineFormat) -> Iterator[
                 description = (
                     reason.replace("The request", location) if "The request" in reason else f"{location}: {reason}"
                 )
+                if not description.endswith((".", "?")):
+                    description += "."
                 raise FileRefused(f"{description} {_advice(file, line, reason, form)}")
         number += len(lines)
         yield

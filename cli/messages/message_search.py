@@ -106,11 +106,17 @@ def _row(hit: SearchHit) -> tuple[str, ...]:
     return (
         hit.queue,
         status.id,
-        message_output.state_text(status),
+        message_output.state_text(status) + _wait_suffix(message),
         status.dead_letter.queue if status.dead_letter else "-",
         format_utc(message["enqueued_at_ms"]),
         escape_unprintable(body),
     )
+
+
+def _wait_suffix(message: dict[str, Any]) -> str:
+    if not message.get("wait_for") or message["waiting"] or not message.get("has_body", True):
+        return ""
+    return ", timed out" if message["signal"] is None else ", signalled"
 
 
 def _as_json(hit: SearchHit) -> dict[str, Any]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -14,7 +14,7 @@ from raftq.cli.common.option_types import Number
 from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import format_duration, format_utc, print_table
 from raftq.client.errors import NotFound
-from raftq.client.models import ListedJob
+from raftq.client.models import JobStatus, ListedJob
 from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
@@ -25,6 +25,12 @@ _PAGE_JOBS = 500
 
 def _between(start_ms: int | None, end_ms: int | None) -> str:
     return format_duration(None if start_ms is None or end_ms is None else max(end_ms - start_ms, 0) / 1000)
+
+
+def _signal(job: ListedJob) -> str | None:
+    if job.waited_for is None:
+        return None
+    return f"{job.waited_for}: {'timed out' if job.timed_out else job.signal or '(not kept)'}"
 
 
 #: Heading -> the function that returns the cell of a job, given the cluster's time.
@@ -38,6 +44,7 @@ _CELLS: Mapping[str, Callable[[ListedJob, int], str | None]] = {
     "age": lambda job, now_ms: _between(job.enqueued_at_ms, now_ms),
     "due": lambda job, now_ms: f"{format_utc(job.due_ms)}, in {_between(now_ms, job.due_ms)}",
     "waits for": lambda job, _: job.wait_for,
+    "signal": lambda job, _: _signal(job),
     "ended": lambda job, _: format_utc(job.ended_at_ms),
     "outcome": lambda job, _: job.outcome,
     "ran": lambda job, _: _between(job.started_at_ms, job.ended_at_ms),
@@ -58,8 +65,10 @@ STATES = {
     "retrying": _StateView(("due", "attempts", "error"), lambda job: job.due_ms or 0),
     "waiting": _StateView(("waits for", "due"), lambda job: job.due_ms or 0),
     "scheduled": _StateView(("due",), lambda job: job.due_ms or 0),
-    "dead": _StateView(("from", "ended", "attempts", "error"), lambda job: -(job.ended_at_ms or 0)),
-    "finished": _StateView(("ended", "outcome", "worker", "ran", "error"), lambda job: -(job.ended_at_ms or 0)),
+    "dead": _StateView(("from", "ended", "attempts", "signal", "error"), lambda job: -(job.ended_at_ms or 0)),
+    "finished": _StateView(
+        ("ended", "outcome", "worker", "ran", "signal", "error"), lambda job: -(job.ended_at_ms or 0)
+    ),
 }
 
 
@@ -74,47 +83,67 @@ class _Listing(NamedTuple):
 @click.argument("state", type=click.Choice(list(STATES)), default="running", metavar="[STATE]")
 @queue_option("--queue", help="Only jobs of this queue, including its dead letters.")
 @click.option("--handler", metavar="TEXT", help="Only jobs with this text in the name of their handler or task.")
+@click.option("--timed-out", is_flag=True, help="Only jobs whose wait for a signal has timed out.")
 @click.option("--limit", type=Number(1), default=100, help="Stop after this many jobs.  [100]")
 @queue_options
-def jobs(state: str, queue: str | None, handler: str | None, limit: int) -> None:
+def jobs(state: JobStatus, limit: int, **filters: Any) -> None:
     """List the jobs of all queues by state.
 
-    STATE is running (the default), ready, retrying, scheduled, dead or finished. Finished jobs come from the archive,
-    and need the scopes admin and read.
+    STATE is running (the default), ready, retrying, waiting, scheduled, dead or finished. Finished jobs come from the
+    archive, and need the scopes admin and read.
     """
-    found = call_cluster(lambda client: _read(client, state, queue, handler, limit))
-    found.jobs.sort(key=STATES[state].order)
+    found = call_cluster(lambda client: _read(client, state, limit, filters))
     if print_if_json({"jobs": found.jobs, "complete": found.is_complete, "notes": found.notes, "now_ms": found.now_ms}):
         return
     if found.jobs:
         _print_jobs(found.jobs, ("queue", "id", "handler", *STATES[state].columns, "body"), found.now_ms)
+        if filters["timed_out"]:
+            echo(f"timed out: {'' if found.is_complete else 'at least '}{len(found.jobs):,}", err=True)
     else:
-        echo(f"there are no {state} jobs{' like that' if queue or handler else ''}", err=True)
+        subject = f"no {state} jobs{' like that' if any(filters.values()) else ''}"
+        echo(f"found {subject}" if found.notes else f"there are {subject}", err=True)
     for note in found.notes:
         echo(note, err=True)
     if not found.is_complete:
         echo("there may be more: raise --limit, or add --queue or --handler", err=True)
 
 
-async def _read(client: AsyncClient, state: str, queue: str | None, handler: str | None, limit: int) -> _Listing:
-    """Read the first jobs of each queue, and then the rest of the large queues in turn."""
+async def _read(client: AsyncClient, state: JobStatus, limit: int, filters: dict[str, Any]) -> _Listing:
+    """Read the first jobs of each queue, and then the rest of the large queues in turn.
+
+    A full list of dead jobs reads on wherever a newer job may be, since any queue may have the newest.
+    """
     found: list[ListedJob] = []
     notes: dict[str, None] = {}
-    cursors, now_ms = deque[str | None]([None]), 0
-    while cursors and len(found) < limit:
-        count = min(limit - len(found), _PAGE_JOBS)
+    now_ms = 0
+    is_complete = True
+    #: Queue -> the job that was read from it last.
+    last_jobs: dict[str, ListedJob] = {}
+    #: Each cursor, with the queue in which it continues, or with None if it leads to the next queues.
+    cursors = deque[tuple[str | None, str | None]]([(None, None)])
+    while cursors:
+        cursor, queue = cursors.popleft()
+        may_be_newer = state == "dead" and (queue is None or last_jobs.get(queue) in found[:-1])
+        if len(found) >= limit and not may_be_newer:
+            is_complete = False
+            continue
+        count = limit if state == "dead" else limit - len(found)
         try:
-            page = await client.list_jobs(state, queue=queue, handler=handler, limit=count, cursor=cursors.popleft())
+            page = await client.list_jobs(state, limit=min(count, _PAGE_JOBS), cursor=cursor, **filters)
         except NotFound as error:
             if error.type.endswith("/not-found"):  # the route is missing, not the queue
                 raise Fatal(Exit.REFUSED, "`raftq jobs` needs 0.8.0 on every node: upgrade the older nodes") from error
             raise
-        found += page.jobs
+        found = sorted(found + page.jobs, key=STATES[state].order)
+        is_complete &= len(found) <= limit
+        del found[limit:]
+        last_jobs |= {job.queue: job for job in page.jobs}
         notes |= dict.fromkeys(page.notes)
         now_ms = page.now_ms
-        cursors.extendleft([page.cursor] if page.cursor else [])
-        cursors.extend(rest.cursor for rest in page.rest)
-    return _Listing(found, list(notes), now_ms, not cursors)
+        if page.cursor:
+            cursors.appendleft((page.cursor, None))
+        cursors.extend((rest.cursor, rest.queue) for rest in page.rest)
+    return _Listing(found, list(notes), now_ms, is_complete)
 
 
 def _print_jobs(found: list[ListedJob], headings: tuple[str, ...], now_ms: int) -> None:

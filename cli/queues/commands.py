@@ -27,6 +27,7 @@ from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_pause, format_utc, format_value, print_table
 from raftq.cli.queues import queue_list
+from raftq.cli.queues.consumers import consumers
 from raftq.cli.queues.queue_setting_options import settings_options, to_api_settings
 from raftq.cli.queues.redrive import redrive
 from raftq.client.errors import NotFound, Refused, unknown_field
@@ -91,30 +92,7 @@ def show(queue: str) -> None:
     _print_settings(call_cluster(read))
 
 
-@queues.command()
-@queue_argument()
-@queue_options
-def consumers(queue: str) -> None:
-    """Show which workers lease messages of a queue."""
-    workers = call_cluster(lambda client: client.consumers(queue))
-    if print_if_json({"consumers": workers}):
-        return
-    rows = [
-        (
-            item.worker,
-            item.version or "-",
-            f"{item.leased:,}",
-            "yes" if item.waiting else "no",
-            format_utc(item.asked_at_ms),
-            f"{item.holds:,}",
-            format_utc(item.holds_since_ms),
-            item.app_version or "-",
-            format_utc(item.started_at_ms),
-        )
-        for item in workers
-    ]
-    head = "worker", "version", "leased", "waits now", "last request", "holds now", "since", "app version", "started"
-    print_table([head, *rows])
+queues.add_command(consumers)
 
 
 @queues.command()

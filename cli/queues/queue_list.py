@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from raftq.cli.common.connection import wants_json
 from raftq.cli.common.output import echo
 from raftq.cli.common.paged_lists import Columns, fetch_pages, print_pages
-from raftq.cli.common.suggested_commands import complete_commands
+from raftq.cli.common.suggested_commands import complete_commands, suggest
 from raftq.cli.monitoring.stats import QUEUE_COLUMNS, queue_counts
 from raftq.client.errors import Refused
 from raftq.client.models import Origins
@@ -23,6 +23,8 @@ async def print_queues(client: AsyncClient, prefix: str) -> None:
     """Print the queues whose names begin with `prefix`."""
     #: Dead-letter queue -> its counts, or None if they are unknown.
     origins: dict[str, Origins | None] = {}
+
+    uncounted: list[str] = []
 
     async def pages() -> AsyncIterator[list[dict[str, Any]]]:
         async for page in fetch_pages(client, "queues", prefix, stats="true"):
@@ -41,10 +43,19 @@ async def print_queues(client: AsyncClient, prefix: str) -> None:
         if (counts := origins.get(queue["dead_letter_queue"])) is None:
             return "-"
         names = [queue["name"], *[f"{queue['name']}.{index}" for index in range(queue.get("partitions") or 0)]]
-        return f"{'~' if counts.estimated else ''}{sum(counts.origins.get(name, 0) for name in names):,}"
+        count = sum(counts.origins.get(name, 0) for name in names)
+        if not counts.estimated:
+            return f"{count:,}"
+        if count:
+            return f"~{count:,}"
+        uncounted.append(queue["name"])
+        return "?"
 
     if not await print_pages(pages(), "queues", columns):
         echo(complete_commands("there are no queues: to create one, raftq enqueue jobs hello"), err=True)
+    if uncounted:
+        command = suggest("jobs", "dead", queue=uncounted[0])
+        echo(f"?: none in a sample of the dead-letter queue. To search all of it: {command}", err=True)
 
 
 async def _read_origins(client: AsyncClient, queue: str) -> Origins | None:

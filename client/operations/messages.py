@@ -229,6 +229,7 @@ class MessageOperations(BaseOperations, SettleOperations):
         group: str | None = None,
         batch: str | None = None,
         origin: str | None = None,
+        newest: bool = False,
         wait_seconds: float = 0.0,
         consistency: Consistency = "linearizable",
     ) -> Page:
@@ -248,6 +249,7 @@ class MessageOperations(BaseOperations, SettleOperations):
             group: Only messages with exactly this group key.
             batch: Only parts of the batch with exactly this name.
             origin: Only dead letters that came from this queue.
+            newest: Begin with the newest message, in the state "ready" or "any". A page may then be empty too.
             wait_seconds: With the state "any", wait up to this long until the queue has a message after `cursor`.
 
         Raises:
@@ -264,6 +266,8 @@ class MessageOperations(BaseOperations, SettleOperations):
         check_seconds(wait_seconds=wait_seconds)
         is_stale = consistency == "stale"
         query = {**names, **query, "consistency": consistency if is_stale else None}
+        if newest:  # older nodes refuse the parameter
+            query["newest"] = "true"
         given = {name: value for name, value in query.items() if value not in (None, "")}
 
         def build_request(seconds: float) -> tuple[str, None]:

@@ -12,6 +12,7 @@ from raftq.client.models import (
     Causes,
     GroupState,
     JobPage,
+    JobStatus,
     Muted,
     Origins,
     Producers,
@@ -52,7 +53,7 @@ class MonitoringOperations(BaseOperations):
     async def reasons(
         self, queue: str, *, origin: str | None = None, consistency: Consistency = "linearizable"
     ) -> Reasons:
-        """Count the failure reasons of the first 10,000 messages of a queue, usually a dead-letter queue.
+        """Count the failure reasons of 10,000 messages: the newest of a dead-letter queue, or the oldest of another.
 
         Args:
             origin: Count only the dead letters that came from this queue.
@@ -80,10 +81,11 @@ class MonitoringOperations(BaseOperations):
 
     async def list_jobs(
         self,
-        status: str = "running",
+        status: JobStatus = "running",
         *,
         queue: str | None = None,
         handler: str | None = None,
+        timed_out: bool = False,
         limit: int = 100,
         cursor: str | None = None,
     ) -> JobPage:
@@ -93,9 +95,10 @@ class MonitoringOperations(BaseOperations):
         `cursor`, and with each cursor in its `rest`.
 
         Args:
-            status: `running`, `ready`, `retrying`, `scheduled`, `dead` or `finished`.
+            status: `running`, `ready`, `retrying`, `waiting`, `scheduled`, `dead` or `finished`.
             queue: Only jobs of this queue, including its dead letters.
             handler: Only jobs with this text in their `kind`, or in the name of their handler or task.
+            timed_out: Only jobs whose wait for a signal has timed out.
             limit: Maximum number of jobs on the page.
             cursor: A cursor of an earlier page.
 
@@ -103,6 +106,8 @@ class MonitoringOperations(BaseOperations):
             NotFound: The queue does not exist, or the node is older than 0.8.0.
         """
         query = {"status": status, "queue": queue, "handler": handler, "limit": limit, "cursor": cursor}
+        if timed_out:  # older nodes refuse the parameter
+            query["timed_out"] = "true"
         return await self._get("/v1/jobs", JobPage, "linearizable", **query)
 
     async def producers(self, queue: str | None = None) -> Producers:

@@ -158,7 +158,8 @@ class Scanner:
             assert isinstance(record, Messages)
             start = max(query.low[1] + 1 - first, 0) if record.index == query.low[0] else 0
             end = min(query.high[1] - first, record.count) if record.index == query.high[0] else record.count
-            self.work += _MESSAGE_WORK * (max(end - start, 0) if query.texts else 1)
+            tests_each = query.texts or query.timed_out or (query.moved_from and record.histories)
+            self.work += _MESSAGE_WORK * (max(end - start, 0) if tests_each else 1)
             for offset, message in queries.matching(query, record, range(start, end)[::step]):
                 position = record.index, first + offset
                 yield position, Item(position, kind, _encode(message))

@@ -6,12 +6,13 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from raftq.queues import message_format, records
 from raftq.queues.archive import withheld
 from raftq.queues.archive.records import FINISHED, PURGED, Messages
 from raftq.queues.blocks import Block
-from raftq.queues.features.message_history import Attempt, Move, decode_history
+from raftq.queues.features.message_history import Attempt, HistoryRecord, Move, decode_history
 from raftq.queues.records import MessagePosition
 from raftq.queues.views.text_search import search_for
 
@@ -72,6 +73,10 @@ class Query(msgspec.Struct, frozen=True):
     worker: str | None = None
     partition: int | None = None
     message: MessagePosition | None = None
+    #: Only the message that had this position before a move, and only messages whose wait for a signal timed out.
+    #: Nodes before 0.9.0 ignore both conditions, so the caller must check them again.
+    moved_from: MessagePosition | UnsetType = UNSET
+    timed_out: bool | UnsetType = UNSET
 
     @property
     def entries(self) -> Span:
@@ -99,11 +104,20 @@ class Result(msgspec.Struct):
     is_unreadable: bool = False
 
 
+def history_of(record: Messages, number: int) -> HistoryRecord:
+    value = (record.histories or {}).get(number)
+    return HistoryRecord() if value is None else decode_history(value)
+
+
+def has_moved_from(record: Messages, number: int, position: MessagePosition) -> bool:
+    origins = [entry.origin for entry in history_of(record, number).entries if isinstance(entry, Move)]
+    return any((origin.queue_number, origin.priority, origin.number) == position for origin in origins)
+
+
 def attempts_of(record: Messages, number: int) -> list[Attempt]:
     """Return the unsuccessful attempts of a message in the queue that it left, the oldest first."""
-    value = (record.histories or {}).get(number)
     found: list[Attempt] = []
-    for entry in [] if value is None else decode_history(value).entries:
+    for entry in history_of(record, number).entries:
         if isinstance(entry, Move):
             found.clear()
         elif isinstance(entry, Attempt):
@@ -127,6 +141,8 @@ def matching(query: Query, record: Messages, offsets: range) -> Iterator[tuple[i
         return
     if query.worker not in (None, record.worker) and not record.histories:
         return
+    if query.moved_from and not record.histories:
+        return
     if query.message is not None:
         wanted = query.message[2] - record.first
         is_here = query.message[:2] == (record.queue_number, record.priority) and wanted in offsets
@@ -136,7 +152,11 @@ def matching(query: Query, record: Messages, offsets: range) -> Iterator[tuple[i
         number = record.first + offset
         if removed >> offset & 1 or (query.worker is not None and query.worker != last_lease_of(record, number)[0]):
             continue
+        if query.moved_from and not has_moved_from(record, number, query.moved_from):
+            continue
         [data] = block.messages(offset, 1)
+        if query.timed_out and message_format.extension_of(data).signal != message_format.TIMED_OUT:
+            continue
         if query.texts and not _contains(query.texts, record, number, data):
             continue
         if (mode := withheld.mode_of(data)) == "off":

@@ -60,6 +60,30 @@ class PeekReads(WaitingReads, LeaseReads):
         messages = self._delayed if state == "delayed" else self._ready
         return _page(messages(queue, priority, number), limit, bytes_max)
 
+    def peek_newest(
+        self, key: str, limit: int, cursor: str | None = None, bytes_max: int = PAGE_BYTES_MAX
+    ) -> tuple[list[PeekedMessage], str | None]:
+        """Return a page of messages in any state, the newest first, and the cursor of the older messages or None.
+
+        Raises the same errors as `peek`.
+        """
+        queue = self._state.queues.get(key)
+        if queue is None:
+            raise KeyError(key)
+        queue_number, start = _parse_cursor(cursor, (queue.number, queue.next_number))
+        if queue_number != queue.number:  # a purge has removed the older messages
+            return [], None
+        count = size = 0
+        next_cursor = None
+        for number, message_bytes in self._state.blocks.live_below(queue.number, start):
+            if count >= limit or size >= bytes_max:
+                next_cursor = f"{queue.number}-{start}"
+                break
+            start = number
+            count += 1
+            size += message_bytes
+        return list(islice(self._live_messages(queue, start), count))[::-1], next_cursor
+
     def peek_delayed(
         self, key: str, limit: int, cursor: str | None = None, *, retries: bool
     ) -> tuple[list[PeekedMessage], str | None]:

@@ -15,12 +15,19 @@ from raftq.api.archive.routes import parse_position, position_text
 from raftq.api.http import identifiers, problems
 from raftq.api.http.response_schemas import Milliseconds, ResponseStruct
 from raftq.api.http.responses import Response
-from raftq.api.inspection.jobs.job_reader import JobReader, dead_letter_keys, partition_keys, query_handlers, records_of
+from raftq.api.inspection.jobs.job_reader import (
+    JobReader,
+    dead_letter_keys,
+    partition_keys,
+    query_handlers,
+    records_of,
+    scan_dead_letter_settings,
+)
 from raftq.api.inspection.jobs.job_rows import HANDLER_CHARACTERS_MAX, ListedJob, StateName, live_job
 from raftq.api.inspection.jobs.job_states import STATES, is_dead_letter
 from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
-from raftq.api.request.reads import PAGE_MAX, int_parameter, requested_view, require_queue
+from raftq.api.request.reads import PAGE_MAX, bool_parameter, int_parameter, requested_view, require_queue
 from raftq.api.request.search_text import search_forms
 from raftq.api.routes.messages.message_search import run_scan
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
@@ -33,8 +40,6 @@ _PAGE_RECORDS_MAX: Final = 100 * RECORDS_PER_STEP
 _QUEUE_JOBS_MAX, _QUEUE_RECORDS_MAX = RECORDS_PER_STEP, 4 * RECORDS_PER_STEP
 #: As how many records a query of the archive counts. With a handler, it may search many megabytes.
 _ARCHIVE_RECORDS, _ARCHIVE_SEARCH_RECORDS = 2 * RECORDS_PER_STEP, 10 * RECORDS_PER_STEP
-#: Number of queues whose settings are read to find the dead-letter queues.
-_SETTINGS_MAX: Final = 2000
 #: `NAME` continues after a queue, and `NAME:POSITION` within a queue.
 _CURSOR: Final = re.compile(r"([A-Za-z0-9._-]{1,140})(?::([0-9]{1,18}-[0-9]{1,18}))?")
 
@@ -61,9 +66,10 @@ class JobPage(ResponseStruct):
 
 
 async def list_jobs(ctx: RequestContext) -> Response:
-    """GET /v1/jobs?status=&queue=&handler=&limit=&cursor=&consistency=: List the jobs in one state, in all queues of
-    the namespace that the token may read. Finished jobs also need the scope `admin`. A page ends after a bounded
-    search, and may be empty although there are more jobs: continue with `cursor`, and with each cursor in `rest`.
+    """GET /v1/jobs?status=&queue=&handler=&timed_out=&limit=&cursor=&consistency=: List the jobs in one state, in all
+    queues of the namespace that the token may read. Finished jobs also need the scope `admin`. The dead and finished
+    jobs of a queue begin with the newest. A page ends after a bounded search, and may be empty although there are more
+    jobs: continue with `cursor`, and with each cursor in `rest`.
     """
     page = _Page(ctx)
     view = await requested_view(ctx)
@@ -88,6 +94,7 @@ class _Page:
         self._handler = query.get("handler", "").lower()
         if len(self._handler) > HANDLER_CHARACTERS_MAX:
             raise problems.invalid("query.handler", f"give at most {HANDLER_CHARACTERS_MAX} characters")
+        self._timed_out = bool_parameter(ctx, "timed_out")
         cursor = _CURSOR.fullmatch(query.get("cursor", ""))
         if cursor is None and "cursor" in query:
             raise _invalid_cursor()
@@ -144,7 +151,7 @@ class _Page:
                     yield from self._scan_queue(queue.key)
                 elif self.reader.may_read_archive(queue.key):
                     self._archived.append(queue.key)
-                    self._charge(_ARCHIVE_SEARCH_RECORDS if self._handler else _ARCHIVE_RECORDS)
+                    self._charge(_ARCHIVE_SEARCH_RECORDS if self._handler or self._timed_out else _ARCHIVE_RECORDS)
             if self._is_full and self._position is None:
                 self.cursor = identifiers.queue_name(queue.key)
                 return
@@ -173,14 +180,13 @@ class _Page:
                 yield counters
 
     def _find_dead_letter_queues(self) -> Iterator[int]:
-        after = None
-        for _ in range(_SETTINGS_MAX // RECORDS_PER_STEP):
-            page, after = self._view().queues(self._namespace, "", RECORDS_PER_STEP, after, oldest=False)
-            self._dead_letter_queue_of.update({queue.key: queue.settings.dead_letter_queue for queue in page})
-            self._dead_letter_queues.update(queue.settings.dead_letter_queue for queue in page)
-            yield len(page)
-            if after is None:
-                return
+        yield from scan_dead_letter_settings(self._ctx, self._dead_letter_queue_of)
+        self._dead_letter_queues.update(self._dead_letter_queue_of.values())
+        for source, target in self._dead_letter_queue_of.items():
+            if target is not None and self.reader.may("read", source) and not self.reader.may("read", target):
+                name = identifiers.queue_name(target)
+                self.reader.notes[f"The dead letters in {name} are left out: the token may not read that queue."] = None
+            yield 1
 
     def _may_have_dead_letters(self, key: str) -> Generator[int, None, bool]:
         """Return whether the queue is a dead-letter queue, or may have been one: it has no dead-letter queue of its
@@ -225,7 +231,9 @@ class _Page:
 
     async def _read_archive(self, key: str) -> None:
         limit = self._room if self._is_focused else min(self._room, _QUEUE_JOBS_MAX)
-        bounds = {} if self._position is None else {"high": parse_position(self._position)}
+        bounds: dict[str, object] = {} if self._position is None else {"high": parse_position(self._position)}
+        if self._timed_out:
+            bounds["timed_out"] = True
         text = "" if self._handler in (self._only_handler(key) or "").lower() else self._handler
         jobs, cursor = await self.reader.finished(key, limit=limit, texts=tuple(search_forms(text)), **bounds)
         self._add(jobs)
@@ -252,6 +260,8 @@ class _Page:
 
     def _matches(self, job: ListedJob) -> bool:
         if self._handler not in (job.handler or "").lower():
+            return False
+        if self._timed_out and not job.timed_out:
             return False
         if self.queue is None:
             return True

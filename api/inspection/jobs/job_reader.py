@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -25,10 +26,13 @@ from raftq.queues.views.view import PAGE_BYTES_MAX, PeekedMessage, View
 HANDLERS_CALL = "queue-handlers"
 #: A list does not wait longer for these names, since most of it does not depend on them.
 _HANDLERS_SECONDS = 0.5
+#: Number of queues whose settings are read to find the dead-letter queues.
+_SETTINGS_MAX = 2000
 
 _OFF = "Finished jobs are not kept, because the archive is off: set archive_seconds on each node."
 _DENIED = "The finished jobs of some queues are left out: they need a token with the scopes admin and read."
 _QUEUE_OFF = "The archive is off for some queues, so their finished jobs are not kept."
+_NO_SIGNALS = "The archive keeps no bodies of some queues, and so does not know which of their waits timed out."
 _GAP = "The archive has a gap, so some finished jobs may be missing."
 
 
@@ -69,6 +73,8 @@ class JobReader:
         whole, partition = archived_name(view, key)
         if view.archive_mode(whole).mode == "off":
             self.notes[_QUEUE_OFF] = None
+        if conditions.get("timed_out") and view.archive_mode(whole).mode == "no-bodies":
+            self.notes[_NO_SIGNALS] = None
         reader = self._archive_reader = (
             ArchiveReader(ctx.node, archive, view, whole)
             if self._archive_reader is None
@@ -93,6 +99,19 @@ async def query_handlers(ctx: RequestContext) -> dict[str, str]:
             for data in (await query_peers(ctx.node, HANDLERS_CALL, msgspec.msgpack.encode(prefix))).payloads:
                 handlers |= msgspec.msgpack.decode(data, type=dict[str, str])
     return handlers | ctx.shared.consumers.handlers(prefix)
+
+
+def scan_dead_letter_settings(ctx: RequestContext, found: dict[str, str | None]) -> Iterator[int]:
+    """Fill `found` with queue key -> the key of its dead-letter queue. This is a generator for `run_scan`."""
+    after = None
+    for _ in range(_SETTINGS_MAX // RECORDS_PER_STEP):
+        page, after = ctx.node.replica.stale().queues(
+            identifiers.namespace(), "", RECORDS_PER_STEP, after, oldest=False
+        )
+        found.update({queue.key: queue.settings.dead_letter_queue for queue in page})
+        yield len(page)
+        if after is None:
+            return
 
 
 def partition_keys(view: View, key: str | None) -> list[str]:

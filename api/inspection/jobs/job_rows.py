@@ -49,6 +49,11 @@ class ListedJob(ResponseStruct, kw_only=True, omit_defaults=True):
     started_at_ms: Milliseconds | None = None
     #: The name of the signal for which the job waits.
     wait_for: str | None = None
+    #: After a wait: the name of the signal, and either the first 200 bytes of its value as JSON text, or `timed_out`.
+    #: An archive without bodies keeps only the name.
+    waited_for: str | None = None
+    signal: str | None = None
+    timed_out: bool = False
     #: When a retry or a scheduled job becomes ready, or a wait times out.
     due_ms: Milliseconds | None = None
     #: When the job finished, or became a dead letter.
@@ -112,7 +117,7 @@ def _final_error(reason: str, attempt_errors: list[str]) -> str | None:
 
 
 def _content_fields(message: UnpackedMessage, *, has_body: bool = True) -> dict[str, Any]:
-    fields: dict[str, Any] = {}
+    fields = _signal_fields(message.extension, has_body=has_body)
     if has_body and message.kind == message_format.JSON:
         fields["preview"] = message.body[:_PREVIEW_BYTES].decode(errors="ignore")
         if task := _DJANGO_TASK.match(message.body):
@@ -124,6 +129,16 @@ def _content_fields(message: UnpackedMessage, *, has_body: bool = True) -> dict[
     if isinstance(schedule, str) and type(tick_at_ms) is int and 0 <= tick_at_ms < 10**13:
         fields["schedule"], fields["tick_at_ms"] = schedule[:HANDLER_CHARACTERS_MAX], tick_at_ms
     return fields
+
+
+def _signal_fields(extension: message_format.Extension, *, has_body: bool) -> dict[str, Any]:
+    if extension.signal is None:
+        return {}
+    if not has_body:  # the archive has replaced any value with the mark of a timeout
+        return {"waited_for": extension.wait_for}
+    if extension.signal == message_format.TIMED_OUT:
+        return {"waited_for": extension.wait_for, "timed_out": True}
+    return {"waited_for": extension.wait_for, "signal": extension.signal[:_PREVIEW_BYTES].decode(errors="ignore")}
 
 
 def _decode_attributes(text: bytes) -> dict[str, Any]:

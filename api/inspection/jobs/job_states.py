@@ -58,7 +58,7 @@ STATES: Final[Mapping[StateName, JobState]] = {
     ),
     "dead": JobState(
         lambda counters: counters["ready"],
-        lambda view, key, limit, cursor: view.peek(key, "ready", limit, cursor),
+        lambda view, key, limit, cursor: view.peek_newest(key, limit, cursor),
         lambda message: message.state == "ready" and is_dead_letter(message),
     ),
     "finished": JobState(

@@ -1,7 +1,7 @@
 """Counts the failure reasons of the messages in a queue, usually a dead-letter queue.
 
 Texts that differ only in ids, times and other numbers are normalized to one reason. Status codes and error codes are
-not such numbers: they are the reason. A count scans the first messages of the queue in steps, so the result may be as
+not such numbers: they are the reason. A count scans one end of the queue in steps, so the result may be as
 old as its first step.
 """
 
@@ -107,6 +107,8 @@ class ReasonCount(ResponseStruct):
     texts: list[str] = field(default_factory=list)
     #: Queue of origin -> number of its dead letters among these messages.
     origins: dict[str, Count] = field(default_factory=dict)
+    #: Number of these messages that are delayed until a retry.
+    retries: Count = 0
 
 
 class ReasonList(ResponseStruct):
@@ -118,12 +120,15 @@ class ReasonList(ResponseStruct):
     messages: Count
     #: True if the queue has more messages than were scanned.
     more: bool
+    #: True if the scan began with the newest message, as it does in a queue with dead letters.
+    newest: bool = False
 
 
 async def of_queue(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}/reasons?origin=&consistency=: Group the first 10,000 messages of a queue, usually a
-    dead-letter queue, by the reason for their failure. Reasons that differ only in ids, times and other numbers count
-    as one, but status codes and error codes tell them apart. With `origin`, count only dead letters of that queue."""
+    """GET /v1/queues/{queue}/reasons?origin=&consistency=: Group up to 10,000 messages by the reason for their
+    failure: the newest of a dead-letter queue, and the oldest of another queue. Reasons that differ only in ids, times
+    and other numbers count as one, but status codes and error codes tell them apart. With `origin`, count only dead
+    letters of that queue."""
     queue, replica, scanner, origin = ctx.queue, ctx.node.replica, ctx.shared.scanner, origin_parameter(ctx)
 
     def view() -> View:
@@ -178,33 +183,49 @@ async def count_reasons(
     *,
     origin: str | None = None,
 ) -> ReasonList:
-    """Count the failure reasons of the queue's first messages, or of those that come from the queue `origin`.
+    """Count the failure reasons of the queue's messages, or only of the dead letters that come from `origin`.
 
-    Raises KeyError for an unknown queue, and whatever `view` raises.
+    The latest failures are at the end of a dead-letter queue, and at the front of another queue, so the scan begins
+    there. Raises KeyError for an unknown queue, and whatever `view` raises.
     """
     counts: dict[str, ReasonCount] = {}
     cursor: str | None = None
-    scanned = 0
+    result = ReasonList([], 0, more=True, newest=await scanner.step(lambda: _has_dead_letters(view(), queue)))
 
-    def count_page() -> int:
+    def count_page() -> None:
         nonlocal cursor
-        page, cursor = view().peek(queue, "any", RECORDS_PER_STEP, cursor)
+        if result.newest:
+            page, cursor = view().peek_newest(queue, RECORDS_PER_STEP, cursor)
+        else:
+            page, cursor = view().peek(queue, "any", RECORDS_PER_STEP, cursor)
+        result.messages += len(page)
+        result.more = bool(page and cursor)
         for message in page:
             if origin is None or comes_from(view(), message, origin):
-                _count_message(counts, message)
-        return len(page)
+                _count_message(counts, message, is_oldest=result.newest)
 
     # Read one page at a time. A page has fewer than RECORDS_PER_STEP messages if they are large.
     for _ in range(0, messages_max, RECORDS_PER_STEP):
-        step_messages = await scanner.step(count_page)
-        scanned += step_messages
-        if not step_messages:
-            return _to_list(counts, scanned, more=False)
-    last, _ = await scanner.step(lambda: view().peek(queue, "any", 1, cursor))
-    return _to_list(counts, scanned, more=bool(last))
+        await scanner.step(count_page)
+        if not result.more:
+            break
+    if result.more and not result.newest:
+        following, _ = await scanner.step(lambda: view().peek(queue, "any", 1, cursor))
+        result.more = bool(following)
+    reasons = list(counts.values())
+    if result.newest:
+        reasons.reverse()
+    result.reasons = sorted(reasons, key=lambda reason: (-reason.count, reason.first_at_ms))
+    return result
 
 
-def _count_message(counts: dict[str, ReasonCount], message: PeekedMessage) -> None:
+def _has_dead_letters(view: View, queue: str) -> bool:
+    ends = view.peek(queue, "any", 1)[0] + view.peek_newest(queue, 1)[0]
+    return any(message_format.extension_of(message.data).dead for message in ends)
+
+
+def _count_message(counts: dict[str, ReasonCount], message: PeekedMessage, *, is_oldest: bool) -> None:
+    """Count a message that is older than all counted messages if `is_oldest`, and otherwise newer."""
     text = failure_reason(message)
     if text is None:
         return
@@ -214,14 +235,16 @@ def _count_message(counts: dict[str, ReasonCount], message: PeekedMessage) -> No
             return
         reason = counts[key] = ReasonCount(text, 0, message.enqueued_at_ms, message.enqueued_at_ms)
     reason.count += 1
+    reason.retries += message.state == "delayed" and message.deliveries > 0
     reason.varies |= text != reason.reason
-    reason.last_at_ms = message.enqueued_at_ms
-    if len(reason.texts) < TEXTS_MAX and text not in reason.texts:
-        reason.texts.append(text)
+    if is_oldest:
+        reason.reason = text
+        reason.first_at_ms = message.enqueued_at_ms
+        texts = [text, *reason.texts]
+    else:
+        reason.last_at_ms = message.enqueued_at_ms
+        texts = [*reason.texts, text]
+    reason.texts = list(dict.fromkeys(texts))[:TEXTS_MAX]
     if (dead := message_format.extension_of(message.data).dead) is not None:
         name = identifiers.queue_name(dead.queue)
         reason.origins[name] = reason.origins.get(name, 0) + 1
-
-
-def _to_list(counts: dict[str, ReasonCount], scanned: int, *, more: bool) -> ReasonList:
-    return ReasonList(sorted(counts.values(), key=lambda reason: -reason.count), scanned, more)

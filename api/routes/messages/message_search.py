@@ -20,6 +20,7 @@ from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import (
     PAGE_BYTES_MAX,
     PAGE_MAX,
+    bool_parameter,
     int_parameter,
     name_parameter,
     requested_view,
@@ -79,11 +80,12 @@ class _Hit(NamedTuple):
 
 
 async def peek(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}/messages?state=&text=&filter=&reason=&group=&batch=&origin=&worker=&limit=&cursor=&wait=&consistency=:
+    """GET /v1/queues/{queue}/messages?state=&text=&filter=&reason=&group=&batch=&origin=&worker=&newest=&limit=&cursor=&wait=&consistency=:
     Look at messages without leasing them. A page of up to 25 shows one point in time. With `text`, `filter`, `reason`,
     `group`, `batch`, `origin` or `worker`, a page ends after a few thousand messages, and may be empty although there
     are more: continue with its cursor. `origin` is the queue that a dead letter came from. `worker` needs
     `state=leased`. With `state=any`, `wait` delays the response until the queue has a message after the cursor.
+    `newest=true` begins with the newest message, and needs the state `ready` or `any`. Its pages may be empty too.
     """  # noqa: E501 - the route cannot be wrapped
     queue, replica = ctx.queue, ctx.node.replica
     state = ctx.query.get("state", "ready")
@@ -95,7 +97,11 @@ async def peek(ctx: RequestContext) -> Response:
     if ctx.query.get("worker") and state != "leased":
         raise problems.invalid("query.worker", "give it only with state=leased")
     limit = int_parameter(ctx, "limit", 10, minimum=1, maximum=PAGE_MAX)
-    page, cursor = _Page(ctx, limit, _QUEUE_PAGE_RECORDS_MAX), ctx.query.get("cursor")
+    newest = bool_parameter(ctx, "newest")
+    if newest and (wait_seconds or state not in ("ready", "any")):
+        raise problems.invalid("query.newest", "give it only with state=ready or state=any, and without wait")
+    page = _Page(ctx, limit, _QUEUE_PAGE_RECORDS_MAX, newest=newest)
+    cursor = ctx.query.get("cursor")
     # A small page without search conditions is read without yielding to the event loop, so it shows one point in time.
     # Leased messages are an exception, because a queue may have too many leases to read at once.
     is_atomic = limit <= RECORDS_PER_STEP and page.matches_all and state != "leased"
@@ -208,7 +214,8 @@ class _QueueHits(msgspec.Struct):
 class _Page:
     """Searches messages for one response, within its budget: at most `limit` matches, and limited bytes and records."""
 
-    def __init__(self, ctx: RequestContext, limit: int, records: int) -> None:
+    def __init__(self, ctx: RequestContext, limit: int, records: int, *, newest: bool = False) -> None:
+        self._newest = newest
         self._ctx, self._matcher = ctx, _Matcher(ctx)
         #: Remaining budget: messages and bytes that still fit into the response, and records that may still be read.
         self._messages_left, self._bytes_left, self._records_left = limit, PAGE_BYTES_MAX, records
@@ -236,7 +243,12 @@ class _Page:
         ValueError for an invalid cursor, and Problem 429.
         """
         view = self._ctx.node.replica.stale()
-        scanned, cursor = view.peek(queue, state, min(RECORDS_PER_STEP, self._messages_left), cursor, bytes_max)
+        limit = min(RECORDS_PER_STEP, self._messages_left)
+        if self._newest:
+            scanned, cursor = view.peek_newest(queue, limit, cursor, bytes_max)
+            scanned = [message for message in scanned if state in ("any", message.state)]
+        else:
+            scanned, cursor = view.peek(queue, state, limit, cursor, bytes_max)
         # Read the queue's number now. Matching may yield to the event loop, and the queue can be purged or deleted
         # meanwhile.
         number = view.number_of(queue)

@@ -153,6 +153,7 @@ async def test_an_encrypted_reason_selects_no_other_encrypted_reason(client: Cli
 async def test_origins_are_scanned_again_only_after_a_change_and_a_pause(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(dead_letter_origins, "SMALL_MESSAGES", 0)
     clock = count()  # each reading takes a second
     monkeypatch.setattr(dead_letter_origins, "monotonic", lambda: next(clock))
     await fail(client, "reject", "a")
@@ -197,6 +198,7 @@ async def test_reasons_have_their_counts_and_times_the_most_frequent_first(clien
                 "varies": True,
                 "texts": ["no mailbox 1", "no mailbox 2", "no mailbox 3"],
                 "origins": {"jobs": 3},
+                "retries": 0,
             },
             {
                 "reason": "template 7 is missing",
@@ -206,10 +208,12 @@ async def test_reasons_have_their_counts_and_times_the_most_frequent_first(clien
                 "varies": False,
                 "texts": ["template 7 is missing"],
                 "origins": {"jobs": 1},
+                "retries": 0,
             },
         ],
         "messages": 4,
         "more": False,
+        "newest": True,
     }
 
 
@@ -281,3 +285,55 @@ async def test_a_reason_says_whether_the_texts_of_its_messages_differ(client: Cl
     assert found == [("order 1 has no zip code", 2, True), ("no template", 2, False)]
     [cause] = (await client("GET", "/v1/queues/dead/causes")).json["causes"]
     assert cause["text"].endswith(': 2 like "order 1 has no zip code", 2 "no template".')
+
+
+async def bury_old_letters(client: Client, number: int) -> None:
+    await client("PUT", "/v1/queues/old", {"dead_letter_queue": "dead"})
+    await client.enqueue(*range(number), queue="old")
+    receipts = [message["receipt"] for message in await client.lease("old", max=number)]
+    await client("POST", "/v1/queues/old/reject", {"receipts": receipts, "reason": "an old error"})
+
+
+async def test_lists_and_summaries_find_the_newest_dead_letter_behind_many_old_ones(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(failure_reasons.count_reasons, "__defaults__", (50,))
+    monkeypatch.setattr(dead_letter_origins, "STEPS_MAX", 4)
+    await bury_old_letters(client, 300)
+    await fail(client, "reject", "the new error")
+    assert [item["reason"] for item in (await counted(client))["reasons"]] == ["an old error", "the new error"]
+    assert (await client("GET", "/v1/queues/dead/reasons?origin=jobs")).json["reasons"][0]["count"] == 1
+    assert (await client("GET", "/v1/queues/dead/origins")).json["origins"] == {"old": 300, "jobs": 1}
+    assert (await client("GET", "/v1/jobs?status=dead")).json["jobs"][0]["error"] == "the new error"
+    [newest] = (await client("GET", "/v1/queues/dead/messages?newest=true&limit=1")).json["messages"]
+    assert newest["dead_letter"]["queue"] == "jobs"
+
+
+async def test_the_origins_of_a_small_queue_are_exact_after_each_change(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dead_letter_origins, "monotonic", count().__next__)
+    await bury_old_letters(client, 26)
+    await client("GET", "/v1/queues/dead/origins")
+    await fail(client, "reject", "a")
+    expected = {"origins": {"old": 26, "jobs": 1}, "estimated": False}
+    assert (await client("GET", "/v1/queues/dead/origins")).json == expected
+
+
+@pytest.mark.parametrize("limit", [1, 7, 100])
+@pytest.mark.parametrize("state", ["any", "ready"])
+async def test_the_newest_messages_are_the_same_list_in_reverse(client: Client, state: str, limit: int) -> None:
+    messages = [{"body": at, "priority": at // 5 % 3, "delay_seconds": 60 * (at % 11 == 0)} for at in range(40)]
+    await client("POST", f"{JOBS}/messages", {"messages": messages})
+    receipts = [message["receipt"] for message in await client.lease(max=15)]
+    await client("POST", f"{JOBS}/ack", {"receipts": receipts[::3]})
+    await client("POST", f"{JOBS}/release", {"receipts": receipts[1::3]})
+    forward = (await client("GET", f"{JOBS}/messages?state=any&limit=100")).json["messages"]
+    path = f"{JOBS}/messages?state={state}&newest=true&limit={limit}"
+    pages = [(await client("GET", path)).json]
+    while cursor := pages[-1]["cursor"]:
+        pages.append((await client("GET", f"{path}&cursor={cursor}")).json)
+    assert len(forward) == 35
+    expected = [message for message in reversed(forward) if state in ("any", message["state"])]
+    assert [message for page in pages for message in page["messages"]] == expected
+    assert (await client("GET", f"{JOBS}/messages?state=leased&newest=true")).status == 422

@@ -135,6 +135,7 @@ async def test_a_worker_that_hangs_stays_in_the_list_of_consumers(client: Client
     client.replica.clock_ms += 3_600_000
     [one] = (await client("GET", f"{QUEUE}/consumers")).json["consumers"]
     assert one == {
+        "live": False,
         "worker": "hangs",
         "waiting": False,
         "leased": 2,
